@@ -50,7 +50,7 @@ pub(crate) async fn sample(state: SharedState) {
         let counts = Counts::of(&state.metrics.render(), &groups);
         state.watched.record(counts);
         if let Ok(cluster) = state.formed_cluster() {
-            state.traffic.record(at_ms, &cluster.loads());
+            state.traffic.record(at_ms, &cluster.loads.all());
         }
     }
 }
@@ -64,8 +64,8 @@ pub(crate) async fn sample_recent(state: SharedState) {
             continue;
         };
         match std::mem::replace(&mut has_begun, true) {
-            true => state.recent.record(at_ms, &cluster.loads()),
-            false => state.recent.begin(&cluster.loads()),
+            true => state.recent.record(at_ms, &cluster.loads.all()),
+            false => state.recent.begin(&cluster.loads.all()),
         }
     }
 }

@@ -3,7 +3,7 @@
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderName, StatusCode};
-use magpie_cluster::{Cluster, Readiness};
+use magpie_cluster::Readiness;
 
 use crate::state::SharedState;
 
@@ -23,7 +23,10 @@ pub(crate) async fn readyz(State(state): State<SharedState>) -> (StatusCode, Str
 /// As [`readyz`], but after a start only once the node counts towards the majorities of its Raft groups.
 pub(crate) async fn syncedz(State(state): State<SharedState>) -> (StatusCode, String) {
     let objection = match state.readiness() {
-        Readiness::Ready => state.cluster().ok().and_then(Cluster::sync_objection),
+        Readiness::Ready => state
+            .cluster()
+            .ok()
+            .and_then(|it| it.health.sync_objection()),
         Readiness::NotReady(why) => Some(why),
     };
     verdict("synced", objection)
@@ -31,7 +34,10 @@ pub(crate) async fn syncedz(State(state): State<SharedState>) -> (StatusCode, St
 
 /// 200 unless stopping the node now would cost a Raft group its majority.
 pub(crate) async fn stoppablez(State(state): State<SharedState>) -> (StatusCode, String) {
-    let objection = state.cluster().ok().and_then(Cluster::stop_objection);
+    let objection = state
+        .cluster()
+        .ok()
+        .and_then(|it| it.health.stop_objection());
     verdict("stoppable", objection)
 }
 

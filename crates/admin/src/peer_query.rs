@@ -57,7 +57,7 @@ pub struct MissingNode {
 
 /// Queries every member that is up. Takes some seconds if one is unresponsive.
 pub(crate) async fn all<Q: PeerQuery>(cluster: &Cluster, query: &Q) -> Gathered<Q::Answer> {
-    let asked = cluster.ask_all(Q::KIND, encode(query).into()).await;
+    let asked = cluster.queries.ask_all(Q::KIND, encode(query).into()).await;
     asked
         .into_iter()
         .map(|it| (it.name, it.answer.and_then(|answer| decode::<Q>(&answer))))
@@ -97,7 +97,10 @@ pub(crate) async fn one<Q: PeerQuery>(
     node: NodeId,
     query: &Q,
 ) -> Result<Q::Answer, QueryError> {
-    let answer = cluster.ask(node, Q::KIND, encode(query).into()).await?;
+    let answer = cluster
+        .queries
+        .ask(node, Q::KIND, encode(query).into())
+        .await?;
     decode::<Q>(&answer)
 }
 
@@ -106,7 +109,7 @@ pub(crate) async fn of_sessions<Q: PeerQuery>(
     cluster: &Cluster,
     query: impl Fn(Vec<u16>) -> Q,
 ) -> Gathered<Q::Answer> {
-    let holders = cluster.session_holders().into_iter();
+    let holders = cluster.inspector.session_holders().into_iter();
     let asked = holders.map(|(holder, partitions)| {
         let partitions: Vec<u16> = partitions.into_iter().map(|it| it.0).collect();
         let query = query(partitions.clone());

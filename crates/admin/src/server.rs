@@ -138,7 +138,9 @@ impl Server {
 
     /// Starts to report the state of the cluster, formed or not.
     pub fn attach_cluster(&self, cluster: Cluster) {
-        cluster.answer_queries("", peer_service::handler(&self.state));
+        cluster
+            .queries
+            .answer_queries("", peer_service::handler(&self.state));
         self.state.set_cluster(cluster);
     }
 

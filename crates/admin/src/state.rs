@@ -102,7 +102,7 @@ impl State {
     /// The cluster, once this node has applied every change of the control group that was committed before this call.
     pub(crate) async fn current_cluster(&self) -> Result<&Cluster, ApiError> {
         let cluster = self.formed_cluster()?;
-        let confirming = cluster.confirm_policy(Duration::ZERO);
+        let confirming = cluster.access.confirm_policy(Duration::ZERO);
         let confirmed = tokio::time::timeout(CONFIRM_WITHIN, confirming).await;
         let what = "the control group has no leader: start the nodes that are down, and try again";
         confirmed.map_err(|_| ApiError::unavailable(&what))?;
@@ -118,12 +118,12 @@ impl State {
 
     /// The current users, ACL rules and bans. A node that is not a member yet has none, and must not say so.
     pub(crate) fn policy(&self) -> Result<Arc<Policy>, ApiError> {
-        Ok(Arc::clone(&self.formed_cluster()?.policy().borrow()))
+        Ok(Arc::clone(&self.formed_cluster()?.access.policy().borrow()))
     }
 
     /// Changes users, ACL rules or bans. `None`: the thing to change does not exist.
     pub(crate) async fn change_access(&self, change: Change) -> Result<Option<Changed>, ApiError> {
-        match self.formed_cluster()?.change_access(change).await? {
+        match self.formed_cluster()?.access.change(change).await? {
             Changed::Absent => Ok(None),
             changed => Ok(Some(changed)),
         }
@@ -145,7 +145,7 @@ impl State {
                 false => waiting.clone(),
             });
         };
-        let readiness = cluster.readiness().borrow().clone();
+        let readiness = cluster.health.readiness().borrow().clone();
         let is_listening = self.node().is_ok_and(Node::is_listening);
         if readiness == Readiness::Ready && !is_listening {
             return Readiness::NotReady("the node does not listen for clients yet".to_owned());

@@ -58,7 +58,7 @@ pub(crate) async fn run(
                 let deliver = |direct| deliver(&cluster, &mut deliverer, direct);
                 let redirected: Vec<_> = messages.iter().filter_map(deliver).collect();
                 if !redirected.is_empty() {
-                    cluster.forward(redirected, None);
+                    cluster.direct.forward(redirected, None);
                 }
                 deliverer.flush();
                 // The sender may have stopped waiting.
@@ -147,7 +147,7 @@ fn deliver(cluster: &Cluster, deliverer: &mut Deliverer, direct: &Direct) -> Opt
     }
     let mut shares = Vec::new();
     for share in &direct.shares {
-        let redirect = || cluster.redirect_share(share, &direct.message.topic);
+        let redirect = || cluster.direct.redirect_share(share, &direct.message.topic);
         shares.extend(deliverer.deliver_to_any_member(&share.filter, published, redirect));
     }
     (!shares.is_empty()).then(|| Direct {

@@ -148,10 +148,10 @@ impl NodeContext {
             .as_ref()
             .map(|_| (sorted(&check.filters), check.on_failure));
         let (chats, push) = (
-            self.cluster.has_chats(),
-            sorted(self.cluster.member_push_filters()),
+            self.cluster.memberships.has_chats(),
+            sorted(self.cluster.memberships.member_push_filters()),
         );
-        let delayed = self.cluster.delay_max().is_some();
+        let delayed = self.cluster.scheduler.delay_max().is_some();
         match check.is_some() || chats || !push.is_empty() || delayed {
             true => crc32fast::hash(
                 serde_json::json!([check, chats, push, delayed])

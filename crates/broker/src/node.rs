@@ -72,13 +72,16 @@ impl Node {
         for warning in config.auth.warnings() {
             warn!("{warning}");
         }
-        let policy = cluster.policy();
+        let policy = cluster.access.policy();
         let access = Access::new(Authenticator::new(&config.auth)?, audit, &cluster);
         let checker = crate::publish::check::Checker::new(&config).map_err(Error::PublishCheck)?;
         let context = Arc::new(NodeContext::new(config, cluster, access, checker));
         for partition in 0..context.cluster.partitions() {
             task::spawn(tail::run(
-                context.cluster.take_tail(PartitionId(partition)),
+                context
+                    .cluster
+                    .subscriptions
+                    .take_tail(PartitionId(partition)),
                 context.cluster.clone(),
                 Arc::clone(&context.subscribers),
                 Arc::clone(&context.registry),

@@ -136,7 +136,7 @@ impl Outgoing {
     /// Whether it is of the direct class. A scheduled message is stored, whatever its class.
     fn is_direct(&self, cluster: &Cluster) -> bool {
         !matches!(self.purpose, Purpose::Delayed(_))
-            && (self.qos == QoS::AtMostOnce || cluster.is_direct(&self.message.topic))
+            && (self.qos == QoS::AtMostOnce || cluster.direct.is_direct(&self.message.topic))
     }
 
     /// Copies the message out of the read buffer, so that it can be held without pinning the buffer.
@@ -332,7 +332,9 @@ impl Publisher {
                 self.publish_replicated(partition, &outgoing, true);
                 let mut batches = self.replicated.iter_mut();
                 if let Some(batch) = batches.rfind(|it| it.partition == partition) {
-                    let retaining = cluster.retaining(partition, &outgoing.message.topic);
+                    let retaining = cluster
+                        .retained
+                        .retaining(partition, &outgoing.message.topic);
                     batch.retaining.push(retaining);
                 }
                 self.awaiting_both
@@ -490,7 +492,9 @@ impl Publisher {
 
     fn forward(&mut self, cluster: &Cluster) {
         if !self.at_most_once.is_empty() {
-            cluster.forward(std::mem::take(&mut self.at_most_once), None);
+            cluster
+                .direct
+                .forward(std::mem::take(&mut self.at_most_once), None);
         }
         if !self.direct.messages.is_empty() {
             let DirectBatch { messages, tickets } = std::mem::take(&mut self.direct);
@@ -499,7 +503,7 @@ impl Publisher {
                 // A closed connection needs no result.
                 let _ = mailbox.post(MailboxEvent::Forwarded { tickets, outcome });
             };
-            cluster.forward(messages, Some(Box::new(done)));
+            cluster.direct.forward(messages, Some(Box::new(done)));
         }
     }
 }

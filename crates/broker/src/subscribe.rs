@@ -501,7 +501,7 @@ impl Subscribing {
             }
         }
         for filter in context.subscribers.remove_all(context.handle) {
-            context.cluster.unwatch(&filter);
+            context.cluster.subscriptions.unwatch(&filter);
         }
     }
 }
@@ -525,7 +525,7 @@ async fn note(cluster: Cluster, handle: Arc<Handle>, record: Record) {
     let Some(client) = handle.client() else {
         return;
     };
-    let committed = cluster.commit(client, record).await;
+    let committed = cluster.sessions.commit(client, record).await;
     handle.notify(MailboxEvent::Settled(Box::new(Settled {
         committed,
         ..Settled::at_once()
@@ -543,7 +543,7 @@ async fn settle(
 ) -> Settled {
     if !retained.is_empty() {
         let filters: Vec<_> = retained.filters().cloned().collect();
-        retained.require(&cluster.settle_retained(&filters).await);
+        retained.require(&cluster.retained.settle(&filters).await);
     }
     // The read precedes the commit, which records whether retained messages are still to be delivered.
     let mut error = inbox_reads::retained(&cluster, &client, &mut retained)
@@ -583,12 +583,12 @@ async fn commit_with(
     let (&(Record::Subscribe { epoch, .. } | Record::Unsubscribe { epoch, .. }), Some(change)) =
         (&record, change)
     else {
-        return cluster.commit(client, record).await;
+        return cluster.sessions.commit(client, record).await;
     };
-    if !cluster.commit(client, record).await? {
+    if !cluster.sessions.commit(client, record).await? {
         return Ok(false);
     }
     let record = replay::record_of(cluster, client, epoch, change);
-    let committed = cluster.commit(client, record).await;
+    let committed = cluster.sessions.commit(client, record).await;
     committed.map_err(|_| Error::Unknown("a subscription may have changed without its replay"))
 }

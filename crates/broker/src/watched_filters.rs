@@ -36,7 +36,7 @@ impl WatchedFilters {
     pub(crate) fn add(&mut self, filters: impl IntoIterator<Item = TopicFilter>) {
         for filter in filters {
             if !self.filters.contains(&filter) {
-                self.watch = self.watch.and(self.cluster.watch([&filter]));
+                self.watch = self.watch.and(self.cluster.subscriptions.watch([&filter]));
                 self.filters.insert(filter);
             }
         }
@@ -44,14 +44,14 @@ impl WatchedFilters {
 
     /// Waits, for a limited time, until the other nodes have the routes.
     pub(crate) async fn routed(&self) {
-        self.cluster.routed(self.watch).await;
+        self.cluster.subscriptions.routed(self.watch).await;
     }
 }
 
 impl Drop for WatchedFilters {
     fn drop(&mut self) {
         for filter in &self.filters {
-            self.cluster.unwatch(filter);
+            self.cluster.subscriptions.unwatch(filter);
         }
     }
 }

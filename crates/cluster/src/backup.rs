@@ -17,7 +17,7 @@ mod source_client;
 mod spool;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,12 +29,17 @@ use magpie_state::control::{ControlCommand, ControlState};
 use tokio::sync::{mpsc, watch};
 
 use crate::Error;
-use crate::api::Cluster;
-pub use base::BackupBase;
+use crate::control::{ControlGroup, ControlPlane, Members};
+use crate::erasure::Eraser;
+use crate::partitions::Partitions;
+use crate::sessions::Sessions;
+use crate::sessions::outbox::OutboxPause;
 use collect::{Attempt, Collected};
 use history::Export;
 use source_client::Sources;
 use spool::Spool;
+
+pub use base::BackupBase;
 
 /// How often the rows are collected before the backup fails.
 const ATTEMPTS_MAX: usize = 5;
@@ -79,22 +84,57 @@ pub struct BackupStatus {
 
 /// A backup that has reserved the nodes, and is ready to [`run`](Self::run). Dropping it releases them.
 pub struct Backup {
-    cluster: Cluster,
+    backups: Backups,
     sources: Sources,
     omits_history: bool,
     base: Option<BackupBase>,
 }
 
-impl Cluster {
+/// Takes backups, and takes part in those of other nodes, one at a time. Cheap to clone.
+#[derive(Clone)]
+pub struct Backups {
+    pub(crate) partitions: Partitions,
+    control: ControlGroup,
+    members: Members,
+    eraser: Eraser,
+    pause: OutboxPause,
+    /// Held by the backup that uses this node.
+    lock: Arc<tokio::sync::Mutex<()>>,
+    /// The number of pinned checkpoints.
+    pinned: Arc<AtomicUsize>,
+    /// The total size of the spool files.
+    spool_bytes: Arc<AtomicU64>,
+}
+
+impl Backups {
+    /// Creates the handle; it starts no task.
+    pub(crate) fn new(
+        partitions: &Partitions,
+        plane: &ControlPlane,
+        sessions: &Sessions,
+        eraser: Eraser,
+    ) -> Self {
+        Self {
+            partitions: partitions.clone(),
+            control: plane.control.clone(),
+            members: plane.members.clone(),
+            eraser,
+            pause: sessions.pause.clone(),
+            lock: Arc::default(),
+            pinned: Arc::default(),
+            spool_bytes: Arc::default(),
+        }
+    }
+
     /// Reserves the reachable nodes for a backup.
     ///
     /// # Errors
     /// [`BackupError::Busy`], [`BackupError::Disk`].
-    pub fn backup(&self) -> BoxFuture<'_, Result<Backup, BackupError>> {
+    pub fn begin(&self) -> BoxFuture<'_, Result<Backup, BackupError>> {
         Box::pin(async move {
             Spool::check_free_space(self).await?;
             Ok(Backup {
-                cluster: self.clone(),
+                backups: self.clone(),
                 sources: Sources::open(self).await?,
                 omits_history: false,
                 base: None,
@@ -106,26 +146,25 @@ impl Cluster {
     ///
     /// # Errors
     /// [`Error::TooNew`] below data format 4; [`Error::NotProposed`], [`Error::Unknown`] (safe to retry), [`Error::Stopping`].
-    pub fn record_backup(&self, started_ms: u64) -> BoxFuture<'_, Result<(), Error>> {
+    pub fn record(&self, started_ms: u64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let control = &self.inner.control;
+            let control = &self.control;
             let command = ControlCommand::RecordBackup { started_ms };
             let index = control.commit(command).await?;
             // The command is committed, so a slow local apply is not an error.
             let applied = control.wait_applied(index);
-            let _ = tokio::time::timeout(self.inner.publish_deadline, applied).await;
+            let _ = tokio::time::timeout(self.partitions.config.publish_deadline, applied).await;
             Ok(())
         })
     }
 
     /// The state of backups, for metrics and the API.
     #[must_use]
-    pub fn backup_status(&self) -> BackupStatus {
-        let slot = &self.inner.backup;
+    pub fn status(&self) -> BackupStatus {
         BackupStatus {
-            last_ms: self.inner.control.state(ControlState::last_backup_ms),
-            pinned: slot.pinned.load(Ordering::Relaxed),
-            spool_bytes: slot.spool_bytes.load(Ordering::Relaxed),
+            last_ms: self.control.state(ControlState::last_backup_ms),
+            pinned: self.pinned.load(Ordering::Relaxed),
+            spool_bytes: self.spool_bytes.load(Ordering::Relaxed),
         }
     }
 }
@@ -153,7 +192,7 @@ impl Backup {
     /// See [`BackupError`]. The output then has no manifest.
     pub fn run(self, output: mpsc::Sender<Bytes>) -> BoxFuture<'static, Result<(), BackupError>> {
         Box::pin(async move {
-            let stop = self.cluster.inner.stop.clone();
+            let stop = self.backups.partitions.stop.clone();
             let result = tokio::select! {
                 biased;
                 result = self.send_or_explain(&output) => result,
@@ -197,7 +236,7 @@ impl Backup {
         let preparing = async {
             let Collected { writer, spans } = self.collect(&progress).await?;
             self.sources.close_remote();
-            let export = Export::list(self.cluster.clone(), spans, self.omits_history).await?;
+            let export = Export::list(self.backups.clone(), spans, self.omits_history).await?;
             progress.send_modify(|progress| progress.history_bytes = export.bytes());
             Ok::<_, BackupError>((writer, export))
         };
@@ -227,7 +266,7 @@ impl Backup {
         let mut attempts = 0;
         loop {
             let attempt = Attempt {
-                cluster: &self.cluster,
+                backups: &self.backups,
                 sources: &mut self.sources,
                 failed_nodes: &failed_nodes,
                 started_ms,
@@ -249,7 +288,7 @@ impl Backup {
             // Closing the sources releases their pauses and pins.
             self.sources = Sources::default();
             tokio::time::sleep(RETRY_AFTER).await;
-            self.sources = Sources::open(&self.cluster).await?;
+            self.sources = Sources::open(&self.backups).await?;
         }
     }
 }

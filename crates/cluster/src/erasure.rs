@@ -2,42 +2,73 @@
 //!
 //! | module | runs on | job |
 //! |---|---|---|
+//! | `requests` | any node | commits erasures, and reports their progress |
+//! | `batches` | every node | starts the batches that no request asks for |
+//! | `pages` | any node | reads the record of erasures |
 //! | `recent` | every node | hides messages that are already on their way to a client |
 //! | `schedule` | a partition's leader | decides when a batch of erasures is due |
 //! | `lead` | a partition's leader | releases a batch, and forgets it when all replicas are done |
 //! | `scrub` | every node | clears the disk |
 //! | `record` | a partition's leader | trims and serves the record of completed erasures |
 
+mod batches;
 pub(crate) mod lead;
+pub(crate) mod pages;
 pub(crate) mod recent;
 pub(crate) mod record;
+pub(crate) mod requests;
 mod schedule;
 mod scrub;
 
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
-use tokio_util::sync::CancellationToken;
 
-use crate::Config;
-use crate::control::ControlPlane;
-use crate::partitions::groups::Groups;
+use crate::control::{ControlGroup, ControlPlane, Disk, Health, Members};
+use crate::history::History;
+use crate::partitions::Partitions;
+use crate::topics::retained::Retained;
+use recent::RecentErasures;
 
-/// The background work on erasures. Cheap to clone.
+/// Erases messages, and tracks their removal from the disks. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Eraser {
-    pub(crate) config: Arc<Config>,
-    pub(crate) groups: Groups,
-    pub(crate) control: ControlPlane,
+pub struct Eraser {
+    partitions: Partitions,
+    control: ControlGroup,
+    members: Members,
+    health: Health,
+    disk: Disk,
+    retained: Retained,
     /// Keeps merges and copies of history files away during a scrub.
-    pub(crate) rewrites: Arc<Semaphore>,
+    rewrites: Arc<Semaphore>,
+    recent_erasures: Arc<RecentErasures>,
 }
 
 impl Eraser {
-    /// Runs until `stop`.
-    pub(crate) async fn run(self, stop: CancellationToken) {
-        self.groups.lead(&stop, self.clone(), Self::lead);
-        self.groups.lead(&stop, self.clone(), Self::trim_record);
+    /// Creates the handle; it starts no task.
+    pub(crate) fn new(
+        partitions: &Partitions,
+        plane: &ControlPlane,
+        history: &History,
+        retained: Retained,
+    ) -> Self {
+        Self {
+            partitions: partitions.clone(),
+            control: plane.control.clone(),
+            members: plane.members.clone(),
+            health: plane.health.clone(),
+            disk: plane.disk.clone(),
+            retained,
+            rewrites: Arc::clone(&history.rewrites),
+            recent_erasures: Arc::default(),
+        }
+    }
+
+    /// Runs the tasks of the leaders and of this node's disk, until the node stops.
+    pub(crate) async fn run(self) {
+        let Partitions { groups, stop, .. } = &self.partitions;
+        groups.lead(stop, self.clone(), Self::lead);
+        groups.lead(stop, self.clone(), Self::trim_record);
         stop.run_until_cancelled(self.scrub()).await;
     }
 }

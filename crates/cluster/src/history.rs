@@ -15,6 +15,7 @@ mod clock;
 pub(crate) mod completeness;
 mod expiry;
 pub(crate) mod export;
+mod handle;
 mod lead;
 pub(crate) mod maintain;
 pub(crate) mod read;
@@ -27,38 +28,40 @@ use std::sync::Arc;
 use magpie_history::Span;
 use magpie_state::PartitionId;
 use tokio::sync::Semaphore;
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use crate::Config;
-use crate::control::ControlPlane;
+use crate::control::{ControlGroup, Health};
+use crate::partitions::Partitions;
 use crate::partitions::archive::Archive;
 use crate::partitions::groups::Groups;
 use crate::partitions::query::{partition_id, unavailable};
 use crate::proto;
 use completeness::Completeness;
 
+pub use handle::{History, HistoryUsage};
+
 /// The background work on history. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct HistoryTasks {
-    pub(crate) config: Arc<Config>,
-    pub(crate) groups: Groups,
-    pub(crate) control: ControlPlane,
-    /// One merge, copy or scrub runs at a time on a node, which bounds their disk space and their effect on the log's writes.
-    pub(crate) rewrites: Arc<Semaphore>,
-    pub(crate) clock: Arc<parking_lot::Mutex<clock::ExpiryClock>>,
+struct HistoryTasks {
+    partitions: Partitions,
+    control: ControlGroup,
+    health: Health,
+    rewrites: Arc<Semaphore>,
+    clock: Arc<parking_lot::Mutex<clock::ExpiryClock>>,
 }
 
 impl HistoryTasks {
-    /// Runs for each replica on this node, until `stop`.
-    pub(crate) async fn run(self, stop: CancellationToken) {
-        self.groups.lead(&stop, self.clone(), Self::lead);
+    /// Runs for each replica on this node, until the node stops.
+    async fn run(self) {
+        let Partitions { groups, stop, .. } = &self.partitions;
+        groups.lead(stop, self.clone(), Self::lead);
         magpie_task::spawn(
             stop.clone()
                 .run_until_cancelled_owned(self.clone().verify()),
         );
-        let maintain = |partition, _| self.clone().maintain(partition);
-        self.groups.tend(&stop, maintain).await;
+        groups
+            .tend(stop, |partition, _| self.clone().maintain(partition))
+            .await;
     }
 
     /// A partition's share of a budget.

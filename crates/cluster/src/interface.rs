@@ -6,6 +6,7 @@ pub(crate) mod attachment;
 pub(crate) mod error;
 pub(crate) mod event;
 pub(crate) mod group_ids;
+pub(crate) mod message_id;
 pub(crate) mod publish;
 pub(crate) mod status;
 pub(crate) mod subscribe;

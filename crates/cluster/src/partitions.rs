@@ -3,8 +3,10 @@
 //! The modules above use this to find a replica, to propose to it, and to run a task for as long as it lives.
 
 pub(crate) mod archive;
+mod bulk;
 pub(crate) mod clock;
 pub(crate) mod groups;
+mod handle;
 pub(crate) mod index;
 pub(crate) mod leader_gauges;
 pub(crate) mod leaders;
@@ -13,3 +15,5 @@ pub(crate) mod read_index;
 pub(crate) mod replica_task;
 pub(crate) mod sink_notes;
 pub(crate) mod sink_skips;
+
+pub(crate) use handle::{FRESH_WITHIN, Partitions};

@@ -17,23 +17,121 @@ mod ordered;
 mod pending;
 mod sweep;
 
-use crate::control::ControlPlane;
-use crate::partitions::groups::Groups;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use magpie_codec::{QoS, TopicFilter};
+use magpie_state::{PartitionId, Record, ShareSession, Version};
+
+use crate::control::{ControlGroup, ControlPlane, Members};
+use crate::partitions::Partitions;
+use crate::queued::Queued;
+use crate::stream::Done;
 use crate::tail::Feeds;
+use crate::{Committed, Error, ShareMember};
 
 pub(crate) use assignments::serve_assignments;
 pub use assignments::{AssignedMessage, AssignmentTail};
-pub(crate) use dispatcher::lead;
 pub(crate) use sweep::serve_subscribed;
 
-/// The parts of a node that dispatchers use.
-pub(crate) struct ShareParts {
-    pub(crate) groups: Groups,
-    pub(crate) feeds: Feeds,
-    /// Reports which nodes are reachable, and routes queries to them.
-    pub(crate) control: ControlPlane,
-    /// The most unfinished messages that one member may have in one partition.
-    pub(crate) window: usize,
-    /// The number of partitions in the cluster.
-    pub(crate) partitions: u16,
+/// The pause before a failed commit is retried.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// Joins share groups, and reads and acknowledges what they assign to this node's connections. Cheap to clone.
+#[derive(Clone)]
+pub struct Shares {
+    partitions: Partitions,
+    control: ControlGroup,
+    members: Members,
+    queued: Queued,
+    feeds: Feeds,
+}
+
+impl Shares {
+    /// Creates the handle; it starts no task.
+    pub(crate) fn new(partitions: &Partitions, plane: &ControlPlane, feeds: Feeds) -> Self {
+        Self {
+            partitions: partitions.clone(),
+            control: plane.control.clone(),
+            members: plane.members.clone(),
+            queued: Queued::new(partitions, plane),
+            feeds,
+        }
+    }
+
+    /// Starts the dispatchers, once the cluster has formed.
+    pub(crate) fn form(&self) {
+        let Partitions { groups, stop, .. } = &self.partitions;
+        groups.lead(stop, Arc::new(self.clone()), dispatcher::lead);
+    }
+
+    /// Returns a reader of the messages that a partition's share groups assign to this node's connections. Use one per partition.
+    #[must_use]
+    pub fn assignments(&self, partition: PartitionId) -> AssignmentTail {
+        AssignmentTail::new(partition, self.clone())
+    }
+
+    /// Adds the local connection `member` to the share group of `filter`, in every partition that the filter can match. The group receives every
+    /// message that commits afterwards. Joining again replaces the QoS. With `in_order`, the group keeps each topic in order from now on, provided
+    /// that the cluster writes data format 3.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] or [`Error::Stopping`]. The join may still have been committed, so the caller must leave the group.
+    pub fn join<'a>(
+        &'a self,
+        filter: &'a TopicFilter,
+        member: ShareMember,
+        qos: QoS,
+        session: Option<ShareSession>,
+        in_order: bool,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let record = [Record::JoinShare {
+                filter: filter.clone(),
+                member: member.0,
+                qos,
+                session,
+                in_order: in_order && self.control.allows(Version::THIRD),
+            }];
+            let partitions = self.partitions.of_filter(filter).into_iter();
+            let joined =
+                partitions.map(|partition| self.partitions.stream(partition).commit(&record));
+            for done in futures::future::join_all(joined).await {
+                match done? {
+                    Done::Taken { .. } => {}
+                    Done::NotProposed | Done::Unknown => {
+                        return Err(Error::NotProposed(
+                            "a partition has no leader with a quorum",
+                        ));
+                    }
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Commits share group records in `partition` other than joins, and retries until that succeeds; the records are idempotent. Each exception
+    /// in the result is a message that was discarded because it is too large for every member.
+    ///
+    /// # Errors
+    /// [`Error::Stopping`].
+    pub fn commit<'a>(
+        &'a self,
+        partition: PartitionId,
+        records: &'a [Record],
+    ) -> BoxFuture<'a, Result<Committed, Error>> {
+        Box::pin(async move {
+            loop {
+                let done = self.partitions.stream(partition).commit(records).await;
+                if let Done::Taken { committed, .. } = done? {
+                    return Ok(committed);
+                }
+                tokio::select! {
+                    () = self.partitions.stop.cancelled() => return Err(Error::Stopping),
+                    () = tokio::time::sleep(RETRY_AFTER) => {}
+                }
+            }
+        })
+    }
 }

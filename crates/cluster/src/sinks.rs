@@ -17,6 +17,7 @@ pub(crate) mod blocked;
 mod budget;
 mod dead_letter;
 mod deliver;
+mod handle;
 mod outlet;
 mod page;
 pub(crate) mod status;
@@ -26,44 +27,45 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use magpie_sink::Origin;
-use magpie_state::control::ControlState;
+use magpie_state::PartitionId;
 use magpie_state::partition::{PartitionCommand, PartitionState, SinkCommand};
-use magpie_state::{ClusterId, PartitionId};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
-use crate::control::ControlPlane;
+use crate::control::ControlGroup;
+use crate::partitions::Partitions;
 use crate::partitions::groups::Groups;
 use crate::partitions::replica_task::{Partition, propose};
 use deliver::Delivery;
 use outlet::{Outlet, Outlets};
+
+pub use handle::{NewSink, SinkError, SinkUpdate, Sinks};
 
 /// The pause after a proposal or a read that failed.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The background work on sinks. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Sinks {
+struct SinkTasks {
     groups: Groups,
-    control: ControlPlane,
+    control: ControlGroup,
     outlets: watch::Receiver<Arc<Outlets>>,
 }
 
-impl Sinks {
-    /// Runs until `stop`.
-    pub(crate) async fn run(groups: Groups, control: ControlPlane, stop: CancellationToken) {
+impl SinkTasks {
+    /// Runs until the node stops.
+    async fn run(sinks: Sinks) {
         let (current, outlets) = watch::channel(Arc::default());
+        let Partitions { groups, stop, .. } = &sinks.partitions;
         let this = Self {
-            groups,
-            control,
+            groups: groups.clone(),
+            control: sinks.control.clone(),
             outlets,
         };
-        this.groups.lead(&stop, this.clone(), Self::lead);
+        groups.lead(stop, this, Self::lead);
         tokio::select! {
             () = stop.cancelled() => {}
-            () = outlet::follow(&this.groups, &this.control, current) => {}
-            () = budget::watch(&this.groups, &this.control) => {}
+            () = outlet::follow(groups, &sinks, current) => {}
+            () = budget::watch(&sinks) => {}
         }
     }
 
@@ -120,19 +122,4 @@ impl Sinks {
         }
         outlet.sink.id
     }
-}
-
-/// Describes a sink of this cluster to its sender.
-pub(crate) fn origin(control: &ControlPlane, sink: &str) -> Origin {
-    Origin {
-        sink: sink.to_owned(),
-        cluster: bridge_name(control),
-        partitions: control.state(|state| state.settings().partitions),
-    }
-}
-
-/// The name by which bridges know this cluster.
-pub(crate) fn bridge_name(control: &ControlPlane) -> String {
-    let cluster = control.state(ControlState::cluster);
-    cluster.map(ClusterId::bridge_name).unwrap_or_default()
 }

@@ -3,63 +3,49 @@
 //! Storage, the gRPC services and the control plane start first. Streams, tails and read indexes follow once the cluster has formed, because they
 //! need the number of partitions.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use magpie_codec::TopicFilter;
 use magpie_dial::TcpListener;
-use magpie_raft::{Registry, Stores};
+use magpie_raft::Stores;
 use magpie_rpc::{Channels, Directory, Guard, Identity, MESSAGE_BYTES_MAX, NodeTls, Secret};
 use magpie_state::control::Settings;
 use magpie_state::{NodeIncarnation, PartitionId};
 use magpie_storage::{DataDir, Log, PayloadDir, RealDisk, SledStore};
 use magpie_task::OpaqueArc;
-use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes as Services;
 use tonic::service::interceptor::InterceptedService;
 
-use crate::api::backup_slot::BackupSlot;
-use crate::api::query_handler::QueryHandlerSlot;
-use crate::api::{Cluster, DirectFilters, Formed, Subsystems, TailSlot};
+use crate::api::{Cluster, Features};
+use crate::backup::Backups;
 use crate::control::identity_file::{IdentityFile, check_log, check_required_cluster};
 use crate::control::{ControlParts, ControlPlane};
 use crate::direct::forwarder::Forwarder;
-use crate::direct::link::Links;
-use crate::direct::link::retained_flush::RetainedFlush;
-use crate::direct::routes::Routes;
 use crate::erasure::Eraser;
-use crate::history::HistoryTasks;
+use crate::history::History;
 use crate::interface::group_ids::CONTROL;
 use crate::interface::status::fatal_switch::FatalSwitch;
-use crate::partitions::clock;
-use crate::partitions::groups::Groups;
-use crate::partitions::leaders::Leaders;
-use crate::partitions::read_index::{self, ReadIndexParts, ReadIndexes};
-use crate::proto;
-use crate::queued::retention::Retention;
+use crate::operator::fan_out::NodeQueries;
+use crate::operator::inspect::Inspector;
+use crate::partitions::{Partitions, clock};
+use crate::queued::Queued;
 use crate::services::backups::BackupService;
 use crate::services::links::LinkService;
 use crate::services::operators::serve_operators;
 use crate::services::partitions::PartitionService;
 use crate::services::sessions::SessionService;
-use crate::sessions::denied;
-use crate::sessions::outbox::{self, OutboxParts, OutboxProgress};
-use crate::sessions::takeover::{Takeover, TakeoverParts};
 use crate::sessions::topic_memberships::TopicMemberships;
-use crate::sessions::{push, queued_events};
-use crate::share::{self, ShareParts};
+use crate::sessions::{Sessions, push};
+use crate::share::Shares;
 use crate::sinks::Sinks;
-use crate::stream::{Stream, StreamParts};
-use crate::tail::barrier::{AdaptiveTimeout, TailBarrier};
-use crate::tail::{Feeds, Interest, TailParts};
-use crate::topics::retained::expiry;
-use crate::topics::retained::settle_calls::SettleCalls;
-use crate::topics::retained::write_behind::WriteBehind;
+use crate::subscriptions::Subscriptions;
+use crate::tail::Feeds;
+use crate::topics::retained::Retained;
 use crate::topics::scheduled::Scheduler;
-use crate::{Config, Event, Events, Fatal, StartError};
+use crate::{Config, Event, Events, Fatal, StartError, proto};
 
 impl Cluster {
     /// Opens the data directory, starts the local Raft groups, listens for other nodes, and returns. Forming or joining a cluster continues
@@ -85,22 +71,6 @@ const KEEP_RESERVE_EVERY: Duration = Duration::from_secs(60);
 /// The grace period for running calls from other nodes at shutdown.
 const SERVED_WITHIN: Duration = Duration::from_secs(1);
 
-/// The subsystems that exist before the cluster has formed.
-struct Parts {
-    config: Arc<Config>,
-    local: NodeIncarnation,
-    groups: Groups,
-    leaders: Leaders,
-    channels: Channels,
-    feeds: Feeds,
-    interest: Interest,
-    control: ControlPlane,
-    events: mpsc::Sender<Event>,
-    sent: OutboxProgress,
-    fatal: FatalSwitch,
-    stop: CancellationToken,
-}
-
 async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
     let problems = config.problems();
     if !problems.is_empty() {
@@ -108,7 +78,6 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         return Err(StartError::Config(problems.join("; ")));
     }
     let config = Arc::new(config);
-    let stop = CancellationToken::new();
     let fatal = FatalSwitch::default();
     let disk = open_disk(&config).await?;
     let local = NodeIncarnation {
@@ -124,7 +93,6 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
             ))
         })?;
 
-    let (groups, leaders, feeds, interest) = <(Groups, Leaders, Feeds, Interest)>::default();
     let tls = match config.tls.clone().map(NodeTls::load).transpose() {
         Ok(tls) => tls,
         Err(error) => return Err(StartError::Config(error.to_string())),
@@ -140,7 +108,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         secret(config.cluster_secret.as_deref().unwrap_or_default()),
         config.second_cluster_secret.as_deref().map(secret),
     );
-    let registry = Registry::default();
+    let (partitions, feeds) = (Partitions::new(local, config, channels), Feeds::default());
     let (events, taken_events) = mpsc::channel(EVENTS);
     let feed_of = {
         let feeds = feeds.clone();
@@ -153,96 +121,79 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
             )
         })
     };
-    let control = ControlPlane::start(ControlParts {
-        config: Arc::clone(&config),
+    let (plane, services) = ControlPlane::start(ControlParts {
+        partitions: partitions.clone(),
         identity_file: disk.identity_file.clone(),
         identity: Arc::clone(&disk.identity),
-        channels: channels.clone(),
         guard: guard.clone(),
-        registry: registry.clone(),
         log: disk.log.clone(),
         stores: disk.stores.clone(),
-        groups: groups.clone(),
-        leaders: leaders.clone(),
         feed_of,
         events: events.clone(),
         fatal: fatal.clone(),
-        stop: stop.clone(),
     })
     .await
     .map_err(|error| match error {
         StartError::Disk(why) if disk.stores.rows.has_found_no_room() => StartError::Full(why),
         error => error,
     })?;
-    let parts = Parts {
-        config: Arc::clone(&config),
-        local,
-        groups,
-        leaders: leaders.clone(),
-        channels: channels.clone(),
-        feeds,
-        interest: interest.clone(),
-        control: control.clone(),
-        events,
-        sent: OutboxProgress::default(),
-        fatal: fatal.clone(),
-        stop: stop.clone(),
-    };
-    let links = Links::new(
-        channels.clone(),
-        config.queue_bytes,
-        config.publish_deadline,
-        stop.clone(),
+    let (direct, queued) = (
+        Forwarder::new(&partitions, &plane),
+        Queued::new(&partitions, &plane),
     );
-    let cluster = Cluster {
-        inner: OpaqueArc::new(Subsystems {
-            config: Arc::clone(&config),
-            local,
-            tls,
-            arrivals: RetainedFlush::new(channels.clone(), config.retained_wait(), stop.clone()),
-            settle_calls: SettleCalls::new(channels.clone(), config.retained_wait(), stop.clone()),
-            retained_wait: config.retained_wait(),
-            routes: Routes::start(
-                local,
-                control.clone(),
-                channels,
-                config.route_linger,
-                stop.clone(),
-            ),
-            forwarder: Forwarder {
-                node: local.node,
-                control: control.clone(),
-                leaders: leaders.clone(),
-                links: links.clone(),
-                quorum_lost_after: config.quorum_lost_after,
-                redirects: Arc::default(),
-            },
-            control,
-            links,
-            identity: Arc::clone(&disk.identity),
-            interest,
-            feeds: parts.feeds.clone(),
-            formed: OnceLock::new(),
-            is_formed: watch::Sender::new(false),
-            direct: Arc::default(),
-            fatal,
-            log: disk.log.clone(),
-            leaders,
-            groups: parts.groups.clone(),
-            channels: parts.channels.clone(),
-            questions: QueryHandlerSlot::default(),
-            recent_erasures: Default::default(),
-            backup: BackupSlot {
-                spool_dir: config.data_dir.clone(),
-                ..BackupSlot::default()
-            },
-            publish_deadline: config.publish_deadline,
-            stop: stop.clone(),
-            stopped: CancellationToken::new(),
-        }),
-    };
-    let services = parts.services(&cluster, &guard, &registry);
-    magpie_task::spawn(run(cluster.clone(), parts, disk, listener, services));
+    let (history, retained) = (
+        History::new(&partitions, &plane),
+        Retained::new(&partitions, &plane),
+    );
+    let sessions = Sessions::new(&partitions, &plane, direct.clone(), events.clone());
+    let memberships = Arc::new(TopicMemberships::new(
+        &partitions,
+        &plane,
+        &sessions,
+        events.clone(),
+    ));
+    let erasures = Eraser::new(&partitions, &plane, &history, retained.clone());
+    let cluster = Cluster(OpaqueArc::new(Features {
+        access: plane.access.clone(),
+        backups: Backups::new(&partitions, &plane, &sessions, erasures.clone()),
+        direct,
+        disk: plane.disk.clone(),
+        erasures,
+        formats: plane.formats.clone(),
+        health: plane.health.clone(),
+        history,
+        inspector: Inspector::new(&partitions, sessions.clone(), queued.clone()),
+        loads: plane.loads.clone(),
+        members: plane.members.clone(),
+        queries: NodeQueries::new(&partitions, &plane),
+        queued,
+        removal: plane.removal.clone(),
+        retained,
+        scheduler: Scheduler::new(
+            &partitions,
+            &plane,
+            Arc::clone(&memberships),
+            sessions.clone(),
+            disk.log.clone(),
+        ),
+        memberships,
+        sessions,
+        shares: Shares::new(&partitions, &plane, feeds.clone()),
+        sinks: Sinks::new(&partitions, &plane),
+        subscriptions: Subscriptions::new(&partitions, &plane, feeds.clone()),
+        partitions,
+        control: plane.control.clone(),
+        control_plane: plane,
+        identity: Arc::clone(&disk.identity),
+        tls,
+        log: disk.log.clone(),
+        feeds,
+        is_formed: watch::Sender::new(false),
+        fatal,
+        stopped: CancellationToken::new(),
+    }));
+    let services = add_services(services, &cluster, &guard, events);
+    magpie_task::spawn(run(cluster.clone(), disk, listener, services));
     Ok((cluster, taken_events))
 }
 
@@ -308,252 +259,111 @@ async fn open_disk(config: &Arc<Config>) -> Result<OnDisk, StartError> {
         .map_err(|error| StartError::Disk(format!("opening the data directory failed: {error}")))?
 }
 
-impl Parts {
-    fn services(&self, cluster: &Cluster, guard: &Guard, registry: &Registry) -> Services {
-        let partitions = PartitionService {
-            groups: self.groups.clone(),
-            feeds: self.feeds.clone(),
-            control: self.control.clone(),
-            stop: self.stop.clone(),
-        };
-        let links = LinkService::new(
-            self.local.node,
-            self.control.clone(),
-            self.events.clone(),
-            cluster.clone(),
-            self.stop.clone(),
-        );
-        let sessions = SessionService {
-            cluster: cluster.clone(),
-        };
-        let partitions = proto::partitions_server::PartitionsServer::new(partitions)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let links = proto::links_server::LinksServer::new(links)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let sessions = proto::sessions_server::SessionsServer::new(sessions);
-        let backups = proto::backups_server::BackupsServer::new(BackupService(cluster.clone()));
-        let operators = serve_operators(cluster.clone());
-        let guarded = Services::new(registry.service(guard))
-            .add_service(InterceptedService::new(partitions, guard.members()))
-            .add_service(InterceptedService::new(links, guard.members()))
-            .add_service(InterceptedService::new(sessions, guard.members()))
-            .add_service(InterceptedService::new(backups, guard.members()))
-            .add_service(InterceptedService::new(operators, guard.members()));
-        let (formation, members) = self.control.services();
-        guarded.add_service(formation).add_service(members)
-    }
+/// Adds the services of `/proto/cluster.proto`.
+fn add_services(
+    services: Services,
+    cluster: &Cluster,
+    guard: &Guard,
+    events: mpsc::Sender<Event>,
+) -> Services {
+    let Partitions {
+        local,
+        groups,
+        stop,
+        ..
+    } = &cluster.partitions;
+    let partitions = PartitionService {
+        groups: groups.clone(),
+        feeds: cluster.feeds.clone(),
+        control: cluster.control.clone(),
+        members: cluster.members.clone(),
+        stop: stop.clone(),
+    };
+    let links = LinkService {
+        node: local.node,
+        control: cluster.control.clone(),
+        events,
+        forwarder: cluster.direct.clone(),
+        retained: cluster.retained.clone(),
+        taken: Arc::default(),
+        stop: stop.clone(),
+    };
+    let sessions = SessionService {
+        cluster: cluster.clone(),
+    };
+    let partitions = proto::partitions_server::PartitionsServer::new(partitions)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let links =
+        proto::links_server::LinksServer::new(links).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let sessions = proto::sessions_server::SessionsServer::new(sessions);
+    let backups = proto::backups_server::BackupsServer::new(BackupService(cluster.backups.clone()));
+    let operators = serve_operators(cluster.queries.clone());
+    services
+        .add_service(InterceptedService::new(partitions, guard.members()))
+        .add_service(InterceptedService::new(links, guard.members()))
+        .add_service(InterceptedService::new(sessions, guard.members()))
+        .add_service(InterceptedService::new(backups, guard.members()))
+        .add_service(InterceptedService::new(operators, guard.members()))
+}
 
-    /// Starts the streams, tails and read indexes, once the number of partitions is known.
-    fn form(&self, settings: &Settings, log: &Log) -> Formed {
-        let ended: Arc<dyn Fn() + Send + Sync> = {
-            let fatal = self.fatal.clone();
-            Arc::new(move || {
-                fatal.trip(Fatal::Down(
-                    "a partition declared this incarnation of the node down".to_owned(),
-                ))
-            })
-        };
-        let streams = StreamParts {
-            local: self.local,
-            groups: self.groups.clone(),
-            leaders: self.leaders.clone(),
-            channels: self.channels.clone(),
-            format: self.control.format().clone(),
-            queue_bytes: self.config.queue_bytes,
-            deadline: self.config.publish_deadline,
-            ended,
-            stop: self.stop.clone(),
-        };
-        let reads = ReadIndexParts {
-            node: self.local.node,
-            groups: self.groups.clone(),
-            leaders: self.leaders.clone(),
-            channels: self.channels.clone(),
-            deadline: self.config.publish_deadline,
-            stop: self.stop.clone(),
-        };
-        let partitions = || (0..settings.partitions).map(PartitionId);
-        let streams: Vec<Stream> = partitions()
-            .map(|partition| Stream::start(partition, streams.clone()))
-            .collect();
-        self.control.lead_through(streams.clone());
-        let read_indexes: Vec<_> = partitions()
-            .map(|partition| ReadIndexes::start(partition, reads.clone()))
-            .collect();
-        magpie_task::spawn(read_index::judge_replicas(
-            self.groups.clone(),
-            read_indexes.clone(),
-            self.stop.clone(),
-        ));
-        let topic_memberships = Arc::new(TopicMemberships {
-            control: self.control.clone(),
-            groups: self.groups.clone(),
-            channels: self.channels.clone(),
-            streams: streams.clone(),
-            read_indexes: read_indexes.clone(),
-            events: self.events.clone(),
-            sent: self.sent.clone(),
-            partitions: settings.partitions,
-            limits: self.config.membership_limits(settings.partitions),
-            deadline: self.config.publish_deadline,
-            is_enabled_everywhere: false.into(),
-            notices: Default::default(),
-            stop: self.stop.clone(),
-        });
-        let (groups, stop) = (&self.groups, &self.stop);
-        groups.lead(stop, Arc::clone(&topic_memberships), TopicMemberships::lead);
-        let context = (self.control.clone(), streams.clone().into());
-        groups.lead(stop, context, denied::lead);
-        let newest = streams.iter().zip(&read_indexes);
-        let tails: Vec<_> = partitions().map(|partition| self.tail(partition)).collect();
-        Formed {
-            newest: newest
-                .map(|(stream, index)| WriteBehind::new(stream.clone(), index.clone(), log.clone()))
-                .collect(),
-            read_indexes,
-            barrier: TailBarrier {
-                control: self.control.clone(),
-                channels: self.channels.clone(),
-                passed: tails.iter().map(|tail| tail.passed.clone()).collect(),
-                timeout: AdaptiveTimeout::default(),
-            },
-            tails,
-            topic_memberships,
-            takeover: Takeover::new(TakeoverParts {
-                local: self.local,
-                streams: streams.clone(),
-                control: self.control.clone(),
-                groups: self.groups.clone(),
-                leaders: self.leaders.clone(),
-                channels: self.channels.clone(),
-                events: self.events.clone(),
-                sent: self.sent.clone(),
-                deadline: self.config.publish_deadline,
-                user_sessions_max: self.config.user_sessions_max,
-                stop: self.stop.clone(),
-            }),
-            streams,
-        }
+/// Starts the data path, once the number of partitions is known.
+fn form(cluster: &Features, settings: &Settings) {
+    let Features {
+        partitions,
+        control,
+        access,
+        ..
+    } = cluster;
+    for ignored in partitions.config.ignored(settings) {
+        tracing::warn!("{ignored}");
     }
-
-    fn shares(&self, partitions: u16) -> ShareParts {
-        ShareParts {
-            groups: self.groups.clone(),
-            feeds: self.feeds.clone(),
-            control: self.control.clone(),
-            window: self.config.share_window,
-            partitions,
-        }
-    }
-
-    fn outbox(&self, cluster: &Cluster) -> OutboxParts {
-        OutboxParts {
-            node: self.local.node,
-            groups: self.groups.clone(),
-            leaders: self.leaders.clone(),
-            channels: self.channels.clone(),
-            sent: self.sent.clone(),
-            pause: cluster.inner.backup.pause.clone(),
-            forwarder: cluster.inner.forwarder.clone(),
-            barrier: cluster.parts().barrier.clone(),
-            events: self.events.clone(),
-            stop: self.stop.clone(),
-        }
-    }
-
-    fn tail(&self, partition: PartitionId) -> TailSlot {
-        let (sender, passed) = watch::channel(0);
-        let parts = TailParts {
-            partition,
-            local: self.local,
-            groups: self.groups.clone(),
-            leaders: self.leaders.clone(),
-            channels: self.channels.clone(),
-            feeds: self.feeds.clone(),
-            interest: self.interest.clone(),
-            stop: self.stop.clone(),
-        };
-        TailSlot {
-            parts: Mutex::new(Some((parts, sender))),
-            passed,
-        }
-    }
+    partitions.form(
+        settings.partitions,
+        control.format().clone(),
+        cluster.fatal.clone(),
+    );
+    cluster.subscriptions.form(&cluster.control_plane);
+    cluster.retained.form(&cluster.health, &cluster.log);
+    cluster.shares.form();
+    cluster
+        .sessions
+        .form(access, &cluster.feeds, &cluster.subscriptions);
+    cluster.memberships.form();
+    cluster.scheduler.form();
+    magpie_task::spawn(push::run(
+        partitions.clone(),
+        control.clone(),
+        access.clone(),
+        cluster.history.clone(),
+    ));
+    cluster.is_formed.send_replace(true);
 }
 
 /// Serves other nodes, starts the data path once the cluster has formed, follows the control state, and shuts down in order.
-async fn run(
-    cluster: Cluster,
-    parts: Parts,
-    disk: OnDisk,
-    listener: TcpListener,
-    services: Services,
-) {
-    let stop = parts.stop.clone();
+async fn run(cluster: Cluster, disk: OnDisk, listener: TcpListener, services: Services) {
+    let Partitions { groups, stop, .. } = &cluster.partitions;
     let served = magpie_task::spawn(magpie_rpc::serve(
         listener,
-        cluster.inner.tls.clone(),
+        cluster.tls.clone(),
         services,
         stop.clone().cancelled_owned(),
     ));
-    let retention = Retention {
-        config: Arc::clone(&parts.config),
-        groups: parts.groups.clone(),
-        control: parts.control.clone(),
-        trims: Arc::default(),
-    };
-    magpie_task::spawn(retention.run(stop.clone()));
-    let history = HistoryTasks {
-        config: Arc::clone(&parts.config),
-        groups: parts.groups.clone(),
-        control: parts.control.clone(),
-        rewrites: Arc::new(tokio::sync::Semaphore::new(1)),
-        clock: Arc::default(),
-    };
-    let eraser = Eraser {
-        config: Arc::clone(&parts.config),
-        groups: parts.groups.clone(),
-        control: parts.control.clone(),
-        rewrites: Arc::clone(&history.rewrites),
-    };
-    magpie_task::spawn(history.run(stop.clone()));
-    magpie_task::spawn(eraser.run(stop.clone()));
-    let (groups, control) = (&parts.groups, &parts.control);
-    magpie_task::spawn(Sinks::run(groups.clone(), control.clone(), stop.clone()));
-    groups.lead(&stop, control.clone(), expiry::lead);
-    groups.lead(&stop, (), clock::keep_time);
+    cluster.queued.start();
+    cluster.history.start(cluster.health.clone());
+    magpie_task::spawn(cluster.erasures.clone().run());
+    cluster.sinks.start();
+    groups.lead(stop, (), clock::keep_time);
     let follow = async {
-        let mut settings = parts.control.settings();
+        let mut settings = cluster.control.settings();
         if let Ok(known) = settings.wait_for(Option::is_some).await
             && let Some(known) = &*known
         {
-            for ignored in parts.config.ignored(known) {
-                tracing::warn!("{ignored}");
-            }
-            let shares = Arc::new(parts.shares(known.partitions));
-            groups.lead(&stop, Arc::clone(&shares), share::lead);
-            groups.lead(&stop, Arc::clone(&shares), queued_events::lead);
-            magpie_task::spawn(push::run(shares, Arc::clone(&parts.config), stop.clone()));
-            // Cannot fail: this is the only place that sets it.
-            let _ = cluster
-                .inner
-                .formed
-                .set(parts.form(known, &cluster.inner.log));
-            let outbox = Arc::new(parts.outbox(&cluster));
-            groups.lead(&stop, Arc::clone(&outbox), outbox::lead);
-            let scheduler = Scheduler {
-                control: control.clone(),
-                streams: cluster.parts().streams.clone(),
-                memberships: Arc::clone(&cluster.parts().topic_memberships),
-                outbox,
-                log: cluster.inner.log.clone(),
-            };
-            groups.lead(&stop, Arc::new(scheduler), Scheduler::lead);
-            cluster.inner.is_formed.send_replace(true);
+            form(&cluster, known);
         }
         tokio::join!(
-            follow_control(&cluster, &parts),
-            cluster.spread_erasure_batches(),
-            cluster.erase_expired_messages()
+            cluster.direct.follow_control(),
+            cluster.erasures.spread_erasure_batches(),
+            cluster.erasures.erase_expired_messages()
         );
     };
     tokio::select! {
@@ -561,10 +371,10 @@ async fn run(
         () = follow => {}
         () = keep_reserves(&disk) => {}
     }
-    for (_, group) in parts.groups.partitions() {
+    for (_, group) in groups.partitions() {
         group.stop().await;
     }
-    if let Some(control) = parts.groups.control() {
+    if let Some(control) = groups.control() {
         control.stop().await;
     }
     // Aborts calls that are still waiting after the grace period. Their callers retry on another node.
@@ -572,13 +382,12 @@ async fn run(
     match tokio::time::timeout(SERVED_WITHIN, served).await {
         Ok(Ok(Ok(()))) => {}
         Err(_) => abort.abort(),
-        Ok(failed) => parts.fatal.trip(Fatal::Disk(format!(
+        Ok(failed) => cluster.fatal.trip(Fatal::Disk(format!(
             "the listener for other nodes failed: {failed:?}"
         ))),
     }
-    drop(parts);
     drop(disk);
-    cluster.inner.stopped.cancel();
+    cluster.stopped.cancel();
 }
 
 /// Periodically takes back the disk space that is reserved for small files and for payload files. Never returns.
@@ -592,55 +401,5 @@ async fn keep_reserves(disk: &OnDisk) {
             payloads.keep_reserve();
         })
         .await;
-    }
-}
-
-/// Follows the control state: updates the direct filters, and drops the links to nodes that are down or removed.
-async fn follow_control(cluster: &Cluster, parts: &Parts) {
-    let mut applied = parts.control.applied();
-    loop {
-        applied.mark_unchanged();
-        let (direct, gone) = parts.control.state(|state| {
-            let linked: Vec<_> = cluster
-                .inner
-                .links
-                .depths()
-                .into_iter()
-                .map(|(node, _)| node)
-                .collect();
-            let gone = linked.into_iter().filter(|node| {
-                state
-                    .members()
-                    .get(node)
-                    .is_none_or(|member| member.state == magpie_state::control::MemberState::Down)
-            });
-            (
-                state.settings().direct_filters.clone(),
-                gone.collect::<Vec<_>>(),
-            )
-        });
-        cluster.inner.direct.lock().follow(direct);
-        gone.into_iter()
-            .for_each(|node| cluster.inner.links.forget(node));
-        if applied.changed().await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    }
-}
-
-impl DirectFilters {
-    fn follow(&mut self, texts: Vec<String>) {
-        if texts == self.texts {
-            return;
-        }
-        let mut filters = magpie_router::FilterMap::new();
-        for filter in texts
-            .iter()
-            .filter_map(|text| TopicFilter::try_from(text.as_str()).ok())
-        {
-            // The list is short, and was validated when it was set.
-            let _ = filters.insert(&filter, ());
-        }
-        *self = Self { texts, filters };
     }
 }

@@ -122,7 +122,7 @@ impl Node {
             .send_modify(|it| it.cluster = Some(cluster.clone()));
         let status = self.channels.status.clone();
         self.tasks
-            .spawn(report_readiness(cluster.readiness(), status));
+            .spawn(report_readiness(cluster.health.readiness(), status));
 
         let result = tokio::select! {
             () = cluster.formed() => self.run_broker(&cluster, events).await,
@@ -243,7 +243,7 @@ async fn serve(
         }
         server.undrain_asked().await;
         info!("the operator ends the drain of this node");
-        cluster.undrain();
+        cluster.health.undrain();
     }
 }
 
@@ -262,7 +262,7 @@ async fn listen_when_ready(
     server: &Server,
     addresses: &watch::Sender<Option<Addresses>>,
 ) -> Error {
-    let mut readiness = cluster.readiness();
+    let mut readiness = cluster.health.readiness();
     while readiness
         .wait_for(|it| *it == Readiness::Ready)
         .await
@@ -284,11 +284,14 @@ async fn listen_when_ready(
 
 /// Fails the readiness check, transfers all leaderships and disconnects all clients, so that the node can stop without an outage.
 async fn drain(broker: &Broker, cluster: &Cluster) {
-    cluster.hand_over(HAND_OVER_DEADLINE).await;
+    cluster.health.hand_over(HAND_OVER_DEADLINE).await;
     let clients = u32::try_from(broker.totals().clients).unwrap_or(u32::MAX);
     let paced = Duration::from_secs_f64(f64::from(clients) / CLIENTS_PER_SECOND);
     broker.drain(paced.min(CLIENTS_DEADLINE)).await;
-    if timeout(DETACH_DEADLINE, cluster.detached()).await.is_err() {
+    if timeout(DETACH_DEADLINE, cluster.sessions.detached())
+        .await
+        .is_err()
+    {
         warn!(
             "some sessions were not handed over in time; they resume from their state of a second earlier"
         );

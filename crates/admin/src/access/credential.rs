@@ -122,7 +122,7 @@ impl Credential {
         };
         let hash = ApiKey::hash_of(&self.offered);
         let find = || {
-            let policy = Arc::clone(&cluster.policy().borrow());
+            let policy = Arc::clone(&cluster.access.policy().borrow());
             let mut keys = policy.tables().api_keys();
             keys.find(|key| key.hash == hash).cloned()
         };
@@ -132,7 +132,7 @@ impl Credential {
             true => RECHECK_EVERY,
             false => CONFIRM_WITHIN,
         };
-        let confirmed = timeout(within, cluster.confirm_policy(age_max)).await;
+        let confirmed = timeout(within, cluster.access.confirm_policy(age_max)).await;
         match (find(), confirmed.is_ok()) {
             (Some(key), true) => Ok(key),
             (Some(key), false) if self.is_diagnostic => Ok(key),

@@ -23,10 +23,10 @@ pub(crate) async fn of_sinks(cluster: &Cluster, status: &Status) -> Vec<Alarm> {
     {
         return Vec::new();
     }
-    let reports = tokio::time::timeout(REPORTS_WITHIN, cluster.sink_status()).await;
+    let reports = tokio::time::timeout(REPORTS_WITHIN, cluster.sinks.status()).await;
     let reports = reports.unwrap_or_default();
     let of = |sink: &Sink| of_sink(sink, reports.iter().find(|it| it.sink.id == sink.id));
-    cluster.sinks().iter().flat_map(of).collect()
+    cluster.sinks.all().iter().flat_map(of).collect()
 }
 
 fn of_sink(sink: &Sink, report: Option<&SinkStatus>) -> Vec<Alarm> {

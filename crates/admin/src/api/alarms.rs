@@ -54,21 +54,21 @@ impl PeerQuery for AlarmsQuery {
             wall_ms() / 1000,
         );
         alarms.extend(of_sinks(state.cluster()?, &status).await);
-        let policy = state.cluster()?.policy().borrow().clone();
+        let policy = state.cluster()?.access.policy().borrow().clone();
         alarms.extend(
             policy
                 .tables()
                 .api_keys()
                 .filter_map(|key| of_api_key(key, wall_ms())),
         );
-        if state.cluster()?.has_overdue_erasures() {
+        if state.cluster()?.erasures.has_overdue() {
             alarms.push(Alarm {
                 severity: Severity::Warning,
                 node: None,
                 text: "Erased messages are still on a disk after cluster.erase_within: magpie ctl erasure status names the nodes. Start a node that is down or remove it, and free up disk space".to_owned(),
             });
         }
-        alarms.extend(state.cluster()?.disk_shortfall().map(|text| Alarm {
+        alarms.extend(state.cluster()?.disk.disk_shortfall().map(|text| Alarm {
             severity: Severity::Warning,
             node: Some(status.node_name.clone()),
             text,

@@ -143,7 +143,7 @@ async fn add(
     let key = new.check(&secret)?;
     let stored = ApiKey::from(&key);
     let cluster = state.formed_cluster()?;
-    cluster.change_access(Change::AddApiKey { key }).await?;
+    cluster.access.change(Change::AddApiKey { key }).await?;
     let details =
         json!({ "scope": stored.scope, "topics": stored.topics, "expires_ms": stored.expires_ms });
     let parts = (
@@ -164,7 +164,7 @@ async fn remove(
 ) -> Result<StatusCode, ApiError> {
     let absent = ApiError::not_found(format!("there is no API key \"{name}\""));
     let cluster = state.formed_cluster()?;
-    match cluster.change_access(Change::RemoveApiKey { name }).await {
+    match cluster.access.change(Change::RemoveApiKey { name }).await {
         // An older data format has no keys.
         Ok(Changed::Absent) | Err(magpie_cluster::Error::TooNew(_)) => Err(absent),
         removed => Ok(removed.map(|_| StatusCode::NO_CONTENT)?),

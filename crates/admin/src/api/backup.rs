@@ -130,14 +130,19 @@ async fn take(
     OptionalBody(new): OptionalBody<NewBackup>,
 ) -> Result<Response, ApiError> {
     let base = new.base.map(BaseBackup::check).transpose()?;
-    let backup = state.formed_cluster()?.backup().await.map_err(|error| {
-        let status = match error {
-            BackupError::Busy(_) => StatusCode::CONFLICT,
-            BackupError::Disk(_) => StatusCode::INSUFFICIENT_STORAGE,
-            _ => StatusCode::SERVICE_UNAVAILABLE,
-        };
-        ApiError::new(status, error.to_string())
-    })?;
+    let backup = state
+        .formed_cluster()?
+        .backups
+        .begin()
+        .await
+        .map_err(|error| {
+            let status = match error {
+                BackupError::Busy(_) => StatusCode::CONFLICT,
+                BackupError::Disk(_) => StatusCode::INSUFFICIENT_STORAGE,
+                _ => StatusCode::SERVICE_UNAVAILABLE,
+            };
+            ApiError::new(status, error.to_string())
+        })?;
     let backup = backup
         .omitting_history(query.history == Some(false))
         .continuing(base);
@@ -166,7 +171,7 @@ async fn last(State(state): State<SharedState>) -> Result<Json<LastBackup>, ApiE
     let cluster = state.formed_cluster()?;
     Ok(Json(LastBackup {
         cluster_id: cluster.status().cluster_id.unwrap_or_default(),
-        started_ms: cluster.backup_status().last_ms,
+        started_ms: cluster.backups.status().last_ms,
     }))
 }
 
@@ -179,6 +184,6 @@ async fn record(
     if started_ms > now_ms + CLOCK_SKEW_MS_MAX {
         return Err(ApiError::bad_request(&"started_ms is in the future").field("started_ms"));
     }
-    state.formed_cluster()?.record_backup(started_ms).await?;
+    state.formed_cluster()?.backups.record(started_ms).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -99,7 +99,7 @@ async fn list(
         after: after.transpose()?.unwrap_or_default(),
         limit: page::limit(params.limit, 1000),
     };
-    let page = cluster.scheduled(&query).await?;
+    let page = cluster.scheduler.list(&query).await?;
     let messages = page
         .messages
         .iter()
@@ -137,7 +137,7 @@ async fn cancel(
     let id = id
         .parse::<MessageId>()
         .map_err(|error| ApiError::bad_request(&error).field("id"))?;
-    match state.formed_cluster()?.cancel_scheduled(id).await? {
+    match state.formed_cluster()?.scheduler.cancel(id).await? {
         true => Ok(StatusCode::NO_CONTENT),
         false => Err(ApiError::not_found(
             "no scheduled message has this id: it may have been published or cancelled",

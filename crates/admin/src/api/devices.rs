@@ -123,7 +123,10 @@ impl PeerQuery for UserSessionsQuery {
         let after = self.after.as_deref().map(client_id).transpose()?;
         let limit = self.limit.min(LIMIT_MAX + 1);
         let cluster = state.formed_cluster()?;
-        let owned = cluster.owned_sessions(&partitions, &self.user, after.as_ref(), limit);
+        let owned =
+            cluster
+                .inspector
+                .owned_sessions(&partitions, &self.user, after.as_ref(), limit);
         Ok(owned.await?.into_iter().map(Session::from).collect())
     }
 }
@@ -295,8 +298,8 @@ async fn last_seen(cluster: &Cluster, clients: Vec<String>) -> HashMap<String, u
 
 async fn waiting(cluster: &Cluster, client: &str) -> Option<WaitingMessages> {
     let client = ClientId(Text::try_from(client).ok()?);
-    let session = cluster.session(&client).await.ok()??;
-    cluster.waiting(&session).await.ok()
+    let session = cluster.inspector.session(&client).await.ok()??;
+    cluster.inspector.waiting(&session).await.ok()
 }
 
 impl From<SessionSummary> for Session {

@@ -114,9 +114,11 @@ impl PeerQuery for UserRetainedQuery {
 
     async fn answer(self, state: &state::State) -> Result<Vec<String>, ApiError> {
         let partitions: Vec<_> = self.partitions.into_iter().map(PartitionId).collect();
-        let topics = state
-            .formed_cluster()?
-            .owned_retained(&partitions, &self.user, RETAINED);
+        let topics =
+            state
+                .formed_cluster()?
+                .inspector
+                .owned_retained(&partitions, &self.user, RETAINED);
         let topics = topics.await?.into_iter();
         Ok(topics.map(|topic| topic.as_str().to_owned()).collect())
     }
@@ -129,7 +131,7 @@ async fn erase(
 ) -> Result<(Extension<Details>, Json<Erased>), ApiError> {
     let (cluster, Params { messages, wait }) = (state.formed_cluster()?, params);
     if messages {
-        cluster.check_erasure_format()?;
+        cluster.erasures.check_format()?;
     } else if wait {
         return Err(ApiError::bad_request(&"wait needs messages=true").field("wait"));
     }
@@ -161,6 +163,7 @@ async fn erase_all(state: SharedState, user: String, params: Params) -> Result<E
             // Another user may have taken the client id since.
             state
                 .formed_cluster()?
+                .inspector
                 .end_session(&client_id(&client)?, Some(&user))
                 .await
                 .map_err(ApiError::from)
@@ -180,7 +183,7 @@ async fn erase_all(state: SharedState, user: String, params: Params) -> Result<E
     let retained = clear_retained(&state, &user).await?;
     let (cluster, mut messages) = (state.formed_cluster()?, None);
     if let Ok(user) = Text::try_from(user.as_str()) {
-        cluster.cancel_scheduled_of(&user).await?;
+        cluster.scheduler.cancel_all_of(&user).await?;
     }
     if params.messages {
         let sender = Text::try_from(user.as_str());
@@ -207,7 +210,8 @@ async fn clear_retained(state: &SharedState, user: &str) -> Result<usize, ApiErr
     };
     // Those of QoS 0 may be on their way.
     cluster
-        .settle_retained(&[TopicFilter::from_static("#")])
+        .retained
+        .settle(&[TopicFilter::from_static("#")])
         .await;
     let (mut cleared, mut has_waited) = (0, false);
     loop {
@@ -236,7 +240,7 @@ async fn clear_retained(state: &SharedState, user: &str) -> Result<usize, ApiErr
         }
         let clearing = topics
             .iter()
-            .map(|topic| cluster.erase_retained(topic, &owner));
+            .map(|topic| cluster.retained.erase(topic, &owner));
         let clearing = stream::iter(clearing.collect::<Vec<_>>()).buffer_unordered(ENDING);
         let done: Vec<_> = clearing.collect().await;
         for is_erased in done {

@@ -170,7 +170,8 @@ async fn list(
         })
     });
     let page = cluster
-        .erasure_record(cursor.transpose()?.unwrap_or_default())
+        .erasures
+        .record(cursor.transpose()?.unwrap_or_default())
         .await?;
     let erasures = page
         .erasures

@@ -150,7 +150,7 @@ pub(super) async fn erase_messages(
 ) -> Result<ErasedMessages, ApiError> {
     // In a task of its own, so that all nodes learn of it even if the caller disconnects.
     let owned = cluster.clone();
-    let erased = tokio::spawn(async move { owned.erase(erasure).await }).await;
+    let erased = tokio::spawn(async move { owned.erasures.erase(erasure).await }).await;
     erased.map_err(|error| ApiError::unavailable(&error))??;
     if wait {
         flush(cluster)
@@ -159,13 +159,13 @@ pub(super) async fn erase_messages(
     }
     Ok(ErasedMessages {
         on_disk: !wait,
-        within_s: cluster.erase_within().as_secs(),
+        within_s: cluster.erasures.erase_within().as_secs(),
     })
 }
 
 /// Removes everything that is erased or deleted from the disks, and waits for that.
 async fn flush(cluster: &Cluster) -> Result<(), ApiError> {
-    let left = status(cluster, cluster.flush_erasures(FLUSH_WITHIN).await?);
+    let left = status(cluster, cluster.erasures.flush(FLUSH_WITHIN).await?);
     let why = match (&left.partitions[..], &left.waiting_for[..]) {
         ([], _) => return Ok(()),
         (_, []) => "the removal from the disks is not finished, and continues: follow it with `magpie ctl erasure status`".to_owned(),
@@ -184,7 +184,7 @@ async fn flush_all(State(state): State<SharedState>) -> Result<Json<ErasureStatu
 
 async fn show(State(state): State<SharedState>) -> Result<Json<ErasureStatus>, ApiError> {
     let cluster = state.formed_cluster()?;
-    Ok(Json(status(cluster, cluster.pending_erasures().await?)))
+    Ok(Json(status(cluster, cluster.erasures.pending().await?)))
 }
 
 fn status(cluster: &Cluster, pending: Vec<PendingErasures>) -> ErasureStatus {
@@ -195,7 +195,7 @@ fn status(cluster: &Cluster, pending: Vec<PendingErasures>) -> ErasureStatus {
     ErasureStatus {
         pending: pending.iter().map(|it| it.count).sum(),
         overdue: pending.iter().any(|it| it.is_overdue),
-        within_s: cluster.erase_within().as_secs(),
+        within_s: cluster.erasures.erase_within().as_secs(),
         waiting_for: nodes.into_iter().collect(),
         partitions: Vec::from_iter(pending.into_iter().map(|it| PartitionErasures {
             partition: it.partition.0,

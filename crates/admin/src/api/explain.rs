@@ -82,8 +82,8 @@ async fn explain(
     }
     let mut answer = by_rules(&policy, &subject, action, &filter);
     let cluster = state.cluster()?;
-    if let (Some(user), true) = (&subject.username, cluster.uses_topic_memberships()) {
-        let (_, all) = cluster.memberships_of_user(user, "", u32::MAX).await?;
+    if let (Some(user), true) = (&subject.username, cluster.memberships.are_used()) {
+        let (_, all) = cluster.memberships.of_user(user, "", u32::MAX).await?;
         // The topic as it was given, because no membership covers a shared subscription.
         any_covering(
             &all,

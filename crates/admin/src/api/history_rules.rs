@@ -98,8 +98,8 @@ struct HistoryLimits {
 
 async fn list(State(state): State<SharedState>) -> Result<Json<HistoryRuleList>, ApiError> {
     let cluster = state.current_cluster().await?;
-    let usage = cluster.history_usage().await.unwrap_or_default();
-    let stored = cluster.history_rules();
+    let usage = cluster.history.usage().await.unwrap_or_default();
+    let stored = cluster.history.rules();
     let with_usage = |rule: &magpie_state::HistoryRule| {
         let usage = usage.iter().find(|it| it.rule.id == rule.id);
         HistoryRule {
@@ -135,7 +135,7 @@ async fn set(
         edit_within_s,
         now_ms: wall_ms(),
     };
-    cluster.change_history(change).await?;
+    cluster.history.change(change).await?;
     let rule = find(cluster, &filter)
         .ok_or_else(|| ApiError::new(StatusCode::CONFLICT, "another request removed the rule"))?;
     let details =
@@ -153,7 +153,7 @@ async fn remove(
         return Err(ApiError::not_found(what));
     }
     let change = HistoryChange::Remove { filter };
-    cluster.change_history(change).await?;
+    cluster.history.change(change).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -180,13 +180,13 @@ impl HistoryLimits {
 }
 
 fn find(cluster: &Cluster, filter: &str) -> Option<magpie_state::HistoryRule> {
-    let mut rules = cluster.history_rules().into_iter();
+    let mut rules = cluster.history.rules().into_iter();
     rules.find(|rule| rule.filter.as_str() == filter)
 }
 
 fn describe(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryRule {
     let mut warnings = bypass_warnings(cluster, &rule.filter);
-    let others = cluster.history_rules().into_iter();
+    let others = cluster.history.rules().into_iter();
     let others = others.filter(|it| it.id != rule.id && it.filter.overlaps(&rule.filter));
     warnings.extend(others.map(|other| {
         format!(
@@ -218,7 +218,7 @@ fn describe(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryRule 
 
 /// Says so if history and sinks could fill this node's disk, which queued messages need too.
 pub(super) fn disk_warning(cluster: &Cluster) -> Option<String> {
-    let gib = cluster.history_disk_shortfall()?.div_ceil(1 << 30);
+    let gib = cluster.history.disk_shortfall()?.div_ceil(1 << 30);
     let node = cluster.name_of(cluster.node_id());
     Some(format!(
         "the budgets of all history rules and sinks need {gib} GiB more than the disk of {node} has free, and a full disk refuses publishes; lower them, or add space"
@@ -231,7 +231,7 @@ pub(super) async fn gap_warnings(
     filters: &[String],
     from_ms: u64,
 ) -> Vec<String> {
-    let Ok(usage) = cluster.history_usage().await else {
+    let Ok(usage) = cluster.history.usage().await else {
         return vec!["a partition does not report whether its history is complete; check magpie ctl history list".to_owned()];
     };
     let filters: Vec<_> = filters
@@ -285,7 +285,7 @@ pub(super) fn bypass_warnings(cluster: &Cluster, filter: &TopicFilter) -> Vec<St
         let what = "$SYS messages are not stored in the log, so this filter has no effect";
         return vec![what.to_owned()];
     }
-    let direct = cluster.direct_filters().into_iter();
+    let direct = cluster.direct.filters().into_iter();
     let warning = |direct: TopicFilter| {
         format!(
             "messages to \"{}\" use the direct class (direct_filters) and are not stored in the log, so they are left out",

@@ -281,7 +281,7 @@ async fn apply(
     changes: &[MembershipChange],
 ) -> Result<MembershipReport, ApiError> {
     let cluster = state.formed_cluster()?;
-    let outcomes = cluster.change_memberships(changes, CONFIRMED_WITHIN).await;
+    let outcomes = cluster.memberships.change(changes, CONFIRMED_WITHIN).await;
     let outcomes = outcomes.map_err(|error| match error {
         magpie_cluster::Error::Refused(_) | magpie_cluster::Error::TooNew(_) => error.into(),
         error => {
@@ -343,10 +343,10 @@ pub(super) async fn remove_all(cluster: &Cluster, user: &str) -> Result<usize, A
     let Ok(user) = Text::try_from(user) else {
         return Ok(0);
     };
-    if !cluster.uses_topic_memberships() {
+    if !cluster.memberships.are_used() {
         return Ok(0);
     }
-    let (_, all) = cluster.memberships_of_user(&user, "", u32::MAX).await?;
+    let (_, all) = cluster.memberships.of_user(&user, "", u32::MAX).await?;
     for some in all.chunks(MEMBERSHIPS_MAX) {
         let changes = some.iter().map(|it| MembershipChange {
             user: user.clone(),
@@ -355,7 +355,8 @@ pub(super) async fn remove_all(cluster: &Cluster, user: &str) -> Result<usize, A
         });
         let changes: Vec<_> = changes.collect();
         cluster
-            .change_memberships(&changes, CONFIRMED_WITHIN)
+            .memberships
+            .change(&changes, CONFIRMED_WITHIN)
             .await?;
         metrics::counter!("magpie_membership_changes_total").increment(changes.len() as u64);
     }

@@ -134,7 +134,7 @@ async fn list(State(state): State<SharedState>) -> Result<Json<NodeList>, ApiErr
 }
 
 pub(super) fn with_loads(cluster: &Cluster, members: Vec<MemberStatus>) -> Vec<Node> {
-    let loads = cluster.loads();
+    let loads = cluster.loads.all();
     let node = |member: MemberStatus| Node {
         load: loads
             .iter()
@@ -190,7 +190,10 @@ async fn remove(
         );
         return Err(ApiError::new(StatusCode::CONFLICT, what));
     }
-    cluster.remove_member(id_of(&member)?, force).await?;
+    cluster
+        .removal
+        .remove_member(id_of(&member)?, force)
+        .await?;
     let details = Details(json!({ "force": force }));
     Ok((Extension(details), StatusCode::NO_CONTENT))
 }

@@ -197,7 +197,7 @@ async fn publish(
     body: RawBody,
 ) -> Result<Response, ApiError> {
     let node = state.node()?;
-    if node.cluster().is_split_off() {
+    if node.cluster().health.is_split_off() {
         let why = "a seed of this node belongs to another cluster; /readyz says how to resolve it";
         return Err(ApiError::unavailable(&why));
     }
@@ -416,7 +416,7 @@ impl NewMessage {
             stamp: None,
             sender,
         };
-        if cluster.edit_window_s(&message).is_some() {
+        if cluster.history.edit_window_s(&message).is_some() {
             identity
                 .require(Backend, "an edit or a delete")
                 .map_err(|error| error.field(field.unwrap_or("user_properties")))?;

@@ -124,9 +124,11 @@ impl PeerQuery for OfflineReceiversQuery {
         let (topic, after) = (topic_name(&self.topic)?, after.transpose()?);
         let partitions: Vec<_> = self.partitions.into_iter().map(PartitionId).collect();
         let limit = self.limit.min(LIMIT_MAX + 1);
-        let away = state
-            .formed_cluster()?
-            .away_receivers(&partitions, &topic, after, limit);
+        let away =
+            state
+                .formed_cluster()?
+                .inspector
+                .away_receivers(&partitions, &topic, after, limit);
         let away = away.await?.into_iter();
         let found = away.map(|it| ((it.client.to_string(), it.filter), it.qos as u8));
         Ok(found.collect())

@@ -109,7 +109,8 @@ async fn list(
     let after = page.after.as_deref().map(topic_name).transpose();
     let after = after.map_err(|error| error.field("after"))?;
     let (items, has_more) = cluster
-        .retained_list(&filter, after.as_ref(), limit)
+        .retained
+        .list(&filter, after.as_ref(), limit)
         .await?;
     let next = has_more
         .then(|| items.last().map(|item| item.message.topic.to_string()))
@@ -126,7 +127,7 @@ async fn show(
 ) -> Result<Json<RetainedDetails>, ApiError> {
     let cluster = state.formed_cluster()?;
     let filter = exact(&topic)?;
-    let (items, _) = cluster.retained_list(&filter, None, 1).await?;
+    let (items, _) = cluster.retained.list(&filter, None, 1).await?;
     let item = items.first().ok_or_else(|| absent(&topic))?;
     let payload = &item.message.payload;
     let shown = &payload[..payload.len().min(PREVIEW_BYTES)];
@@ -144,15 +145,15 @@ async fn clear(
 ) -> Result<StatusCode, ApiError> {
     let cluster = state.formed_cluster()?;
     let (filter, name) = (exact(&topic)?, topic_name(&topic)?);
-    let (items, _) = cluster.retained_list(&filter, None, 1).await?;
+    let (items, _) = cluster.retained.list(&filter, None, 1).await?;
     if items.is_empty() {
         let partition = cluster.partition_of(&name);
-        let page = cluster.retained(partition, &filter, 0, None).await?;
+        let page = cluster.retained.page(partition, &filter, 0, None).await?;
         if !page.has_expired {
             return Err(absent(&topic));
         }
     }
-    cluster.clear_retained(&name).await?;
+    cluster.retained.clear(&name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -141,7 +141,7 @@ async fn list(
     let cluster = state.formed_cluster()?;
     let limit = page.limit();
     let after = page.after.as_deref().map(client_id).transpose()?;
-    let sessions = cluster.sessions(after.as_ref(), limit).await?;
+    let sessions = cluster.inspector.sessions(after.as_ref(), limit).await?;
     let next = (sessions.len() == limit)
         .then(|| sessions.last().map(|session| session.client.to_string()))
         .flatten();
@@ -161,7 +161,7 @@ async fn show(
 ) -> Result<Json<SessionDetails>, ApiError> {
     let cluster = state.formed_cluster()?;
     let client = client_id(&id)?;
-    let session = cluster.session(&client).await?;
+    let session = cluster.inspector.session(&client).await?;
     let session = session.ok_or_else(|| absent(&id))?;
     SessionDetails::of(cluster, id, &session).await.map(Json)
 }
@@ -171,7 +171,11 @@ async fn end(
     Path(id): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     let cluster = state.formed_cluster()?;
-    match cluster.end_session(&client_id(&id)?, None).await? {
+    match cluster
+        .inspector
+        .end_session(&client_id(&id)?, None)
+        .await?
+    {
         true => Ok(StatusCode::NO_CONTENT),
         false => Err(absent(&id)),
     }
@@ -198,7 +202,7 @@ impl SessionDetails {
         client: String,
         session: &StoredSession,
     ) -> Result<Self, ApiError> {
-        let waiting = cluster.waiting(session).await?;
+        let waiting = cluster.inspector.waiting(session).await?;
         let (epoch, node) = attached(session.attached, &cluster.status().members);
         let subscriptions = session.subscriptions.iter().map(Subscription::from);
         let cursors = session.cursors.iter().map(|cursor| Cursor {

@@ -221,11 +221,11 @@ async fn add(
     };
     let cluster = state.current_cluster().await?;
     let refusal = |error| refusal(&name, error);
-    cluster.check_sink(&new).map_err(refusal)?;
+    cluster.sinks.check(&new).map_err(refusal)?;
     if settings.probe != Some(false) {
         probe(cluster, &name, &new.destination).await?;
     }
-    cluster.add_sink(new).await.map_err(refusal)?;
+    cluster.sinks.add(new).await.map_err(refusal)?;
     let (details, mut sink) = changed(cluster, &name, &settings).await?;
     if let SinkStart::History { from_ms } = settings.start()? {
         let gaps = gap_warnings(cluster, &sink.filters, from_ms).await;
@@ -242,11 +242,14 @@ async fn set(
     settings.check_changeable()?;
     let cluster = state.current_cluster().await?;
     let refusal = |error| refusal(&name, error);
-    let known = cluster.sink_destination(&name);
+    let known = cluster.sinks.destination(&name);
     let known = known.ok_or_else(|| refusal(SinkError::NotFound))?;
     let destination = Some(settings.applied_to(known.clone())?).filter(|it| *it != known);
     if let Some(destination) = &destination {
-        cluster.check_destination(destination).map_err(refusal)?;
+        cluster
+            .sinks
+            .check_destination(destination)
+            .map_err(refusal)?;
         if settings.probe != Some(false) {
             probe(cluster, &name, destination).await?;
         }
@@ -255,7 +258,7 @@ async fn set(
         destination,
         bytes_max: settings.bytes_max,
     };
-    cluster.update_sink(&name, update).await.map_err(refusal)?;
+    cluster.sinks.update(&name, update).await.map_err(refusal)?;
     changed(cluster, &name, &settings).await
 }
 
@@ -264,7 +267,7 @@ async fn pause(
     Path(name): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     let cluster = state.current_cluster().await?;
-    no_content(&name, cluster.pause_sink(&name).await)
+    no_content(&name, cluster.sinks.pause(&name).await)
 }
 
 async fn resume(
@@ -272,7 +275,7 @@ async fn resume(
     Path(name): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     let cluster = state.current_cluster().await?;
-    no_content(&name, cluster.resume_sink(&name).await)
+    no_content(&name, cluster.sinks.resume(&name).await)
 }
 
 async fn skip(
@@ -284,7 +287,7 @@ async fn skip(
     let id = message_id.trim().parse();
     let id = id.map_err(|_| ApiError::bad_request(&what).field("message_id"))?;
     let cluster = state.current_cluster().await?;
-    let status = no_content(&name, cluster.skip_message(&name, id).await)?;
+    let status = no_content(&name, cluster.sinks.skip_message(&name, id).await)?;
     Ok((
         status,
         Extension(Details(json!({ "message_id": id.to_string() }))),
@@ -296,12 +299,12 @@ async fn remove(
     Path(name): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     let cluster = state.current_cluster().await?;
-    no_content(&name, cluster.remove_sink(&name).await)
+    no_content(&name, cluster.sinks.remove(&name).await)
 }
 
 /// Tries the destination from this node.
 async fn probe(cluster: &Cluster, name: &str, destination: &Destination) -> Result<(), ApiError> {
-    let (origin, destination) = (cluster.sink_origin(name), destination.clone());
+    let (origin, destination) = (cluster.sinks.origin(name), destination.clone());
     // This may read the system's CA files.
     let sender = tokio::task::spawn_blocking(move || Sender::new(&origin, &destination)).await;
     let sender = sender.map_err(|error| ApiError::unavailable(&error))??;
@@ -349,7 +352,7 @@ fn refusal(name: &str, error: SinkError) -> ApiError {
 }
 
 async fn describe_all(cluster: &Cluster) -> Vec<Sink> {
-    let (statuses, skips) = tokio::join!(cluster.sink_status(), cluster.sink_skips());
+    let (statuses, skips) = tokio::join!(cluster.sinks.status(), cluster.sinks.skips());
     let with_skips = |status: SinkStatus| {
         let skipped = skips.get(&status.sink.id).copied();
         describe(cluster, status, skipped.unwrap_or(0))

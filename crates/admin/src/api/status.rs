@@ -207,7 +207,7 @@ async fn show(State(state): State<SharedState>) -> Result<Json<Status>, ApiError
         members: nodes::with_loads(cluster, status.members),
         groups: status.groups.into_iter().map(Group::from).collect(),
         routes: status.routes,
-        last_backup_ms: cluster.backup_status().last_ms,
+        last_backup_ms: cluster.backups.status().last_ms,
         log: Log {
             fsyncs_within_s: status.log.fsyncs_within_s,
             fsyncs: status.log.fsyncs,

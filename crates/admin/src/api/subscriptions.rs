@@ -105,7 +105,11 @@ async fn find(state: &SharedState, client: &ClientId) -> Result<Vec<Subscription
             "client \"{client}\" is not connected, and has no session"
         ))
     };
-    let session = cluster.session(client).await?.ok_or_else(absent)?;
+    let session = cluster
+        .inspector
+        .session(client)
+        .await?
+        .ok_or_else(absent)?;
     let holder = session.attached.map(|(_, holder)| holder.node);
     // A session that ends with its connection is stored without them: only the node of the connection knows.
     if let Some(holder) = holder.filter(|_| session.session_expiry_s == 0) {

@@ -50,7 +50,7 @@ impl PeerQuery for TrafficQuery {
 
 async fn show(State(state): State<SharedState>) -> Result<Json<TrafficReport>, ApiError> {
     let cluster = state.formed_cluster()?;
-    let loads = cluster.loads();
+    let loads = cluster.loads.all();
     let is_silent = |id: &str| loads.iter().all(|load| load.node.to_string() != id);
     let members = cluster.status().members.into_iter();
     let missing = members.filter(|member| member.state == "up" && is_silent(&member.id));

@@ -57,15 +57,26 @@ pub struct BlockingNode {
 }
 
 async fn show(State(state): State<SharedState>) -> Result<Json<Upgrade>, ApiError> {
-    Ok(Json(state.formed_cluster()?.upgrade_status().into()))
+    Ok(Json(
+        state.formed_cluster()?.formats.upgrade_status().into(),
+    ))
 }
 
 async fn begin(State(state): State<SharedState>) -> Result<Json<Upgrade>, ApiError> {
-    Ok(Json(state.formed_cluster()?.upgrade().await?.into()))
+    Ok(Json(
+        state.formed_cluster()?.formats.upgrade().await?.into(),
+    ))
 }
 
 async fn cancel(State(state): State<SharedState>) -> Result<Json<Upgrade>, ApiError> {
-    Ok(Json(state.formed_cluster()?.cancel_upgrade().await?.into()))
+    Ok(Json(
+        state
+            .formed_cluster()?
+            .formats
+            .cancel_upgrade()
+            .await?
+            .into(),
+    ))
 }
 
 impl From<magpie_cluster::Upgrade> for Upgrade {

@@ -38,7 +38,7 @@ pub(super) fn text(readiness: &Readiness, cluster: Option<&Cluster>) -> String {
     reason = "a gauge needs no more than 52 bits"
 )]
 fn report_store(cluster: &Cluster) {
-    let usage = cluster.store_usage();
+    let usage = cluster.disk.store_usage();
     gauge!("magpie_store_file_bytes").set(usage.file_bytes as f64);
     gauge!("magpie_store_live_bytes").set(usage.live_bytes as f64);
     counter!("magpie_store_rewrites_total").absolute(usage.rewrites);
@@ -50,7 +50,7 @@ fn report_store(cluster: &Cluster) {
     reason = "a gauge needs no more than 52 bits"
 )]
 fn report_backups(cluster: &Cluster) {
-    let backups = cluster.backup_status();
+    let backups = cluster.backups.status();
     gauge!("magpie_backup_pinned_checkpoints").set(backups.pinned as f64);
     gauge!("magpie_backup_spool_bytes").set(backups.spool_bytes as f64);
     // An older data format cannot record backups, and 0 would claim that there are none.
@@ -65,7 +65,7 @@ fn report_backups(cluster: &Cluster) {
     reason = "a gauge needs no more than 52 bits"
 )]
 fn report_access(cluster: &Cluster) {
-    let policy = cluster.policy().borrow().clone();
+    let policy = cluster.access.policy().borrow().clone();
     let tables = policy.tables();
     gauge!("magpie_users").set(tables.user_count() as f64);
     gauge!("magpie_acl_rules").set(tables.rules().len() as f64);
@@ -76,7 +76,7 @@ fn report_access(cluster: &Cluster) {
         .filter_map(|it| it.expires_soon_in_ms(magpie_failpoint::wall_ms()));
     gauge!("magpie_api_keys_expiring").set(expiring.count() as f64);
     gauge!("magpie_access_revision").set(tables.revision() as f64);
-    for (node, depth) in cluster.link_depths() {
+    for (node, depth) in cluster.direct.link_depths() {
         gauge!("magpie_link_queued_messages", "node" => node.to_string()).set(depth as f64);
     }
 }

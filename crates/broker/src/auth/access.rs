@@ -42,7 +42,7 @@ impl Access {
             rehashing: Arc::new(Semaphore::new(1)),
             rules_revision: AtomicU64::new(0),
             cluster: cluster.clone(),
-            policy: cluster.policy(),
+            policy: cluster.access.policy(),
         }
     }
 
@@ -56,7 +56,7 @@ impl Access {
     pub(crate) fn reserves_for_history(&self, topic: &TopicName) -> bool {
         topic.is_dollar()
             && reserved_topics::is_of_history(topic.as_str())
-            && self.cluster.has_history_rules()
+            && self.cluster.history.has_rules()
     }
 
     /// Publishes a new ACL revision, which invalidates the decisions that connections have cached.

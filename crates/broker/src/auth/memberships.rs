@@ -28,7 +28,7 @@ struct Grant {
 impl UserMemberships {
     /// Reads them from the user's partition, with every change that was committed before the call.
     pub(crate) async fn read(cluster: &Cluster, user: &Text) -> Result<Self, Error> {
-        let (revision, all) = cluster.memberships_of_user(user, "", u32::MAX).await?;
+        let (revision, all) = cluster.memberships.of_user(user, "", u32::MAX).await?;
         let all = all.into_iter().map(|it| Grant {
             filter: it.filter.compact(),
             qos: it.options.qos,

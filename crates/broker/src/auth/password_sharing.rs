@@ -80,7 +80,7 @@ fn serve(cluster: &Cluster, cache: Arc<PasswordCache>) {
         };
         Box::pin(std::future::ready(answer)) as _
     };
-    cluster.answer_queries(PREFIX, Arc::new(handler));
+    cluster.queries.answer_queries(PREFIX, Arc::new(handler));
 }
 
 async fn send_changes(cluster: &Cluster, cache: &PasswordCache) {
@@ -88,20 +88,21 @@ async fn send_changes(cluster: &Cluster, cache: &PasswordCache) {
         cache.changed().await;
         tokio::time::sleep(LINGER).await;
         while let Some(page) = cache.take_changes(Instant::now()) {
-            cluster.ask_all(MERGE, page).await;
+            cluster.queries.ask_all(MERGE, page).await;
         }
     }
 }
 
 /// Fetches the other nodes' caches after a start, and after each time in which this node may have missed their changes.
 async fn fetch_when_ready(cluster: &Cluster, cache: &PasswordCache) {
-    let mut readiness = cluster.readiness();
+    let mut readiness = cluster.health.readiness();
     while readiness
         .wait_for(|it| *it == Readiness::Ready)
         .await
         .is_ok()
     {
         for first in cluster
+            .queries
             .ask_all(FETCH, Bytes::new())
             .await
             .into_iter()
@@ -113,7 +114,7 @@ async fn fetch_when_ready(cluster: &Cluster, cache: &PasswordCache) {
                 .ok()
                 .and_then(|page| cache.merge(page, Instant::now()))
             {
-                answer = cluster.ask(first.node, FETCH, after).await;
+                answer = cluster.queries.ask(first.node, FETCH, after).await;
             }
             if let Err(error) = answer {
                 debug!(node = first.name, %error, "cannot fetch the verified passwords of a node");

@@ -42,7 +42,7 @@ pub(crate) fn upgrade_hash(
             was,
             password,
         };
-        if let Err(error) = cluster.change_access(change).await {
+        if let Err(error) = cluster.access.change(change).await {
             debug!(%error, "password rehash failed, retrying at the next login");
         }
     });

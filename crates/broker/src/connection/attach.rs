@@ -58,7 +58,7 @@ impl Driver {
         // The attach decides, once it has read the user's memberships.
         let will_needs_membership = denied.is_some_and(|will| !will.topic.is_dollar())
             && permissions.identity().subject.username.is_some()
-            && self.node.cluster.uses_topic_memberships();
+            && self.node.cluster.memberships.are_used();
         if let Some(will) = denied.filter(|_| !will_needs_membership) {
             let subject = &permissions.identity().subject;
             let (client, user) = (&subject.client_id, subject.username.as_deref());
@@ -149,7 +149,7 @@ impl Driver {
         let session = self.begin_session(&client, &mut outcome);
         if self
             .session
-            .offer_bridge(|| self.node.cluster.bridge_name())
+            .offer_bridge(|| self.node.cluster.sinks.bridge_name())
             && let Some(publisher) = self.ensure_publisher()
         {
             publisher.strict_order = Some(Arc::default());

@@ -223,7 +223,7 @@ async fn leave(node: &NodeContext, handle: &Arc<Handle>, end: End, last: Option<
             node.last_seen.note(handle);
         }
         fail_point!("detach", handle.about());
-        node.cluster.detach(Detach {
+        node.cluster.sessions.detach(Detach {
             client: client.clone(),
             epoch,
             close_kind: end.close_kind,
@@ -234,7 +234,7 @@ async fn leave(node: &NodeContext, handle: &Arc<Handle>, end: End, last: Option<
     }
     // This must follow the detach: a node that takes over from now on gets the session's progress from there.
     node.registry.leave(client, handle);
-    if node.cluster.uses_topic_memberships() {
+    if node.cluster.memberships.are_used() {
         node.registry.unindex_by_user(handle);
     }
 }

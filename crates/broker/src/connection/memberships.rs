@@ -73,7 +73,7 @@ impl Driver {
         };
         let cluster = &self.node.cluster;
         // The attach has watched the filters of a connection that is not accepted yet.
-        if !self.is_accepted || cluster.has_unfiltered_tails() {
+        if !self.is_accepted || cluster.subscriptions.has_unfiltered_tails() {
             return self.start_memberships(Some(&memberships), now);
         }
         let is_any_allowed = memberships.subscriptions().any(|(filter, qos)| {
@@ -134,7 +134,7 @@ impl Driver {
             }));
             let (cluster, handle) = (self.node.cluster.clone(), Arc::clone(&self.handle));
             task::spawn(async move {
-                match cluster.commit(&client, record).await {
+                match cluster.sessions.commit(&client, record).await {
                     // A closed connection needs no result.
                     Ok(true) => drop(handle.mailbox.post(MailboxEvent::StartsStored)),
                     Ok(false) => handle.mailbox.evict(Eviction::TakenOver),

@@ -207,7 +207,7 @@ impl Driver {
     }
 
     pub(super) fn send_message(&mut self, header: &PublishHeader, message: &Message) {
-        if self.node.cluster.edit_window_s(message).is_some() {
+        if self.node.cluster.history.edit_window_s(message).is_some() {
             return self.send_message(header, &message.without_amendment());
         }
         let traces = &self.node.access.traces;

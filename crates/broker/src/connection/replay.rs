@@ -18,8 +18,9 @@ impl Driver {
         let may_end =
             matches!(packet, Packet::Unsubscribe(_)) && self.inbox.replays().next().is_some();
         self.session
-            .reserve_history(may_end || self.node.cluster.has_history_rules());
-        self.session.reserve_chats(self.node.cluster.has_chats());
+            .reserve_history(may_end || self.node.cluster.history.has_rules());
+        self.session
+            .reserve_chats(self.node.cluster.memberships.has_chats());
     }
 
     /// Applies a changed permission to the replays, and discards the live messages that they will read from history. Returns whether the inbox
@@ -49,7 +50,7 @@ impl Driver {
         };
         self.inbox
             .narrow_replays(mailbox, session, now, has_changed, permitted, notice);
-        let rules = LazyCell::new(|| node.cluster.history_rules());
+        let rules = LazyCell::new(|| node.cluster.history.rules());
         let has_rule = |it: &Replay, topic: &TopicName| replay::has_rule(&rules, &it.rules, topic);
         let passed = |partition| node.subscribers.positions.passed(partition);
         self.inbox

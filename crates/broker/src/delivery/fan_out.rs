@@ -107,10 +107,10 @@ impl Deliverer {
     pub(crate) fn find_routed(&mut self, topic: &TopicName, cluster: &Cluster) -> Arc<TopicMatch> {
         let subscribers = &self.subscribers;
         // Both only increase, so their sum changes with either.
-        let generation = subscribers.generation() + cluster.routes_version();
+        let generation = subscribers.generation() + cluster.direct.routes_version();
         self.cache.get_or_find(topic.as_str(), generation, || {
             let (mut found, bytes) = subscribers.find(topic);
-            found.routes = cluster.routes_of(topic);
+            found.routes = cluster.direct.routes_of(topic);
             let shares = found.routes.local_shares.as_deref().map_or(0, size_of_val);
             (found, bytes + shares)
         })
@@ -174,14 +174,14 @@ impl Deliverer {
                     node: here,
                     declined_by: Vec::new(),
                 };
-                cluster.redirect_share(&share, &found.topic)
+                cluster.direct.redirect_share(&share, &found.topic)
             };
             self.deliver_to_any_member(filter, published, redirect)
         };
         match &found.routes.local_shares {
             Some(filters) => elsewhere.extend(filters.iter().filter_map(deliver_here)),
             None => {
-                for share in cluster.choose_direct_shares(&found.topic) {
+                for share in cluster.direct.choose_shares(&found.topic) {
                     match share.node == here {
                         true => elsewhere.extend(deliver_here(&share.filter)),
                         false => elsewhere.push(share),

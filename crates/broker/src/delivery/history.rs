@@ -90,14 +90,15 @@ impl Reader {
     pub fn reserves(&self, topic: &str) -> bool {
         topic.starts_with('$')
             && ((magpie_session::history_topic(topic).is_some()
-                && self.cluster.has_history_rules())
-                || (magpie_session::chat_topic(topic).is_some() && self.cluster.has_chats()))
+                && self.cluster.history.has_rules())
+                || (magpie_session::chat_topic(topic).is_some()
+                    && self.cluster.memberships.has_chats()))
     }
 
     /// Whether `topic` is reserved for the notices of replays, which it is only while a history rule exists.
     #[must_use]
     pub fn reserves_for_notices(&self, topic: &str) -> bool {
-        reserved_topics::is_of_replays(topic) && self.cluster.has_history_rules()
+        reserved_topics::is_of_replays(topic) && self.cluster.history.has_rules()
     }
 
     /// Selects everything of a topic that is in `windows`.
@@ -131,7 +132,7 @@ impl Reader {
             let error = "this node is busy with other reads of history (history.concurrent_reads): retry later";
             return Err(Failure::new(Code::Unavailable, error));
         };
-        let pages = self.cluster.read_history(partition, selections).await;
+        let pages = self.cluster.history.read(partition, selections).await;
         pages.map_err(|error| Failure::new(Code::Unavailable, error.to_string()))
     }
 

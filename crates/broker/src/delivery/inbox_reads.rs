@@ -36,7 +36,7 @@ pub(crate) async fn answer(cluster: Cluster, handle: Arc<Handle>, request: ReadR
                 bytes_max: LogRead::BYTES,
             };
             // The inbox reads one lane at a time, so an unavailable partition must not be waited for.
-            let page = or_pause(cluster.try_fetch(read.partition, &fetch).await)
+            let page = or_pause(cluster.queued.try_fetch(read.partition, &fetch).await)
                 .await
                 .map(page);
             let is_behind = |page: &Page| page.upto <= read.after && read.after < read.expected;
@@ -47,6 +47,7 @@ pub(crate) async fn answer(cluster: Cluster, handle: Arc<Handle>, request: ReadR
         }
         ReadRequest::Shared(read) => {
             let fetched = cluster
+                .queued
                 .fetch_some_at(read.partition, &read.positions())
                 .await;
             ReadResult::Shared(read, or_pause(fetched).await.map(page))
@@ -67,7 +68,10 @@ pub(crate) async fn retained(
     read: &mut RetainedRead,
 ) -> Result<(), Error> {
     while let Some(query) = read.poll_page() {
-        let page = cluster.retained(query.partition, query.filter, query.at_least, query.after);
+        let page =
+            cluster
+                .retained
+                .page(query.partition, query.filter, query.at_least, query.after);
         let page = match page.await {
             Ok(page) => page,
             Err(_) if read.has_found() => break,
@@ -84,7 +88,7 @@ pub(crate) async fn resends(cluster: &Cluster, stored: &StoredSession) -> Result
     let mut resends = Resends::default();
     for (partition, positions) in resends.missing(stored, |_| true) {
         if partition.0 < cluster.partitions() {
-            for item in cluster.fetch_at(partition, positions).await? {
+            for item in cluster.queued.fetch_at(partition, positions).await? {
                 resends.insert(partition, item);
             }
         }
@@ -101,7 +105,8 @@ pub(crate) async fn resends(cluster: &Cluster, stored: &StoredSession) -> Result
                     break;
                 }
                 let page = cluster
-                    .retained(partition, filter, 0, after.as_ref())
+                    .retained
+                    .page(partition, filter, 0, after.as_ref())
                     .await?;
                 for retained in page.items {
                     if let Ok(at) = positions.binary_search(&retained.item.position) {

@@ -22,6 +22,7 @@ use tracing::debug;
 
 use crate::delivery::subscribers::Subscribers;
 
+use magpie_cluster::Sessions;
 use tracker::Changes;
 pub(crate) use tracker::ProgressTracker;
 
@@ -121,7 +122,11 @@ async fn report(
     }
     fail_point!("progress.composed", [partition.0.to_le_bytes()]);
     while let Some(record) = reported.unsent.front() {
-        if let Err(error) = cluster.report_progress(partition, record.clone()).await {
+        if let Err(error) = cluster
+            .sessions
+            .report_progress(partition, record.clone())
+            .await
+        {
             // The record is retried before anything newer. A record whose outcome is unknown stays in the node's stream.
             debug!(%partition, %error, "progress report failed, retrying");
             return;
@@ -141,7 +146,7 @@ fn records(
     let mut records = VecDeque::new();
     let (mut some, mut bytes) = (Vec::new(), 0);
     for laggard in laggards {
-        if bytes >= RECORD_BYTES || some.len() >= Cluster::PROGRESS_SESSIONS_MAX {
+        if bytes >= RECORD_BYTES || some.len() >= Sessions::PROGRESS_SESSIONS_MAX {
             records.push_back(Record::Progress {
                 floors: Vec::new(),
                 laggards: std::mem::take(&mut some),
@@ -155,7 +160,7 @@ fn records(
     }
     let mut joined = joined.into_iter();
     loop {
-        let count = Cluster::PROGRESS_SESSIONS_MAX - some.len();
+        let count = Sessions::PROGRESS_SESSIONS_MAX - some.len();
         records.push_back(Record::Progress {
             floors: floors.clone(),
             laggards: std::mem::take(&mut some),

@@ -170,7 +170,8 @@ impl ShareGroups {
         let session = handle.share_session().cloned();
         let in_order = options.in_order || magpie_session::is_in_order(filter);
         self.cluster
-            .join_share(filter, handle.member(), options.qos, session, in_order)
+            .shares
+            .join(filter, handle.member(), options.qos, session, in_order)
             .await
     }
 
@@ -286,7 +287,7 @@ impl ShareGroups {
 
     /// Delivers the messages that a partition's groups assign to this node, until the node stops.
     async fn deliver(self: Arc<Self>, partition: PartitionId, subscribers: Arc<Subscribers>) {
-        let mut assignments = self.cluster.assignments(partition);
+        let mut assignments = self.cluster.shares.assignments(partition);
         let mut wakes = Wakes::default();
         let mut members = self.of(partition).members.subscribe();
         // This cannot fail: `self` owns the sender.
@@ -369,7 +370,7 @@ impl ShareGroups {
             };
             for part in in_parts(done, records) {
                 loop {
-                    let Ok(committed) = self.cluster.commit_shares(partition, &part).await else {
+                    let Ok(committed) = self.cluster.shares.commit(partition, &part).await else {
                         return;
                     };
                     let discarded = committed.exceptions.len();
@@ -503,7 +504,7 @@ async fn settle(cluster: &Cluster, client: &ClientId, epoch: Epoch, deliveries: 
         deliveries: deliveries.to_vec(),
     };
     loop {
-        match cluster.commit(client, record.clone()).await {
+        match cluster.sessions.commit(client, record.clone()).await {
             Ok(_) | Err(Error::Stopping) => return,
             Err(error) => debug!(%client, %error, "settling shared deliveries failed, retrying"),
         }

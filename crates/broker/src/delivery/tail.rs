@@ -38,7 +38,7 @@ pub(crate) async fn run(
                 batch
                     .items
                     .iter()
-                    .for_each(|it| cluster.note_delete(batch.partition, it));
+                    .for_each(|it| cluster.erasures.note_delete(batch.partition, it));
                 deliver_all(&mut deliverer, &subscribers, &batch);
                 batch.index
             }

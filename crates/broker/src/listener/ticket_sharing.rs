@@ -25,15 +25,16 @@ pub(crate) async fn run(node: Arc<NodeContext>) {
         served.merge(&body, Instant::now());
         Box::pin(std::future::ready(Ok(served.export(Instant::now()).into()))) as _
     };
-    cluster.answer_queries(EXCHANGE, Arc::new(handler));
+    cluster.queries.answer_queries(EXCHANGE, Arc::new(handler));
     let exchanges = async {
-        let mut readiness = cluster.readiness();
+        let mut readiness = cluster.health.readiness();
         while readiness
             .wait_for(|it| *it == Readiness::Ready)
             .await
             .is_ok()
         {
             let replies = cluster
+                .queries
                 .ask_all(EXCHANGE, keys.export(Instant::now()).into())
                 .await;
             for answer in replies.into_iter().filter_map(|reply| reply.answer.ok()) {

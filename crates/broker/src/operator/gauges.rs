@@ -36,7 +36,7 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
         let metrics = &context.metrics;
         let settings_digest = context.settings_digest();
         ::metrics::gauge!("magpie_settings_digest").set(settings_digest);
-        context.cluster.tell_load(Load {
+        context.cluster.loads.report(Load {
             settings_digest,
             ..load(&totals, metrics)
         });
@@ -61,7 +61,7 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
 
 /// Closes a connection if the log was trimmed past messages that it still needs. A client that never reads would not trigger this check itself.
 fn close_if_left_behind(handle: &Handle, context: &NodeContext) {
-    let is_trimmed = |(partition, after)| context.cluster.has_trimmed(partition, after);
+    let is_trimmed = |(partition, after)| context.cluster.queued.has_trimmed(partition, after);
     let is_left_behind = handle
         .mailbox
         .with_queue(|queue| queue.at_risk().any(is_trimmed));

@@ -80,14 +80,14 @@ pub(crate) async fn connected(
 /// Changes a subscription of an offline session.
 ///
 /// # Errors
-/// As [`Cluster::commit`](magpie_cluster::Cluster::commit).
+/// As [`Sessions::commit`](magpie_cluster::Sessions::commit).
 pub(crate) async fn away(
     node: &NodeContext,
     username: &str,
     client: &ClientId,
     change: &SubscriptionChange,
 ) -> Result<Away, Error> {
-    let Some(session) = node.cluster.session(client).await? else {
+    let Some(session) = node.cluster.inspector.session(client).await? else {
         return Ok(Away::Gone);
     };
     if session.owner.as_deref() != Some(username) {
@@ -124,7 +124,7 @@ pub(crate) async fn away(
         subscriptions,
         ended,
     };
-    Ok(match node.cluster.commit(client, record).await? {
+    Ok(match node.cluster.sessions.commit(client, record).await? {
         true => Away::Settled(Ok(true)),
         false => Away::Moved,
     })

@@ -47,7 +47,7 @@ pub(crate) async fn run(node: Arc<NodeContext>) {
             continue;
         }
         generation = node.subscribers.generation();
-        let messages = messages(&node.cluster.loads());
+        let messages = messages(&node.cluster.loads.all());
         let mut audience = HashSet::new();
         for message in &messages {
             add_audience(&mut deliverer, &message.topic, &mut audience);

@@ -41,7 +41,7 @@ impl Claim {
     /// Returns `None` for an ordinary message.
     #[inline]
     pub(crate) fn of(cluster: &Cluster, outgoing: &Outgoing) -> Option<Result<Self, Refusal>> {
-        let window_s = cluster.edit_window_s(&outgoing.message)?;
+        let window_s = cluster.history.edit_window_s(&outgoing.message)?;
         Some(
             Self::parse(cluster, outgoing, window_s)
                 .map_err(|why| Cause::InvalidMessage.because(why)),
@@ -51,7 +51,7 @@ impl Claim {
     #[cold]
     fn parse(cluster: &Cluster, outgoing: &Outgoing, window_s: u64) -> Result<Self, &'static str> {
         let message = &outgoing.message;
-        if outgoing.qos == QoS::AtMostOnce || cluster.is_direct(&message.topic) {
+        if outgoing.qos == QoS::AtMostOnce || cluster.direct.is_direct(&message.topic) {
             return Err(
                 "an edit or a delete needs QoS 1 or 2, and a topic that is not of the direct class",
             );

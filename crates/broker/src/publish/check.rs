@@ -216,7 +216,7 @@ impl Checked {
         let Some(retry) = retry.filter(|_| !matches!(self, Self::Allowed { .. })) else {
             return self;
         };
-        match node.cluster.first_attempt(&retry).await {
+        match node.cluster.sessions.first_attempt(&retry).await {
             Ok(None) => self,
             Ok(Some(position)) => Self::Repeated(retry.partition, position),
             Err(_) => Self::Unknown,
@@ -245,6 +245,7 @@ pub(crate) fn refusal_of_will(cluster: &Cluster, will: &Will) -> Option<ReasonCo
         return Some(ReasonCode::TopicNameInvalid);
     }
     cluster
+        .history
         .edit_window_s(&message_of(will))
         .map(|_| ReasonCode::ImplementationSpecificError)
 }

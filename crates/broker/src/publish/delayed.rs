@@ -24,7 +24,7 @@ impl Purpose {
         Self::Delayed(Box::new(Delay {
             seconds,
             permit,
-            limits: cluster.schedule_limits(),
+            limits: cluster.scheduler.limits(),
         }))
     }
 }
@@ -33,7 +33,9 @@ impl Purpose {
 #[inline]
 #[must_use]
 pub fn is_delayed(cluster: &Cluster, topic: &TopicName) -> bool {
-    topic.is_dollar() && topic.as_str().starts_with(PREFIX) && cluster.delay_max().is_some()
+    topic.is_dollar()
+        && topic.as_str().starts_with(PREFIX)
+        && cluster.scheduler.delay_max().is_some()
 }
 
 /// The delay and the real topic of one that [is delayed](is_delayed).
@@ -54,7 +56,7 @@ pub(crate) fn split(cluster: &Cluster, topic: &TopicName) -> Result<(u32, TopicN
 
 /// Checks that the cluster can schedule a message with this delay.
 pub(crate) fn check(cluster: &Cluster, seconds: u64) -> Result<u32, Refusal> {
-    let max = cluster.delay_max().ok_or(
+    let max = cluster.scheduler.delay_max().ok_or(
         Cause::NotEnabled
             .because("scheduled messages are not enabled: set cluster.delayed on all nodes"),
     )?;
@@ -63,7 +65,7 @@ pub(crate) fn check(cluster: &Cluster, seconds: u64) -> Result<u32, Refusal> {
         .filter(|_| seconds <= max.as_secs());
     let seconds =
         seconds.ok_or(Cause::InvalidDelay.because("the delay is longer than cluster.delay_max"))?;
-    if cluster.has_wrong_clock() {
+    if cluster.members.has_wrong_clock() {
         return Err(
             Cause::Unavailable.because("the clock of this node is wrong: retry on another node")
         );

@@ -24,7 +24,7 @@ pub(crate) struct InheritedIds(Arc<Mutex<Option<Lookup>>>);
 
 #[derive(Debug)]
 struct Lookup {
-    /// From [`Cluster::unreleased`]. An error closes the connection, so the read is not repeated.
+    /// From [`Sessions::unreleased`](magpie_cluster::Sessions::unreleased). An error closes the connection, so the read is not repeated.
     result: Result<Vec<(Option<PacketId>, PartitionId)>, Error>,
     at: Instant,
 }
@@ -46,7 +46,7 @@ impl InheritedIds {
         let lookup = match &mut *known {
             Some(lookup) => lookup,
             unread => unread.insert(Lookup {
-                result: cluster.unreleased(client).await,
+                result: cluster.sessions.unreleased(client).await,
                 at: Instant::now(),
             }),
         };

@@ -45,7 +45,7 @@ impl Publisher {
         topic: &TopicName,
     ) {
         self.retained_qos0.retain(|it| it.topic != *topic);
-        cluster.retain_behind(partition, topic);
+        cluster.retained.retain_behind(partition, topic);
     }
 
     /// Notes the partitions of the collected messages and, if `at_once`, hands the messages to the cluster. The returned future resolves when
@@ -63,14 +63,14 @@ impl Publisher {
         if !at_once || self.retained_qos0.is_empty() {
             return None;
         }
-        cluster.retain(self.retained_qos0.drain(..))
+        cluster.retained.retain(self.retained_qos0.drain(..))
     }
 
     /// Resolves when the client's retained QoS 0 messages are committed. A newer connection of the client must not act before that.
     pub(crate) fn settle_retained(&mut self, cluster: &Cluster) -> Option<Submitting> {
         drop(self.hand_over_retained(cluster, true));
         let partitions = std::mem::take(&mut self.retained_partitions);
-        (!partitions.is_empty()).then(|| cluster.clone().retained_by(partitions))
+        (!partitions.is_empty()).then(|| cluster.retained.retained_by(partitions))
     }
 }
 
@@ -85,7 +85,7 @@ pub(super) struct DeferredRetained {
 
 impl DeferredRetained {
     pub(super) fn new(cluster: &Cluster, messages: Vec<RetainedWrite>) -> Self {
-        let guard = |it: &RetainedWrite| cluster.retaining(it.partition, &it.topic);
+        let guard = |it: &RetainedWrite| cluster.retained.retaining(it.partition, &it.topic);
         Self {
             cluster: cluster.clone(),
             _guards: messages.iter().map(guard).collect(),
@@ -98,7 +98,7 @@ impl Drop for DeferredRetained {
     fn drop(&mut self) {
         if !self.messages.is_empty() {
             // No backpressure is needed: either the queue has just accepted the submissions, or the connection has closed.
-            drop(self.cluster.retain(self.messages.drain(..)));
+            drop(self.cluster.retained.retain(self.messages.drain(..)));
         }
     }
 }

@@ -114,18 +114,18 @@ async fn begin(
     let mut watches = WatchedFilters::new(cluster);
     if !attach.clean_start {
         // The watches start in parallel with the attach, so that CONNACK waits for the slower of the two and not for their sum.
-        watches.add(cluster.filters_known(&client));
+        watches.add(cluster.sessions.filters_known(&client));
     }
-    if cluster.uses_topic_memberships() {
+    if cluster.memberships.are_used() {
         // From here on, a change waits for this connection. Otherwise a leave and a new join could both fall between loading the session and
         // reading the memberships, and the loaded subscription would deliver the messages in between.
         node.registry.index_by_user(handle);
     }
-    let mut attached = cluster.attach(attach).await?;
+    let mut attached = cluster.sessions.attach(attach).await?;
     handle.set_committed();
     let epoch = attached.epoch;
     if let Err(error) = memberships::on_attach(node, handle, &mut attached, &mut watches).await {
-        cluster.detach(attached.undo(client));
+        cluster.sessions.detach(attached.undo(client));
         return Err(error);
     }
     let resumed = match &mut attached.session {
@@ -152,7 +152,7 @@ async fn begin(
             ended,
         }),
         Err(error) => {
-            cluster.detach(attached.undo(client));
+            cluster.sessions.detach(attached.undo(client));
             Err(error)
         }
     }
@@ -207,7 +207,9 @@ pub(crate) fn undo(cluster: &Cluster, client: &ClientId, event: MailboxEvent) {
         ..
     } = event
     {
-        cluster.detach(outcome.attached.undo(client.clone()));
+        cluster
+            .sessions
+            .detach(outcome.attached.undo(client.clone()));
     }
 }
 

@@ -73,7 +73,7 @@ pub(super) async fn on_attach(
     watches: &mut WatchedFilters,
 ) -> Result<(), Error> {
     let cluster = &node.cluster;
-    let identity = cluster.uses_topic_memberships().then(|| handle.identity());
+    let identity = cluster.memberships.are_used().then(|| handle.identity());
     let subject = identity.as_ref().and_then(|it| Some(&it.as_ref()?.subject));
     let user = subject.and_then(|subject| subject.username.as_ref());
     let (Some(subject), Some(user), Some(client)) = (subject, user, handle.client()) else {
@@ -103,7 +103,7 @@ pub(super) async fn on_attach(
                 covered: difference.covered.clone(),
                 since: since.clone(),
             };
-            if !cluster.synchronize_memberships(client, record).await? {
+            if !cluster.memberships.synchronize(client, record).await? {
                 continue;
             }
             if let Some(session) = &mut attached.session {
@@ -281,7 +281,10 @@ async fn passed(
     if partitions.is_empty() {
         return Ok(Vec::new());
     }
-    let (indexes, ()) = tokio::join!(cluster.passed(partitions, watch), cluster.routed(watch));
+    let (indexes, ()) = tokio::join!(
+        cluster.subscriptions.passed(partitions, watch),
+        cluster.subscriptions.routed(watch)
+    );
     let ends = partitions.iter().zip(indexes);
     let ends = ends.map(|(partition, index)| Some((*partition, Position::end_of(index?))));
     let ends: Option<_> = ends.collect();

@@ -106,7 +106,7 @@ impl PersistentSession {
         };
         task::spawn(async move {
             while let Err(Error::NotProposed(_) | Error::Unknown(_)) =
-                cluster.commit(&client, record.clone()).await
+                cluster.sessions.commit(&client, record.clone()).await
             {
                 tokio::time::sleep(RETRY_AFTER).await;
             }
@@ -158,7 +158,8 @@ impl PersistentSession {
                 };
                 // Submitting fails only when the node is stopping.
                 if cluster
-                    .submit_session(&client, record, Box::new(done))
+                    .sessions
+                    .submit(&client, record, Box::new(done))
                     .await
                     .is_err()
                 {
@@ -180,7 +181,11 @@ impl PersistentSession {
         let (cluster, handle) = (cluster.clone(), Arc::clone(handle));
         let (client, session) = (self.client.clone(), self.incarnation);
         async move {
-            let release = |partition| cluster.release(&client, session, Some(packet_id), partition);
+            let release = |partition| {
+                cluster
+                    .sessions
+                    .release(&client, session, Some(packet_id), partition)
+            };
             let released = match holders {
                 Holders::Any => release(None).await,
                 Holders::Known { own, inherited } => {

@@ -134,7 +134,7 @@ async fn count_queued(
         subscriptions: denied.to_vec(),
         ..session.clone()
     };
-    let counted = tokio::time::timeout(COUNTED_WITHIN, cluster.waiting(&given_up)).await;
+    let counted = tokio::time::timeout(COUNTED_WITHIN, cluster.inspector.waiting(&given_up)).await;
     counted
         .ok()
         .and_then(Result::ok)
@@ -233,7 +233,10 @@ pub(crate) async fn current_positions(
     filter: &TopicFilter,
 ) -> Result<Vec<(PartitionId, Position)>, Error> {
     let partitions = cluster.partitions_of(filter);
-    let passed = cluster.passed(&partitions, Watch::default()).await;
+    let passed = cluster
+        .subscriptions
+        .passed(&partitions, Watch::default())
+        .await;
     let since = partitions.into_iter().zip(passed);
     let since = since.map(|(partition, index)| Some((partition, Position::end_of(index?))));
     let since: Option<_> = since.collect();
@@ -260,7 +263,7 @@ async fn commit_all(
 }
 
 async fn commit(cluster: &Cluster, client: &ClientId, record: Record) -> Result<(), Error> {
-    if cluster.commit(client, record).await? {
+    if cluster.sessions.commit(client, record).await? {
         Ok(())
     } else {
         Err(Error::Unknown("a newer connection of the client took over"))

@@ -80,7 +80,7 @@ impl SubscribeContext<'_> {
                 None => Err(ReasonCode::NotAuthorized),
             };
             if let (Err(reason), Ok(_)) = (&replay, &watched) {
-                self.cluster.unwatch(&subscription.filter);
+                self.cluster.subscriptions.unwatch(&subscription.filter);
                 watched = Err(*reason);
             }
             let inserted = match self.insert(subscription, watched) {
@@ -218,12 +218,13 @@ impl SubscribeContext<'_> {
         // A tail has passed more than it has offered: what it filtered out, and everything before this node's start. A lane may still read those.
         let passed = self
             .cluster
+            .subscriptions
             .tail_positions(&subscription.filter)
             .into_iter();
         let passed: Vec<_> = passed
             .map(|(partition, it)| (partition, it.index()))
             .collect();
-        let watch = self.cluster.watch([&subscription.filter]);
+        let watch = self.cluster.subscriptions.watch([&subscription.filter]);
         let begun = self
             .subscribers
             .positions
@@ -264,7 +265,7 @@ impl SubscribeContext<'_> {
             .inspect_err(|_| self.leave(filter))?;
         if inserted.replaced.is_some() {
             // The existing subscription has its own watch; this one served only as the barrier.
-            self.cluster.unwatch(filter);
+            self.cluster.subscriptions.unwatch(filter);
         }
         Ok(inserted)
     }
@@ -314,7 +315,7 @@ impl SubscribeContext<'_> {
             return ReasonCode::NoSubscriptionExisted;
         }
         if rejoins {
-            self.cluster.unwatch(filter);
+            self.cluster.subscriptions.unwatch(filter);
         } else {
             self.leave(filter);
         }
@@ -332,7 +333,7 @@ impl SubscribeContext<'_> {
         if filter.is_shared() {
             self.shares.leave(self.handle, filter);
         }
-        self.cluster.unwatch(filter);
+        self.cluster.subscriptions.unwatch(filter);
     }
 }
 

@@ -79,7 +79,8 @@ pub(super) fn plan(
     };
     let from_ms = from_ms.ok_or(ReasonCode::TopicFilterInvalid)?;
     let rules = cluster
-        .history_rules()
+        .history
+        .rules()
         .into_iter()
         .filter(|it| it.filter.overlaps(filter));
     let rules: Vec<_> = rules.map(|it| it.id).collect();
@@ -182,7 +183,7 @@ pub(crate) async fn read_step(
     }
     if let (Some(client), Some(epoch), Some(change)) = (handle.client(), epoch, read.change()) {
         let record = record_of(&node.cluster, client, epoch, change);
-        match node.cluster.commit(client, record).await {
+        match node.cluster.sessions.commit(client, record).await {
             Ok(true) => {}
             Ok(false) => return handle.mailbox.evict(Eviction::TakenOver),
             Err(_) => return handle.mailbox.evict(Eviction::Busy),

@@ -92,7 +92,7 @@ async fn offer(
     let concerned = concerned(&cluster, plain.filter(|filter| !filter.is_shared()));
     let offered = async {
         loop {
-            let passed = cluster.passed(&concerned, watch).await;
+            let passed = cluster.subscriptions.passed(&concerned, watch).await;
             let passed: Option<Vec<u64>> = passed.into_iter().collect();
             match passed {
                 Some(passed) => break passed,

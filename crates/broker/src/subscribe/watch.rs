@@ -48,7 +48,7 @@ pub(super) async fn watch_all(
 ) {
     let arrived = async {
         if batch.wants_retained {
-            cluster.retained_arrived().await;
+            cluster.retained.arrived().await;
         }
     };
     let (watched, ()) = tokio::join!(
@@ -75,12 +75,17 @@ pub(super) async fn watch_some(
     handle: &Arc<Handle>,
     filters: &[FilterToWatch],
 ) -> Vec<Watched> {
-    let watch = cluster.watch(filters.iter().map(|(filter, _)| filter));
+    let watch = cluster
+        .subscriptions
+        .watch(filters.iter().map(|(filter, _)| filter));
     let concerned = concerned(cluster, filters.iter().map(|(filter, _)| filter));
-    let (passed, ()) = tokio::join!(cluster.passed(&concerned, watch), cluster.routed(watch));
+    let (passed, ()) = tokio::join!(
+        cluster.subscriptions.passed(&concerned, watch),
+        cluster.subscriptions.routed(watch)
+    );
     let passed: BTreeMap<_, _> = concerned.into_iter().zip(passed).collect();
     let watched = |filter: &TopicFilter| {
-        if cluster.is_refused(filter) {
+        if cluster.subscriptions.is_refused(filter) {
             return Err(Error::Refused(
                 "the cluster's route table is full".to_owned(),
             ));
@@ -107,11 +112,9 @@ pub(super) async fn watch_some(
             Ok(indexes)
         });
         let joined = future::join_all(joining).await.into_iter();
-        outcomes.extend(
-            joined
-                .zip(some)
-                .map(|(outcome, (filter, _))| outcome.inspect_err(|_| cluster.unwatch(filter))),
-        );
+        outcomes.extend(joined.zip(some).map(|(outcome, (filter, _))| {
+            outcome.inspect_err(|_| cluster.subscriptions.unwatch(filter))
+        }));
     }
     outcomes
 }
@@ -125,7 +128,7 @@ pub(super) async fn pass_all(
     number: u32,
 ) {
     let concerned = concerned(&cluster, &filters);
-    let passed = cluster.passed(&concerned, Watch::default());
+    let passed = cluster.subscriptions.passed(&concerned, Watch::default());
     if let Ok(passed) = tokio::time::timeout(PASSED_WITHIN, passed).await {
         let ends = concerned.into_iter().zip(passed);
         let ends =
@@ -173,7 +176,7 @@ pub(super) fn give_back(
             shares.member_closed_late(handle, filter);
         }
         if watched.is_ok() {
-            cluster.unwatch(filter);
+            cluster.subscriptions.unwatch(filter);
         }
     }
 }

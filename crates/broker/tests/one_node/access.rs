@@ -27,7 +27,7 @@ pub(crate) fn user(password: &str) -> User {
 
 impl TestNode {
     pub(crate) async fn change(&self, change: Change) -> Changed {
-        self.cluster.change_access(change).await.unwrap()
+        self.cluster.access.change(change).await.unwrap()
     }
 
     pub(crate) async fn set_user(&self, name: &str, user: User) {
@@ -137,7 +137,7 @@ async fn a_hash_of_mosquitto_is_renewed_at_the_first_login_and_ends_no_connectio
     assert_eq!(wrong, ReasonCode::BadUserNameOrPassword);
     let secret = || Greeting::user("ann", "secret");
     let (mut phone, _) = TestClient::greet(node.address, "phone", secret()).await;
-    let policy = node.cluster.policy();
+    let policy = node.cluster.access.policy();
     crate::until("a hash of ours", || {
         let policy = policy.borrow();
         policy
@@ -474,7 +474,13 @@ async fn a_session_is_its_users() {
     let (_ann, connack) = TestClient::greet(node.address, "phone", durable("ann")).await;
     assert!(connack.session_present);
     let client = magpie_state::ClientId(Text::from_static("phone"));
-    assert!(node.cluster.end_session(&client, None).await.unwrap());
+    assert!(
+        node.cluster
+            .inspector
+            .end_session(&client, None)
+            .await
+            .unwrap()
+    );
     node.gone("phone").await;
     connect(&node, "phone", "bob").await;
 }

@@ -31,7 +31,7 @@ impl TestNode {
             now_ms: magpie_failpoint::wall_ms(),
             edit_within_s: 0,
         };
-        self.cluster.change_history(rule).await.unwrap();
+        self.cluster.history.change(rule).await.unwrap();
     }
 
     async fn client(&self, id: &str, version: ProtocolVersion) -> TestClient {
@@ -261,7 +261,8 @@ async fn the_topics_are_reserved_only_while_a_rule_exists() {
 
     let filter = "chat/#".to_owned();
     node.cluster
-        .change_history(HistoryChange::Remove { filter })
+        .history
+        .change(HistoryChange::Remove { filter })
         .await
         .unwrap();
     // No request was retained.

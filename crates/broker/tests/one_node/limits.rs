@@ -155,6 +155,7 @@ async fn too_much_for_one_session_is_lost_to_that_one_alone() {
     for _ in 0..1000 {
         let session = node
             .cluster
+            .inspector
             .session(&client("greedy"))
             .await
             .unwrap()
@@ -169,6 +170,7 @@ async fn too_much_for_one_session_is_lost_to_that_one_alone() {
     assert!((98..=130).contains(&lost), "{lost}");
     let session = node
         .cluster
+        .inspector
         .session(&client("modest"))
         .await
         .unwrap()

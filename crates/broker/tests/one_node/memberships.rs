@@ -27,7 +27,8 @@ pub(crate) async fn join(node: &TestNode, user: &'static str, filter: &'static s
         }),
     }];
     node.cluster
-        .change_memberships(&changes, Duration::from_secs(60))
+        .memberships
+        .change(&changes, Duration::from_secs(60))
         .await
         .unwrap();
 }
@@ -83,7 +84,13 @@ async fn a_resumed_session_delivers_nothing_from_before_a_subscribe_during_the_j
     let (mut writer, mut phone) = (connect(&node, "writer").await, connect(&node, "ann").await);
     // This record stands for a join that has reached the stored session, but not the connection.
     let client = ClientId(Text::from_static("ann"));
-    let session = node.cluster.session(&client).await.unwrap().unwrap();
+    let session = node
+        .cluster
+        .inspector
+        .session(&client)
+        .await
+        .unwrap()
+        .unwrap();
     let partition = magpie_state::partition_of("group", node.cluster.partitions());
     let joined = Record::TopicMembership(Box::new(TopicMembershipRecord::Started {
         client: client.clone(),
@@ -100,7 +107,7 @@ async fn a_resumed_session_delivers_nothing_from_before_a_subscribe_during_the_j
             basis: Basis::Membership(QOS1),
         }],
     }));
-    assert!(node.cluster.commit(&client, joined).await.unwrap());
+    assert!(node.cluster.sessions.commit(&client, joined).await.unwrap());
     // This holds the session's floor.
     let mut topics = (0..).map(|number| format!("chat/{number}"));
     let is_beside =

@@ -44,7 +44,7 @@ impl TestNode {
         let mut config = Config::default();
         config.listener.mqtt_listen = Some(([127, 0, 0, 1], 0).into());
         change(&mut config);
-        let mut readiness = cluster.readiness();
+        let mut readiness = cluster.health.readiness();
         let audit = Audit::without_file("one");
         let node = Node::start(config, cluster.clone(), events, audit).unwrap();
         let ready = readiness.wait_for(|it| *it == Readiness::Ready);
@@ -84,7 +84,8 @@ impl TestNode {
         }];
         for partition in (0..self.cluster.partitions()).map(PartitionId) {
             self.cluster
-                .commit_shares(partition, &nothing)
+                .shares
+                .commit(partition, &nothing)
                 .await
                 .unwrap();
         }

@@ -27,9 +27,9 @@ async fn only_an_accepted_connect_without_expiry_ends_the_session() {
         owner: None,
         user_sessions_max: None,
     };
-    let attached = node.cluster.attach(attach).await.unwrap();
-    node.cluster.detach(attached.undo(client));
-    node.cluster.detached().await;
+    let attached = node.cluster.sessions.attach(attach).await.unwrap();
+    node.cluster.sessions.detach(attached.undo(client));
+    node.cluster.sessions.detached().await;
 
     let last = Greeting {
         expiry_s: 0,

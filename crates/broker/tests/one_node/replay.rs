@@ -31,7 +31,7 @@ async fn keep(node: &TestNode, filter: &str) {
         now_ms: wall_ms(),
         edit_within_s: 0,
     };
-    node.cluster.change_history(change).await.unwrap();
+    node.cluster.history.change(change).await.unwrap();
 }
 
 /// A node that keeps `chat/#`, and a publisher. The mailboxes are far smaller than a page of history.
@@ -87,7 +87,8 @@ async fn stamp(node: &TestNode, topic: &'static str, at: usize) -> (MessageId, u
     let selections = [HistorySelection::new(TopicFilter::from_static(topic), 1000)];
     let pages = node
         .cluster
-        .read_history(partition, &selections)
+        .history
+        .read(partition, &selections)
         .await
         .unwrap();
     let found = &pages[0].messages[at];
@@ -381,7 +382,7 @@ async fn a_client_learns_that_history_was_removed_during_its_replay() {
     let removal = HistoryChange::Remove {
         filter: "chat/#".to_owned(),
     };
-    node.cluster.change_history(removal).await.unwrap();
+    node.cluster.history.change(removal).await.unwrap();
     expect(&mut reader, &["chat/a"], 1..1000).await;
     assert_eq!(topic(&reader.next().await), "$from/gap");
     write(&mut writer, &["chat/a"], 1100..1101).await;

@@ -61,7 +61,7 @@ async fn erasing_a_user_spares_the_data_of_others() {
     let mut other = TestClient::connect(node.address, "other").await;
     other.put(retained("a", None)).await;
     let (topic, ann) = (TopicName::from_static("a"), Text::from_static("ann"));
-    assert!(!node.cluster.erase_retained(&topic, &ann).await.unwrap());
+    assert!(!node.cluster.retained.erase(&topic, &ann).await.unwrap());
     other.subscribe("a", QoS::AtLeastOnce).await;
     assert_eq!(text(&other.next().await), "x");
 
@@ -74,16 +74,18 @@ async fn erasing_a_user_spares_the_data_of_others() {
         owner: Some(Text::from_static("ben")),
         user_sessions_max: None,
     };
-    node.cluster.attach(attach).await.unwrap();
+    node.cluster.sessions.attach(attach).await.unwrap();
     assert!(
         !node
             .cluster
+            .inspector
             .end_session(&client, Some("ann"))
             .await
             .unwrap()
     );
     assert!(
         node.cluster
+            .inspector
             .end_session(&client, Some("ben"))
             .await
             .unwrap()

@@ -37,7 +37,7 @@ impl TestNode {
 
     async fn lost(&self, id: &str) -> u64 {
         let client = ClientId(Text::try_from(id.to_owned()).unwrap());
-        let session = self.cluster.session(&client).await.unwrap();
+        let session = self.cluster.inspector.session(&client).await.unwrap();
         session.unwrap().lost
     }
 

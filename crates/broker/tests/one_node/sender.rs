@@ -113,7 +113,7 @@ async fn queued_shared_and_retained_messages_keep_their_sender() {
             TopicName::try_from(topic).unwrap(),
             Text::from_static("ann"),
         );
-        assert!(node.cluster.erase_retained(&topic, &owner).await.unwrap());
+        assert!(node.cluster.retained.erase(&topic, &owner).await.unwrap());
     }
 }
 

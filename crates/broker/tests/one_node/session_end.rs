@@ -30,7 +30,14 @@ async fn is_present(node: &TestNode, id: &str) -> bool {
 async fn ended(node: &TestNode, id: &str) {
     let client = ClientId(Text::try_from(id).unwrap());
     let ending = async {
-        while node.cluster.session(&client).await.unwrap().is_some() {
+        while node
+            .cluster
+            .inspector
+            .session(&client)
+            .await
+            .unwrap()
+            .is_some()
+        {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };

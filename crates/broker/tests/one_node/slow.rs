@@ -139,7 +139,7 @@ async fn who_is_too_slow_for_the_log_is_closed() {
     loop {
         writer.publish("news", QOS1, number.to_string()).await;
         number += 1;
-        let left = node.cluster.fetch(partition, &all).await.unwrap();
+        let left = node.cluster.queued.fetch(partition, &all).await.unwrap();
         let first = left.items.first();
         let first = first.map(|item| str::from_utf8(&item.message.payload).unwrap());
         // Behind the window (256) and the mailbox (50).

@@ -4,7 +4,7 @@ use magpie_backup::Base;
 use magpie_state::{ClusterId, Version};
 
 use super::BackupError;
-use crate::api::Cluster;
+use crate::backup::Backups;
 
 /// The chain that an incremental backup is to continue.
 #[derive(Debug, Clone)]
@@ -21,17 +21,17 @@ pub struct BackupBase {
 
 impl BackupBase {
     /// The base for the header, if a restore could use the chain. Call it when the checkpoints are pinned, so that it also holds for them.
-    pub(super) async fn if_usable(&self, cluster: &Cluster) -> Result<Option<Base>, BackupError> {
-        let partitions = usize::from(cluster.partitions());
-        if !cluster.allows(Version::FIFTH)
-            || cluster.inner.control.state(|state| state.cluster()) != Some(self.cluster)
+    pub(super) async fn if_usable(&self, backups: &Backups) -> Result<Option<Base>, BackupError> {
+        let partitions = usize::from(backups.partitions.count());
+        if !backups.control.allows(Version::FIFTH)
+            || backups.control.state(|state| state.cluster()) != Some(self.cluster)
             || [&self.indexes, &self.full_indexes]
                 .iter()
                 .any(|it| it.len() != partitions)
         {
             return Ok(None);
         }
-        let unrecorded = cluster.unrecorded_erasures().await;
+        let unrecorded = backups.eraser.unrecorded_erasures().await;
         let unrecorded = unrecorded.map_err(|error| BackupError::Unavailable(error.to_string()))?;
         // Otherwise the chain may have erased messages that nothing identifies any more.
         let is_covered = unrecorded

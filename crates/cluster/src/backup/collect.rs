@@ -16,14 +16,14 @@ use tokio::sync::watch;
 use super::source_client::{SourceClient, Sources};
 use super::spool::{self, Spool};
 use super::{BackupBase, BackupError};
-use crate::api::Cluster;
+use crate::backup::Backups;
 use crate::interface::group_ids::{CONTROL, group_of};
 use crate::proto::backup_request::Step;
 use crate::proto::{BackupList, BackupPin, BackupPins, BackupReply};
 
 /// The inputs of an attempt.
 pub(super) struct Attempt<'a> {
-    pub(super) cluster: &'a Cluster,
+    pub(super) backups: &'a Backups,
     pub(super) sources: &'a mut Sources,
     /// The nodes that failed in earlier attempts. Their replicas are the last choice.
     pub(super) failed_nodes: &'a [NodeId],
@@ -47,7 +47,7 @@ type Chosen = HashMap<u32, NodeId>;
 impl Attempt<'_> {
     pub(super) async fn run(mut self) -> Result<Collected, BackupError> {
         self.progress.send_replace(Progress {
-            groups: u32::from(self.cluster.partitions()) + 1,
+            groups: u32::from(self.backups.partitions.count()) + 1,
             ..Progress::default()
         });
         let chosen = self.choose_replicas().await?;
@@ -62,7 +62,7 @@ impl Attempt<'_> {
 
     /// Chooses a replica of each group. A follower is preferred, because a pin delays the snapshots that a leader may have to send.
     async fn choose_replicas(&mut self) -> Result<Chosen, BackupError> {
-        let here = self.cluster.node_id();
+        let here = self.backups.partitions.local.node;
         let mut best = HashMap::new();
         for (node, reply) in self.call_all(|_| Step::List(BackupList {})).await? {
             for replica in reply.replicas {
@@ -74,7 +74,7 @@ impl Attempt<'_> {
         }
         let chosen = best.into_iter().map(|(group, (.., node))| (group, node));
         let chosen: Chosen = chosen.chain([(CONTROL.0, here)]).collect();
-        let mut groups = Group::all(self.cluster.partitions());
+        let mut groups = Group::all(self.backups.partitions.count());
         match groups.find(|group| !chosen.contains_key(&raft_group(*group))) {
             Some(group) => Err(self.unavailable(format!("{group} has no available replica"))),
             None => Ok(chosen),
@@ -82,7 +82,11 @@ impl Attempt<'_> {
     }
 
     async fn pin_partitions(&mut self, chosen: &Chosen) -> Result<(), BackupError> {
-        let asked = self.cluster.parts().read_indexes.iter().map(|it| it.ask());
+        let asked = self
+            .backups
+            .partitions
+            .all()
+            .map(|it| self.backups.partitions.read_indexes(it).ask());
         let indexes = join_all(asked).await;
         let mut pins: HashMap<NodeId, BackupPins> = HashMap::new();
         for (partition, index) in (0..).map(PartitionId).zip(indexes) {
@@ -99,25 +103,25 @@ impl Attempt<'_> {
     async fn pin_control(&mut self) -> Result<(), BackupError> {
         // This command changes nothing and is known to every release. Its index serves as a read index.
         let partitions = Vec::new();
-        let control = &self.cluster.inner.control;
+        let control = &self.backups.control;
         let proposed = control.propose(ControlCommand::MarkFounded { partitions });
         let Ok((index, _)) = proposed.await else {
             return Err(self.unavailable("the control group has no quorum".to_owned()));
         };
         let group = CONTROL.0;
         let pins = vec![BackupPin { group, index }];
-        let source = self.source(self.cluster.node_id());
+        let source = self.source(self.backups.partitions.local.node);
         source.call(Step::Pin(BackupPins { pins })).await.map(drop)
     }
 
     /// Copies the pinned rows into a new spool file, one group after the other, and checks the outbox numbers.
     async fn copy(&mut self, chosen: &Chosen) -> Result<Collected, BackupError> {
-        let (cluster, progress) = (self.cluster, self.progress);
+        let (backups, progress) = (self.backups, self.progress);
         let base = match self.base {
-            Some(base) => base.if_usable(cluster).await?,
+            Some(base) => base.if_usable(backups).await?,
             None => None,
         };
-        let header = cluster.inner.control.state(|state| Header {
+        let header = backups.control.state(|state| Header {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             data_format: state.version(),
             cluster: state.cluster().unwrap_or_default(),
@@ -126,9 +130,9 @@ impl Attempt<'_> {
             omits_history: self.omits_history,
             base: base.clone(),
         });
-        let mut writer = Spool::create(cluster, header).await?;
+        let mut writer = Spool::create(backups, header).await?;
         let mut numbers = OutboxNumbers::default();
-        for group in Group::all(cluster.partitions()) {
+        for group in Group::all(backups.partitions.count()) {
             let source = self.source(chosen[&raft_group(group)]);
             writer = copy_group(source, group, writer, &mut numbers, progress).await?;
         }

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::{BackupError, send, spool};
-use crate::api::Cluster;
+use crate::backup::Backups;
 use crate::proto::{HistoryExportReply, HistoryExportRequest, HistorySeries};
 
 /// The timeout of one replica's answer.
@@ -24,7 +24,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The series that a backup has yet to copy.
 pub(super) struct Export {
-    cluster: Cluster,
+    backups: Backups,
     /// Each with its partition, and the positions to copy.
     series: Vec<(PartitionId, Span, HistorySeries)>,
     /// The node that answered last. It is asked first, so that a stalled one does not delay every page.
@@ -34,16 +34,16 @@ pub(super) struct Export {
 impl Export {
     /// Lists the series of all partitions, each of which has its entry in `spans`.
     pub(super) async fn list(
-        cluster: Cluster,
+        backups: Backups,
         spans: Vec<Span>,
         omits_history: bool,
     ) -> Result<Self, BackupError> {
         let mut this = Self {
-            source: cluster.node_id(),
+            source: backups.partitions.local.node,
             series: Vec::new(),
-            cluster,
+            backups,
         };
-        if !this.cluster.allows(Version::FOURTH) {
+        if !this.backups.control.allows(Version::FOURTH) {
             return Ok(this);
         }
         for (partition, span) in (0..).map(PartitionId).zip(spans) {
@@ -127,13 +127,13 @@ impl Export {
         partition: PartitionId,
         request: HistoryExportRequest,
     ) -> Result<HistoryExportReply, BackupError> {
-        let (control, deadline) = (&self.cluster.inner.control, Instant::now() + RETRY_FOR);
+        let (control, deadline) = (&self.backups.control, Instant::now() + RETRY_FOR);
         while Instant::now() < deadline {
             let placed = control.state(|state| state.placement().get(&partition).cloned());
             let mut replicas = placed.unwrap_or_default();
             replicas.sort_by_key(|node| *node != self.source);
             for node in replicas {
-                let asking = control.asking();
+                let asking = self.backups.partitions.asking();
                 if let Some(reply) = asking.node(node, request.clone(), ANSWER_WITHIN).await {
                     self.source = node;
                     return Ok(reply);

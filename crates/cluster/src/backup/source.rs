@@ -15,7 +15,7 @@ use magpie_state::PartitionId;
 use tokio::sync::OwnedMutexGuard;
 use tonic::Status;
 
-use crate::api::Cluster;
+use crate::backup::Backups;
 use crate::interface::group_ids::CONTROL;
 use crate::partitions::groups::Groups;
 use crate::partitions::replica_task::Partition;
@@ -31,7 +31,7 @@ const PINNING_MAX: usize = 2;
 
 /// This node, reserved for one backup.
 pub(crate) struct Source {
-    cluster: Cluster,
+    backups: Backups,
     /// The pinned checkpoints, by Raft group.
     pins: HashMap<u32, PinnedCheckpoint>,
     _slot: OwnedMutexGuard<()>,
@@ -39,12 +39,12 @@ pub(crate) struct Source {
 
 impl Source {
     /// Reserves this node. Fails with `ALREADY_EXISTS` if another backup uses it.
-    pub(crate) async fn open(cluster: Cluster) -> Result<Self, Status> {
-        let slot = Arc::clone(&cluster.inner.backup.lock).lock_owned();
+    pub(crate) async fn open(backups: Backups) -> Result<Self, Status> {
+        let slot = Arc::clone(&backups.lock).lock_owned();
         let slot = tokio::time::timeout(RELEASED_WITHIN, slot).await;
         Ok(Self {
             _slot: slot.map_err(|_| Status::already_exists("another backup is running"))?,
-            cluster,
+            backups,
             pins: HashMap::new(),
         })
     }
@@ -52,16 +52,15 @@ impl Source {
     /// Carries out one step.
     pub(crate) async fn handle(&mut self, step: Step) -> Result<BackupReply, Status> {
         let mut reply = BackupReply::default();
-        let inner = &self.cluster.inner;
+        let (backups, groups) = (&self.backups, &self.backups.partitions.groups);
         match step {
-            Step::List(_) => reply.replicas = current_replicas(&inner.groups),
-            Step::Pause(true) => inner
-                .backup
+            Step::List(_) => reply.replicas = current_replicas(groups),
+            Step::Pause(true) => backups
                 .pause
-                .begin(inner.publish_deadline * PAUSE_FACTOR),
-            Step::Pause(false) => inner.backup.pause.end(),
+                .begin(backups.partitions.config.publish_deadline * PAUSE_FACTOR),
+            Step::Pause(false) => backups.pause.end(),
             Step::Pin(wanted) => {
-                let pins = wanted.pins.into_iter().map(|it| pin(&inner.groups, it));
+                let pins = wanted.pins.into_iter().map(|it| pin(groups, it));
                 let pins = futures::stream::iter(pins.collect::<Vec<_>>());
                 let pins: Vec<_> = pins.buffer_unordered(PINNING_MAX).try_collect().await?;
                 self.pins.extend(pins);
@@ -83,19 +82,15 @@ impl Source {
                 }
             }
         }
-        inner
-            .backup
-            .pinned
-            .store(self.pins.len(), Ordering::Relaxed);
+        backups.pinned.store(self.pins.len(), Ordering::Relaxed);
         Ok(reply)
     }
 }
 
 impl Drop for Source {
     fn drop(&mut self) {
-        let slot = &self.cluster.inner.backup;
-        slot.pause.end();
-        slot.pinned.store(0, Ordering::Relaxed);
+        self.backups.pause.end();
+        self.backups.pinned.store(0, Ordering::Relaxed);
     }
 }
 

@@ -10,7 +10,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::BackupError;
 use super::source::Source;
-use crate::api::Cluster;
+use crate::backup::Backups;
 use crate::proto::backup_request::Step;
 use crate::proto::backups_client::BackupsClient;
 use crate::proto::{BackupReply, BackupRequest};
@@ -42,15 +42,15 @@ enum Link {
 
 impl Sources {
     /// Opens a source on every reachable node that supports backups.
-    pub(super) async fn open(cluster: &Cluster) -> Result<Self, BackupError> {
-        let mut nodes = cluster.inner.control.reachable_others();
-        nodes.push(cluster.node_id());
+    pub(super) async fn open(backups: &Backups) -> Result<Self, BackupError> {
+        let mut nodes = backups.members.reachable_others();
+        nodes.push(backups.partitions.local.node);
         // All coordinators use the same order, so exactly one of two concurrent backups succeeds.
         nodes.sort_unstable();
         let mut sources = Self::default();
         for node in nodes {
-            let name = cluster.name_of(node);
-            match within(OPEN_WITHIN, Link::open(cluster, node)).await {
+            let name = backups.control.name_of(node);
+            match within(OPEN_WITHIN, Link::open(backups, node)).await {
                 Ok(link) => sources.open.push(SourceClient { node, name, link }),
                 Err(status) => sources.absent.push(match status.code() {
                     Code::AlreadyExists => return Err(BackupError::Busy(name)),
@@ -90,11 +90,11 @@ impl SourceClient {
 }
 
 impl Link {
-    async fn open(cluster: &Cluster, node: NodeId) -> Result<Self, Status> {
-        if node == cluster.node_id() {
-            return Source::open(cluster.clone()).await.map(Self::Local);
+    async fn open(backups: &Backups, node: NodeId) -> Result<Self, Status> {
+        if node == backups.partitions.local.node {
+            return Source::open(backups.clone()).await.map(Self::Local);
         }
-        let channel = cluster.inner.channels.to(node, Purpose::Operators);
+        let channel = backups.partitions.channels.to(node, Purpose::Operators);
         // A single row may be longer than the usual limit of a message.
         let mut client = BackupsClient::new(channel).max_decoding_message_size(usize::MAX);
         let (requests, outgoing) = mpsc::channel(1);

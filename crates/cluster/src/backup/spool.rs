@@ -15,7 +15,7 @@ use magpie_storage::{Disk as _, RealDisk};
 use tokio::runtime::Handle;
 
 use super::BackupError;
-use crate::api::Cluster;
+use crate::backup::Backups;
 
 /// The disk space that a backup leaves free. It is well above the level at which the node refuses messages.
 const FREE_BYTES_MIN: u64 = 512 << 20;
@@ -38,18 +38,20 @@ pub(super) struct Spool {
 
 impl Spool {
     /// Fails if not even an empty backup would fit.
-    pub(super) async fn check_free_space(cluster: &Cluster) -> Result<(), BackupError> {
-        let dir = cluster.inner.backup.spool_dir.clone();
+    pub(super) async fn check_free_space(backups: &Backups) -> Result<(), BackupError> {
+        let dir = backups.partitions.config.data_dir.clone();
         blocking(move || check_free_space(&dir, 0)).await
     }
 
     /// Creates the file, and writes the backup's header.
     pub(super) async fn create(
-        cluster: &Cluster,
+        backups: &Backups,
         header: Header,
     ) -> Result<Writer<Self>, BackupError> {
-        let slot = &cluster.inner.backup;
-        let (dir, total_bytes) = (slot.spool_dir.clone(), Arc::clone(&slot.spool_bytes));
+        let (dir, total_bytes) = (
+            backups.partitions.config.data_dir.clone(),
+            Arc::clone(&backups.spool_bytes),
+        );
         blocking(move || {
             let spool = Self {
                 file: Some(tempfile::tempfile_in(&dir)?),

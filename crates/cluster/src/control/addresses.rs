@@ -16,8 +16,8 @@ use magpie_state::control::Member;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::ControlPlane;
-use super::formation::{NodeInfo, hello};
+use super::hello::{NodeInfo, hello};
+use super::members::Members;
 use super::proto;
 use super::throttled_log::ThrottledLog;
 use crate::SecretMatch;
@@ -84,11 +84,11 @@ impl AddressBook {
     }
 }
 
-impl ControlPlane {
+impl Members {
     /// Uses an address from the control state, the identity file or another node, if it is from a newer incarnation.
     pub(super) fn place(&self, node: NodeId, counter: u64, address: &str) {
-        if self.inner.address_book.told(node, counter, address) {
-            self.inner.channels.move_to(node, address);
+        if self.address_book.told(node, counter, address) {
+            self.node.channels.move_to(node, address);
         }
     }
 
@@ -96,17 +96,17 @@ impl ControlPlane {
     pub(super) fn meet(&self, member: &Member) {
         let id = member.node_incarnation();
         // A member that still responds at its old address is not moved: the caller may run on a copy of its data directory.
-        if self.has_ended(id) || !self.missing().contains_key(&member.id) {
+        if self.control.has_ended(id) || !self.missing().contains_key(&member.id) {
             return;
         }
         let (counter, address) = (member.incarnation.counter, &member.cluster_addr);
-        self.inner.address_book.met(member.id, counter, address);
-        self.inner.channels.move_to(member.id, address);
+        self.address_book.met(member.id, counter, address);
+        self.node.channels.move_to(member.id, address);
     }
 
     /// All known member addresses, for nodes that are searching for members.
     pub(super) fn places(&self) -> Vec<proto::Place> {
-        let places = self.inner.address_book.places.lock();
+        let places = self.address_book.places.lock();
         let places = places.iter().map(|(node, place)| proto::Place {
             node: node.0,
             life: place.counter,
@@ -121,7 +121,7 @@ impl ControlPlane {
         let mut pause = PAUSE_MIN;
         let mut missed = BTreeSet::new();
         loop {
-            let missing = match self.inner.groups.control() {
+            let missing = match self.node.groups.control() {
                 Some(_) => self.missing(),
                 None => BTreeMap::new(),
             };
@@ -129,7 +129,7 @@ impl ControlPlane {
                 channels.clear();
             } else {
                 tokio::select! {
-                    () = self.inner.stop.cancelled() => return,
+                    () = self.node.stop.cancelled() => return,
                     () = self.ask_around(&mut channels) => {}
                 }
                 // Warns only after several rounds, because all members look unreachable to a node that has just stalled.
@@ -144,7 +144,7 @@ impl ControlPlane {
             };
             missed = missing;
             tokio::select! {
-                () = self.inner.stop.cancelled() => return,
+                () = self.node.stop.cancelled() => return,
                 () = tokio::time::sleep(pause) => {}
             }
         }
@@ -157,8 +157,8 @@ impl ControlPlane {
         for _ in 0..2 {
             self.ask_around(&mut channels).await;
             let found = match self.hears(node) {
-                true => self.inner.channels.directory().address(node),
-                false => self.inner.address_book.met_since(node, asked),
+                true => self.node.channels.directory().address(node),
+                false => self.address_book.met_since(node, asked),
             };
             if found.is_some() {
                 return found;
@@ -172,22 +172,22 @@ impl ControlPlane {
         let recorded = self.recorded().into_iter();
         let mut addresses: BTreeSet<String> = recorded.map(|(_, _, address)| address).collect();
         addresses.extend(self.addresses().into_iter().map(|(_, address)| address));
-        addresses.extend(self.seeds());
-        addresses.remove(&self.inner.config.cluster_advertise);
+        addresses.extend(self.node.seeds());
+        addresses.remove(&self.node.config.cluster_advertise);
         channels.retain(|address, _| addresses.contains(address));
         for address in addresses {
             channels
                 .entry(address)
-                .or_insert_with_key(|address| self.inner.channels.stranger(address));
+                .or_insert_with_key(|address| self.node.channels.stranger(address));
         }
-        let here = self.member();
+        let here = self.node.member();
         let questions = channels
             .iter()
             .map(|(address, channel)| hello(address, channel, Some(&here)));
         for said in futures::future::join_all(questions).await {
             // A separate copy of this cluster has its id and a member's id, but does not know this node.
             if let Ok(said) = said
-                && said.cluster == self.inner.file.cluster()
+                && said.cluster == self.node.file.cluster()
                 && !said.is_caller_unknown
             {
                 self.learn_from(&said);
@@ -208,13 +208,8 @@ impl ControlPlane {
     /// The other members that have not answered a recent ping, with their addresses.
     fn missing(&self) -> BTreeMap<NodeId, String> {
         let mut missing: BTreeMap<NodeId, String> = self.addresses().into_iter().collect();
-        missing.retain(|node, _| *node != self.node() && !self.hears(*node));
+        missing.retain(|node, _| *node != self.node.id() && !self.hears(*node));
         missing
-    }
-
-    pub(super) fn hears(&self, node: NodeId) -> bool {
-        let age = self.inner.config.quorum_lost_after;
-        self.inner.peers.hears(node, age)
     }
 
     /// The unreachable members as text, for the readiness reason.
@@ -224,7 +219,9 @@ impl ControlPlane {
 
     fn named(&self, missing: &BTreeMap<NodeId, String>) -> String {
         let name = |(node, address): (&NodeId, &String)| {
-            let known = self.state(|state| Some(state.members().get(node)?.name.clone()));
+            let known = self
+                .control
+                .state(|state| Some(state.members().get(node)?.name.clone()));
             let name = known.unwrap_or_else(|| node.to_string());
             match self.secrets_of(*node).0 {
                 Some(SecretMatch::Refused) => {
@@ -237,9 +234,9 @@ impl ControlPlane {
     }
 
     fn warn_of(&self, missing: &BTreeMap<NodeId, String>) {
-        let since = self.inner.leaders.confirmed_ago(CONTROL);
-        if since.unwrap_or_else(|| self.inner.started.elapsed()) > WARN_AFTER {
-            self.inner.address_book.warned.warn(&format!(
+        let since = self.node.leaders.confirmed_ago(CONTROL);
+        if since.unwrap_or_else(|| self.node.started.elapsed()) > WARN_AFTER {
+            self.address_book.warned.warn(&format!(
                 "no majority of the cluster: no answer from {}; if these nodes are running, they have a different secret or new addresses, which at least \
                  one node needs among its seeds",
                 self.named(missing)

@@ -8,10 +8,17 @@ use magpie_state::NodeId;
 use magpie_state::control::{ControlAnswer, ControlCommand};
 use tokio::time::Instant;
 
-use super::ControlPlane;
+use super::group::ControlGroup;
+use super::members::Members;
 use super::proto;
 use super::proto::formation_client::FormationClient;
-use super::service::to_json;
+use super::proto::to_json;
+use super::this_node::ThisNode;
+use super::throttled_log::ThrottledLog;
+use magpie_raft::Registry;
+use magpie_task::OpaqueArc;
+use std::sync::Arc;
+use tokio::sync::{Notify, watch};
 
 /// The initial and maximum pause between rounds of attempts.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -21,38 +28,53 @@ const CALL_WITHIN: Duration = Duration::from_secs(3);
 /// The timeout of a request that needs no commit.
 const JUDGE_WITHIN: Duration = Duration::from_secs(1);
 
-impl ControlPlane {
+/// Registers this incarnation with the cluster.
+#[derive(Clone)]
+pub(super) struct Announcer {
+    pub(super) node: OpaqueArc<ThisNode>,
+    pub(super) control: ControlGroup,
+    pub(super) members: Members,
+    pub(super) registry: Registry,
+    /// Logs what the node is waiting for.
+    pub(super) waiting: Arc<ThrottledLog>,
+    /// When the announcement was committed.
+    pub(super) announced: watch::Sender<Option<Instant>>,
+    /// Notified when another node rejects this incarnation.
+    pub(super) incarnation_rejected: Arc<Notify>,
+}
+
+impl Announcer {
     /// Announces this incarnation, and again whenever another node rejects it.
     pub(super) async fn announce(self) {
         let mut channels = HashMap::new();
         let mut pause = PAUSE_MIN;
         loop {
             tokio::select! {
-                () = self.inner.stop.cancelled() => return,
+                () = self.node.stop.cancelled() => return,
                 () = tokio::time::sleep(pause) => {}
             }
             pause = (pause * 2).min(PAUSE_MAX);
-            if self.inner.groups.control().is_none() {
+            if self.node.groups.control().is_none() {
                 pause = PAUSE_MIN;
                 continue;
             }
             match self.announce_once(&mut channels).await {
                 Some(ControlAnswer::Done) => {
-                    self.inner.announced.send_modify(|since| {
+                    self.announced.send_modify(|since| {
                         since.get_or_insert_with(Instant::now);
                     });
                     channels.clear();
                     tokio::select! {
-                        () = self.inner.stop.cancelled() => return,
-                        () = self.inner.incarnation_rejected.notified() => pause = PAUSE_MIN,
+                        () = self.node.stop.cancelled() => return,
+                        () = self.incarnation_rejected.notified() => pause = PAUSE_MIN,
                     }
                 }
-                Some(ControlAnswer::Fenced { newest }) => return self.fenced(newest),
-                Some(ControlAnswer::Down) => return self.declared_down(),
-                Some(ControlAnswer::Left) => return self.left(),
+                Some(ControlAnswer::Fenced { newest }) => return self.node.fenced(newest),
+                Some(ControlAnswer::Down) => return self.node.declared_down(),
+                Some(ControlAnswer::Left) => return self.node.left(),
                 // Not a member yet: a founder can get here before the cluster's first command is committed.
                 Some(ControlAnswer::Refused(why)) => {
-                    self.inner.waiting.say(&format!("not announced: {why}"));
+                    self.waiting.say(&format!("not announced: {why}"));
                     pause = pause.min(PAUSE_MIN * 4);
                 }
                 Some(
@@ -70,33 +92,33 @@ impl ControlPlane {
     /// A committed announcement proves that. While there is no leader to commit one, as when all nodes start at once, the node queries
     /// every member, and a majority must have no objection to this incarnation.
     pub(super) async fn clear(self) {
-        let mut announced = self.inner.announced.subscribe();
-        let others = self.addresses().into_iter();
+        let mut announced = self.announced.subscribe();
+        let others = self.members.addresses().into_iter();
         let others: BTreeMap<NodeId, PeerChannel> = others
-            .filter(|(node, _)| *node != self.node())
-            .map(|(node, _)| (node, self.inner.channels.to(node, Purpose::Control)))
+            .filter(|(node, _)| *node != self.node.id())
+            .map(|(node, _)| (node, self.node.channels.to(node, Purpose::Control)))
             .collect();
         if others.is_empty() {
             // The cluster may have grown since a copy was made, and then only the seeds know.
-            let seeds = self.seeds();
+            let seeds = self.node.seeds();
             let requests = seeds
                 .iter()
-                .map(|seed| self.is_cleared_at(self.inner.channels.stranger(seed)));
+                .map(|seed| self.is_cleared_at(self.node.channels.stranger(seed)));
             futures::future::join_all(requests).await;
         }
         let started = Instant::now();
-        while !others.is_empty() && !self.inner.fatal.is_tripped() {
+        while !others.is_empty() && !self.node.fatal.is_tripped() {
             if self.is_cleared_by(&others, started).await {
                 break;
             }
             tokio::select! {
-                () = self.inner.stop.cancelled() => return,
+                () = self.node.stop.cancelled() => return,
                 _ = announced.wait_for(Option::is_some) => break,
                 () = tokio::time::sleep(PAUSE_MIN) => {}
             }
         }
-        if !self.inner.fatal.is_tripped() {
-            self.inner.registry.open();
+        if !self.node.fatal.is_tripped() {
+            self.registry.open();
         }
     }
 
@@ -110,12 +132,12 @@ impl ControlPlane {
             self.is_cleared_at(channel.clone()).await.then_some(*node)
         });
         let answers = futures::future::join_all(calls).await.into_iter().flatten();
-        let clearing: BTreeSet<NodeId> = answers.chain([self.node()]).collect();
-        if self.inner.fatal.is_tripped() {
+        let clearing: BTreeSet<NodeId> = answers.chain([self.node.id()]).collect();
+        if self.node.fatal.is_tripped() {
             return false;
         }
         let voters = self
-            .inner
+            .node
             .groups
             .control()
             .map(|group| group.members().voters);
@@ -123,11 +145,11 @@ impl ControlPlane {
             .filter(|voters| !voters.is_empty())
             .unwrap_or_else(|| {
                 let all = others.keys().copied();
-                all.chain([self.node()]).collect()
+                all.chain([self.node.id()]).collect()
             });
         let is_majority = voters.intersection(&clearing).count() * 2 > voters.len();
         let is_complete = clearing.len() > others.len();
-        is_majority && (is_complete || started.elapsed() > self.inner.config.election_timeout / 2)
+        is_majority && (is_complete || started.elapsed() > self.node.config.election_timeout / 2)
     }
 
     /// Whether the node at `channel` responds, and has no objection to this incarnation. An objection fences this node.
@@ -138,8 +160,8 @@ impl ControlPlane {
             return false;
         };
         match serde_json::from_slice(&reply.into_inner().answer) {
-            Ok(ControlAnswer::Fenced { newest }) => self.fenced(newest),
-            Ok(ControlAnswer::Left) => self.left(),
+            Ok(ControlAnswer::Fenced { newest }) => self.node.fenced(newest),
+            Ok(ControlAnswer::Left) => self.node.left(),
             // These responses are no evidence of a stale copy.
             Ok(
                 ControlAnswer::Done
@@ -155,9 +177,9 @@ impl ControlPlane {
     }
 
     fn announcement(&self) -> proto::AnnounceRequest {
-        let previous = self.inner.file.previous();
+        let previous = self.node.file.previous();
         proto::AnnounceRequest {
-            member: to_json(&self.member()).into(),
+            member: to_json(&self.node.member()).into(),
             previous_counter: previous.counter,
             previous_nonce: previous.nonce,
         }
@@ -168,30 +190,35 @@ impl ControlPlane {
         &self,
         channels: &mut HashMap<String, PeerChannel>,
     ) -> Option<ControlAnswer> {
-        let control = self.inner.groups.control()?;
+        let control = self.node.groups.control()?;
         if control.is_leader() {
-            let (member, previous) = (self.member(), self.inner.file.previous());
+            let (member, previous) = (self.node.member(), self.node.file.previous());
             let command = ControlCommand::Announce { member, previous };
-            return self.propose(command).await.ok().map(|(_, answer)| answer);
+            return self
+                .control
+                .propose(command)
+                .await
+                .ok()
+                .map(|(_, answer)| answer);
         }
         // The only member is about to lead. A seed with its cluster id runs on a copy of its data, where this incarnation could supersede
         // the one that serves there.
-        if control.members().all().eq([self.node()]) {
+        if control.members().all().eq([self.node.id()]) {
             return None;
         }
         let request = self.announcement();
-        let others = self.addresses().into_iter();
-        let others = others.filter(|(node, _)| *node != self.node());
+        let others = self.members.addresses().into_iter();
+        let others = others.filter(|(node, _)| *node != self.node.id());
         let mut addresses: Vec<String> = others.map(|(_, address)| address).collect();
-        for seed in self.seeds() {
-            if !addresses.contains(&seed) && seed != self.inner.config.cluster_advertise {
+        for seed in self.node.seeds() {
+            if !addresses.contains(&seed) && seed != self.node.config.cluster_advertise {
                 addresses.push(seed);
             }
         }
         for address in addresses {
             let channel = channels
                 .entry(address)
-                .or_insert_with_key(|address| self.inner.channels.stranger(address));
+                .or_insert_with_key(|address| self.node.channels.stranger(address));
             let mut client = FormationClient::new(channel.clone());
             let call = client.announce(request.clone());
             let reply = tokio::time::timeout(CALL_WITHIN, call).await;

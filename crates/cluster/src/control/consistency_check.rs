@@ -14,10 +14,15 @@ use magpie_state::{NodeId, PartitionId, Version};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::ControlPlane;
+use super::group::ControlGroup;
+use super::members::Members;
+use super::this_node::ThisNode;
 use crate::interface::group_ids::group_of;
+use crate::partitions::Partitions;
 use crate::partitions::replica_task::propose;
 use crate::{ConsistencyCheck, Fatal};
+use magpie_task::OpaqueArc;
+use std::sync::Arc;
 
 /// The interval between checks. It is short in debug builds, so that tests find divergence.
 const EVERY: Duration = Duration::from_secs(if cfg!(debug_assertions) { 2 } else { 60 });
@@ -72,15 +77,25 @@ pub(super) struct Last {
     next: u32,
 }
 
-impl ControlPlane {
+/// Compares the local replicas with those of other nodes.
+#[derive(Clone)]
+pub(super) struct ConsistencyChecker {
+    pub(super) node: OpaqueArc<ThisNode>,
+    pub(super) control: ControlGroup,
+    pub(super) members: Members,
+    pub(super) partitions: Partitions,
+    pub(super) compared: Arc<Comparisons>,
+}
+
+impl ConsistencyChecker {
     /// Proposes a check if one is due and the pass is incomplete or the log has advanced.
     pub(super) async fn compare(&self, group: &RaftGroup<PartitionState>, last: &mut Option<Last>) {
-        if !self.allows(Version::THIRD) || group.members().voters.len() < 2 {
+        if !self.control.allows(Version::THIRD) || group.members().voters.len() < 2 {
             return;
         }
         let is_due = last.as_ref().is_none_or(|last| {
             let has_news = last.next > 0 || group.applied() > last.index;
-            has_news && last.at.elapsed() >= EVERY.max(self.inner.config.heartbeat * 10)
+            has_news && last.at.elapsed() >= EVERY.max(self.node.config.heartbeat * 10)
         });
         if !is_due {
             return;
@@ -92,7 +107,7 @@ impl ControlPlane {
         // Selecting a part visits the keys of some tables, so large partitions take turns.
         let proposed = match parts {
             1 => propose(group, &compare).await,
-            _ => self.bulk().run(propose(group, &compare)).await,
+            _ => self.partitions.bulk.run(propose(group, &compare)).await,
         };
         if let Some(index) = proposed {
             *last = Some(Last {
@@ -105,26 +120,26 @@ impl ControlPlane {
 
     /// Compares the local replica's digest with those of the other voters. Fences and stops the node if it differs from the majority.
     pub(super) fn check_replica(&self, partition: PartitionId, group: &RaftGroup<PartitionState>) {
-        let before = self.inner.compared.known(partition);
+        let before = self.compared.known(partition);
         let mut known = before;
         known.digest = digest(group);
         let Some(own) = known.digest else {
-            return self.inner.compared.set(partition, known);
+            return self.compared.set(partition, known);
         };
         if before.digest != known.digest {
-            self.inner.compared.set(partition, known);
+            self.compared.set(partition, known);
         }
         if known.shown.is_some_and(|shown| shown.index == own.index) && known.wrong_since.is_none()
         {
             return;
         }
         let voters = group.members().voters;
-        let build = &self.inner.config.build;
+        let build = &self.node.config.build;
         let others = self
-            .inner
+            .members
             .peers
             .digests(group_of(partition), own.index, build);
-        let Some(verdict) = judge(own.value, self.node(), &voters, &others) else {
+        let Some(verdict) = judge(own.value, self.node.id(), &voters, &others) else {
             return;
         };
         known.differing = match verdict {
@@ -143,7 +158,7 @@ impl ControlPlane {
             Verdict::IsWrong => known.wrong_since.or_else(|| Some(Instant::now())),
             Verdict::Equal | Verdict::Differs => None,
         };
-        self.inner.compared.set(partition, known);
+        self.compared.set(partition, known);
         if known
             .wrong_since
             .is_some_and(|since| self.can_be_spared(since))
@@ -152,22 +167,22 @@ impl ControlPlane {
                 "its copy of partition {partition} differs from those of the other nodes at log index {}. Test the memory and the disk of this machine",
                 own.index
             );
-            let why = self.inner.file.fence(&why);
-            self.inner.fatal.trip(Fatal::Fenced(why));
+            let why = self.node.file.fence(&why);
+            self.node.fatal.trip(Fatal::Fenced(why));
         }
     }
 
     /// Whether all other members are reachable. If several nodes have diverged, they take turns by id, so that a later one sees that an
     /// earlier one has stopped.
     fn can_be_spared(&self, since: Instant) -> bool {
-        let age = self.inner.config.quorum_lost_after;
-        let members = self.addresses().into_iter().map(|(node, _)| node);
+        let age = self.node.config.quorum_lost_after;
+        let members = self.members.addresses().into_iter().map(|(node, _)| node);
         let members: BTreeSet<NodeId> = members.collect();
-        let before = members.iter().take_while(|node| **node != self.node());
+        let before = members.iter().take_while(|node| **node != self.node.id());
         let turn = u32::try_from(before.count()).unwrap_or(u32::MAX);
-        let mut others = members.iter().filter(|node| **node != self.node());
+        let mut others = members.iter().filter(|node| **node != self.node.id());
         since.elapsed() >= age.saturating_mul(turn.saturating_mul(2))
-            && others.all(|node| self.inner.peers.hears(*node, age))
+            && others.all(|node| self.members.peers.hears(*node, age))
     }
 }
 

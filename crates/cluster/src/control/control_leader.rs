@@ -6,40 +6,53 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use magpie_raft::{Members, RaftGroup};
+use magpie_raft::RaftGroup;
 use magpie_state::control::{ControlCommand, ControlState, Member, MemberState, Zones, plan};
 use magpie_state::{NodeId, NodeIncarnation, PartitionId};
+use magpie_task::OpaqueArc;
 use tokio::time::Instant;
 
-use super::ControlPlane;
 use super::failure_detector::FailureDetector;
 use super::formation::voter_count;
-use crate::interface::group_ids::{CONTROL, group_of};
+use super::group::ControlGroup;
+use super::members::Members;
+use super::this_node::ThisNode;
+use super::versions::Formats;
+use crate::interface::group_ids::group_of;
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// The timeout of a membership change. The next round checks its outcome.
 const CHANGE_WITHIN: Duration = Duration::from_secs(5);
 
-impl ControlPlane {
+/// Acts whenever this node leads the control group.
+#[derive(Clone)]
+pub(super) struct ControlLeader {
+    pub(super) node: OpaqueArc<ThisNode>,
+    pub(super) control: ControlGroup,
+    pub(super) members: Members,
+    pub(super) formats: Formats,
+}
+
+impl ControlLeader {
     /// Runs the leader's tasks whenever this node leads, until it stops.
     pub(super) async fn lead_control(self) {
-        let mut applied = self.applied();
+        let mut applied = self.control.applied();
         // `Some` only while this node leads.
         let mut detector: Option<FailureDetector> = None;
         let mut repeated = None;
         loop {
-            match self.inner.groups.control() {
+            match self.node.groups.control() {
                 Some(control) if control.is_leader() => {
                     let detector = detector.get_or_insert_with(FailureDetector::new);
                     tokio::select! {
-                        () = self.inner.stop.cancelled() => return,
+                        () = self.node.stop.cancelled() => return,
                         () = self.lead_once(control, detector, &mut repeated) => {}
                     }
                 }
                 _ => detector = None,
             }
             tokio::select! {
-                () = self.inner.stop.cancelled() => return,
+                () = self.node.stop.cancelled() => return,
                 _ = applied.changed() => {}
                 () = magpie_task::tick(LOOK_EVERY) => {}
             }
@@ -56,8 +69,8 @@ impl ControlPlane {
         if control.catch_up().await.is_err() {
             return;
         }
-        if self.state(|state| state.cluster().is_none()) {
-            if let Some(founding) = self.inner.file.founding() {
+        if self.control.state(|state| state.cluster().is_none()) {
+            if let Some(founding) = self.node.file.founding() {
                 self.command(ControlCommand::Form {
                     cluster: founding.cluster,
                     settings: founding.settings,
@@ -69,26 +82,26 @@ impl ControlPlane {
             return;
         }
         self.declare_down(detector).await;
-        if self.record_zones().await {
+        if self.members.record_zones().await {
             self.keep_voters(control).await;
             self.place_partitions().await;
         }
-        self.lead_versions(repeated).await;
+        self.formats.lead_versions(repeated).await;
     }
 
     /// Proposes one step. If it fails, the next round derives it again.
     async fn command(&self, command: ControlCommand) -> bool {
-        self.propose(command).await.is_ok()
+        self.control.propose(command).await.is_ok()
     }
 
     async fn declare_down(&self, detector: &mut FailureDetector) {
-        let incarnations: Vec<NodeIncarnation> = self.state(|state| {
+        let incarnations: Vec<NodeIncarnation> = self.control.state(|state| {
             let up = state.members().values();
             let up =
-                up.filter(|member| member.state == MemberState::Up && member.id != self.node());
+                up.filter(|member| member.state == MemberState::Up && member.id != self.node.id());
             up.map(Member::node_incarnation).collect()
         });
-        let (peers, config) = (&self.inner.peers, &self.inner.config);
+        let (peers, config) = (&self.members.peers, &self.node.config);
         let heard = |id| peers.heard(id);
         let asks_since = peers.asks_since(config.quorum_lost_after);
         // By then a node without a confirmed leader has disconnected its clients; see `watch_readiness`.
@@ -104,14 +117,16 @@ impl ControlPlane {
 
     /// Makes one Raft membership change that brings the control group closer to the cluster's member list.
     async fn keep_voters(&self, control: &RaftGroup<ControlState>) {
-        let members: Vec<Member> = self.state(|state| state.members().values().cloned().collect());
+        let members: Vec<Member> = self
+            .control
+            .state(|state| state.members().values().cloned().collect());
         let now = control.members();
         let metrics = control.metrics();
-        let caught_up = |node| node == self.node() || metrics.has_caught_up(node);
-        let spread = self.state(|state| {
+        let caught_up = |node| node == self.node.id() || metrics.has_caught_up(node);
+        let spread = self.control.state(|state| {
             Spread::new(&members, state.zones(), state.settings().replication_factor)
         });
-        let next = next_members(&members, &spread, &now, self.node(), caught_up);
+        let next = next_members(&members, &spread, &now, self.node.id(), caught_up);
         let Some((voters, learners)) = next else {
             return;
         };
@@ -131,11 +146,11 @@ impl ControlPlane {
     }
 
     async fn place_partitions(&self) {
-        let founded: Vec<PartitionId> = self.state(|state| {
+        let founded: Vec<PartitionId> = self.control.state(|state| {
             let led = self
-                .inner
+                .members
                 .peers
-                .led_within(self.inner.config.quorum_lost_after);
+                .led_within(self.node.config.quorum_lost_after);
             let founding = state.founders().keys();
             founding
                 .filter(|partition| led.contains(&group_of(**partition)))
@@ -149,10 +164,12 @@ impl ControlPlane {
             .await;
         }
         loop {
-            let Some((partition, replicas)) = self.state(plan) else {
+            let Some((partition, replicas)) = self.control.state(plan) else {
                 return;
             };
-            let is_new = self.state(|state| !state.placement().contains_key(&partition));
+            let is_new = self
+                .control
+                .state(|state| !state.placement().contains_key(&partition));
             if !is_new && !self.is_settled() {
                 return;
             }
@@ -172,13 +189,13 @@ impl ControlPlane {
     /// Whether every partition's group has the members that its placement names, so that the next replica may move. A placement that names
     /// a former member does not count: its group may wait for that node until the partition is placed again.
     fn is_settled(&self) -> bool {
-        let age = self.inner.config.quorum_lost_after;
-        self.state(|state| {
+        let age = self.node.config.quorum_lost_after;
+        self.control.state(|state| {
             let is_member = |node: &NodeId| state.members().contains_key(node);
             state.founders().is_empty()
                 && state.placement().iter().all(|(partition, replicas)| {
                     let wanted: BTreeSet<_> = replicas.iter().copied().collect();
-                    let report = self.inner.peers.report_of(group_of(*partition));
+                    let report = self.members.peers.report_of(group_of(*partition));
                     report.is_some_and(|report| {
                         let has_moved = !report.members.is_joint && report.members.voters == wanted;
                         report.asked.elapsed() <= age
@@ -186,12 +203,6 @@ impl ControlPlane {
                     })
                 })
         })
-    }
-
-    /// Whether the control group's leader was confirmed recently, so that the local state is not far behind.
-    pub(super) fn has_control(&self) -> bool {
-        let age = self.inner.config.quorum_lost_after;
-        self.inner.leaders.confirmed_within(CONTROL, age)
     }
 }
 
@@ -250,7 +261,7 @@ impl Spread {
 fn next_members(
     members: &[Member],
     spread: &Spread,
-    now: &Members,
+    now: &magpie_raft::Members,
     leader: NodeId,
     caught_up: impl Fn(NodeId) -> bool,
 ) -> Option<(BTreeSet<NodeId>, BTreeSet<NodeId>)> {

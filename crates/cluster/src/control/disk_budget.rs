@@ -1,12 +1,18 @@
-//! Compares the size of this node's disk with what the limits on queued messages, history and sinks allow to accumulate on it.
+//! This node's disk: its usage, its scrubbing, and the comparison of its size with what the limits on queued messages, history and sinks allow to accumulate on it.
 
 use std::time::Duration;
 
 use magpie_state::control::ControlState;
 use magpie_storage::{PayloadFiles, RealDisk};
 
-use super::ControlPlane;
+use super::group::ControlGroup;
+use super::this_node::ThisNode;
 use crate::Config;
+use magpie_raft::Stores;
+use magpie_storage::Log;
+use magpie_task::OpaqueArc;
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const MIB: u64 = 1 << 20;
@@ -111,19 +117,30 @@ impl Limits {
     }
 }
 
-impl ControlPlane {
+/// This node's log and stores. Cheap to clone.
+#[derive(Clone)]
+pub struct Disk {
+    pub(super) node: OpaqueArc<ThisNode>,
+    pub(super) control: ControlGroup,
+    pub(super) log: Log,
+    pub(super) stores: Stores,
+    pub(super) disk_shortfall: Arc<Mutex<Option<String>>>,
+}
+
+impl Disk {
     /// Why the limits do not fit this node's disk, phrased to follow the node's name; `None` if they do.
-    pub(crate) fn disk_shortfall(&self) -> Option<String> {
-        self.inner.disk_shortfall.lock().clone()
+    pub fn disk_shortfall(&self) -> Option<String> {
+        self.disk_shortfall.lock().clone()
     }
 
     /// Repeats the comparison until the node stops, because rules, sinks, replicas and volumes change.
     pub(super) async fn compare_with_disk(self) {
-        let inner = &self.inner;
         let comparing = async {
             loop {
-                let limits = self.state(|state| Limits::of(state, self.node(), &inner.config));
-                let dir = inner.config.data_dir.clone();
+                let limits = self
+                    .control
+                    .state(|state| Limits::of(state, self.node.id(), &self.node.config));
+                let dir = self.node.config.data_dir.clone();
                 let size = magpie_task::spawn_blocking(move || RealDisk::size_bytes(&dir)).await;
                 let known = limits.zip(size.ok().and_then(Result::ok).filter(|it| *it > 0));
                 if let Some((limits, size)) = known {
@@ -131,15 +148,39 @@ impl ControlPlane {
                     metrics::gauge!("magpie_disk_needed_bytes").set(limits.needed_bytes() as f64);
                 }
                 let shortfall = known.and_then(|(limits, size)| limits.shortfall(size));
-                let before =
-                    std::mem::replace(&mut *inner.disk_shortfall.lock(), shortfall.clone());
+                let before = std::mem::replace(&mut *self.disk_shortfall.lock(), shortfall.clone());
                 if let Some(shortfall) = shortfall.filter(|_| before.is_none()) {
                     tracing::warn!("this node {shortfall}");
                 }
                 magpie_task::tick(CHECK_EVERY).await;
             }
         };
-        inner.stop.run_until_cancelled(comparing).await;
+        self.node.stop.run_until_cancelled(comparing).await;
+    }
+
+    /// The disk space that this node's checkpoints take.
+    pub fn store_usage(&self) -> magpie_storage::StoreUsage {
+        self.stores.rows.usage()
+    }
+
+    /// Whether the log or the store has stopped because the disk is full.
+    pub(crate) fn has_found_no_room(&self) -> bool {
+        let log = self.log.stopped();
+        log.is_some_and(|error| error.is_shortage()) || self.stores.rows.has_found_no_room()
+    }
+
+    /// Removes everything that was deleted from the files of the log and of the store.
+    pub(crate) async fn scrub_disk(&self) -> Result<(), String> {
+        let (done, scrubbed) = tokio::sync::oneshot::channel();
+        // The caller may have been cancelled by then.
+        self.log.scrub(move |result| drop(done.send(result)));
+        let scrubbed = scrubbed.await.map_err(|_| "the log has stopped")?;
+        scrubbed.map_err(|error| error.to_string())?;
+        let store = Arc::clone(&self.stores.rows);
+        let rewritten = magpie_task::spawn_blocking(move || store.rewrite()).await;
+        rewritten
+            .map_err(|error| error.to_string())?
+            .map_err(|error| error.to_string())
     }
 }
 

@@ -2,18 +2,17 @@
 
 use std::time::Duration;
 
+use super::group::ControlGroup;
 use futures::future::join_all;
 use magpie_state::NodeId;
 use magpie_state::control::MemberState;
-
-use super::ControlPlane;
 
 /// The pause before a call is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// The first timeout for a node to apply a change.
 const UPDATE_WITHIN: Duration = Duration::from_secs(6);
 
-impl ControlPlane {
+impl ControlGroup {
     /// Repeats `call` for each member of the cluster until it succeeds, or the member is down.
     pub(crate) async fn on_every_node<F: Future<Output = bool>>(&self, call: impl Fn(NodeId) -> F) {
         let is_up = |node| {

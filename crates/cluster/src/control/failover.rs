@@ -10,10 +10,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::this_node::ThisNode;
 use magpie_raft::RaftGroup;
+use magpie_raft::Registry;
 use magpie_state::{NodeId, StateMachine};
-
-use super::ControlPlane;
+use magpie_task::OpaqueArc;
 
 /// A connection attempt that takes longer is inconclusive.
 const DIAL_WITHIN: Duration = Duration::from_millis(250);
@@ -25,13 +26,20 @@ const DIAL_PAUSE: Duration = Duration::from_millis(15);
 const TURN: Duration = Duration::from_millis(50);
 const LOOKS: u32 = 9;
 
-impl ControlPlane {
+/// Replaces leaders whose process has exited.
+#[derive(Clone)]
+pub(super) struct Failover {
+    pub(super) node: OpaqueArc<ThisNode>,
+    pub(super) registry: Registry,
+}
+
+impl Failover {
     /// Checks the leaders of the local groups whenever a leader's stream breaks, until the node stops.
     pub(super) async fn run_failover(self) {
-        let broken = self.inner.registry.broken();
+        let broken = self.registry.broken();
         loop {
             tokio::select! {
-                () = self.inner.stop.cancelled() => return,
+                () = self.node.stop.cancelled() => return,
                 () = broken.notified() => {}
             }
             for leader in self.leaders_elsewhere() {
@@ -45,20 +53,20 @@ impl ControlPlane {
 
     /// The other nodes that lead a group with a local replica.
     fn leaders_elsewhere(&self) -> BTreeSet<NodeId> {
-        let groups = &self.inner.groups;
+        let groups = &self.node.groups;
         let control = groups.control().and_then(|group| group.leader());
         let partitions = groups.partitions();
         let leaders = partitions.iter().filter_map(|(_, group)| group.leader());
         leaders
             .chain(control)
-            .filter(|leader| *leader != self.node())
+            .filter(|leader| *leader != self.node.id())
             .collect()
     }
 
     /// Whether the node's host refuses connections to its address.
     async fn is_gone(&self, node: NodeId) -> bool {
         for _ in 0..DIALS_MAX {
-            match self.inner.channels.is_refused(node, DIAL_WITHIN).await {
+            match self.node.channels.is_refused(node, DIAL_WITHIN).await {
                 Some(false) => tokio::time::sleep(DIAL_PAUSE).await,
                 refused => return refused.is_some(),
             }
@@ -67,10 +75,10 @@ impl ControlPlane {
     }
 
     fn fail_over_groups(&self, gone: NodeId) {
-        if let Some(control) = self.inner.groups.control() {
+        if let Some(control) = self.node.groups.control() {
             self.fail_over_group(control.clone(), gone);
         }
-        for (_, group) in self.inner.groups.partitions() {
+        for (_, group) in self.node.groups.partitions() {
             self.fail_over_group(group, gone);
         }
     }
@@ -81,7 +89,7 @@ impl ControlPlane {
         }
         let voters = group.members().voters;
         let others: Vec<NodeId> = voters.into_iter().filter(|node| *node != gone).collect();
-        let Some(place) = others.iter().position(|node| *node == self.node()) else {
+        let Some(place) = others.iter().position(|node| *node == self.node.id()) else {
             // A learner cannot be a candidate.
             return;
         };
@@ -97,7 +105,7 @@ impl ControlPlane {
                 // Repeated, because a message that the leader sent earlier may be processed only now and renew the lease.
                 group.give_up_lease_of(gone).await;
                 tokio::select! {
-                    () = this.inner.stop.cancelled() => return,
+                    () = this.node.stop.cancelled() => return,
                     () = group.stopped() => return,
                     () = tokio::time::sleep(pause) => {}
                 }

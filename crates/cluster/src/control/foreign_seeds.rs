@@ -16,10 +16,14 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::ControlPlane;
-use super::formation::NodeInfo;
+use super::group::ControlGroup;
+use super::hello::NodeInfo;
+use super::members::Members;
+use super::this_node::ThisNode;
 use super::throttled_log::ThrottledLog;
 use crate::ForeignSeed;
+use magpie_task::OpaqueArc;
+use std::sync::Arc;
 
 /// The pause between two rounds of requests, at least and at most.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -27,7 +31,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The results of asking the seeds for their identity.
 #[derive(Default)]
-pub(super) struct SeedCheck {
+pub(super) struct Findings {
     /// The seeds that are not members, by address.
     outsiders: Mutex<BTreeMap<String, Outsider>>,
     /// Every seed has been classified or has timed out once.
@@ -88,21 +92,30 @@ fn relation(
     }
 }
 
-impl ControlPlane {
+/// Watches which cluster the seeds belong to.
+#[derive(Clone)]
+pub(super) struct SeedCheck {
+    pub(super) node: OpaqueArc<ThisNode>,
+    pub(super) control: ControlGroup,
+    pub(super) members: Members,
+    pub(super) findings: Arc<Findings>,
+}
+
+impl SeedCheck {
     /// Asks the seeds for their identity as soon as this node has a cluster, and then periodically until the node stops.
     pub(super) async fn check_seeds(self) {
-        let check = &self.inner.seed_check;
+        let check = &self.findings;
         let rounds = async {
             loop {
                 // A node that has joined learns from the control state which clusters were replaced.
-                let is_informed = self.inner.file.founding().is_some()
-                    || self.state(|state| state.cluster().is_some());
-                if !is_informed || self.inner.identity.cluster().is_none() {
+                let is_informed = self.node.file.founding().is_some()
+                    || self.control.state(|state| state.cluster().is_some());
+                if !is_informed || self.node.identity.cluster().is_none() {
                     tokio::time::sleep(PAUSE_MIN).await;
                     continue;
                 }
                 // This node's own address is asked too, because a copy may have been given the same settings.
-                let seeds = self.seeds();
+                let seeds = self.node.seeds();
                 let requests = seeds.iter().map(|seed| self.check_seed(seed));
                 let classified = futures::future::join_all(requests).await;
                 if !classified.contains(&false) {
@@ -112,19 +125,19 @@ impl ControlPlane {
                     check.logged.warn(&problem);
                 }
                 tokio::time::sleep(PAUSE_MIN).await;
-                if check.is_done.load(Ordering::Acquire) || !self.is_only_member() {
+                if check.is_done.load(Ordering::Acquire) || !self.control.is_only_member() {
                     let _ = tokio::time::timeout(PAUSE_MAX, check.wake.notified()).await;
                 }
             }
         };
-        self.inner.stop.run_until_cancelled(rounds).await;
+        self.node.stop.run_until_cancelled(rounds).await;
     }
 
     /// Returns false if the seed has answered, but cannot be classified now.
     async fn check_seed(&self, seed: &str) -> bool {
         // A new channel dials at once; an old one pauses after a failed dial, and would miss a seed that has just started.
-        let channel = self.inner.channels.stranger(seed);
-        let Ok(first) = self.ask_seed(seed, &channel).await else {
+        let channel = self.node.channels.stranger(seed);
+        let Ok(first) = self.members.ask_seed(seed, &channel).await else {
             self.expire(seed);
             return true;
         };
@@ -134,10 +147,11 @@ impl ControlPlane {
             return true;
         }
         // The local state may lack the seed's join or start. The second request shows that its incarnation has not ended meanwhile.
-        let caught_up = tokio::time::timeout(self.inner.config.quorum_lost_after, self.catch_up());
+        let caught_up =
+            tokio::time::timeout(self.node.config.quorum_lost_after, self.control.catch_up());
         if matches!(caught_up.await, Ok(Ok(()))) {
             let relation = self.relation_of(first.cluster, first.id());
-            let second = self.ask_seed(seed, &channel).await;
+            let second = self.members.ask_seed(seed, &channel).await;
             if second.is_ok_and(|second| second.id() == first.id()) {
                 self.record(seed, &first, relation);
                 return true;
@@ -148,7 +162,7 @@ impl ControlPlane {
     }
 
     fn record(&self, seed: &str, said: &NodeInfo, relation: Relation) {
-        let mut outsiders = self.inner.seed_check.outsiders.lock();
+        let mut outsiders = self.findings.outsiders.lock();
         let (id, now) = (said.id(), Instant::now());
         let before = outsiders.remove(seed).filter(|it| it.id == id);
         let since = before.map_or(now, |it| it.since);
@@ -159,14 +173,14 @@ impl ControlPlane {
             // Release 0.3.0 does not say whether it is ready, but would have been registered or fenced by now.
             Relation::Unregistered => said
                 .is_ready
-                .unwrap_or_else(|| now - since > self.down_after()),
+                .unwrap_or_else(|| now - since > self.node.config.down_after),
         };
         let outsider = Outsider {
             seed: ForeignSeed {
                 seed: seed.to_owned(),
                 node_name: said.member.name.clone(),
                 cluster_id: said.cluster.unwrap_or_default().to_string(),
-                is_copy: said.cluster == self.inner.identity.cluster(),
+                is_copy: said.cluster == self.node.identity.cluster(),
             },
             id,
             is_foreign,
@@ -178,8 +192,10 @@ impl ControlPlane {
 
     /// A seed that is down does not count, but one lost answer must not admit clients.
     fn expire(&self, seed: &str) {
-        let mut outsiders = self.inner.seed_check.outsiders.lock();
-        outsiders.retain(|known, it| known != seed || it.answered.elapsed() <= self.down_after());
+        let mut outsiders = self.findings.outsiders.lock();
+        outsiders.retain(|known, it| {
+            known != seed || it.answered.elapsed() <= self.node.config.down_after
+        });
     }
 
     /// Starts a check if the caller is an outsider that is not known yet, because it may be a seed that has just started.
@@ -189,7 +205,7 @@ impl ControlPlane {
             incarnation: peer.incarnation,
         };
         let relation = self.relation_of(peer.cluster, id);
-        let check = &self.inner.seed_check;
+        let check = &self.findings;
         let is_known = check.outsiders.lock().values().any(|it| it.id == id);
         if !is_known && matches!(relation, Relation::OtherCluster | Relation::Copy) {
             check.wake.notify_one();
@@ -197,37 +213,34 @@ impl ControlPlane {
     }
 
     fn relation_of(&self, cluster: Option<ClusterId>, other: NodeIncarnation) -> Relation {
-        let this = (self.inner.identity.cluster(), self.local());
-        self.state(|state| relation(state, this, cluster, other))
+        let this = (self.node.identity.cluster(), self.node.local());
+        self.control
+            .state(|state| relation(state, this, cluster, other))
     }
 
     pub(super) fn foreign_seeds(&self) -> Vec<ForeignSeed> {
-        let outsiders = self.inner.seed_check.outsiders.lock();
+        let outsiders = self.findings.outsiders.lock();
         let foreign = outsiders.values().filter(|it| it.is_foreign);
         foreign.map(|it| it.seed.clone()).collect()
     }
 
     /// Whether this node is a cluster of one with a seed in another cluster.
-    pub(crate) fn is_split_off(&self) -> bool {
-        let outsiders = &self.inner.seed_check.outsiders;
-        self.is_only_member() && outsiders.lock().values().any(|it| it.is_foreign)
+    pub(super) fn is_split_off(&self) -> bool {
+        let outsiders = &self.findings.outsiders;
+        self.control.is_only_member() && outsiders.lock().values().any(|it| it.is_foreign)
     }
 
     /// Why the seeds keep this node from being ready, if they do.
     pub(super) fn seeds_objection(&self) -> Option<String> {
-        if !self.is_only_member() {
+        if !self.control.is_only_member() {
             return None;
         }
-        match self.inner.seed_check.is_done.load(Ordering::Acquire) {
+        match self.findings.is_done.load(Ordering::Acquire) {
             true => self.split_problem(),
             false => Some(String::from(
                 "the node is checking which cluster its seeds belong to",
             )),
         }
-    }
-
-    fn is_only_member(&self) -> bool {
-        self.inner.incarnations.load().len() == 1
     }
 
     fn split_problem(&self) -> Option<String> {

@@ -14,26 +14,28 @@
 //! write the same first entry, and a founder that has lost its data has a different identity.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::error::Error as _;
+use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_failpoint::fail_point;
 use magpie_router::NODES_MAX;
 use magpie_rpc::{PeerChannel, Purpose};
 use magpie_state::control::{Member, Settings};
-use magpie_state::{ClusterId, NodeId, NodeIncarnation, Version};
-use tonic::{Code, Status};
+use magpie_state::{ClusterId, NodeId, Version};
+use magpie_task::OpaqueArc;
 
+use super::follow::Follower;
+use super::hello::{HELLO_WITHIN, NoReply, NodeInfo};
+use super::members::Members;
 use super::proto::formation_client::FormationClient;
-use super::service::{cluster_of, from_json, to_json};
-use super::{ControlPlane, proto};
+use super::proto::{self, cluster_of, to_json};
+use super::this_node::ThisNode;
+use super::throttled_log::ThrottledLog;
 use crate::control::identity_file::{Founding, draw};
 
 /// The initial and maximum pause between rounds.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_millis(1000);
-/// The timeout of a call to a seed.
-const HELLO_WITHIN: Duration = Duration::from_secs(1);
 /// A join waits for a commit, perhaps through an election.
 const JOIN_WITHIN: Duration = Duration::from_secs(12);
 /// More voters make each commit of the control group slower.
@@ -48,50 +50,6 @@ pub(super) const fn voter_count(members: usize) -> usize {
     }
 }
 
-/// A node's reply to `hello`.
-pub(super) struct NodeInfo {
-    seed: String,
-    pub(super) member: Member,
-    seeds: Vec<String>,
-    pub(super) cluster: Option<ClusterId>,
-    /// The clusters from which its cluster was restored.
-    replaced: Vec<ClusterId>,
-    founding: Option<Founding>,
-    newest: Version,
-    pub(super) places: Vec<proto::Place>,
-    /// Whether it accepts clients; `None` before release 0.4.0.
-    pub(super) is_ready: Option<bool>,
-    /// Whether its cluster has a quorum, and does not list this node.
-    pub(super) is_caller_unknown: bool,
-    /// Its setting `cluster_id`.
-    required_cluster: Option<ClusterId>,
-}
-
-impl NodeInfo {
-    pub(super) const fn id(&self) -> NodeIncarnation {
-        NodeIncarnation {
-            node: self.member.id,
-            incarnation: self.member.incarnation,
-        }
-    }
-}
-
-/// Why `hello` got no reply.
-pub(super) struct NoReply {
-    /// The reason, for the operator.
-    why: String,
-    is_secret_refused: bool,
-}
-
-impl From<&str> for NoReply {
-    fn from(why: &str) -> Self {
-        Self {
-            why: why.to_owned(),
-            is_secret_refused: false,
-        }
-    }
-}
-
 /// The next step after querying the seeds.
 enum Next {
     Wait(String),
@@ -101,37 +59,49 @@ enum Next {
     Found(Vec<Member>, Version),
 }
 
-impl ControlPlane {
+/// Finds this node's cluster.
+#[derive(Clone)]
+pub(super) struct Formation {
+    pub(super) node: OpaqueArc<ThisNode>,
+    pub(super) members: Members,
+    pub(super) follower: Follower,
+    /// Logs what the node is waiting for.
+    pub(super) waiting: Arc<ThrottledLog>,
+    /// Held while this node adopts a cluster, which it does only once.
+    pub(super) adoption_lock: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Formation {
     /// Runs until the cluster is known and, on a founder, until the control group is initialized.
     pub(super) async fn find_cluster(self) {
         let work = async {
-            if self.inner.file.cluster().is_none() {
+            if self.node.file.cluster().is_none() {
                 self.form_or_join().await;
             }
-            if let Some(founding) = self.inner.file.founding() {
+            if let Some(founding) = self.node.file.founding() {
                 self.initialize_control(&founding).await;
             }
         };
         tokio::select! {
-            () = self.inner.stop.cancelled() => {}
+            () = self.node.stop.cancelled() => {}
             () = work => {}
         }
     }
 
     async fn form_or_join(&self) {
-        let seeds = self.seeds();
+        let seeds = self.node.seeds();
         let channels: BTreeMap<String, PeerChannel> = seeds
             .iter()
-            .map(|seed| (seed.clone(), self.inner.channels.stranger(seed)))
+            .map(|seed| (seed.clone(), self.node.channels.stranger(seed)))
             .collect();
         let mut pause = PAUSE_MIN;
-        while self.inner.file.cluster().is_none() {
+        while self.node.file.cluster().is_none() {
             let next = if seeds.is_empty() {
-                Next::Found(vec![self.member()], self.newest())
+                Next::Found(vec![self.node.member()], self.node.newest())
             } else {
                 let questions = channels
                     .iter()
-                    .map(|(seed, channel)| self.ask_seed(seed, channel));
+                    .map(|(seed, channel)| self.members.ask_seed(seed, channel));
                 let answers = futures::future::join_all(questions).await;
                 let (mut said, mut silent) = (Vec::new(), Vec::new());
                 for (seed, answer) in seeds.iter().zip(answers) {
@@ -150,32 +120,20 @@ impl ControlPlane {
             };
             match outcome {
                 Ok(()) => return,
-                Err(why) => self.inner.waiting.say(&why),
+                Err(why) => self.waiting.say(&why),
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 3 / 2).min(PAUSE_MAX);
         }
     }
 
-    /// Requests a seed's identity, and records whether it refuses this node's secret.
-    pub(super) async fn ask_seed(
-        &self,
-        seed: &str,
-        channel: &PeerChannel,
-    ) -> Result<NodeInfo, NoReply> {
-        let answer = hello(seed, channel, None).await;
-        let has_refused = answer.as_ref().is_err_and(|it| it.is_secret_refused);
-        self.inner.secret_check.seed_answered(seed, has_refused);
-        answer
-    }
-
     /// Decides from the seeds' replies whether to wait, join or found a cluster.
     fn judge(&self, seeds: &[String], mut said: Vec<NodeInfo>, silent: &[String]) -> Next {
-        let this = self.node();
+        let this = self.node.id();
         // A survivor of the cluster that a restore has replaced may still run at a seed's address.
         let replaced: Vec<_> = said.iter().flat_map(|it| it.replaced.clone()).collect();
         said.retain(|said| said.cluster.is_none_or(|it| !replaced.contains(&it)));
-        if let Some(required) = self.inner.config.required_cluster() {
+        if let Some(required) = self.node.config.required_cluster() {
             if said.iter().all(|said| said.cluster != Some(required)) {
                 return Next::Wait(no_seed_in(required, &said, silent));
             }
@@ -232,7 +190,7 @@ impl ControlPlane {
                 "two seeds are the same node: correct the list of seeds",
             ));
         }
-        let advertised = &self.inner.config.cluster_advertise;
+        let advertised = &self.node.config.cluster_advertise;
         if !seeds.contains(advertised) || !members.contains_key(&this) {
             return Next::Wait(format!(
                 "the advertised address {advertised} is not among the seeds: waiting for the seeds to form a cluster"
@@ -252,7 +210,7 @@ impl ControlPlane {
 
     /// Founds a cluster with a random id and this node's settings.
     async fn found(&self, members: Vec<Member>, version: Version) -> Result<(), String> {
-        let config = &self.inner.config;
+        let config = &self.node.config;
         let draw = || draw().map_err(|error| error.to_string());
         let founding = Founding {
             cluster: ClusterId(u128::from(draw()?) << 64 | u128::from(draw()?)),
@@ -278,8 +236,8 @@ impl ControlPlane {
     }
 
     async fn adopt(&self, founding: Founding) -> Result<(), String> {
-        let _one = self.inner.adoption_lock.lock().await;
-        match self.inner.file.cluster() {
+        let _one = self.adoption_lock.lock().await;
+        match self.node.file.cluster() {
             Some(cluster) if cluster == founding.cluster => return Ok(()),
             Some(cluster) => return Err(format!("this node belongs to cluster {cluster}")),
             None => {}
@@ -287,21 +245,21 @@ impl ControlPlane {
         if founding
             .members
             .iter()
-            .all(|member| member.id != self.node())
+            .all(|member| member.id != self.node.id())
         {
-            return Err(format!("node {} is not among the founders", self.node()));
+            return Err(format!("node {} is not among the founders", self.node.id()));
         }
-        if founding.version > self.newest() {
-            return Err(founding.version.refuses(self.newest()));
+        if founding.version > self.node.newest() {
+            return Err(founding.version.refuses(self.node.newest()));
         }
-        let (file, cluster) = (self.inner.file.clone(), founding.cluster);
+        let (file, cluster) = (self.node.file.clone(), founding.cluster);
         self.take_on(cluster, move || file.set_founding(founding))
             .await
     }
 
     async fn join_through(&self, seed: &str, channel: &PeerChannel) -> Result<(), String> {
         let request = proto::JoinRequest {
-            member: to_json(&self.member()).into(),
+            member: to_json(&self.node.member()).into(),
         };
         let mut client = FormationClient::new(channel.clone());
         let reply = match tokio::time::timeout(JOIN_WITHIN, client.join(request)).await {
@@ -320,13 +278,13 @@ impl ControlPlane {
             .map(|known| (NodeId(known.node), known.address))
             .collect();
         let version = Version(reply.version).max(Version::FIRST);
-        let _one = self.inner.adoption_lock.lock().await;
-        if self.inner.file.cluster().is_some() {
+        let _one = self.adoption_lock.lock().await;
+        if self.node.file.cluster().is_some() {
             return Ok(());
         }
         fail_point!("join.answered", [seed]);
         tracing::info!(%cluster, through = seed, "joining a cluster");
-        let file = self.inner.file.clone();
+        let file = self.node.file.clone();
         self.take_on(cluster, move || {
             file.set_joined(cluster, addresses, version)
         })
@@ -340,7 +298,7 @@ impl ControlPlane {
         write: impl FnOnce() -> Result<(), magpie_storage::Error> + Send + 'static,
     ) -> Result<(), String> {
         if let Some(required) = self
-            .inner
+            .node
             .config
             .required_cluster()
             .filter(|it| *it != cluster)
@@ -353,34 +311,33 @@ impl ControlPlane {
         written
             .map_err(|error| error.to_string())?
             .map_err(|error| error.to_string())?;
-        self.inner.identity.join(cluster);
-        self.start_control().await.map_err(|fatal| {
+        self.node.identity.join(cluster);
+        self.follower.start_control().await.map_err(|fatal| {
             let why = fatal.to_string();
             // The cluster id is already on disk, so only a restart can retry.
-            self.inner.fatal.trip(fatal);
+            self.node.fatal.trip(fatal);
             why
         })
     }
 
     /// Initializes the control group: at once on the founder with the lowest id, and after a delay on the others.
     async fn initialize_control(&self, founding: &Founding) {
-        let Some(control) = self.inner.groups.control() else {
+        let Some(control) = self.node.groups.control() else {
             return;
         };
         let ids: BTreeSet<NodeId> = founding.members.iter().map(|member| member.id).collect();
         let voters: BTreeSet<NodeId> = ids.iter().copied().take(voter_count(ids.len())).collect();
-        if !voters.contains(&self.node()) {
+        if !voters.contains(&self.node.id()) {
             return;
         }
-        if ids.first() == Some(&self.node()) {
+        if ids.first() == Some(&self.node.id()) {
             self.tell_founders(founding).await;
         } else {
-            tokio::time::sleep(self.inner.config.election_timeout * 3).await;
+            tokio::time::sleep(self.node.config.election_timeout * 3).await;
         }
         while control.members().voters.is_empty() {
             if let Err(error) = control.initialize(&voters).await {
-                self.inner
-                    .waiting
+                self.waiting
                     .say(&format!("cannot initialize the control group: {error}"));
                 tokio::time::sleep(PAUSE_MIN).await;
             }
@@ -391,25 +348,25 @@ impl ControlPlane {
     async fn tell_founders(&self, founding: &Founding) {
         let request = proto::FoundRequest {
             founding: founding.to_bytes().into(),
-            seeds: self.seeds(),
+            seeds: self.node.seeds(),
         };
         let mut open: BTreeMap<NodeId, PeerChannel> = founding
             .members
             .iter()
-            .filter(|member| member.id != self.node())
+            .filter(|member| member.id != self.node.id())
             .map(|member| {
                 (
                     member.id,
-                    self.inner.channels.to(member.id, Purpose::Control),
+                    self.node.channels.to(member.id, Purpose::Control),
                 )
             })
             .collect();
         let told = tokio::time::Instant::now();
         loop {
             let has_majority = open.len() * 2 < founding.members.len();
-            let is_late = told.elapsed() > self.inner.config.election_timeout * 2;
+            let is_late = told.elapsed() > self.node.config.election_timeout * 2;
             let is_done = self
-                .inner
+                .node
                 .groups
                 .control()
                 .is_some_and(|group| !group.members().voters.is_empty());
@@ -428,8 +385,7 @@ impl ControlPlane {
             }
             if !open.is_empty() {
                 let names: Vec<_> = open.keys().map(ToString::to_string).collect();
-                self.inner
-                    .waiting
+                self.waiting
                     .say(&format!("waiting for founders: {}", names.join(", ")));
                 tokio::time::sleep(PAUSE_MIN).await;
             }
@@ -449,51 +405,6 @@ fn no_seed_in(required: ClusterId, said: &[NodeInfo], silent: &[String]) -> Stri
          mounted; after a restore, set cluster_id to the new id",
         seeds.join(", ")
     )
-}
-
-/// Requests the identity of the node at an address; a member passes its own as `here`.
-pub(super) async fn hello(
-    seed: &str,
-    channel: &PeerChannel,
-    here: Option<&Member>,
-) -> Result<NodeInfo, NoReply> {
-    let mut client = FormationClient::new(channel.clone());
-    let call = client.hello(proto::HelloRequest {
-        member: here.map(to_json).unwrap_or_default().into(),
-    });
-    let reply = tokio::time::timeout(HELLO_WITHIN, call).await;
-    let reply = reply.map_err(|_| "no answer")?.map_err(|status| {
-        tracing::debug!(seed, %status, "seed does not answer");
-        NoReply {
-            why: first_cause(&status),
-            is_secret_refused: status.code() == Code::Unauthenticated,
-        }
-    })?;
-    let reply = reply.into_inner();
-    Ok(NodeInfo {
-        seed: seed.to_owned(),
-        member: from_json(&reply.member).map_err(|_| "its answer cannot be read")?,
-        seeds: reply.seeds,
-        cluster: cluster_of(&reply.cluster),
-        replaced: (reply.replaced.iter())
-            .filter_map(|it| cluster_of(it))
-            .collect(),
-        founding: Founding::from_bytes(&reply.founding).ok(),
-        newest: Version(reply.newest).max(Version::FIRST),
-        places: reply.places,
-        is_ready: reply.is_ready,
-        is_caller_unknown: reply.is_caller_unknown,
-        required_cluster: cluster_of(&reply.required_cluster),
-    })
-}
-
-/// The root cause of a transport error, or else the peer's message.
-fn first_cause(status: &Status) -> String {
-    let (mut first, mut cause) = (None, status.source());
-    while let Some(error) = cause {
-        (first, cause) = (Some(error), error.source());
-    }
-    first.map_or_else(|| status.message().to_owned(), ToString::to_string)
 }
 
 #[cfg(test)]

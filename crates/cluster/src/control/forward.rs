@@ -9,7 +9,7 @@ use magpie_rpc::{MESSAGE_BYTES_MAX, Purpose};
 use magpie_state::NodeId;
 use magpie_state::control::{ControlAnswer, ControlCommand};
 
-use super::ControlPlane;
+use super::group::ControlGroup;
 use super::proto;
 use super::proto::membership_client::MembershipClient;
 use crate::Error;
@@ -18,7 +18,7 @@ use crate::interface::group_ids::CONTROL;
 /// The pause before a retry.
 const PAUSE: Duration = Duration::from_millis(30);
 
-impl ControlPlane {
+impl ControlGroup {
     /// Proposes a command, and retries until it is committed or the publish deadline passes. Every control command is idempotent. The
     /// caller must ensure that no newer command overtakes one whose outcome is unknown.
     ///
@@ -31,7 +31,7 @@ impl ControlPlane {
     ) -> Result<(u64, ControlAnswer), Error> {
         // The leader checks too, but an older release does not. A leader that refuses after this check only lags, so that is retried.
         self.check_format(&command)?;
-        let deadline = self.inner.config.publish_deadline;
+        let deadline = self.node.config.publish_deadline;
         let was_sent = AtomicBool::new(false);
         let attempts = async {
             let command = command.encode();
@@ -43,7 +43,7 @@ impl ControlPlane {
             }
         };
         tokio::select! {
-            () = self.inner.stop.cancelled() => Err(Error::Stopping),
+            () = self.node.stop.cancelled() => Err(Error::Stopping),
             outcome = tokio::time::timeout(deadline, attempts) => outcome.map_err(|_| {
                 if was_sent.load(Ordering::Relaxed) {
                     Error::Unknown("the control group does not answer")
@@ -55,17 +55,16 @@ impl ControlPlane {
     }
 
     async fn attempt(&self, command: Bytes, was_sent: &AtomicBool) -> Option<(u64, ControlAnswer)> {
-        let inner = &self.inner;
-        if let Some(control) = inner.groups.control().filter(|group| group.is_leader()) {
+        if let Some(control) = self.node.groups.control().filter(|group| group.is_leader()) {
             was_sent.store(true, Ordering::Relaxed);
             let proposal = tokio::time::timeout(self.attempt_within(), control.propose(command));
             return proposal.await.ok()?.ok();
         }
         let leader = self
             .control_leader()
-            .filter(|leader| *leader != self.node())?;
+            .filter(|leader| *leader != self.node.id())?;
         was_sent.store(true, Ordering::Relaxed);
-        let channel = inner.channels.to(leader, Purpose::Forwarding);
+        let channel = self.node.channels.to(leader, Purpose::Forwarding);
         let mut client =
             MembershipClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX);
         let call = client.propose(proto::ProposeRequest { command });
@@ -73,7 +72,7 @@ impl ControlPlane {
         let reply = reply.ok()?.ok()?.into_inner();
         if reply.answer.is_empty() {
             if reply.leader != 0 {
-                inner.leaders.hint(CONTROL, NodeId(reply.leader));
+                self.node.leaders.hint(CONTROL, NodeId(reply.leader));
             }
             return None;
         }
@@ -91,15 +90,10 @@ impl ControlPlane {
             leader: leader.map_or(0, |leader| leader.0),
             ..Default::default()
         };
-        let Some(control) = self
-            .inner
-            .groups
-            .control()
-            .filter(|group| group.is_leader())
-        else {
+        let Some(control) = self.node.groups.control().filter(|group| group.is_leader()) else {
             return leader(
                 self.control_leader()
-                    .filter(|leader| *leader != self.node()),
+                    .filter(|leader| *leader != self.node.id()),
             );
         };
         match tokio::time::timeout(self.attempt_within(), control.propose(command)).await {
@@ -122,7 +116,7 @@ impl ControlPlane {
         match self.propose(command).await? {
             (index, ControlAnswer::Done) => {
                 // The command is committed, so a timeout is not an error.
-                let within = self.inner.config.publish_deadline;
+                let within = self.node.config.publish_deadline;
                 let _ = tokio::time::timeout(within, self.wait_applied(index)).await;
                 Ok(())
             }
@@ -134,7 +128,7 @@ impl ControlPlane {
     /// Waits until the local control state has everything that was committed before this call.
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
         let applied = async { self.wait_applied(self.read_index().await).await };
-        let done = tokio::time::timeout(self.inner.config.publish_deadline, applied).await;
+        let done = tokio::time::timeout(self.node.config.publish_deadline, applied).await;
         done.map_err(|_| Error::NotProposed("the control group has no leader"))
     }
 
@@ -151,10 +145,10 @@ impl ControlPlane {
 
     async fn attempt_read_index(&self) -> Option<u64> {
         let leader = self.control_leader()?;
-        if leader == self.node() {
+        if leader == self.node.id() {
             return self.read_index_here().await;
         }
-        let mut client = MembershipClient::new(self.inner.channels.to(leader, Purpose::Forwarding));
+        let mut client = MembershipClient::new(self.node.channels.to(leader, Purpose::Forwarding));
         match client.control_index(proto::ControlIndexRequest {}).await {
             Ok(reply) => Some(reply.into_inner().index).filter(|index| *index > 0),
             // The leader runs release 0.2.0, so there are no API keys yet, and only they need a current policy.
@@ -164,19 +158,19 @@ impl ControlPlane {
 
     /// `None` unless this node leads the control group with a quorum.
     pub(super) async fn read_index_here(&self) -> Option<u64> {
-        self.inner.groups.control()?.read_index().await.ok()
+        self.node.groups.control()?.read_index().await.ok()
     }
 
     /// The best known leader of the control group.
     fn control_leader(&self) -> Option<NodeId> {
-        let control = self.inner.groups.control();
+        let control = self.node.groups.control();
         control
             .and_then(|group| group.leader())
-            .or_else(|| self.inner.leaders.leader(CONTROL))
+            .or_else(|| self.node.leaders.leader(CONTROL))
     }
 
     fn attempt_within(&self) -> Duration {
-        self.inner.config.election_timeout * 2
+        self.node.config.election_timeout * 2
     }
 }
 

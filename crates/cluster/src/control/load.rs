@@ -7,8 +7,12 @@ use magpie_state::control::MemberState;
 use magpie_state::partition::PartitionState;
 use parking_lot::Mutex;
 
-use super::ControlPlane;
+use super::group::ControlGroup;
+use super::members::Members;
 use super::proto;
+use super::this_node::ThisNode;
+use magpie_task::OpaqueArc;
+use std::sync::Arc;
 
 /// Older load reports are ignored.
 const OLD_AFTER: Duration = Duration::from_secs(10);
@@ -68,18 +72,27 @@ impl Default for OwnLoad {
     }
 }
 
-impl ControlPlane {
+/// The load of this node and of the other members. Cheap to clone.
+#[derive(Clone)]
+pub struct Loads {
+    pub(super) node: OpaqueArc<ThisNode>,
+    pub(super) control: ControlGroup,
+    pub(super) members: Members,
+    pub(super) load: Arc<OwnLoad>,
+}
+
+impl Loads {
     /// Stores the broker's load report.
-    pub(crate) fn tell_load(&self, load: Load) {
-        *self.inner.load.load.lock() = load;
+    pub fn report(&self, load: Load) {
+        *self.load.load.lock() = load;
     }
 
     /// This node's load, including the partitions that it leads.
     pub(super) fn own_load(&self) -> Load {
-        let own = &self.inner.load;
+        let own = &self.load;
         let mut load = *own.load.lock();
         load.uptime_s = own.started.elapsed().as_secs();
-        for (_, group) in self.inner.groups.partitions() {
+        for (_, group) in self.node.groups.partitions() {
             if group.is_leader() {
                 let (waiting, retained) = group.with_state(|state: &PartitionState| {
                     let waiting =
@@ -94,8 +107,8 @@ impl ControlPlane {
     }
 
     /// The loads of the members that are up and responded recently, this node first.
-    pub(crate) fn loads(&self) -> Vec<NodeLoad> {
-        let members = self.state(|state| {
+    pub fn all(&self) -> Vec<NodeLoad> {
+        let members = self.control.state(|state| {
             let up = state.members().values();
             let up = up.filter(|member| member.state == MemberState::Up);
             up.map(|member| (member.node_incarnation(), member.name.clone()))
@@ -104,10 +117,10 @@ impl ControlPlane {
         let mut loads: Vec<NodeLoad> = members
             .into_iter()
             .filter_map(|(id, name)| {
-                let is_this = id.node == self.node();
+                let is_this = id.node == self.node.id();
                 let load = match is_this {
                     true => Some(self.own_load()),
-                    false => self.inner.peers.load_of(id, OLD_AFTER),
+                    false => self.members.peers.load_of(id, OLD_AFTER),
                 };
                 load.map(|load| NodeLoad {
                     node: id.node,

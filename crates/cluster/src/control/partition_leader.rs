@@ -1,24 +1,26 @@
 //! The periodic tasks of a partition's leader: it configures the state, keeps the Raft members in step with the placement, transfers
 //! leadership to the preferred node, and ends the streams of ended incarnations.
-//!
-//! A replica that does not lead initializes a new group. Both check the replica's consistency, and neither handles messages.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_raft::Metrics;
 use magpie_state::control::MemberState;
 use magpie_state::partition::{PartitionCommand, PartitionState, PushStep};
 use magpie_state::{NodeId, NodeIncarnation, PartitionId, Record, Version};
+use magpie_task::OpaqueArc;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{ControlPlane, consistency_check};
-use crate::interface::group_ids::group_of;
-use crate::partitions::replica_task::{Partition, uncancelled};
+use super::consistency_check::{self, ConsistencyChecker};
+use super::group::ControlGroup;
+use super::members::Members;
+use super::this_node::ThisNode;
+use crate::partitions::Partitions;
+use crate::partitions::replica_task::{Partition, propose, uncancelled};
 use crate::stream::{Done, Stopping};
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-const FOLLOWER_LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The timeout of a membership change or a proposal. The next round checks its outcome.
 const CHANGE_WITHIN: Duration = Duration::from_secs(5);
 /// The timeout of a leadership transfer.
@@ -40,62 +42,28 @@ struct Term {
     compared: Option<consistency_check::Last>,
 }
 
-impl ControlPlane {
-    /// Records each new leader, and runs the periodic tasks of a replica that does not lead.
-    pub(super) async fn watch_replica(self, partition: PartitionId, group: Partition) {
-        let started = Instant::now();
-        let mut leadership = group.watch_leadership();
-        loop {
-            let is_follower = group.leader().is_some_and(|leader| leader != self.node());
-            tokio::select! {
-                changed = leadership.changed() => if changed.is_err() { return },
-                () = magpie_task::tick(if is_follower { FOLLOWER_LOOK_EVERY } else { LOOK_EVERY }), if !group.is_leader() => {}
-            }
-            let now = *leadership.borrow_and_update();
-            if let Some(leader) = now.leader {
-                self.inner
-                    .leaders
-                    .follows(group_of(partition), leader, now.term);
-            }
-            if !now.is_here {
-                self.check_replica(partition, &group);
-                self.found_partition(partition, &group, started).await;
-            }
-        }
-    }
+/// Acts in each partition that this node leads.
+#[derive(Clone)]
+pub(super) struct PartitionLeader {
+    pub(super) node: OpaqueArc<ThisNode>,
+    pub(super) control: ControlGroup,
+    pub(super) members: Members,
+    pub(super) checker: ConsistencyChecker,
+    pub(super) partitions: Partitions,
+    /// Incarnations that every partition is known to refuse.
+    pub(super) refused: Arc<Mutex<BTreeSet<NodeIncarnation>>>,
+}
 
+impl PartitionLeader {
     /// Runs the leader's periodic tasks during one term.
     pub(super) async fn lead_partition(self, partition: PartitionId, group: Partition) {
         let mut term = Term::default();
         loop {
-            self.check_replica(partition, &group);
-            if self.has_control() {
+            self.checker.check_replica(partition, &group);
+            if self.node.has_control() {
                 self.lead_round(partition, &group, &mut term).await;
             }
             magpie_task::tick(LOOK_EVERY).await;
-        }
-    }
-
-    /// Initializes the Raft group. The preferred leader does so as soon as the other founders host it; they do so after a delay, in case it
-    /// has failed.
-    async fn found_partition(&self, partition: PartitionId, group: &Partition, started: Instant) {
-        if !group.members().voters.is_empty() {
-            return;
-        }
-        let founders = self.state(|state| state.founders().get(&partition).cloned());
-        let Some(founders) = founders.filter(|founders| founders.contains(&self.node())) else {
-            return;
-        };
-        let id = group_of(partition);
-        let mut others = founders.iter().filter(|node| **node != self.node());
-        let is_first = founders[0] == self.node();
-        let are_there = others.all(|node| self.inner.peers.hosts(*node, id));
-        let patience = self.inner.config.election_timeout * if is_first { 1 } else { 5 };
-        if (is_first && are_there) || started.elapsed() > patience {
-            let voters: BTreeSet<NodeId> = founders.into_iter().collect();
-            if let Err(error) = group.initialize(&voters).await {
-                tracing::info!(%partition, %error, "cannot initialize the Raft group");
-            }
         }
     }
 
@@ -107,8 +75,10 @@ impl ControlPlane {
         self.publish_events(group).await;
         self.remove_push_cursor(group).await;
         self.end_streams(group, term).await;
-        self.compare(group, &mut term.compared).await;
-        let placed = self.state(|state| state.placement().get(&partition).cloned());
+        self.checker.compare(group, &mut term.compared).await;
+        let placed = self
+            .control
+            .state(|state| state.placement().get(&partition).cloned());
         let Some(placed) = placed.filter(|placed| !placed.is_empty()) else {
             return;
         };
@@ -122,7 +92,7 @@ impl ControlPlane {
     /// Records the partition's number and the partition count in its state, once.
     async fn configure(&self, partition: PartitionId, group: &Partition) {
         let is_configured = group.with_state(|state| state.configured().is_some());
-        let partitions = self.state(|state| state.settings().partitions);
+        let partitions = self.control.state(|state| state.settings().partitions);
         if is_configured || partitions == 0 {
             return;
         }
@@ -139,8 +109,8 @@ impl ControlPlane {
         let Some((_, partitions)) = group.with_state(PartitionState::configured) else {
             return;
         };
-        let mut limits = self.inner.config.limits(partitions);
-        if !self.allows(Version::SECOND) {
+        let mut limits = self.node.config.limits(partitions);
+        if !self.control.allows(Version::SECOND) {
             limits.keys_max = u64::MAX;
         }
         if group.with_state(PartitionState::limits) != limits {
@@ -152,7 +122,7 @@ impl ControlPlane {
 
     /// Switches session events on or off as this node is configured, and publishes the pending ones in one batch per round.
     async fn publish_events(&self, group: &Partition) {
-        let is_on = self.inner.config.events && self.allows(Version::SECOND);
+        let is_on = self.node.config.events && self.control.allows(Version::SECOND);
         let (is_so, has_untold) =
             group.with_state(|state| (state.emits_events() == is_on, state.has_pending_events()));
         let command = match (is_so, has_untold) {
@@ -166,7 +136,7 @@ impl ControlPlane {
 
     /// Removes the cursor of push events once no filter is listed. Otherwise a later filter would cause events for all messages since.
     async fn remove_push_cursor(&self, group: &Partition) {
-        if self.inner.config.all_push_filters().is_empty()
+        if self.node.config.all_push_filters().is_empty()
             && let Some(cursor) = group.with_state(|state| state.push_cursor().cloned())
         {
             let command = PartitionCommand::Push(Box::new(PushStep {
@@ -196,7 +166,7 @@ impl ControlPlane {
             .any(|node| now.all().all(|member| member != *node));
         let metrics = group.metrics();
         let is_behind = wanted.iter().any(|node| {
-            !now.voters.contains(node) && *node != self.node() && !metrics.has_caught_up(*node)
+            !now.voters.contains(node) && *node != self.node.id() && !metrics.has_caught_up(*node)
         });
         let mut voters = wanted.clone();
         let mut learners = BTreeSet::new();
@@ -211,13 +181,13 @@ impl ControlPlane {
             if voters == now.voters && !now.is_joint {
                 return false;
             }
-        } else if !wanted.contains(&self.node()) {
+        } else if !wanted.contains(&self.node.id()) {
             // The leader itself must leave. It adds the new voters first and then transfers leadership; the next leader removes it.
             if wanted.is_subset(&now.voters) {
                 let heir = wanted
                     .iter()
                     .copied()
-                    .find(|node| self.can_take(&metrics, *node));
+                    .find(|node| self.members.can_take(&metrics, *node));
                 if let Some(heir) = heir {
                     tracing::debug!(%partition, %heir, "handing leadership over");
                     // The next round or the next leader finds the outcome.
@@ -225,7 +195,7 @@ impl ControlPlane {
                 }
                 return false;
             }
-            voters.insert(self.node());
+            voters.insert(self.node.id());
         }
         tracing::info!(%partition, ?voters, ?learners, "changing the members of a partition");
         let change = group.change_members(&voters, &learners);
@@ -245,11 +215,12 @@ impl ControlPlane {
         group: &Partition,
         wanted: &BTreeSet<NodeId>,
     ) -> Option<Vec<NodeId>> {
-        let archive = self.inner.groups.archive(partition);
+        let archive = self.node.groups.archive(partition);
         let mut donors = if archive.is_none_or(|archive| archive.has_holes()) {
-            self.state(|state| state.members().keys().copied().collect())
+            self.control
+                .state(|state| state.members().keys().copied().collect())
         } else {
-            [self.reachable_others(), vec![self.node()]].concat()
+            [self.members.reachable_others(), vec![self.node.id()]].concat()
         };
         let voters = group.members().voters;
         donors.retain(|node| voters.contains(node) && !wanted.contains(node));
@@ -260,7 +231,11 @@ impl ControlPlane {
             partition: partition.0.into(),
         };
         for node in wanted {
-            let status = self.asking().node(*node, request, TRANSFER_WITHIN).await;
+            let status = self
+                .partitions
+                .asking()
+                .node(*node, request, TRANSFER_WITHIN)
+                .await;
             if status.is_none_or(|status| status.usage.iter().any(|rule| rule.holes > 0)) {
                 return Some(donors);
             }
@@ -277,16 +252,19 @@ impl ControlPlane {
         term: &mut Term,
     ) {
         let preferred = placed[0];
-        let is_up = self.state(|state| {
+        let is_up = self.control.state(|state| {
             let member = state.members().get(&preferred);
             member.is_some_and(|member| member.state == MemberState::Up)
         });
-        if preferred == self.node() || !is_up || !self.can_take(&group.metrics(), preferred) {
+        if preferred == self.node.id()
+            || !is_up
+            || !self.members.can_take(&group.metrics(), preferred)
+        {
             term.preferable = None;
             return;
         }
         let since = *term.preferable.get_or_insert_with(Instant::now);
-        if since.elapsed() < self.inner.config.election_timeout * 3 {
+        if since.elapsed() < self.node.config.election_timeout * 3 {
             return;
         }
         term.preferable = None;
@@ -301,7 +279,7 @@ impl ControlPlane {
 
     /// Ends the streams of ended incarnations, which releases everything that they hold. One with many connections takes many commands.
     async fn end_streams(&self, group: &Partition, term: &mut Term) {
-        let incarnations = self.incarnations_hash();
+        let incarnations = self.control.incarnations_hash();
         let is_done = term
             .ended
             .is_some_and(|(then, at)| then == incarnations && at.elapsed() < END_EVERY);
@@ -309,7 +287,7 @@ impl ControlPlane {
             return;
         }
         let holders = group.with_state(PartitionState::holders);
-        let over: Vec<NodeIncarnation> = self.state(|state| {
+        let over: Vec<NodeIncarnation> = self.control.state(|state| {
             let holders = holders.into_iter();
             holders.filter(|stream| state.has_ended(*stream)).collect()
         });
@@ -331,7 +309,7 @@ impl ControlPlane {
             loop {
                 let is_applied = match group.with_state(|state| state.ends_at_once(stream)) {
                     true => step().await,
-                    false => self.bulk().run(paced_step()).await,
+                    false => self.partitions.bulk.run(paced_step()).await,
                 };
                 if !is_applied {
                     return;
@@ -350,20 +328,19 @@ impl ControlPlane {
     /// Makes every partition refuse batches from an incarnation before its sessions are released. Otherwise a late batch could commit after
     /// the writes of their new holders. A partition that does not respond in time has no leader that could accept one.
     async fn refuse_everywhere(&self, stream: NodeIncarnation) {
-        let known = |this: &Self| {
-            let refused = &this.inner.refused;
-            refused.lock().contains(&stream)
-        };
-        let Some(streams) = self.inner.streams.get().filter(|_| !known(self)) else {
+        if !self.partitions.is_formed() || self.refused.lock().contains(&stream) {
             return;
-        };
+        }
         let record = [Record::FenceStream { stream }];
-        let refusals = streams.iter().map(|into| into.commit(&record));
+        let refusals = self
+            .partitions
+            .all()
+            .map(|it| self.partitions.stream(it).commit(&record));
         let refused =
             tokio::time::timeout(CHANGE_WITHIN, futures::future::join_all(refusals)).await;
         let is_taken = |done: Result<Done, Stopping>| matches!(done, Ok(Done::Taken { .. }));
         if refused.is_ok_and(|done| done.into_iter().all(is_taken)) {
-            let mut refused = self.inner.refused.lock();
+            let mut refused = self.refused.lock();
             if refused.len() == REFUSED_MAX {
                 refused.pop_first();
             }
@@ -371,19 +348,12 @@ impl ControlPlane {
         }
     }
 
-    /// A hash that changes whenever a member's incarnation or state does.
-    fn incarnations_hash(&self) -> u64 {
-        use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
-        let mut hasher = foldhash::fast::FixedState::default().build_hasher();
-        for (node, (incarnation, state)) in self.inner.incarnations.load().iter() {
-            (node, incarnation, *state == MemberState::Up).hash(&mut hasher);
+    /// Propagates the cluster's data format to the partition's state.
+    async fn raise_partition(&self, group: &Partition) {
+        let to = self.control.format().get();
+        if group.with_state(PartitionState::version) < to {
+            // The next round retries on failure.
+            let _ = propose(group, &PartitionCommand::RaiseVersion { to }).await;
         }
-        hasher.finish()
-    }
-
-    /// Whether `node` could lead a group with these metrics at once.
-    pub(super) fn can_take(&self, metrics: &Metrics, node: NodeId) -> bool {
-        let age = self.inner.config.quorum_lost_after;
-        metrics.has_caught_up(node) && self.inner.peers.can_lead(node, age)
     }
 }

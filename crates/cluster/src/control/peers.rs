@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_raft::{GroupId, Members};
-use magpie_state::{NodeId, NodeIncarnation};
+use magpie_state::{NodeId, NodeIncarnation, Version};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::load::Load;
-use super::versions::SupportedVersions;
 
 /// Clocks that differ by more make messages expire too early or too late.
 pub(super) const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(5);
@@ -57,6 +56,31 @@ pub(super) struct Answer {
     pub(super) zone: Option<String>,
     /// The previous incarnation, and the time of its last reply. Set by [`Peers::answered`].
     pub(super) former: Option<(NodeIncarnation, Instant)>,
+}
+
+/// The versions that a member reported.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct SupportedVersions {
+    /// The newest data format that it can read.
+    pub(super) newest: Version,
+    /// The upgrade attempt that it has confirmed.
+    pub(super) confirmed: u64,
+    /// The release that it runs.
+    pub(super) release: String,
+}
+
+impl SupportedVersions {
+    /// Reads the fields of a ping reply. Release 0.1.0 leaves them empty.
+    pub(super) fn of(newest: u32, confirmed: u64, release: &str) -> Self {
+        Self {
+            newest: Version(newest).max(Version::FIRST),
+            confirmed,
+            release: match release {
+                "" => String::from("0.1.0"),
+                release => release.to_owned(),
+            },
+        }
+    }
 }
 
 /// A leader's report of its group's members.

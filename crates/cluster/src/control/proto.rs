@@ -1,14 +1,34 @@
-//! Code generated from `/proto/membership.proto`.
-#![allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::allow_attributes_without_reason,
-    clippy::use_self,
-    clippy::or_fun_call,
-    clippy::large_types_passed_by_value,
-    reason = "generated"
-)]
+//! The messages and services of `/proto/membership.proto`, and the encodings of their fields.
 
-tonic::include_proto!("magpie.membership.v1");
+use magpie_state::ClusterId;
+use tonic::Status;
+
+pub(super) use generated::*;
+
+mod generated {
+    #![allow(
+        missing_docs,
+        unreachable_pub,
+        unused_qualifications,
+        clippy::all,
+        clippy::allow_attributes_without_reason,
+        clippy::use_self,
+        clippy::or_fun_call,
+        clippy::large_types_passed_by_value,
+        reason = "generated"
+    )]
+    tonic::include_proto!("magpie.membership.v1");
+}
+
+pub(super) fn to_json(value: &impl serde::Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("plain data always has a JSON form")
+}
+
+pub(super) fn from_json<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, Status> {
+    serde_json::from_slice(bytes).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+/// The reverse of a cluster's `Display`.
+pub(super) fn cluster_of(hex: &str) -> Option<ClusterId> {
+    u128::from_str_radix(hex, 16).ok().map(ClusterId)
+}

@@ -6,10 +6,22 @@ use magpie_raft::GroupId;
 use magpie_state::PartitionId;
 use tokio::time::Instant;
 
-use super::ControlPlane;
+use super::access::Access;
+use super::announce::Announcer;
+use super::disk_budget::Disk;
+use super::foreign_seeds::SeedCheck;
+use super::group::ControlGroup;
+use super::members::Members;
+use super::peers::CLOCK_DIFFERENCE_MAX;
+use super::this_node::ThisNode;
 use super::throttled_log::ThrottledLog;
 use crate::interface::group_ids::{CONTROL, group_of};
 use crate::{Event, Readiness};
+use magpie_storage::Space;
+use magpie_task::OpaqueArc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use tokio::sync::{mpsc, watch};
 
 /// A node that resumes after a stall briefly looks isolated, so isolation must last this long to count.
 const ALONE_FOR: Duration = Duration::from_millis(300);
@@ -47,7 +59,7 @@ pub(crate) struct Facts<'a> {
 }
 
 /// Ready, or the first reason why not.
-pub(crate) fn readiness(facts: &Facts<'_>) -> Readiness {
+fn readiness(facts: &Facts<'_>) -> Readiness {
     let not = |why: String| Readiness::NotReady(why);
     if facts.is_draining {
         return not(String::from(DRAINING));
@@ -93,15 +105,24 @@ pub(crate) fn readiness(facts: &Facts<'_>) -> Readiness {
     Readiness::Ready
 }
 
-impl ControlPlane {
-    /// Whether the group has lost its leader just now, and this node reaches a majority. Replacing a silent leader takes longer than
-    /// `quorum_lost_after`, and no other node would serve the clients better meanwhile.
-    fn is_electing(&self, group: GroupId) -> bool {
-        let age = 2 * self.inner.config.quorum_lost_after;
-        self.inner.leaders.confirmed_within(group, age)
-            && 2 * (1 + self.reachable_others().len()) > self.state(|state| state.members().len())
-    }
+/// Whether this node may accept clients, and whether it may stop. Cheap to clone.
+#[derive(Clone)]
+pub struct Health {
+    pub(super) node: OpaqueArc<ThisNode>,
+    pub(super) control: ControlGroup,
+    pub(super) members: Members,
+    pub(super) access: Access,
+    pub(super) disk: Disk,
+    pub(super) announcer: Announcer,
+    pub(super) seed_check: SeedCheck,
+    pub(super) events: mpsc::Sender<Event>,
+    pub(super) readiness: watch::Sender<Readiness>,
+    pub(super) is_draining: Arc<AtomicBool>,
+    /// Whether this incarnation has been seen to count towards all its majorities.
+    pub(super) has_synced: Arc<AtomicBool>,
+}
 
+impl Health {
     /// Keeps [`readiness`](Self::readiness) up to date, and disconnects all clients when another node would serve them better. That happens
     /// at once if this node reaches no other node or is split off from its seeds, and otherwise before the cluster can declare it down.
     pub(crate) async fn watch_readiness(self) {
@@ -110,12 +131,13 @@ impl ControlPlane {
         let mut quorum_lost_at = None;
         let advised = ThrottledLog::default();
         loop {
-            let has_quorum = |group| self.is_confirmed(group) || self.is_electing(group);
-            let mut now = readiness(&self.facts(&|| self.missing_names(), &has_quorum));
+            let has_quorum =
+                |group| self.node.is_confirmed(group) || self.members.is_electing(group);
+            let mut now = readiness(&self.facts(&|| self.members.missing_names(), &has_quorum));
             match &mut now {
                 Readiness::NotReady(why) if why.starts_with(NO_QUORUM) => {
                     let since = quorum_lost_at.get_or_insert_with(Instant::now);
-                    if since.elapsed() > self.down_after() * ADVISE_AFTER {
+                    if since.elapsed() > self.node.config.down_after * ADVISE_AFTER {
                         *why = format!("{why}. {ADVICE}");
                         advised.warn(why);
                     }
@@ -123,17 +145,17 @@ impl ControlPlane {
                 _ => quorum_lost_at = None,
             }
             let pause = match now {
-                Readiness::Ready => READY_LOOK_EVERY.min(self.inner.config.heartbeat),
+                Readiness::Ready => READY_LOOK_EVERY.min(self.node.config.heartbeat),
                 Readiness::NotReady(_) => self.look_every(),
             };
             self.set_readiness(now);
-            let cut_off = self.cut_off_for();
-            let limit = self.down_after() / 2;
+            let cut_off = self.node.cut_off_for();
+            let limit = self.node.config.down_after / 2;
             let now = Instant::now();
-            alone_since = self.is_alone().then(|| alone_since.unwrap_or(now));
+            alone_since = self.members.is_alone().then(|| alone_since.unwrap_or(now));
             let is_alone = alone_since.is_some_and(|since| now - since > ALONE_FOR);
             let has_lost_majority = is_alone || cut_off.is_some_and(|time| time > limit);
-            let why = match self.is_split_off() {
+            let why = match self.seed_check.is_split_off() {
                 true => Some("a seed of this node belongs to another cluster"),
                 false => {
                     has_lost_majority.then_some("this node has lost the majority of the cluster")
@@ -142,9 +164,9 @@ impl ControlPlane {
             if let Some(why) = why.filter(|_| !is_closed) {
                 is_closed = true;
                 tracing::warn!(why, "closing all clients");
-                let sent = self.events().send(Event::CloseAll { why });
+                let sent = self.events.send(Event::CloseAll { why });
                 tokio::select! {
-                    () = self.stopped() => return,
+                    () = self.node.stop.cancelled() => return,
                     // Sending fails only if the broker has stopped, and then there are no clients.
                     _ = sent => {}
                 }
@@ -155,10 +177,72 @@ impl ControlPlane {
                 is_closed = false;
             }
             tokio::select! {
-                () = self.stopped() => return,
+                () = self.node.stop.cancelled() => return,
                 () = magpie_task::tick(pause) => {}
             }
         }
+    }
+
+    /// Whether this node may accept clients.
+    pub fn readiness(&self) -> watch::Receiver<Readiness> {
+        self.readiness.subscribe()
+    }
+
+    /// Collects the current inputs of the readiness decision.
+    fn facts<'a>(
+        &self,
+        missing: &'a dyn Fn() -> String,
+        is_confirmed: &'a dyn Fn(GroupId) -> bool,
+    ) -> Facts<'a> {
+        let age = self.node.config.quorum_lost_after;
+        let has_cluster = self.node.groups.control().is_some();
+        let waiting = (!has_cluster).then(|| {
+            let waiting = self.announcer.waiting.last();
+            waiting.unwrap_or_else(|| String::from("the node belongs to no cluster yet"))
+        });
+        Facts {
+            waiting,
+            partitions: self
+                .control
+                .settings()
+                .borrow()
+                .as_ref()
+                .map(|settings| settings.partitions),
+            is_announced: self.announcer.announced.borrow().is_some()
+                && self.access.is_policy_current(),
+            is_draining: self.is_draining(),
+            seeds_objection: self.seed_check.seeds_objection(),
+            clock_off: self.members.peers.clock_off(age),
+            clock_off_max: CLOCK_DIFFERENCE_MAX,
+            is_disk_full: self.disk.log.space() == Space::Hard,
+            missing,
+            is_confirmed,
+        }
+    }
+
+    pub(super) fn set_readiness(&self, now: Readiness) {
+        self.readiness.send_if_modified(|then| {
+            // A drain may have begun since the caller looked.
+            let changed = *then != now && !(now == Readiness::Ready && self.is_draining());
+            if changed {
+                match &now {
+                    Readiness::Ready => tracing::debug!("ready"),
+                    Readiness::NotReady(why) => tracing::debug!(why, "not ready"),
+                }
+                *then = now;
+            }
+            changed
+        });
+    }
+
+    /// The interval between readiness checks while the node is not ready.
+    fn look_every(&self) -> Duration {
+        (self.node.config.heartbeat / 2).min(Duration::from_millis(50))
+    }
+
+    /// Whether this node is a cluster of one with a seed in another cluster. It must then refuse all clients and messages.
+    pub fn is_split_off(&self) -> bool {
+        self.seed_check.is_split_off()
     }
 }
 

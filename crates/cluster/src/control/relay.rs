@@ -15,8 +15,12 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::group::ControlGroup;
+use super::members::Members;
 use super::proto::membership_client::MembershipClient;
-use super::{ControlPlane, proto, tunnel};
+use super::this_node::ThisNode;
+use super::{proto, tunnel};
+use magpie_task::OpaqueArc;
 
 /// The most members that one search tries as a relay.
 const CANDIDATES_MAX: usize = 3;
@@ -25,7 +29,7 @@ const RETRY_DIRECT_EVERY: Duration = Duration::from_secs(1);
 const DIRECT_SUCCESSES_MIN: u32 = 5;
 
 /// The members that this node reaches through others, and the tunnels that it carries for them.
-pub(super) struct Relays {
+pub(super) struct Routes {
     /// The relay of each member that has one.
     chosen: Mutex<BTreeMap<NodeId, NodeId>>,
     searching: Mutex<HashSet<NodeId>>,
@@ -40,7 +44,7 @@ enum Found {
     NothingBetter,
 }
 
-impl Default for Relays {
+impl Default for Routes {
     fn default() -> Self {
         Self {
             chosen: Mutex::default(),
@@ -50,41 +54,43 @@ impl Default for Relays {
     }
 }
 
-impl Relays {
-    /// The node through which this one reaches `node`, if any.
-    pub(super) fn of(&self, node: NodeId) -> Option<NodeId> {
-        self.chosen.lock().get(&node).copied()
-    }
+/// Chooses the routes to the members, and carries tunnels for them.
+#[derive(Clone)]
+pub(super) struct Relays {
+    pub(super) node: OpaqueArc<ThisNode>,
+    pub(super) control: ControlGroup,
+    pub(super) members: Members,
+    pub(super) routes: Arc<Routes>,
 }
 
-impl ControlPlane {
+impl Relays {
     /// The time after which a ping is late. A direct probe has as much longer than a relayed one, so a route changes only after a
     /// silence of `pause_max`.
     pub(super) fn ping_late_after(&self) -> Duration {
-        self.inner.config.election_timeout / 2
+        self.node.config.election_timeout / 2
     }
 
     /// Starts a search for a route to `node`, unless one is running or has just ended.
     pub(super) fn doubt_route(&self, node: NodeId) {
-        if !self.inner.relays.searching.lock().insert(node) {
+        if !self.routes.searching.lock().insert(node) {
             return;
         }
         let this = self.clone();
         magpie_task::spawn(async move {
-            let search = timeout(this.inner.config.quorum_lost_after, this.search(node));
-            match this.inner.stop.run_until_cancelled(search).await {
+            let search = timeout(this.node.config.quorum_lost_after, this.search(node));
+            match this.node.stop.run_until_cancelled(search).await {
                 Some(Ok(Found::Direct)) => this.set_route(node, None),
                 Some(Ok(Found::Relay(relay))) => this.set_route(node, Some(relay)),
                 Some(Ok(Found::NothingBetter) | Err(_)) | None => {}
             }
             sleep(this.ping_late_after()).await;
-            this.inner.relays.searching.lock().remove(&node);
+            this.routes.searching.lock().remove(&node);
         });
     }
 
     async fn search(&self, node: NodeId) -> Found {
         let mut routes: Vec<_> = self.relay_candidates(node).into_iter().map(Some).collect();
-        let current = self.inner.relays.of(node);
+        let current = self.of(node);
         if routes.is_empty() && current.is_none() {
             return Found::NothingBetter;
         }
@@ -101,7 +107,9 @@ impl ControlPlane {
             probe.boxed()
         });
         match select_ok(probes).await {
-            Ok((route, _)) if route != current && !self.inner.peers.answered_since(node, began) => {
+            Ok((route, _))
+                if route != current && !self.members.peers.answered_since(node, began) =>
+            {
                 route.map_or(Found::Direct, Found::Relay)
             }
             _ => Found::NothingBetter,
@@ -110,11 +118,15 @@ impl ControlPlane {
 
     /// Members that answer directly and promptly. Successive searches start with different ones, in case only a few reach `node`.
     fn relay_candidates(&self, node: NodeId) -> Vec<NodeId> {
-        let mut others = self.reachable_others();
-        others.retain(|other| *other != node && self.inner.relays.of(*other).is_none());
-        others.retain(|other| self.inner.peers.was_prompt(*other, self.ping_late_after()));
+        let mut others = self.members.reachable_others();
+        others.retain(|other| *other != node && self.of(*other).is_none());
+        others.retain(|other| {
+            self.members
+                .peers
+                .was_prompt(*other, self.ping_late_after())
+        });
         if others.len() > CANDIDATES_MAX {
-            let first = self.inner.started.elapsed().as_secs() as usize % others.len();
+            let first = self.node.started.elapsed().as_secs() as usize % others.len();
             others.rotate_left(first);
             others.truncate(CANDIDATES_MAX);
         }
@@ -123,24 +135,24 @@ impl ControlPlane {
 
     /// Whether `node` answers a ping on a new connection.
     async fn probe(&self, node: NodeId, relay: Option<NodeId>) -> bool {
-        let channel = self.inner.channels.probe(node, self.tunnel(node, relay));
+        let channel = self.node.channels.probe(node, self.tunnel(node, relay));
         let asked = Instant::now();
         let reply = MembershipClient::new(channel)
             .ping(proto::PingRequest {})
             .await;
         // Without this, the leaders on that node would be unconfirmed until the first ping on the new route.
         reply
-            .map(|reply| self.learn_leaders(node, asked, reply.get_ref()))
+            .map(|reply| self.members.learn_leaders(node, asked, reply.get_ref()))
             .is_ok()
     }
 
     fn tunnel(&self, node: NodeId, relay: Option<NodeId>) -> Option<Tunnel> {
-        relay.map(|relay| tunnel::through(self.inner.channels.to(relay, Purpose::Relay), node))
+        relay.map(|relay| tunnel::through(self.node.channels.to(relay, Purpose::Relay), node))
     }
 
     fn set_route(&self, node: NodeId, relay: Option<NodeId>) {
         let tunnel = self.tunnel(node, relay);
-        let mut chosen = self.inner.relays.chosen.lock();
+        let mut chosen = self.routes.chosen.lock();
         if let Some(relay) = relay {
             tracing::warn!(%node, %relay, "cannot reach a node directly; relaying through another");
             chosen.insert(node, relay);
@@ -149,7 +161,7 @@ impl ControlPlane {
         } else {
             return;
         }
-        self.inner.channels.route(node, tunnel);
+        self.node.channels.route(node, tunnel);
     }
 
     /// Returns to the direct route to each relayed member once that has been stable for a while. Runs until the node stops.
@@ -158,18 +170,19 @@ impl ControlPlane {
         let rounds = async {
             loop {
                 magpie_task::tick(RETRY_DIRECT_EVERY).await;
-                let relayed: Vec<_> = self.inner.relays.chosen.lock().keys().copied().collect();
+                let relayed: Vec<_> = self.routes.chosen.lock().keys().copied().collect();
                 successes.retain(|node, _| relayed.contains(node));
                 for node in relayed {
-                    let probe =
-                        timeout(self.inner.config.quorum_lost_after, self.probe(node, None));
+                    let probe = timeout(self.node.config.quorum_lost_after, self.probe(node, None));
                     let count = successes.entry(node).or_default();
                     *count = if probe.await == Ok(true) {
                         *count + 1
                     } else {
                         0
                     };
-                    let is_member = self.state(|state| state.members().contains_key(&node));
+                    let is_member = self
+                        .control
+                        .state(|state| state.members().contains_key(&node));
                     if *count >= DIRECT_SUCCESSES_MIN || !is_member {
                         successes.remove(&node);
                         self.set_route(node, None);
@@ -177,6 +190,11 @@ impl ControlPlane {
                 }
             }
         };
-        self.inner.stop.run_until_cancelled(rounds).await;
+        self.node.stop.run_until_cancelled(rounds).await;
+    }
+
+    /// The node through which this one reaches `node`, if any.
+    pub(super) fn of(&self, node: NodeId) -> Option<NodeId> {
+        self.routes.chosen.lock().get(&node).copied()
     }
 }

@@ -8,19 +8,19 @@ use std::sync::atomic::Ordering;
 use magpie_raft::GroupId;
 use magpie_state::NodeId;
 
-use super::ControlPlane;
 use super::peers::Report;
+use super::readiness::Health;
 use crate::interface::group_ids::{CONTROL, group_of, name_of};
 
-impl ControlPlane {
+impl Health {
     /// Why this node does not count towards its majorities yet. Once there is no reason, none returns until the next start: a replica that
     /// moves here later keeps its old voter until it has caught up.
-    pub(crate) fn sync_objection(&self) -> Option<String> {
-        if self.inner.has_synced.load(Ordering::Relaxed) {
+    pub fn sync_objection(&self) -> Option<String> {
+        if self.has_synced.load(Ordering::Relaxed) {
             return None;
         }
-        let this = self.node();
-        let (members, mut groups): (BTreeSet<NodeId>, Vec<GroupId>) = self.state(|state| {
+        let this = self.node.id();
+        let (members, mut groups): (BTreeSet<NodeId>, Vec<GroupId>) = self.control.state(|state| {
             let placement = state.placement().iter();
             let placed = placement.filter(|(_, replicas)| replicas.contains(&this));
             let groups = placed.map(|(partition, _)| group_of(*partition));
@@ -28,26 +28,28 @@ impl ControlPlane {
         });
         groups.push(CONTROL);
         let pending = groups.into_iter().find(|group| {
-            let report = self.inner.peers.report_of(*group);
+            let report = self.members.peers.report_of(*group);
             !report.is_some_and(|report| is_synced(*group, &report, this, &members))
         });
         if pending.is_none() {
-            self.inner.has_synced.store(true, Ordering::Relaxed);
+            self.has_synced.store(true, Ordering::Relaxed);
         }
         pending.map(|group| format!("the node is still catching up with {}", name_of(group)))
     }
 
     /// Why stopping this node now would cost a group its majority.
-    pub(crate) fn stop_objection(&self) -> Option<String> {
-        let partitions: Vec<_> = self.state(|state| state.placement().keys().copied().collect());
+    pub fn stop_objection(&self) -> Option<String> {
+        let partitions: Vec<_> = self
+            .control
+            .state(|state| state.placement().keys().copied().collect());
         let groups = partitions.into_iter().map(group_of);
-        let (peers, age) = (&self.inner.peers, self.inner.config.quorum_lost_after);
+        let (peers, age) = (&self.members.peers, self.node.config.quorum_lost_after);
         [CONTROL].into_iter().chain(groups).find_map(|group| {
             // An outdated report counts too, because the group may be electing a leader.
             let report = peers.report_of(group)?;
             let responds = |node| peers.hears(node, age);
             let stays = |node| peers.can_lead(node, age);
-            is_needed(&report, self.node(), responds, stays).then(|| {
+            is_needed(&report, self.node.id(), responds, stays).then(|| {
                 format!(
                     "{} needs this node for its majority: another node is down, draining or catching up. Run magpie ctl nodes",
                     name_of(group)

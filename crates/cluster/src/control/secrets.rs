@@ -11,8 +11,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Request;
 
+use super::members::Members;
+use super::proto;
 use super::proto::membership_client::MembershipClient;
-use super::{ControlPlane, proto};
 use crate::{SecretMatch, SecretRefusals};
 
 /// The latest evidence about the secrets of other nodes.
@@ -46,14 +47,14 @@ impl SecretCheck {
     }
 }
 
-impl ControlPlane {
+impl Members {
     /// Replaces the cluster secrets, and presents them with a ping on every connection. A peer that drops the old secret closes the
     /// connections on which it has seen no other, and some carry only streams that began long ago.
     pub(crate) fn set_secrets(&self, first: Secret, second: Option<Secret>) {
-        self.inner.guard.set_secrets(first, second);
-        self.inner.secret_check.members.lock().clear();
-        let within = self.inner.config.down_after;
-        for channel in self.inner.channels.all() {
+        self.node.guard.set_secrets(first, second);
+        self.secret_check.members.lock().clear();
+        let within = self.node.config.down_after;
+        for channel in self.node.channels.all() {
             magpie_task::spawn(async move {
                 let mut client = MembershipClient::new(channel);
                 // If this fails, the connection is broken, and the next one begins with the new secrets.
@@ -64,22 +65,22 @@ impl ControlPlane {
 
     /// Compares the secrets of a member's ping with this node's.
     pub(super) fn compare_secrets<T>(&self, node: NodeId, ping: &Request<T>) {
-        let (check, age) = (&self.inner.secret_check, self.inner.config.down_after);
+        let (check, age) = (&self.secret_check, self.node.config.down_after);
         check
             .members
             .lock()
             .retain(|_, (_, at)| at.elapsed() <= age);
-        check.record(node, || Some(self.inner.guard.compare_secrets(ping)));
+        check.record(node, || Some(self.node.guard.compare_secrets(ping)));
     }
 
     /// How a member's secrets compare with this node's, and whether it has a second one, as far as that is known from the last seconds.
     pub(super) fn secrets_of(&self, node: NodeId) -> (Option<SecretMatch>, Option<bool>) {
-        if node == self.node() {
-            let has_second = self.inner.guard.has_second_secret();
+        if node == self.node.id() {
+            let has_second = self.node.guard.has_second_secret();
             return (Some(SecretMatch::Same), Some(has_second));
         }
-        let last = self.inner.secret_check.members.lock().get(&node).copied();
-        let age = self.inner.config.quorum_lost_after * 2;
+        let last = self.secret_check.members.lock().get(&node).copied();
+        let age = self.node.config.quorum_lost_after * 2;
         match last.filter(|(_, at)| at.elapsed() <= age) {
             Some((Some(secrets), _)) => match secrets.is_first_equal {
                 true => (Some(SecretMatch::Same), Some(secrets.has_second)),
@@ -93,9 +94,9 @@ impl ControlPlane {
     /// The nodes, other than members, that have no secret in common with this node.
     pub(super) fn secret_refusals(&self) -> SecretRefusals {
         let members: BTreeMap<NodeId, String> = self.addresses().into_iter().collect();
-        let mut seeds = self.inner.secret_check.refusing_seeds.lock().clone();
+        let mut seeds = self.secret_check.refusing_seeds.lock().clone();
         seeds.retain(|seed| members.values().all(|address| address != seed));
-        let mut callers = self.inner.guard.refused_callers();
+        let mut callers = self.node.guard.refused_callers();
         // A member counts here only if it cannot be pinged, as when it has moved.
         callers.retain(|node, _| self.secrets_of(*node).0.is_none() && !self.hears(*node));
         let callers: BTreeSet<_> = callers.values().map(ToString::to_string).collect();

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use super::group::ControlGroup;
 use magpie_codec::TopicFilter;
 use magpie_state::control::{ControlAnswer, ControlCommand, ControlState, RouteChange};
 use magpie_state::{NodeId, StateMachine};
-
-use super::ControlPlane;
 
 /// The filters that one page visits. At 64 KiB each, they fit into one command.
 const PAGE_FILTERS: u32 = 200;
@@ -16,7 +15,7 @@ const COMMAND_CHANGES: usize = 2000;
 /// The pause before the routes are checked again, and between commands while a checkpoint is due.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-impl ControlPlane {
+impl ControlGroup {
     /// The next plain routes of a node, as many as fit into a command. Start with `Some(0)`; `from` is `None` after the last ones.
     pub(crate) async fn next_routes(
         &self,
@@ -47,16 +46,16 @@ impl ControlPlane {
                 }
             }
         };
-        self.inner.stop.run_until_cancelled(work).await;
+        self.node.stop.run_until_cancelled(work).await;
     }
 
     fn node_with_stale_routes(&self) -> Option<NodeId> {
-        let control = self.inner.groups.control().filter(|it| it.is_leader())?;
+        let control = self.node.groups.control().filter(|it| it.is_leader())?;
         control.with_state(|state| {
             state
                 .routes()
                 .nodes()
-                .find(|node| *node != self.node() && !state.is_up(*node))
+                .find(|node| *node != self.node.id() && !state.is_up(*node))
         })
     }
 
@@ -72,7 +71,7 @@ impl ControlPlane {
             let command = ControlCommand::Routes {
                 node,
                 // It is not the node's, so the command is refused if the node is up.
-                incarnation: self.local().incarnation,
+                incarnation: self.node.local().incarnation,
                 changes: filters.into_iter().map(withdraw).collect(),
             };
             if !matches!(self.propose(command).await, Ok((_, ControlAnswer::Done))) {

@@ -14,9 +14,9 @@ use tokio_util::io::ReaderStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
-use super::ControlPlane;
 use super::proto::RelayFrame;
 use super::proto::membership_client::MembershipClient;
+use super::relay::Relays;
 
 /// The most bytes in one frame, and in the buffer of each direction.
 const FRAME_BYTES: usize = 64 << 10;
@@ -46,23 +46,26 @@ async fn open(relay: PeerChannel, target: NodeId) -> io::Result<DuplexStream> {
     Ok(near)
 }
 
-impl ControlPlane {
+impl Relays {
     /// Serves a `Relay` call. It connects only to members, and never through a tunnel of its own.
     pub(super) async fn carry(
         &self,
         mut incoming: Streaming<RelayFrame>,
     ) -> Result<Frames, Status> {
-        let permit = Arc::clone(&self.inner.relays.carried).try_acquire_owned();
+        let permit = Arc::clone(&self.routes.carried).try_acquire_owned();
         let permit = permit.map_err(|_| Status::resource_exhausted("too many tunnels"))?;
         let target = incoming.message().await?.map(|first| NodeId(first.target));
-        let is_member = |node: &NodeId| self.state(|state| state.members().contains_key(node));
+        let is_member = |node: &NodeId| {
+            self.control
+                .state(|state| state.members().contains_key(node))
+        };
         let target = target.filter(is_member);
         let target = target.ok_or_else(|| Status::not_found("the target is not a member"))?;
-        let socket = self.inner.channels.connect(target).await;
+        let socket = self.node.channels.connect(target).await;
         let socket = socket.map_err(|error| Status::unavailable(error.to_string()))?;
         let (read, write) = tokio::io::split(socket);
         // A graceful stop of the server waits for all streams.
-        let ended = self.inner.stop.child_token();
+        let ended = self.node.stop.child_token();
         let outgoing = frames(read, ended.clone());
         magpie_task::spawn(async move {
             copy(incoming, write, ended).await;

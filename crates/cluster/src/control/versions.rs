@@ -1,21 +1,26 @@
 //! Data format versions: which format this node may write, and how the cluster upgrades ("raises") it.
 //!
 //! `magpie_state::control::raise` has the rules and the safety argument. Here, each member keeps its data directory in step with the state
-//! ([`keep_format`](ControlPlane::keep_format)), any node may begin an upgrade ([`upgrade`](ControlPlane::upgrade)), and the control group's
+//! ([`keep_format`](Formats::keep_format)), any node may begin an upgrade ([`upgrade`](Formats::upgrade)), and the control group's
 //! leader completes it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use magpie_raft::{ClusterFormat, RaftGroup};
+use futures::future::BoxFuture;
 use magpie_state::control::{ControlAnswer, ControlCommand, MemberState, Raise};
-use magpie_state::partition::{PartitionCommand, PartitionState};
 use magpie_state::{NodeId, Version};
+use magpie_task::OpaqueArc;
 use tokio::time::Instant;
 
-use super::ControlPlane;
+use super::access::Access;
+use super::group::ControlGroup;
+use super::load::Loads;
+use super::members::Members;
+use super::peers::SupportedVersions;
+use super::this_node::ThisNode;
 use crate::control::identity_file::draw;
-use crate::partitions::replica_task::propose;
 use crate::{Error, Fatal, Upgrade, UpgradeBlocker};
 
 /// The pause before another attempt to write the format.
@@ -25,86 +30,36 @@ const REPEAT_EVERY: Duration = Duration::from_secs(2);
 /// How long an operator's request waits for the upgrade to complete.
 const RAISED_WITHIN: Duration = Duration::from_secs(8);
 
-/// Version state that can be read without locking the control state.
-pub(super) struct Versions {
-    /// The cluster's data format.
-    current: ClusterFormat,
+/// Upgrades the cluster's data format. Cheap to clone.
+#[derive(Clone)]
+pub struct Formats {
+    pub(super) node: OpaqueArc<ThisNode>,
+    pub(super) control: ControlGroup,
+    pub(super) members: Members,
+    pub(super) access: Access,
+    pub(super) loads: Loads,
     /// The upgrade attempt that this node has confirmed; 0 for none.
-    confirmed: AtomicU64,
+    pub(super) confirmed: Arc<AtomicU64>,
 }
 
-impl Default for Versions {
-    fn default() -> Self {
-        Self {
-            current: ClusterFormat::new(Version::FIRST),
-            confirmed: AtomicU64::new(0),
-        }
-    }
-}
-
-/// The versions that a member reported.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct SupportedVersions {
-    /// The newest data format that it can read.
-    pub(super) newest: Version,
-    /// The upgrade attempt that it has confirmed.
-    pub(super) confirmed: u64,
-    /// The release that it runs.
-    pub(super) release: String,
-}
-
-impl SupportedVersions {
-    /// Reads the fields of a ping reply. Release 0.1.0 leaves them empty.
-    pub(super) fn of(newest: u32, confirmed: u64, release: &str) -> Self {
-        Self {
-            newest: Version(newest).max(Version::FIRST),
-            confirmed,
-            release: match release {
-                "" => String::from("0.1.0"),
-                release => release.to_owned(),
-            },
-        }
-    }
-}
-
-impl ControlPlane {
-    /// Whether the cluster has reached a data format, so that this node may write its features. Costs one atomic load.
-    pub(crate) fn allows(&self, version: Version) -> bool {
-        self.format().get() >= version
-    }
-
-    /// Fails with [`Error::TooNew`] if the cluster's data format lacks something that `command` uses.
-    pub(crate) fn check_format(&self, command: &ControlCommand) -> Result<(), Error> {
-        let mut requirements = command.requirements().into_iter();
-        let unmet = requirements.find(|it| !self.allows(it.version));
-        unmet.map_or(Ok(()), |it| Err(Error::TooNew(it)))
-    }
-
-    /// The cluster's data format, against which this node's Raft groups and streams check what they write.
-    pub(crate) fn format(&self) -> &ClusterFormat {
-        &self.inner.versions.current
-    }
-
-    /// The newest data format that this node can read.
-    pub(super) fn newest(&self) -> Version {
-        self.inner.identity.newest
-    }
-
+impl Formats {
     /// The versions that this node reports.
     pub(super) fn supported_versions(&self) -> SupportedVersions {
         SupportedVersions {
-            newest: self.newest(),
-            confirmed: self.inner.versions.confirmed.load(Ordering::Relaxed),
+            newest: self.node.newest(),
+            confirmed: self.confirmed.load(Ordering::Relaxed),
             release: String::from(env!("CARGO_PKG_VERSION")),
         }
     }
 
     /// The versions that each member last reported; `None` if it has not responded since this node started.
     pub(super) fn member_versions(&self) -> Vec<(NodeId, Option<SupportedVersions>)> {
-        let members: Vec<NodeId> = self.state(|state| state.members().keys().copied().collect());
-        let supported_versions = |node| match node == self.node() {
+        let members: Vec<NodeId> = self
+            .control
+            .state(|state| state.members().keys().copied().collect());
+        let supported_versions = |node| match node == self.node.id() {
             true => Some(self.supported_versions()),
-            false => self.inner.peers.supported_versions(node),
+            false => self.members.peers.supported_versions(node),
         };
         let members = members.into_iter();
         members
@@ -114,7 +69,7 @@ impl ControlPlane {
 
     /// Keeps the data directory's format mark in step with the cluster's, until the node stops.
     pub(super) async fn keep_format(self) {
-        let mut applied = self.applied();
+        let mut applied = self.control.applied();
         loop {
             applied.mark_unchanged();
             let is_done = self.match_format().await;
@@ -125,7 +80,7 @@ impl ControlPlane {
                 }
             };
             tokio::select! {
-                () = self.inner.stop.cancelled() => return,
+                () = self.node.stop.cancelled() => return,
                 _ = applied.changed() => {}
                 () = again => {}
             }
@@ -135,8 +90,8 @@ impl ControlPlane {
     /// Updates the format mark. Returns false if a retry is needed.
     async fn match_format(&self) -> bool {
         // Read before the state, because the log replay may advance in between.
-        let is_current = self.is_policy_current();
-        let (is_formed, version, raise) = self.state(|state| {
+        let is_current = self.access.is_policy_current();
+        let (is_formed, version, raise) = self.control.state(|state| {
             let is_formed = state.cluster().is_some();
             (is_formed, state.version(), state.raise())
         });
@@ -144,26 +99,26 @@ impl ControlPlane {
             return true;
         }
         let wanted = raise.map_or(version, |raise| raise.to);
-        if version > self.newest() {
-            let why = version.refuses(self.newest());
-            self.inner.fatal.trip(Fatal::Newer(why));
+        if version > self.node.newest() {
+            let why = version.refuses(self.node.newest());
+            self.node.fatal.trip(Fatal::Newer(why));
             return true;
         }
-        if wanted > self.newest() {
+        if wanted > self.node.newest() {
             // This node runs an older release than the prepared upgrade needs. The upgrade waits until it runs a newer one.
             return true;
         }
-        let format = self.inner.file.format();
+        let format = self.node.file.format();
         if format > wanted {
             // While the log is replayed after a start, the state is older than what this node has confirmed.
             if !is_current {
                 return false;
             }
             // Withdraws the confirmation before the mark is lowered.
-            self.inner.versions.confirmed.store(0, Ordering::Relaxed);
+            self.confirmed.store(0, Ordering::Relaxed);
         }
         if format != wanted {
-            let file = self.inner.file.clone();
+            let file = self.node.file.clone();
             let written = magpie_task::spawn_blocking(move || file.set_format(wanted)).await;
             if let Ok(Err(error)) = &written {
                 tracing::warn!(%error, "cannot record the data format in the data directory");
@@ -174,16 +129,13 @@ impl ControlPlane {
             tracing::info!(format = %wanted, "data format of the data directory changed");
         }
         let attempt = raise.map_or(0, |raise| raise.attempt);
-        self.inner
-            .versions
-            .confirmed
-            .store(attempt, Ordering::Relaxed);
+        self.confirmed.store(attempt, Ordering::Relaxed);
         true
     }
 
     /// The cluster's data format, and what blocks the next upgrade.
-    pub(crate) fn upgrade_status(&self) -> Upgrade {
-        let (version, raise) = self.state(|state| (state.version(), state.raise()));
+    pub fn upgrade_status(&self) -> Upgrade {
+        let (version, raise) = self.control.state(|state| (state.version(), state.raise()));
         let member_versions = self.member_versions();
         // The newest format that any member supports.
         let best = member_versions
@@ -200,9 +152,9 @@ impl ControlPlane {
                 ..Upgrade::default()
             };
         }
-        let age = self.inner.config.quorum_lost_after;
+        let age = self.node.config.quorum_lost_after;
         let answers = |node| {
-            self.inner
+            self.members
                 .peers
                 .supported_versions_within(node, age)
                 .is_some()
@@ -220,12 +172,12 @@ impl ControlPlane {
                     {
                         String::from("has not confirmed yet")
                     }
-                    (Some(_), None) if node != self.node() && !answers(node) => {
+                    (Some(_), None) if node != self.node.id() && !answers(node) => {
                         String::from("does not answer")
                     }
                     _ => return None,
                 };
-                let (name, is_down) = self.state(|state| {
+                let (name, is_down) = self.control.state(|state| {
                     let member = state.members().get(&node);
                     member.map_or_else(Default::default, |member| {
                         (member.name.clone(), member.state == MemberState::Down)
@@ -249,60 +201,67 @@ impl ControlPlane {
         }
     }
 
-    /// Upgrades the cluster to the newest data format that all members can read. Returns when that is done, or after [`RAISED_WITHIN`].
+    /// Upgrades the cluster to the newest data format that every member can read. Returns when the upgrade has taken effect, or after a
+    /// timeout.
     ///
     /// # Errors
-    /// [`Error::Refused`] with what blocks the upgrade; those of [`propose`](Self::propose).
-    pub(crate) async fn upgrade(&self) -> Result<Upgrade, Error> {
-        let status = self.upgrade_status();
-        let Some(to) = status.to else {
-            return Err(Error::Refused(format!(
-                "the cluster writes data format {}, and no node knows a newer one",
-                status.format
-            )));
-        };
-        if !status.prepared {
-            let Some(raise) = self.possible()? else {
-                let why = status.waits_for.iter();
-                let why: Vec<_> = why.map(UpgradeBlocker::to_string).collect();
+    /// [`Error::Refused`] with what blocks the upgrade.
+    pub fn upgrade(&self) -> BoxFuture<'_, Result<Upgrade, Error>> {
+        Box::pin(async move {
+            let status = self.upgrade_status();
+            let Some(to) = status.to else {
                 return Err(Error::Refused(format!(
-                    "data format {to} has to wait: {}",
-                    why.join("; ")
+                    "the cluster writes data format {}, and no node knows a newer one",
+                    status.format
                 )));
             };
-            self.prepare(raise).await?;
-        }
-        let raised = async {
-            let mut applied = self.applied();
-            while self.state(|state| state.raise().is_some()) && applied.changed().await.is_ok() {}
-        };
-        let _ = tokio::time::timeout(RAISED_WITHIN, raised).await;
-        Ok(self.upgrade_status())
+            if !status.prepared {
+                let Some(raise) = self.possible()? else {
+                    let why = status.waits_for.iter();
+                    let why: Vec<_> = why.map(UpgradeBlocker::to_string).collect();
+                    return Err(Error::Refused(format!(
+                        "data format {to} has to wait: {}",
+                        why.join("; ")
+                    )));
+                };
+                self.prepare(raise).await?;
+            }
+            let raised = async {
+                let mut applied = self.control.applied();
+                while self.control.state(|state| state.raise().is_some())
+                    && applied.changed().await.is_ok()
+                {}
+            };
+            let _ = tokio::time::timeout(RAISED_WITHIN, raised).await;
+            Ok(self.upgrade_status())
+        })
     }
 
-    /// Cancels an upgrade that is prepared but not complete.
+    /// Cancels an [`upgrade`](Self::upgrade) that is prepared and has not taken effect.
     ///
     /// # Errors
-    /// [`Error::Refused`] if there is none; those of [`propose`](Self::propose).
-    pub(crate) async fn cancel_upgrade(&self) -> Result<Upgrade, Error> {
-        let index = self.commit(ControlCommand::CancelRaise).await?;
-        let within = self.inner.config.publish_deadline;
-        let _ = tokio::time::timeout(within, self.wait_applied(index)).await;
-        Ok(self.upgrade_status())
+    /// [`Error::Refused`] if there is no such upgrade.
+    pub fn cancel_upgrade(&self) -> BoxFuture<'_, Result<Upgrade, Error>> {
+        Box::pin(async move {
+            let index = self.control.commit(ControlCommand::CancelRaise).await?;
+            let within = self.node.config.publish_deadline;
+            let _ = tokio::time::timeout(within, self.control.wait_applied(index)).await;
+            Ok(self.upgrade_status())
+        })
     }
 
     /// An upgrade to the newest format that every member has recently reported, or `None` if that is not newer than the current one. No
     /// member may run 0.1.0, which would skip the upgrade's commands.
     fn possible(&self) -> Result<Option<Raise>, Error> {
-        let (version, members) = self.state(|state| {
+        let (version, members) = self.control.state(|state| {
             let members: Vec<NodeId> = state.members().keys().copied().collect();
             (state.version(), members)
         });
-        let age = self.inner.config.quorum_lost_after;
-        let newest = |node: NodeId| match node == self.node() {
-            true => self.newest(),
+        let age = self.node.config.quorum_lost_after;
+        let newest = |node: NodeId| match node == self.node.id() {
+            true => self.node.newest(),
             false => {
-                let supported_versions = self.inner.peers.supported_versions_within(node, age);
+                let supported_versions = self.members.peers.supported_versions_within(node, age);
                 supported_versions.map_or(Version::FIRST, |supported_versions| {
                     supported_versions.newest
                 })
@@ -322,13 +281,15 @@ impl ControlPlane {
 
     async fn prepare(&self, raise: Raise) -> Result<(), Error> {
         tracing::info!(format = %raise.to, "preparing a new data format");
-        self.execute(ControlCommand::PrepareRaise(raise)).await
+        self.control
+            .execute(ControlCommand::PrepareRaise(raise))
+            .await
     }
 
     /// On the control group's leader: begins an upgrade once all members have supported it for `upgrade_after`, and completes one that all
     /// have confirmed.
     pub(super) async fn lead_versions(&self, repeated: &mut Option<Instant>) {
-        let Some(raise) = self.state(|state| state.raise()) else {
+        let Some(raise) = self.control.state(|state| state.raise()) else {
             if self.is_auto_upgrade_due()
                 && let Ok(Some(raise)) = self.possible()
             {
@@ -349,16 +310,16 @@ impl ControlPlane {
         {
             let confirmed = member_versions.into_iter().map(|(node, _)| node).collect();
             let command = ControlCommand::CommitRaise { raise, confirmed };
-            if let Ok((_, ControlAnswer::Done)) = self.propose(command).await {
+            if let Ok((_, ControlAnswer::Done)) = self.control.propose(command).await {
                 tracing::info!(format = %raise.to, "the cluster writes a new data format");
             }
             return;
         }
         // Does not repeat the preparation for an unreachable member: that could undo a cancellation just as it commits.
-        let age = self.inner.config.quorum_lost_after;
+        let age = self.node.config.quorum_lost_after;
         let could = |node: NodeId| {
-            let supported_versions = self.inner.peers.supported_versions_within(node, age);
-            node == self.node() || supported_versions.is_some_and(|it| it.newest >= raise.to)
+            let supported_versions = self.members.peers.supported_versions_within(node, age);
+            node == self.node.id() || supported_versions.is_some_and(|it| it.newest >= raise.to)
         };
         let mut late = member_versions
             .iter()
@@ -366,35 +327,31 @@ impl ControlPlane {
         let since = repeated.get_or_insert_with(Instant::now);
         if since.elapsed() > REPEAT_EVERY && late.any(|(node, _)| could(*node)) {
             *since = Instant::now();
-            let _ = self.propose(ControlCommand::PrepareRaise(raise)).await;
+            let _ = self
+                .control
+                .propose(ControlCommand::PrepareRaise(raise))
+                .await;
         }
     }
 
     /// Whether this node supports a newer format, and every member has been up for `upgrade_after`.
     fn is_auto_upgrade_due(&self) -> bool {
-        let newest = self.newest();
-        if self.state(|state| state.version() >= newest) {
+        let newest = self.node.newest();
+        if self.control.state(|state| state.version() >= newest) {
             return false;
         }
-        let members: Vec<NodeId> = self.state(|state| state.members().keys().copied().collect());
-        let wanted = self.inner.config.upgrade_after.as_secs();
-        let age = self.inner.config.quorum_lost_after;
+        let members: Vec<NodeId> = self
+            .control
+            .state(|state| state.members().keys().copied().collect());
+        let wanted = self.node.config.upgrade_after.as_secs();
+        let age = self.node.config.quorum_lost_after;
         members.into_iter().all(|node| {
-            let uptime_s = match node == self.node() {
-                true => Some(self.own_load().uptime_s),
-                false => self.inner.peers.uptime_s(node, age),
+            let uptime_s = match node == self.node.id() {
+                true => Some(self.loads.own_load().uptime_s),
+                false => self.members.peers.uptime_s(node, age),
             };
             uptime_s.is_some_and(|uptime_s| uptime_s >= wanted)
         })
-    }
-
-    /// On a partition's leader: propagates the cluster's data format to the partition's state.
-    pub(super) async fn raise_partition(&self, group: &RaftGroup<PartitionState>) {
-        let to = self.format().get();
-        if group.with_state(PartitionState::version) < to {
-            // The next round retries on failure.
-            let _ = propose(group, &PartitionCommand::RaiseVersion { to }).await;
-        }
     }
 }
 

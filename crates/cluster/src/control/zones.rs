@@ -7,18 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use magpie_state::control::{ControlCommand, Member, MemberState, Zones};
 use magpie_state::{NodeId, PartitionId, Version};
 
-use super::ControlPlane;
+use super::members::Members;
 use crate::ZoneStatus;
 use crate::interface::group_ids::{CONTROL, group_of};
 
-impl ControlPlane {
+impl Members {
     /// On the control group's leader: commits the zones that have changed. Returns false while a member that is up may be in another zone
     /// than the recorded one, because replicas would then move twice.
     pub(super) async fn record_zones(&self) -> bool {
-        if !self.allows(Version::FOURTH) {
+        if !self.control.allows(Version::FOURTH) {
             return true;
         }
-        let (recorded, up) = self.state(|state| {
+        let (recorded, up) = self.control.state(|state| {
             let up = state.members().values();
             let up = up.filter(|member| member.state == MemberState::Up);
             let up = up.map(Member::node_incarnation);
@@ -38,7 +38,10 @@ impl ControlPlane {
                 let zone = reported.of(node).map(str::to_owned);
                 tracing::info!(%node, ?zone, "recording the zone of a member");
                 // The next round retries on failure.
-                let _ = self.propose(ControlCommand::SetZone { node, zone }).await;
+                let _ = self
+                    .control
+                    .propose(ControlCommand::SetZone { node, zone })
+                    .await;
             }
         }
         is_current
@@ -46,13 +49,13 @@ impl ControlPlane {
 
     /// The zone that each member reported last; the recorded one if it has not responded since this node started.
     pub(super) fn reported_zones(&self) -> Zones {
-        let (recorded, members) = self.state(|state| {
+        let (recorded, members) = self.control.state(|state| {
             let members: Vec<NodeId> = state.members().keys().copied().collect();
             (state.zones().clone(), members)
         });
-        let zone_of = |node| match node == self.node() {
-            true => self.inner.config.zone.clone(),
-            false => self.inner.peers.zone_of(node, recorded.of(node)),
+        let zone_of = |node| match node == self.node.id() {
+            true => self.node.config.zone.clone(),
+            false => self.peers.zone_of(node, recorded.of(node)),
         };
         let members = members.into_iter();
         members
@@ -65,11 +68,11 @@ impl ControlPlane {
         if zones.is_empty() {
             return Vec::new();
         }
-        let (members, partitions): (BTreeSet<NodeId>, u16) = self.state(|state| {
+        let (members, partitions): (BTreeSet<NodeId>, u16) = self.control.state(|state| {
             let members = state.members().keys().copied().collect();
             (members, state.settings().partitions)
         });
-        let affects_placement = self.allows(Version::FOURTH);
+        let affects_placement = self.control.allows(Version::FOURTH);
         let empty = |name: &str| ZoneStatus {
             name: name.to_owned(),
             affects_placement,
@@ -80,7 +83,7 @@ impl ControlPlane {
         let mut status: BTreeMap<_, _> = names.map(|name| (name, empty(name))).collect();
         for partition in (0..partitions).map(Some).chain([None]) {
             let group = partition.map_or(CONTROL, |number| group_of(PartitionId(number)));
-            let Some(report) = self.inner.peers.report_of(group) else {
+            let Some(report) = self.peers.report_of(group) else {
                 continue;
             };
             for name in zones.critical_for(&report.members.voters) {

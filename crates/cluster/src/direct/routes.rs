@@ -19,7 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::control::ControlPlane;
+use crate::control::ControlGroup;
 use crate::proto;
 
 /// Maximum number of changes in one command.
@@ -41,7 +41,7 @@ pub(crate) struct Routes {
 
 struct RouteAnnouncer {
     local: NodeIncarnation,
-    control: ControlPlane,
+    control: ControlGroup,
     channels: Channels,
     linger: Duration,
     table: Mutex<Table>,
@@ -80,7 +80,7 @@ struct Route {
 impl Routes {
     pub(crate) fn start(
         local: NodeIncarnation,
-        control: ControlPlane,
+        control: ControlGroup,
         channels: Channels,
         linger: Duration,
         stop: CancellationToken,

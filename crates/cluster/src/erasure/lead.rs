@@ -45,12 +45,18 @@ impl Eraser {
             next_round().await;
             let (gauges, mut due_since) = (LeaderGauges::new(partition, &GAUGES), None);
             while let (pending, Some(oldest_ms)) = group.with_state(measure) {
-                let overdue_s = self.config.erasure_overdue_ms(oldest_ms).div_ceil(1000);
+                let overdue_s = self
+                    .partitions
+                    .config
+                    .erasure_overdue_ms(oldest_ms)
+                    .div_ceil(1000);
                 gauges.set([pending, overdue_s]);
                 // A later round, or the next leader, completes unfinished work.
                 let _ = self.forget_erasures(partition, &group).await;
                 let since = due_since.take().unwrap_or_else(Instant::now);
-                if let Some(upto) = group.with_state(|state| self.config.due_erasures(state)) {
+                if let Some(upto) =
+                    group.with_state(|state| self.partitions.config.due_erasures(state))
+                {
                     let released = self.release_erasures(partition, &group, upto, since);
                     due_since = released.await.is_none().then_some(since);
                 }
@@ -66,10 +72,10 @@ impl Eraser {
         upto: Position,
         due_since: Instant,
     ) -> Option<u64> {
-        let index = self.groups.index(partition)?;
+        let index = self.partitions.groups.index(partition)?;
         let partitions = self.control.settings().borrow().as_ref()?.partitions;
         let query = UndeliveredQuery {
-            asking: self.control.asking(),
+            asking: self.partitions.asking(),
             partitions,
             // Acknowledged messages go as well: a push event among them may quote an erased one.
             awaits_reports: due_since.elapsed() < REPORTED_WITHIN,
@@ -100,7 +106,8 @@ impl Eraser {
         if progress.released == progress.forgotten {
             return None;
         }
-        let completed = completed_by(self.control.asking(), partition, group.members().all()).await;
+        let completed =
+            completed_by(self.partitions.asking(), partition, group.members().all()).await;
         let upto = completed.into_iter().map(|(_, upto)| upto).min()??;
         let upto = Some(upto.min(progress.released)).filter(|upto| *upto > progress.forgotten)?;
         let command = match self.control.allows(Version::FIFTH) {

@@ -62,15 +62,15 @@ impl Eraser {
     /// Advances the checkpoints and purges. Returns the replicas that are ready, and whether others will be soon.
     async fn prepare_replicas(&self) -> (Vec<Ready>, bool) {
         let (mut ready, mut are_more_coming) = (Vec::new(), false);
-        for (partition, group) in self.groups.partitions() {
+        for (partition, group) in self.partitions.groups.partitions() {
             let (progress, is_due) = group.with_state(|state| {
                 (
                     state.erasure_progress(),
-                    self.config.due_erasures(state).is_some(),
+                    self.partitions.config.due_erasures(state).is_some(),
                 )
             });
             are_more_coming |= is_due;
-            let archive = self.groups.archive(partition);
+            let archive = self.partitions.groups.archive(partition);
             if let Some(archive) = archive.filter(|it| it.store.erased() < progress.released.0) {
                 match group
                     .discard(progress.released.index(), progress.released_at)
@@ -95,7 +95,11 @@ impl Eraser {
             let permit = Arc::clone(&self.rewrites).acquire_owned().await;
             let owned = Arc::clone(&archive);
             let collected = blocking(move || collect_garbage(&owned)).await;
-            match collected.and(archive.erase(upto, self.config.rewrites(0), permit).await) {
+            match collected.and(
+                archive
+                    .erase(upto, self.partitions.config.rewrites(0), permit)
+                    .await,
+            ) {
                 Ok(()) => rewritten.push((archive, upto)),
                 Err(error) => result = Err(error.to_string()),
             }
@@ -103,7 +107,7 @@ impl Eraser {
         if rewritten.is_empty() {
             return result;
         }
-        self.control.scrub_disk().await?;
+        self.disk.scrub_disk().await?;
         let replicas = rewritten.len();
         for (archive, upto) in rewritten {
             let recorded = blocking(move || archive.store.set_erased(upto.0)).await;

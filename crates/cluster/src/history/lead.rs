@@ -84,7 +84,7 @@ impl HistoryTasks {
         rule: &HistoryRule,
         is_exact: bool,
     ) -> Option<()> {
-        let archive = self.groups.archive(partition)?;
+        let archive = self.partitions.groups.archive(partition)?;
         follow(&archive, archive.group.applied()).await.ok()?;
         let mut rules = archive.dated_rules().await.ok()?.into_iter();
         let RuleSeries {
@@ -107,7 +107,7 @@ impl HistoryTasks {
     }
 
     async fn raise_floors(&self, partition: PartitionId, group: &Partition) {
-        let Some(archive) = self.groups.archive(partition) else {
+        let Some(archive) = self.partitions.groups.archive(partition) else {
             return;
         };
         let now_ms = self.trusted_now_ms().unwrap_or(0);
@@ -163,6 +163,6 @@ impl HistoryTasks {
             .clock
             .lock()
             .now_ms(wall_ms(), tokio::time::Instant::now());
-        (*self.control.readiness().borrow() == Readiness::Ready).then_some(now_ms)
+        (*self.health.readiness().borrow() == Readiness::Ready).then_some(now_ms)
     }
 }

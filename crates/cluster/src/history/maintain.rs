@@ -38,7 +38,7 @@ impl HistoryTasks {
         loop {
             magpie_task::tick(ROUND_EVERY).await;
             // Only a replica that has caught up knows the rules. Before that, it would delete the files of a new one.
-            let Some(archive) = self.groups.archive(partition) else {
+            let Some(archive) = self.partitions.groups.archive(partition) else {
                 continue;
             };
             if archive.store.ids().is_empty() {
@@ -86,6 +86,7 @@ impl HistoryTasks {
             }
             let rule = rules.iter().find(|rule| rule.rule.id == it.spec.id);
             let rewrites = self
+                .partitions
                 .config
                 .rewrites(rule.map_or(0, |it| it.rule.edit_within_s));
             let of_backlog = MergeLimits {
@@ -112,7 +113,7 @@ impl HistoryTasks {
     }
 
     pub(super) fn free_bytes(&self) -> u64 {
-        let space = rustix::fs::statvfs(&self.config.data_dir);
+        let space = rustix::fs::statvfs(&self.partitions.config.data_dir);
         space.map_or(0, |space| space.f_bavail.saturating_mul(space.f_frsize))
     }
 }

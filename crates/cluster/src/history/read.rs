@@ -12,12 +12,12 @@ use magpie_history::{
 use magpie_state::{LogMessage, PartitionId, Position};
 use tonic::Status;
 
+use super::History;
 use super::completeness::{Completeness, HistoryRange, expired_ms};
 use super::repair::cursor_at;
 use super::window::HistoryWindow;
 use super::{archive_of, blocking, follow};
 use crate::Error;
-use crate::control::ControlPlane;
 use crate::interface::group_ids::group_of;
 use crate::partitions::archive::{RuleSeries, archived_of};
 use crate::partitions::groups::Groups;
@@ -144,48 +144,6 @@ impl HistorySelection {
     }
 }
 
-/// Asks the local replica, then the others, until one has the range. `index` is a read index. The caller sets the deadline.
-pub(crate) async fn read(
-    control: &ControlPlane,
-    partition: PartitionId,
-    index: u64,
-    selections: &[HistorySelection],
-) -> Result<Vec<HistoryPage>, Error> {
-    let request = proto::HistoryReadRequest {
-        partition: partition.0.into(),
-        index,
-        selections: selections.iter().map(HistorySelection::encode).collect(),
-    };
-    let asking = control.asking();
-    let mut again = RetryPause::new(asking.leaders);
-    loop {
-        let mut replicas = vec![asking.node];
-        replicas.extend(asking.leaders.leader(group_of(partition)));
-        replicas.extend(
-            control
-                .state(|state| state.placement().get(&partition).cloned())
-                .unwrap_or_default(),
-        );
-        for (at, node) in replicas.iter().enumerate() {
-            if !replicas[..at].contains(node)
-                && let Some(reply) = asking.node(*node, request.clone(), ANSWER_WITHIN).await
-            {
-                let pages = reply
-                    .pages
-                    .into_iter()
-                    .map(|page| decode(partition, page, Position::end_of(index)));
-                let pages = pages
-                    .collect::<Option<Vec<_>>>()
-                    .filter(|pages| pages.len() == selections.len());
-                return pages.ok_or(Error::NotProposed(
-                    "a replica returned history that cannot be read",
-                ));
-            }
-        }
-        again.pause().await;
-    }
-}
-
 fn decode(partition: PartitionId, page: proto::HistoryPage, upto: Position) -> Option<HistoryPage> {
     let message = |entry: &Entry<'_>| {
         archived_of(entry)
@@ -215,6 +173,50 @@ fn decode(partition: PartitionId, page: proto::HistoryPage, upto: Position) -> O
         // Release 0.3.0 sends only the floor.
         complete_from_ms: page.complete_from_ms.max(page.floor_ms),
     })
+}
+
+impl History {
+    /// Asks the local replica, then the others, until one has the range. `index` is a read index. The caller sets the deadline.
+    pub(crate) async fn read_at(
+        &self,
+        partition: PartitionId,
+        index: u64,
+        selections: &[HistorySelection],
+    ) -> Result<Vec<HistoryPage>, Error> {
+        let request = proto::HistoryReadRequest {
+            partition: partition.0.into(),
+            index,
+            selections: selections.iter().map(HistorySelection::encode).collect(),
+        };
+        let asking = self.partitions.asking();
+        let mut again = RetryPause::new(asking.leaders);
+        loop {
+            let mut replicas = vec![asking.node];
+            replicas.extend(asking.leaders.leader(group_of(partition)));
+            replicas.extend(
+                self.control
+                    .state(|state| state.placement().get(&partition).cloned())
+                    .unwrap_or_default(),
+            );
+            for (at, node) in replicas.iter().enumerate() {
+                if !replicas[..at].contains(node)
+                    && let Some(reply) = asking.node(*node, request.clone(), ANSWER_WITHIN).await
+                {
+                    let pages = reply
+                        .pages
+                        .into_iter()
+                        .map(|page| decode(partition, page, Position::end_of(index)));
+                    let pages = pages
+                        .collect::<Option<Vec<_>>>()
+                        .filter(|pages| pages.len() == selections.len());
+                    return pages.ok_or(Error::NotProposed(
+                        "a replica returned history that cannot be read",
+                    ));
+                }
+            }
+            again.pause().await;
+        }
+    }
 }
 
 /// Serves a read from the local replica.

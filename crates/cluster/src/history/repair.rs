@@ -48,7 +48,7 @@ impl HistoryTasks {
         rule: &AnySeries,
         span: Span,
     ) -> Result<(), Error> {
-        let this = self.control.node();
+        let this = self.partitions.local.node;
         let mut last_donor = None;
         'holes: while let Some(&hole) = rule.series.view().holes(span).first() {
             let mut members: Vec<NodeId> = archive.group.members().all().collect();
@@ -132,7 +132,7 @@ impl HistoryTasks {
         };
         let mut fill = None;
         loop {
-            let asking = self.control.asking();
+            let asking = self.partitions.asking();
             let reply = asking.node(donor, request.clone(), PAGE_WITHIN).await;
             let Some(reply) = reply.filter(|_| self.free_bytes() >= FREE_BYTES_MIN) else {
                 return Ok(Copied::Failed);

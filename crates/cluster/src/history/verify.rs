@@ -18,20 +18,20 @@ const STEP_BYTES_MIN: u64 = 16 << 10;
 impl HistoryTasks {
     /// Begins a pass over all files in each `verify_every`.
     pub(super) async fn verify(self) {
-        let every = self.config.verify_every;
+        let every = self.partitions.config.verify_every;
         if every.is_zero() {
             return;
         }
         sleep(every.min(FIRST_AFTER)).await;
         loop {
             let began = Instant::now();
-            let mut partitions = self.groups.partitions();
+            let mut partitions = self.partitions.groups.partitions();
             // A node that restarts more often than a pass takes must not always verify the same files.
             let first = wall_ms() as usize % partitions.len().max(1);
             partitions.rotate_left(first);
             let mut is_complete = true;
             for (partition, _) in partitions {
-                let archive = self.groups.archive(partition);
+                let archive = self.partitions.groups.archive(partition);
                 is_complete &= archive.is_some();
                 for it in archive.map(|it| it.all()).unwrap_or_default() {
                     for check in it.series.view().checks() {
@@ -68,7 +68,8 @@ impl HistoryTasks {
             }
             let (bytes, is_complete) = step?;
             metrics::counter!("magpie_history_verified_bytes_total").increment(bytes);
-            let micros = bytes.max(STEP_BYTES_MIN) * 1_000_000 / self.config.verify_bytes_per_s;
+            let micros =
+                bytes.max(STEP_BYTES_MIN) * 1_000_000 / self.partitions.config.verify_bytes_per_s;
             sleep(Duration::from_micros(micros)).await;
             if is_complete {
                 return Ok(());

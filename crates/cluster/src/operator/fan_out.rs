@@ -1,8 +1,9 @@
 //! Sends operator queries to every node, because each node knows only its own clients.
 //!
 //! This module transports queries and replies, and bounds their size and duration. The crates that interpret them register their
-//! handlers with [`answer_queries`](Cluster::answer_queries).
+//! handlers with [`answer_queries`](NodeQueries::answer_queries).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,10 +12,12 @@ use futures::future::BoxFuture;
 use magpie_rpc::Purpose;
 use magpie_state::control::MemberState;
 use magpie_state::{NodeId, NodeIncarnation};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tonic::{Code, Request, Status};
 
-use crate::api::Cluster;
-use crate::api::query_handler::{QueryError, QueryHandler};
+use crate::control::{ControlGroup, ControlPlane, Members};
+use crate::partitions::Partitions;
 use crate::proto;
 
 /// The timeout of a query.
@@ -37,23 +40,66 @@ pub struct NodeReply {
     pub answer: Result<Bytes, QueryError>,
 }
 
-impl Cluster {
+/// Maximum number of queries that a node handles concurrently; further ones wait.
+const ANSWERING_MAX: usize = 4;
+
+/// Answers a query on this node, given its kind and body.
+pub type QueryHandler =
+    Arc<dyn Fn(String, Bytes) -> BoxFuture<'static, Result<Bytes, QueryError>> + Send + Sync>;
+
+/// Why a member did not answer. The message completes a sentence that begins with the member's name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum QueryError {
+    /// The member's release does not support the query.
+    #[error("is of an older version, which does not answer this; upgrade it")]
+    Unknown,
+    /// The query failed, for the given reason.
+    #[error("could not run the query: {0}")]
+    Failed(String),
+    /// The member timed out or is unreachable.
+    #[error("does not answer")]
+    Silent,
+}
+
+/// Carries operator queries to the nodes. Cheap to clone.
+#[derive(Clone)]
+pub struct NodeQueries {
+    partitions: Partitions,
+    control: ControlGroup,
+    members: Members,
+    /// By the prefix of the kinds that they answer.
+    handlers: Arc<Mutex<BTreeMap<&'static str, QueryHandler>>>,
+    seats: Arc<Semaphore>,
+}
+
+impl NodeQueries {
+    /// Creates the handle; it starts no task.
+    pub(crate) fn new(partitions: &Partitions, plane: &ControlPlane) -> Self {
+        Self {
+            partitions: partitions.clone(),
+            control: plane.control.clone(),
+            members: plane.members.clone(),
+            handlers: Arc::default(),
+            seats: Arc::new(Semaphore::new(ANSWERING_MAX)),
+        }
+    }
+
     /// Registers the handler for the queries whose kind has this prefix and no longer one, including those from this node.
     pub fn answer_queries(&self, prefix: &'static str, handler: QueryHandler) {
-        self.inner.questions.handlers.lock().insert(prefix, handler);
+        self.handlers.lock().insert(prefix, handler);
     }
 
     /// Queries every member that is up, concurrently, and returns this node's reply first. An unresponsive member delays the result by at
     /// most three seconds. Members that are down have no clients, and are skipped.
     pub fn ask_all<'a>(&'a self, kind: &'a str, question: Bytes) -> BoxFuture<'a, Vec<NodeReply>> {
         Box::pin(async move {
-            let mut members = self.inner.control.state(|state| {
+            let mut members = self.control.state(|state| {
                 let up = state.members().values();
                 let up = up.filter(|member| member.state == MemberState::Up);
                 up.map(|member| (member.id, member.name.clone()))
                     .collect::<Vec<_>>()
             });
-            members.sort_by_key(|(node, _)| (*node != self.node_id(), *node));
+            members.sort_by_key(|(node, _)| (*node != self.partitions.local.node, *node));
             let asked = members.into_iter().map(|(node, name)| {
                 let question = question.clone();
                 async move {
@@ -80,7 +126,7 @@ impl Cluster {
                 let why = format!("the query exceeds {QUESTION_BYTES_MAX} bytes");
                 return Err(QueryError::Failed(why));
             }
-            if node == self.node_id() {
+            if node == self.partitions.local.node {
                 let answer = self.answer(kind.to_owned(), question);
                 let answer = tokio::time::timeout(ANSWER_WITHIN, answer).await;
                 return answer.unwrap_or(Err(QueryError::Silent));
@@ -89,7 +135,7 @@ impl Cluster {
                 true => ANSWER_WITHIN,
                 false => SILENT_WITHIN,
             };
-            let channel = self.inner.channels.to(node, Purpose::Operators);
+            let channel = self.partitions.channels.to(node, Purpose::Operators);
             let mut operators = proto::operators_client::OperatorsClient::new(channel)
                 .max_decoding_message_size(2 * ANSWER_BYTES_MAX);
             let mut request = Request::new(proto::AskRequest {
@@ -106,47 +152,30 @@ impl Cluster {
         })
     }
 
-    /// Whether this node talks to others only over TLS, so that a query may hold secrets.
-    #[must_use]
-    pub fn requires_tls(&self) -> bool {
-        self.inner
-            .tls
-            .as_ref()
-            .is_some_and(|tls| !tls.is_optional())
-    }
-
-    /// A member's name, or its id if it is not a member.
-    #[must_use]
-    pub fn name_of(&self, node: NodeId) -> String {
-        self.inner.control.state(|state| {
-            let member = state.members().get(&node);
-            member.map_or_else(|| node.to_string(), |member| member.name.clone())
-        })
-    }
-
     /// Whether a member answered a recent ping.
     fn is_heard(&self, node: NodeId) -> bool {
-        let control = &self.inner.control;
+        let control = &self.control;
         let incarnation = control.state(|state| {
             let member = state.members().get(&node);
             member.map(|member| member.incarnation)
         });
-        incarnation
-            .is_some_and(|incarnation| control.is_reachable(NodeIncarnation { node, incarnation }))
+        incarnation.is_some_and(|incarnation| {
+            self.members
+                .is_reachable(NodeIncarnation { node, incarnation })
+        })
     }
 
     /// Runs a query on this node, with bounded concurrency.
     pub(crate) async fn answer(&self, kind: String, question: Bytes) -> Result<Bytes, QueryError> {
-        let questions = &self.inner.questions;
         let starts = || QueryError::Failed(String::from("the node is starting"));
         let answerer = {
-            let handlers = questions.handlers.lock();
+            let handlers = self.handlers.lock();
             let found = handlers
                 .iter()
                 .rfind(|(prefix, _)| kind.starts_with(**prefix));
             Arc::clone(found.ok_or_else(starts)?.1)
         };
-        let _seat = questions.seats.acquire().await.map_err(|_| starts())?;
+        let _seat = self.seats.acquire().await.map_err(|_| starts())?;
         let answer = answerer(kind, question).await?;
         if answer.len() > ANSWER_BYTES_MAX {
             let why = format!("the reply exceeds {ANSWER_BYTES_MAX} bytes; request fewer items");

@@ -4,24 +4,22 @@
 //! because a partition cannot apply entries while its state is being read.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use magpie_codec::{QoS, TopicName};
 use magpie_state::partition::{PartitionState, SessionSummary, StoredSession};
 use magpie_state::{ClientId, NodeId, PartitionId, partition_of};
 
+use super::inspect::Inspector;
 use crate::Error;
-use crate::api::Cluster;
 use crate::interface::group_ids::group_of;
+use crate::partitions::FRESH_WITHIN;
 use crate::partitions::replica_task::Partition;
 
 /// Session summaries read per page.
 const SUMMARIES: usize = 4096;
 /// Full sessions, or retained messages, read per page.
 const SESSIONS: usize = 128;
-/// The longest wait for a replica to catch up. After that, the result may be stale.
-const FRESH_WITHIN: Duration = Duration::from_secs(1);
 
 /// A subscription of an offline session. Ordered by client, then by filter.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,16 +32,16 @@ pub struct OfflineSubscription {
     pub qos: QoS,
 }
 
-impl Cluster {
+impl Inspector {
     /// Groups the partitions by the node to query for their sessions: this node if its replica has caught up, otherwise the leader. `None`
     /// holds the partitions without a known leader.
     #[must_use]
     pub fn session_holders(&self) -> Vec<(Option<NodeId>, Vec<PartitionId>)> {
         let mut holders: BTreeMap<Option<NodeId>, Vec<PartitionId>> = BTreeMap::new();
-        for partition in (0..self.partitions()).map(PartitionId) {
-            let holder = match self.inner.groups.current(partition) {
-                Some(_) => Some(self.node_id()),
-                None => self.inner.leaders.leader(group_of(partition)),
+        for partition in self.partitions.all() {
+            let holder = match self.partitions.groups.current(partition) {
+                Some(_) => Some(self.partitions.local.node),
+                None => self.partitions.leaders.leader(group_of(partition)),
             };
             holders.entry(holder).or_default().push(partition);
         }
@@ -120,7 +118,7 @@ impl Cluster {
         limit: usize,
     ) -> BoxFuture<'a, Result<Vec<OfflineSubscription>, Error>> {
         Box::pin(async move {
-            let of_topic = partition_of(topic.as_str(), self.partitions());
+            let of_topic = partition_of(topic.as_str(), self.partitions.count());
             let topic = topic.clone();
             let found = self.scan(partitions, move |partition, group| {
                 let mut page = Page::new(after.as_ref(), limit);
@@ -169,11 +167,11 @@ impl Cluster {
         look: impl Fn(PartitionId, &Partition) -> Vec<T> + Send + 'static,
     ) -> Result<(Vec<T>, bool), Error> {
         let groups = partitions.iter().map(async |partition| {
-            let group = self.inner.groups.partition(*partition);
+            let group = self.partitions.groups.partition(*partition);
             let group = group.ok_or(Error::NotProposed(
                 "cannot read the sessions of a partition",
             ))?;
-            let index = self.index_now(*partition).await;
+            let index = self.partitions.index_now(*partition).await;
             let applied = tokio::time::timeout(FRESH_WITHIN, group.wait_applied(index)).await;
             let is_fresh = index > 0 && applied.is_ok();
             Ok::<_, Error>((*partition, group, is_fresh))

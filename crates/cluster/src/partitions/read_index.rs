@@ -4,15 +4,13 @@
 
 use std::time::Duration;
 
-use magpie_rpc::Channels;
-use magpie_state::{NodeId, PartitionId};
+use magpie_state::PartitionId;
 use tokio::sync::{mpsc, oneshot};
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use crate::partitions::Partitions;
 use crate::partitions::groups::Groups;
-use crate::partitions::leaders::Leaders;
-use crate::partitions::query::{QueryContext, RetryPause};
+use crate::partitions::query::RetryPause;
 use crate::partitions::replica_task::Partition;
 use crate::proto;
 
@@ -27,24 +25,13 @@ pub(crate) struct ReadIndexes {
     deadline: Duration,
 }
 
-/// The dependencies of the batching task.
-#[derive(Clone)]
-pub(crate) struct ReadIndexParts {
-    pub(crate) node: NodeId,
-    pub(crate) groups: Groups,
-    pub(crate) leaders: Leaders,
-    pub(crate) channels: Channels,
-    /// The timeout of one request, including its time in the queue.
-    pub(crate) deadline: Duration,
-    pub(crate) stop: CancellationToken,
-}
-
 impl ReadIndexes {
-    pub(crate) fn start(partition: PartitionId, parts: ReadIndexParts) -> Self {
+    pub(crate) fn start(partition: PartitionId, partitions: Partitions) -> Self {
         let (questions, asked) = mpsc::channel(WAITING_MAX);
-        let (deadline, stop) = (parts.deadline, parts.stop.clone());
+        let (deadline, stop) = (partitions.config.publish_deadline, partitions.stop.clone());
         magpie_task::spawn(async move {
-            stop.run_until_cancelled(run(partition, parts, asked)).await;
+            stop.run_until_cancelled(run(partition, partitions, asked))
+                .await;
         });
         Self {
             questions,
@@ -63,14 +50,11 @@ impl ReadIndexes {
     }
 }
 
-/// Marks each local replica as caught up once it has applied a read index. Runs until the node stops. `indexes` is indexed by partition.
-pub(crate) async fn judge_replicas(
-    groups: Groups,
-    indexes: Vec<ReadIndexes>,
-    stop: CancellationToken,
-) {
+/// Marks each local replica as caught up once it has applied a read index. Runs until the node stops.
+pub(super) async fn judge_replicas(partitions: Partitions) {
+    let Partitions { groups, stop, .. } = &partitions;
     let judge = |partition: PartitionId, group: Partition| {
-        let (groups, index) = (groups.clone(), indexes[usize::from(partition.0)].clone());
+        let (groups, index) = (groups.clone(), partitions.read_indexes(partition).clone());
         async move {
             // On a timeout this task ends, and `tend` restarts it.
             let Some(committed) = index.ask().await else {
@@ -82,20 +66,20 @@ pub(crate) async fn judge_replicas(
             group.stopped().await;
         }
     };
-    groups.tend(&stop, judge).await;
+    groups.tend(stop, judge).await;
 }
 
 async fn run(
     partition: PartitionId,
-    parts: ReadIndexParts,
+    partitions: Partitions,
     mut asked: mpsc::Receiver<oneshot::Sender<u64>>,
 ) {
     let mut round = Vec::new();
     while asked.recv_many(&mut round, WAITING_MAX).await > 0 {
-        let mut again = RetryPause::new(&parts.leaders);
+        let mut again = RetryPause::new(&partitions.leaders);
         // Retries until it succeeds or all callers have given up.
         while !round.is_empty() {
-            if let Some(index) = parts.ask_leader(partition).await {
+            if let Some(index) = ask_leader(&partitions, partition).await {
                 for question in round.drain(..) {
                     // The caller may have timed out.
                     let _ = question.send(index);
@@ -114,20 +98,13 @@ async fn run(
     }
 }
 
-impl ReadIndexParts {
-    async fn ask_leader(&self, partition: PartitionId) -> Option<u64> {
-        let question = proto::ReadIndexRequest {
-            partitions: vec![u32::from(partition.0)],
-        };
-        let asking = QueryContext {
-            node: self.node,
-            groups: &self.groups,
-            leaders: &self.leaders,
-            channels: &self.channels,
-        };
-        let reply = asking.leader(partition, question, self.deadline).await?;
-        reply.indexes.first().copied().filter(|index| *index > 0)
-    }
+async fn ask_leader(partitions: &Partitions, partition: PartitionId) -> Option<u64> {
+    let request = proto::ReadIndexRequest {
+        partitions: vec![u32::from(partition.0)],
+    };
+    let (asking, within) = (partitions.asking(), partitions.config.publish_deadline);
+    let reply = asking.leader(partition, request, within).await?;
+    reply.indexes.first().copied().filter(|index| *index > 0)
 }
 
 /// Returns a read index for each requested partition that this node leads, and 0 for the others.
@@ -157,7 +134,9 @@ mod tests {
     use tokio::time::{Instant, sleep};
 
     use super::*;
-    use magpie_rpc::{Directory, Identity, Secret};
+    use crate::Config;
+    use magpie_rpc::{Channels, Directory, Identity, Secret};
+    use magpie_state::{NodeId, NodeIncarnation};
 
     /// By a clock that the test owns.
     #[tokio::test(start_paused = true)]
@@ -168,15 +147,17 @@ mod tests {
             nonce: 1,
         };
         let identity = Identity::new(NodeId(1), incarnation, Secret::new(b"secret"));
-        let parts = ReadIndexParts {
+        let local = NodeIncarnation {
             node: NodeId(1),
-            groups: Groups::default(),
-            leaders: Leaders::default(),
-            channels: Channels::new(Arc::clone(&identity), Directory::default()),
-            deadline,
-            stop: CancellationToken::new(),
+            incarnation,
         };
-        let indexes = ReadIndexes::start(PartitionId(0), parts);
+        let config = Config {
+            publish_deadline: deadline,
+            ..Config::default()
+        };
+        let channels = Channels::new(identity, Directory::default());
+        let partitions = Partitions::new(local, Arc::new(config), channels);
+        let indexes = ReadIndexes::start(PartitionId(0), partitions);
         let first = magpie_task::spawn({
             let indexes = indexes.clone();
             async move { indexes.ask().await }

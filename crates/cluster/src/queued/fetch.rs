@@ -11,15 +11,14 @@ use magpie_failpoint::Size;
 use magpie_state::{LogMessage, NodeId, PartitionId, Position, Record};
 use tonic::Status;
 
-use crate::Error;
-use crate::control::ControlPlane;
+use crate::control::{ControlGroup, Members};
 use crate::interface::group_ids::group_of;
 use crate::partitions::groups::Groups;
 use crate::partitions::index::{self, PartitionIndex, Records};
 use crate::partitions::query::{
     ReadContext, here_or_leader, no_replica, partition_id, topic_filters, unavailable,
 };
-use crate::proto;
+use crate::{Error, proto};
 
 /// The most bytes of records in one response, unless a single record is larger.
 const ANSWER_BYTES_MAX: Size<usize> = Size::new(1 << 20, "queue page", 300);
@@ -101,7 +100,8 @@ impl Selection<'_> {
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
     pub(crate) context: ReadContext<'a>,
-    pub(crate) control: &'a ControlPlane,
+    pub(crate) control: &'a ControlGroup,
+    pub(crate) members: &'a Members,
     pub(crate) partition: PartitionId,
 }
 
@@ -167,7 +167,7 @@ impl<'a> Reader<'a> {
     }
 
     async fn until_unreachable(self, node: NodeId) {
-        while self.control.reachable_others().contains(&node) {
+        while self.members.reachable_others().contains(&node) {
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }

@@ -41,7 +41,7 @@ impl Retention {
             magpie_task::tick(ROUND_EVERY).await;
             let (file_bytes, damaged_files) = group.payload_usage();
             gauges.set([file_bytes, damaged_files as u64]);
-            let Some(index) = self.groups.any_index(partition) else {
+            let Some(index) = self.partitions.groups.any_index(partition) else {
                 continue;
             };
             let (mut count, mut lost) = (0, Vec::new());
@@ -76,8 +76,8 @@ impl Retention {
         group: &Partition,
         wanted: &mut Vec<Position>,
     ) -> (Vec<(Position, Bytes)>, bool) {
-        let (members, asking) = (group.members(), self.control.asking());
-        let reachable = self.control.reachable_others();
+        let (members, asking) = (group.members(), self.partitions.asking());
+        let reachable = self.members.reachable_others();
         let (mut copies, mut have_all_answered) = (Vec::new(), true);
         // This node is asked too, since its log may still have them.
         for node in members.all() {
@@ -117,7 +117,7 @@ impl Retention {
         // A voter lacks a message also if it has applied its deletion. And one that no session needs is no loss.
         group.catch_up().await.ok()?;
         let query = UndeliveredQuery {
-            asking: self.control.asking(),
+            asking: self.partitions.asking(),
             partitions,
             awaits_reports: false,
         };
@@ -131,7 +131,7 @@ impl Retention {
             partition,
             partitions,
             group: group.clone(),
-            config: self.config.clone(),
+            config: self.partitions.config.clone(),
             began: Instant::now(),
         };
         let removal = |lost| PartitionCommand::Evict { positions, lost };

@@ -28,9 +28,8 @@ use tokio_util::sync::CancellationToken;
 use super::eviction::{self, Eviction, Limit, by_topic, excess};
 use super::retention_rules::{self, Ages};
 use super::sweep::sweep;
-use crate::Config;
-use crate::control::ControlPlane;
-use crate::partitions::groups::Groups;
+use crate::control::{ControlGroup, Members};
+use crate::partitions::Partitions;
 use crate::partitions::index::{PartitionIndex, Waiting};
 use crate::partitions::leader_gauges::LeaderGauges;
 use crate::partitions::replica_task::{Partition, propose};
@@ -62,9 +61,9 @@ const SIZES: [&str; 4] = [
 /// Deletes queued messages in the partitions that this node leads. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Retention {
-    pub(crate) config: Arc<Config>,
-    pub(crate) groups: Groups,
-    pub(crate) control: ControlPlane,
+    pub(crate) partitions: Partitions,
+    pub(crate) control: ControlGroup,
+    pub(crate) members: Members,
     pub(crate) trims: Arc<Mutex<HashMap<PartitionId, Trims>>>,
 }
 
@@ -108,13 +107,13 @@ impl Trims {
 impl Retention {
     /// Trims the log and enforces the limits on queued messages for each replica on this node, until `stop`.
     pub(crate) async fn run(self, stop: CancellationToken) {
-        let groups = &self.groups;
+        let groups = &self.partitions.groups;
         groups.lead(&stop, self.clone(), Self::lead);
         groups.lead(&stop, self.clone(), Self::limit_session_bytes);
         let (this, until) = (self.clone(), stop.clone());
         magpie_task::spawn(async move {
             let repair = |partition, group| this.clone().repair(partition, group);
-            this.groups.tend(&until, repair).await;
+            this.partitions.groups.tend(&until, repair).await;
         });
         while !stop.is_cancelled() {
             for (partition, group) in groups.partitions() {
@@ -130,7 +129,7 @@ impl Retention {
 
     /// The interval between rounds of retention and of the per-session limit.
     pub(super) fn round_every(&self) -> Duration {
-        let every = self.config.log_retain / ROUNDS_PER_RETENTION;
+        let every = self.partitions.config.log_retain / ROUNDS_PER_RETENTION;
         every.clamp(ROUND_MIN, ROUND_MAX)
     }
 
@@ -167,14 +166,17 @@ impl Retention {
         group: &Partition,
         round: &mut Round,
     ) -> Option<()> {
-        let index = self.groups.index(partition)?;
+        let index = self.partitions.groups.index(partition)?;
         let partitions = self.control.settings().borrow().as_ref()?.partitions;
         let undelivered_query = UndeliveredQuery {
-            asking: self.control.asking(),
+            asking: self.partitions.asking(),
             partitions,
             awaits_reports: false,
         };
-        let settled = group.settled(self.config.log_retain_bytes, self.config.log_retain);
+        let settled = group.settled(
+            self.partitions.config.log_retain_bytes,
+            self.partitions.config.log_retain,
+        );
         let settled = settled.unwrap_or(0).min(group.applied());
         let mut batches = 0;
         let trimmed = trim(
@@ -189,7 +191,9 @@ impl Retention {
         // A round sweeps more batches than it has trimmed. Otherwise, under a steady load, the sweep would never reach the end and start over.
         let mut batches = 2 * (1 + batches);
         // Delivered messages must not count towards a limit.
-        if retention_rules::exceeds_bytes(&self.config, &index, partition, partitions).await? {
+        if retention_rules::exceeds_bytes(&self.partitions.config, &index, partition, partitions)
+            .await?
+        {
             (round.swept, batches) = (None, usize::MAX);
         }
         let swept = sweep(
@@ -205,7 +209,7 @@ impl Retention {
             partition,
             partitions,
             group: group.clone(),
-            config: Arc::clone(&self.config),
+            config: Arc::clone(&self.partitions.config),
             began: Instant::now(),
         };
         // After a failed sweep, the excess may consist of delivered messages.

@@ -34,7 +34,7 @@ impl Retention {
         partition: PartitionId,
         group: &Partition,
     ) -> Option<()> {
-        let limit = self.config.session_bytes_max;
+        let limit = self.partitions.config.session_bytes_max;
         let partitions = self.control.settings().borrow().as_ref()?.partitions;
         if self
             .bytes_held(partitions)
@@ -43,7 +43,7 @@ impl Retention {
             return Some(());
         }
         let size_query = SessionSizeQuery {
-            asking: self.control.asking(),
+            asking: self.partitions.asking(),
             partitions,
         };
         let mut next = Some(0);
@@ -77,7 +77,7 @@ impl Retention {
     fn bytes_held(&self, partitions: u16) -> Option<u64> {
         let mut held = 0;
         for partition in (0..partitions).map(PartitionId) {
-            let size = self.groups.index(partition)?.size();
+            let size = self.partitions.groups.index(partition)?.size();
             held += size.kept_bytes + size.young_bytes;
         }
         Some(held)

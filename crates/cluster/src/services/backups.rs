@@ -4,11 +4,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::api::Cluster;
+use crate::backup::Backups;
 use crate::backup::source::Source;
 use crate::proto::{BackupReply, BackupRequest, backups_server};
 
-pub(crate) struct BackupService(pub(crate) Cluster);
+pub(crate) struct BackupService(pub(crate) Backups);
 
 #[tonic::async_trait]
 impl backups_server::Backups for BackupService {
@@ -20,7 +20,7 @@ impl backups_server::Backups for BackupService {
     ) -> Result<Response<Self::CollectStream>, Status> {
         let source = Source::open(self.0.clone()).await?;
         let (replies, outgoing) = mpsc::channel(1);
-        let stop = self.0.inner.stop.clone();
+        let stop = self.0.partitions.stop.clone();
         magpie_task::spawn(async move {
             tokio::select! {
                 () = serve(source, request.into_inner(), &replies) => {}

@@ -15,9 +15,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::api::Cluster;
-use crate::control::ControlPlane;
+use crate::control::ControlGroup;
+use crate::direct::forwarder::Forwarder;
 use crate::direct::link::{frame, spawn_link_task};
+use crate::topics::retained::Retained;
 use crate::{Event, proto};
 
 /// Capacity of the queue of outgoing acknowledgements.
@@ -30,18 +31,19 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(1);
 /// Receives the messages that other nodes forward to this node's clients.
 #[derive(Clone)]
 pub(crate) struct LinkService {
-    node: NodeId,
-    control: ControlPlane,
-    events: mpsc::Sender<Event>,
-    cluster: Cluster,
+    pub(crate) node: NodeId,
+    pub(crate) control: ControlGroup,
+    pub(crate) events: mpsc::Sender<Event>,
+    pub(crate) forwarder: Forwarder,
+    pub(crate) retained: Retained,
     /// The last sequence number received from each node's latest incarnation. The inner lock is held while a frame is delivered, because a
     /// node may have two links at once, one of which has not yet noticed that it is broken.
-    taken: Arc<parking_lot::Mutex<HashMap<NodeId, Arc<Mutex<Received>>>>>,
-    stop: CancellationToken,
+    pub(crate) taken: Arc<parking_lot::Mutex<HashMap<NodeId, Arc<Mutex<Received>>>>>,
+    pub(crate) stop: CancellationToken,
 }
 
 #[derive(Default)]
-struct Received {
+pub(crate) struct Received {
     incarnation: Incarnation,
     upto: u64,
 }
@@ -64,23 +66,6 @@ impl Received {
 }
 
 impl LinkService {
-    pub(crate) fn new(
-        node: NodeId,
-        control: ControlPlane,
-        events: mpsc::Sender<Event>,
-        cluster: Cluster,
-        stop: CancellationToken,
-    ) -> Self {
-        Self {
-            node,
-            control,
-            events,
-            cluster,
-            taken: Arc::default(),
-            stop,
-        }
-    }
-
     async fn take_frames(
         self,
         peer: Peer,
@@ -182,7 +167,7 @@ impl proto::links_server::Links for LinkService {
         &self,
         request: Request<proto::SettleRetainedRequest>,
     ) -> Result<Response<proto::SettleRetainedReply>, Status> {
-        let settled = self.cluster.serve_settle(request.into_inner()).await?;
+        let settled = self.retained.serve_settle(request.into_inner()).await?;
         Ok(Response::new(settled))
     }
 
@@ -192,7 +177,7 @@ impl proto::links_server::Links for LinkService {
     ) -> Result<Response<proto::FlushRetainedReply>, Status> {
         let peer = Peer::of(&request)?;
         // A node makes one such call at a time, and cancels it on timeout.
-        self.cluster.inner.links.flush_retained(peer.node).await;
+        self.forwarder.flush_retained(peer.node).await;
         Ok(Response::new(proto::FlushRetainedReply {}))
     }
 }

@@ -2,17 +2,17 @@
 
 use tonic::{Request, Response, Status};
 
-use crate::api::Cluster;
+use crate::operator::fan_out::NodeQueries;
 use crate::operator::fan_out::QUESTION_BYTES_MAX;
 use crate::proto;
 
-struct Operators(Cluster);
+struct Operators(NodeQueries);
 
 /// Creates the gRPC server for operator queries.
 pub(crate) fn serve_operators(
-    cluster: Cluster,
+    queries: NodeQueries,
 ) -> proto::operators_server::OperatorsServer<impl proto::operators_server::Operators> {
-    proto::operators_server::OperatorsServer::new(Operators(cluster))
+    proto::operators_server::OperatorsServer::new(Operators(queries))
         .max_decoding_message_size(2 * QUESTION_BYTES_MAX)
 }
 

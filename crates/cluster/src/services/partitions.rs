@@ -14,14 +14,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::control::ControlPlane;
+use crate::control::{ControlGroup, Members};
 use crate::partitions::groups::Groups;
 use crate::partitions::query::{Query, partition_id};
 use crate::partitions::replica_task::Partition;
-use crate::proto;
-use crate::share;
 use crate::stream::{Appended, check, propose_append};
 use crate::tail::Feeds;
+use crate::{proto, share};
 
 /// Capacity of the response queue to one sender. It must exceed the sender's window.
 const ANSWERS: usize = 64;
@@ -31,8 +30,10 @@ const ANSWERS: usize = 64;
 pub(crate) struct PartitionService {
     pub(crate) groups: Groups,
     pub(crate) feeds: Feeds,
-    /// Decides which nodes may send a partition's outbox, and which incarnations are over.
-    pub(crate) control: ControlPlane,
+    /// Decides which incarnations are over.
+    pub(crate) control: ControlGroup,
+    /// Decides which nodes may send a partition's outbox.
+    pub(crate) members: Members,
     pub(crate) stop: CancellationToken,
 }
 
@@ -337,7 +338,7 @@ impl PartitionService {
     /// The stream identity of a partition's outbox, if `sender` may lead that partition.
     fn outbox_of(&self, source: u32, sender: NodeId) -> Option<NodeIncarnation> {
         let source = partition_id(source).ok()?;
-        self.control
+        self.members
             .may_lead(source, sender)
             .then(|| NodeIncarnation::outbox(source))
     }

@@ -14,10 +14,9 @@ pub(crate) struct SessionService {
 
 impl SessionService {
     fn takeover(&self) -> Result<&Takeover, Status> {
-        let formed = self.cluster.inner.formed.get();
-        formed
-            .map(|formed| &formed.takeover)
-            .ok_or_else(|| Status::unavailable("the node is starting"))
+        let is_formed = self.cluster.partitions.is_formed();
+        let takeover = is_formed.then(|| &self.cluster.sessions.takeover);
+        takeover.ok_or_else(|| Status::unavailable("the node is starting"))
     }
 }
 
@@ -43,7 +42,7 @@ impl proto::sessions_server::Sessions for SessionService {
         &self,
         request: Request<proto::ListRequest>,
     ) -> Result<Response<proto::ListReply>, Status> {
-        let reply = inspect::serve_list(&self.cluster.inner.groups, request.into_inner())?;
+        let reply = inspect::serve_list(&self.cluster.partitions.groups, request.into_inner())?;
         Ok(Response::new(reply))
     }
 
@@ -76,9 +75,9 @@ impl proto::sessions_server::Sessions for SessionService {
         request: Request<proto::ChatNotices>,
     ) -> Result<Response<proto::ChatNoticesReply>, Status> {
         // A node that is starting has no connections.
-        if let Some(formed) = self.cluster.inner.formed.get() {
-            formed
-                .topic_memberships
+        if self.cluster.partitions.is_formed() {
+            self.cluster
+                .memberships
                 .notify_connections(&request.get_ref().notices)
                 .await;
         }
@@ -90,9 +89,9 @@ impl proto::sessions_server::Sessions for SessionService {
         request: Request<proto::UpdateMembershipsRequest>,
     ) -> Result<Response<proto::UpdateMembershipsReply>, Status> {
         // A node that is starting has no connections.
-        if let Some(formed) = self.cluster.inner.formed.get() {
-            formed
-                .topic_memberships
+        if self.cluster.partitions.is_formed() {
+            self.cluster
+                .memberships
                 .serve_update(request.into_inner())
                 .await?;
         }
@@ -103,7 +102,10 @@ impl proto::sessions_server::Sessions for SessionService {
         &self,
         request: Request<proto::HideRequest>,
     ) -> Result<Response<proto::HideReply>, Status> {
-        self.cluster.serve_hide(request.into_inner()).await?;
+        self.cluster
+            .erasures
+            .serve_hide(request.into_inner())
+            .await?;
         Ok(Response::new(proto::HideReply {}))
     }
 
@@ -111,11 +113,11 @@ impl proto::sessions_server::Sessions for SessionService {
         &self,
         request: Request<proto::PassedRequest>,
     ) -> Result<Response<proto::PassedReply>, Status> {
-        let reply = match self.cluster.inner.formed.get() {
-            Some(formed) => formed.barrier.serve_passed(request.get_ref()).await?,
-            // A node that is starting has no subscribers to wait for.
-            None => proto::PassedReply {},
-        };
+        let reply = self
+            .cluster
+            .subscriptions
+            .serve_passed(request.get_ref())
+            .await?;
         Ok(Response::new(reply))
     }
 }

@@ -12,21 +12,21 @@ use magpie_codec::{QoS, Text};
 use magpie_state::partition::{PartitionState, StoredSession};
 use magpie_state::{ClientId, PartitionId, Record, Version};
 
-use crate::control::ControlPlane;
+use crate::control::{Access, ControlGroup};
+use crate::partitions::Partitions;
 use crate::partitions::replica_task::Partition;
-use crate::stream::Stream;
 
 /// The interval between checks while the rules do not change. They find sessions that have gone offline or joined a group since.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Checks a partition during one term. `streams` is indexed by partition.
+/// Checks a partition during one term.
 pub(crate) async fn lead(
-    (control, streams): (ControlPlane, Arc<[Stream]>),
+    (partitions, control, access): (Partitions, ControlGroup, Access),
     partition: PartitionId,
     group: Partition,
 ) {
-    let stream = &streams[usize::from(partition.0)];
-    let mut policies = control.policy();
+    let stream = partitions.stream(partition);
+    let mut policies = access.policy();
     let mut has_named = (None, false);
     loop {
         let policy = Arc::clone(&policies.borrow_and_update());

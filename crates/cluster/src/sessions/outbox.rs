@@ -331,7 +331,8 @@ impl Outbox {
                 confirmed.has_messages |= !messages.is_empty();
                 confirmed.has_will |= messages.iter().any(|it| it.epoch != Epoch::default());
                 if let AppendAnswer::Accepted(_) = answer {
-                    at_most_once::hand_over(&self.parts, &messages).await;
+                    at_most_once::hand_over(&self.parts.forwarder, &self.parts.events, &messages)
+                        .await;
                 }
                 Ok(())
             }

@@ -27,13 +27,14 @@ use magpie_state::partition::{OpenRound, PartitionCommand, PartitionState, PushC
 use magpie_state::{ClientId, PartitionId, Position, Version};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::Config;
+use crate::control::{Access, ControlGroup};
+use crate::history::History;
+use crate::partitions::Partitions;
 use crate::partitions::index::PartitionIndex;
 use crate::partitions::leader_gauges::LeaderGauges;
 use crate::partitions::replica_task::{Partition, propose, rounds, uncancelled};
-use crate::share::ShareParts;
 use pace::Pace;
 use recipients::Place;
 use round::{Round, Summary};
@@ -47,8 +48,14 @@ const PROGRESS_SLACK: Duration = Duration::from_secs(10);
 /// A new cluster has its data format by then.
 const FORMAT_KNOWN_AFTER: Duration = Duration::from_secs(10);
 
-/// Publishes the push events of the partitions that this node leads, until the node stops.
-pub(crate) async fn run(parts: Arc<ShareParts>, config: Arc<Config>, stop: CancellationToken) {
+/// Publishes the push events of the partitions that this node leads, until the node stops. Call it once the cluster has formed.
+pub(crate) async fn run(
+    partitions: Partitions,
+    control: ControlGroup,
+    access: Access,
+    history: History,
+) {
+    let (config, stop) = (Arc::clone(&partitions.config), partitions.stop.clone());
     let parse = |texts: &[String]| {
         Vec::from_iter(
             texts
@@ -65,20 +72,26 @@ pub(crate) async fn run(parts: Arc<ShareParts>, config: Arc<Config>, stop: Cance
     }
     let pace = |_| Pace::new(config.push_interval, config.push_delay, Instant::now());
     let push = Arc::new(Push {
-        paces: (0..parts.partitions).map(pace).map(Mutex::new).collect(),
-        parts,
+        paces: partitions.all().map(pace).map(Mutex::new).collect(),
+        partitions,
+        control,
+        access,
+        history,
         config,
         filters,
         member_filters,
     });
-    push.parts.groups.lead(&stop, Arc::clone(&push), lead);
+    push.partitions.groups.lead(&stop, Arc::clone(&push), lead);
     let follow = futures::future::join(push.follow(), push.warn_of_old_format());
     stop.run_until_cancelled(follow).await;
 }
 
 /// The settings and handles that all partitions share.
 struct Push {
-    parts: Arc<ShareParts>,
+    partitions: Partitions,
+    control: ControlGroup,
+    access: Access,
+    history: History,
     config: Arc<Config>,
     /// Those of both settings.
     filters: Vec<TopicFilter>,
@@ -89,12 +102,12 @@ struct Push {
 
 impl Push {
     fn is_allowed(&self) -> bool {
-        self.parts.control.allows(Version::FOURTH)
+        self.control.allows(Version::FOURTH)
     }
 
     /// Before data format 5, their topics have events by session.
     fn member_filters(&self) -> &[TopicFilter] {
-        match self.parts.control.allows(Version::FIFTH) {
+        match self.control.allows(Version::FIFTH) {
             true => &self.member_filters,
             false => &[],
         }
@@ -104,7 +117,7 @@ impl Push {
     async fn follow(&self) {
         loop {
             magpie_task::tick(LOOK_EVERY).await;
-            for (partition, group) in self.parts.groups.partitions() {
+            for (partition, group) in self.partitions.groups.partitions() {
                 if let Ok(mut pace) = self.paces[usize::from(partition.0)].try_lock() {
                     observe(&group, &mut pace);
                 }
@@ -173,7 +186,7 @@ impl Leader<'_> {
             Some(open) => open.upto,
             None => pace.due(Instant::now())?.max(after),
         };
-        let index = self.push.parts.groups.index(self.partition)?;
+        let index = self.push.partitions.groups.index(self.partition)?;
         let mut round = Round::new(self.push.config.push_payload_bytes, cursor.round.is_some());
         (round.skips_quiet, round.member_filters) =
             (self.push.config.chats, self.push.member_filters().to_vec());
@@ -202,8 +215,8 @@ impl Leader<'_> {
     ) -> Option<Position> {
         let trimmed =
             || Position::end_of(self.group.with_state(PartitionState::trimmed)).clamp(after, upto);
-        let (before, control) = (trimmed(), &self.push.parts.control);
-        let reading = round.read_history(control, self.partition, after, before);
+        let (before, history) = (trimmed(), &self.push.history);
+        let reading = round.read_history(history, self.partition, after, before);
         tokio::time::timeout(self.push.config.publish_deadline, reading)
             .await
             .ok()??;
@@ -222,7 +235,9 @@ impl Leader<'_> {
 
     /// Publishes the remaining events of the round that ends at `upto`.
     async fn publish(&self, mut cursor: PushCursor, upto: Position, round: Round) -> Option<()> {
-        let Push { parts, config, .. } = self.push;
+        let Push {
+            partitions, config, ..
+        } = self.push;
         let oldest_ms = round.oldest_ms();
         let (summaries, mut after) = round.remaining(cursor.round.as_ref());
         let mut rest: &[Summary] = &summaries;
@@ -239,16 +254,16 @@ impl Leader<'_> {
             }
             let may_wait = Instant::now() < wait_until;
             let page = match has_room {
-                true => recipients::ask(parts, self.partition, rest, &after, may_wait).await,
+                true => recipients::ask(partitions, self.partition, rest, &after, may_wait).await,
                 false => None,
             };
             let Some(mut page) = page else {
                 tokio::time::sleep(LOOK_EVERY).await;
                 continue;
             };
-            let policy = Arc::clone(&parts.control.policy().borrow());
+            let policy = Arc::clone(&self.push.access.policy().borrow());
             page.retain_permitted(&policy, wall_ms());
-            let mark = parts.control.mark();
+            let mark = self.push.control.mark();
             let events = event::compose(self.partition, mark, rest, page, bytes_max);
             let Place { message, client } = events.next;
             (rest, after) = (&rest[message..], client);

@@ -8,7 +8,6 @@
 //! [events](magpie_state::partition::PartitionState::emits_events) are enabled.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_codec::TopicName;
@@ -17,12 +16,12 @@ use magpie_state::{PartitionId, Position};
 use tokio::time::Instant;
 use tonic::Status;
 
+use crate::partitions::Partitions;
 use crate::partitions::groups::Groups;
 use crate::partitions::query::{partition_id, unavailable};
 use crate::partitions::replica_task::{Partition, rounds};
 use crate::proto;
-use crate::share::ShareParts;
-use crate::tail::{Entry, Read, Reader};
+use crate::tail::{Entry, Feeds, Read, Reader};
 
 /// Interval between two rounds of reports.
 const EVERY: Duration = Duration::from_secs(1);
@@ -43,7 +42,7 @@ const TOPICS_KEPT: usize = 1 << 17;
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// Reports a partition's new messages during one term.
-pub(crate) async fn lead(parts: Arc<ShareParts>, partition: PartitionId, group: Partition) {
+pub(crate) async fn lead(parts: (Partitions, Feeds), partition: PartitionId, group: Partition) {
     let mut next_round = rounds(EVERY);
     loop {
         next_round().await;
@@ -56,10 +55,14 @@ pub(crate) async fn lead(parts: Arc<ShareParts>, partition: PartitionId, group: 
 /// The position of the newest message of each topic.
 type Topics = HashMap<TopicName, Position>;
 
-async fn report_while_enabled(parts: &ShareParts, partition: PartitionId, group: &Partition) {
+async fn report_while_enabled(
+    (partitions, feeds): &(Partitions, Feeds),
+    partition: PartitionId,
+    group: &Partition,
+) {
     let from = group.applied().saturating_sub(ENTRIES_BACK);
     let from = from.max(group.with_state(PartitionState::trimmed));
-    let mut reader = Reader::new(group.clone(), parts.feeds.of(partition), from);
+    let mut reader = Reader::new(group.clone(), feeds.of(partition), from);
     // The rounds that await their second report, oldest first.
     let mut rounds: VecDeque<(Instant, Topics)> = VecDeque::new();
     while group.with_state(PartitionState::emits_events) {
@@ -75,12 +78,12 @@ async fn report_while_enabled(parts: &ShareParts, partition: PartitionId, group:
             }
         }
         if !topics.is_empty() {
-            report(parts, partition, &topics, false).await;
+            report(partitions, partition, &topics, false).await;
             rounds.push_back((Instant::now(), topics));
         }
         let is_late = |(since, _): &mut (Instant, Topics)| since.elapsed() >= LATE_AFTER;
         if let Some((_, topics)) = rounds.pop_front_if(is_late)
-            && !report(parts, partition, &topics, true).await
+            && !report(partitions, partition, &topics, true).await
         {
             // A session partition did not respond, or lacks a progress report. Retry these topics with the next round.
             match rounds.front_mut() {
@@ -123,12 +126,17 @@ fn note(entry: &Entry, topics: &mut Topics) {
 }
 
 /// Reports `topics` to all session partitions, and returns whether all of them confirmed.
-async fn report(parts: &ShareParts, partition: PartitionId, topics: &Topics, late: bool) -> bool {
-    let asking = parts.control.asking();
+async fn report(
+    partitions: &Partitions,
+    partition: PartitionId,
+    topics: &Topics,
+    late: bool,
+) -> bool {
+    let asking = partitions.asking();
     let topics: Vec<_> = topics.iter().collect();
     let mut is_known = true;
     for some in topics.chunks(TOPICS_MAX) {
-        let replies = (0..parts.partitions).map(|sessions| {
+        let replies = (0..partitions.count()).map(|sessions| {
             let request = proto::AwaitRequest {
                 sessions: u32::from(sessions),
                 partition: u32::from(partition.0),

@@ -46,7 +46,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use magpie_codec::Text;
 use magpie_failpoint::fail_point;
-use magpie_rpc::{Channels, MESSAGE_BYTES_MAX, Purpose};
+use magpie_rpc::{MESSAGE_BYTES_MAX, Purpose};
 use magpie_state::partition::Superseded;
 use magpie_state::{
     ClientId, CloseKind, Epoch, NodeIncarnation, PartitionId, Record, SessionProgress,
@@ -54,12 +54,10 @@ use magpie_state::{
 use magpie_task::OpaqueArc;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
-use crate::control::ControlPlane;
-use crate::partitions::groups::Groups;
-use crate::partitions::leaders::Leaders;
+use crate::control::{ControlGroup, ControlPlane, Members};
+use crate::partitions::Partitions;
 use crate::sessions::outbox::OutboxProgress;
 use crate::stream::{Done, Stream};
 use crate::{Attach, Attached, Detach, Error, Event, Handover, proto};
@@ -88,50 +86,43 @@ pub(crate) struct Takeover {
     inner: OpaqueArc<TakeoverState>,
 }
 
-/// The dependencies of [`Takeover`].
-pub(crate) struct TakeoverParts {
-    /// This node and its incarnation.
-    pub(crate) local: NodeIncarnation,
-    /// Indexed by partition.
-    pub(crate) streams: Vec<Stream>,
-    pub(crate) control: ControlPlane,
-    pub(crate) groups: Groups,
-    pub(crate) leaders: Leaders,
-    pub(crate) channels: Channels,
-    pub(crate) events: mpsc::Sender<Event>,
-    /// Progress of the outboxes that this node sends, to wait for wills.
-    pub(crate) sent: OutboxProgress,
-    /// Timeout for an attach, and for loading a stored session.
-    pub(crate) deadline: Duration,
-    /// The default cluster-wide session limit per user; 0 means unlimited.
-    pub(crate) user_sessions_max: u64,
-    pub(crate) stop: CancellationToken,
-}
-
 struct TakeoverState {
-    parts: TakeoverParts,
-    partitions: u16,
+    partitions: Partitions,
+    control: ControlGroup,
+    members: Members,
+    events: mpsc::Sender<Event>,
+    /// Progress of the outboxes that this node sends, to wait for wills.
+    sent: OutboxProgress,
     detaching: Detaching,
     pending: Pending,
 }
 
 impl Takeover {
-    pub(crate) fn new(parts: TakeoverParts) -> Self {
-        let partitions = u16::try_from(parts.streams.len()).expect("at most 1024 partitions");
+    pub(super) fn new(
+        partitions: &Partitions,
+        plane: &ControlPlane,
+        events: mpsc::Sender<Event>,
+        sent: OutboxProgress,
+    ) -> Self {
+        let inner = OpaqueArc::new(TakeoverState {
+            partitions: partitions.clone(),
+            control: plane.control.clone(),
+            members: plane.members.clone(),
+            events,
+            sent,
+            detaching: Detaching::default(),
+            pending: Pending::default(),
+        });
+        Self { inner }
+    }
+
+    /// Starts to finish abandoned takeovers, once the cluster has formed.
+    pub(super) fn form(&self) {
         for how in [HANDED_OVER, CONFIRMED, FENCED] {
             count(how, 0);
         }
-        let takeover = Self {
-            inner: OpaqueArc::new(TakeoverState {
-                parts,
-                partitions,
-                detaching: Detaching::default(),
-                pending: Pending::default(),
-            }),
-        };
-        let TakeoverParts { groups, stop, .. } = &takeover.inner.parts;
-        groups.lead(stop, takeover.clone(), abandoned::lead);
-        takeover
+        let Partitions { groups, stop, .. } = &self.inner.partitions;
+        groups.lead(stop, self.clone(), abandoned::lead);
     }
 
     /// Attaches a connection, and returns when CONNACK may be sent. `note` is committed in the same batch, right after the attach.
@@ -151,7 +142,7 @@ impl Takeover {
                 takeover.detach(attached.undo(client));
             }
         });
-        let within = self.inner.parts.deadline + CONFIRM_WITHIN;
+        let within = self.inner.partitions.config.publish_deadline + CONFIRM_WITHIN;
         if let Ok(outcome) = tokio::time::timeout(within, &mut outcome_rx).await {
             return outcome.unwrap_or(Err(Error::Stopping));
         }
@@ -169,11 +160,11 @@ impl Takeover {
     ) -> Result<Attached, Error> {
         let began = Instant::now();
         let (client, owner) = (attach.client.clone(), attach.owner.clone());
-        let usual = self.inner.parts.user_sessions_max;
+        let usual = self.inner.partitions.config.user_sessions_max;
         let max = attach.user_sessions_max.map_or(usual, u64::from);
         // A client that gets no CONNACK keeps retrying. Wait for an attempt that is still raising fences: if each attempt superseded the
         // one before, each would need fences of its own.
-        let deadline = self.inner.parts.deadline;
+        let deadline = self.inner.partitions.config.publish_deadline;
         if !self
             .inner
             .pending
@@ -287,7 +278,7 @@ impl Takeover {
         attaching: &Attaching,
     ) -> Result<SupersedeResult, Error> {
         let holder = superseded.holder;
-        let ours = self.inner.parts.local;
+        let ours = self.inner.partitions.local;
         if holder.node == ours.node && holder != ours {
             // An earlier incarnation of this node held the connection, so it cannot confirm. Its last batches may still commit in a
             // partition that this incarnation has not written to yet.
@@ -406,7 +397,7 @@ impl Takeover {
 
     /// Returns when an incarnation is over and every leader has had time to learn that. Such a leader refuses the incarnation's batches.
     async fn wait_until_over(&self, holder: NodeIncarnation) {
-        let control = &self.inner.parts.control;
+        let control = &self.inner.control;
         let mut applied = control.applied();
         if applied
             .wait_for(|_| control.has_ended(holder))
@@ -421,7 +412,7 @@ impl Takeover {
 
     /// Asks the previous node to close its fenced connection and lower the fences, until it confirms or its incarnation is over.
     async fn supersede_until_gone(&self, client: ClientId, epoch: Epoch, holder: NodeIncarnation) {
-        let parts = &self.inner.parts;
+        let parts = &self.inner;
         loop {
             if parts.control.state(|state| state.has_ended(holder)) {
                 return;
@@ -434,7 +425,7 @@ impl Takeover {
                 return;
             }
             tokio::select! {
-                () = parts.stop.cancelled() => return,
+                () = parts.partitions.stop.cancelled() => return,
                 () = tokio::time::sleep(RETRY_AFTER) => {}
             }
         }
@@ -447,10 +438,14 @@ impl Takeover {
         holder: NodeIncarnation,
         fenced: bool,
     ) -> SupersedeResult {
-        if holder == self.inner.parts.local {
+        if holder == self.inner.partitions.local {
             return self.end_held(client, epoch, fenced).await;
         }
-        let channel = self.inner.parts.channels.to(holder.node, Purpose::Waiting);
+        let channel = self
+            .inner
+            .partitions
+            .channels
+            .to(holder.node, Purpose::Waiting);
         let mut client_of_peer = proto::sessions_client::SessionsClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
         let request = proto::SupersedeRequest {
@@ -512,7 +507,7 @@ impl Takeover {
             epoch,
             gone,
         };
-        self.inner.parts.events.send(event).await.ok()?;
+        self.inner.events.send(event).await.ok()?;
         tokio::time::timeout(CLOSE_WITHIN, is_gone).await.ok()?.ok()
     }
 
@@ -531,11 +526,11 @@ impl Takeover {
     }
 
     fn partition_of(&self, client: &ClientId) -> PartitionId {
-        magpie_state::partition_of(&client.0, self.inner.partitions)
+        magpie_state::partition_of(&client.0, self.inner.partitions.count())
     }
 
     fn streams(&self) -> &[Stream] {
-        &self.inner.parts.streams
+        self.inner.partitions.streams()
     }
 }
 
@@ -617,7 +612,7 @@ impl Takeover {
             fenced,
             incarnation,
         } = request;
-        if incarnation.is_some_and(|it| it != self.inner.parts.local.incarnation.counter) {
+        if incarnation.is_some_and(|it| it != self.inner.partitions.local.incarnation.counter) {
             // The last batches of an earlier incarnation may still commit, so this one cannot confirm.
             return Ok(SupersedeResult::default().into());
         }

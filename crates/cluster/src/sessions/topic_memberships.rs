@@ -13,28 +13,29 @@ mod confirm;
 pub(crate) mod markers;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::{BoxFuture, try_join_all};
 use magpie_codec::{Text, TopicFilter};
 use magpie_failpoint::wall_ms;
-use magpie_rpc::{Channels, Purpose};
-use magpie_state::control::ControlCommand;
+use magpie_rpc::Purpose;
+use magpie_state::control::{ControlCommand, Requirement};
 use magpie_state::{
-    MembershipChange, MembershipLimits, MembershipStart, PartitionId, Position, Record,
-    TopicMembership, TopicMembershipRecord, partition_of, partitions_of,
+    ClientId, MembershipChange, MembershipStart, PartitionId, Position, Record, TopicMembership,
+    TopicMembershipRecord, Version, partition_of, partitions_of,
 };
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use crate::control::ControlPlane;
+use crate::control::{ControlGroup, ControlPlane, Health, Members};
+use crate::partitions::Partitions;
 use crate::partitions::groups::Groups;
-use crate::partitions::query::{ReadContext, here_or_leader, partition_id, replica, unavailable};
-use crate::partitions::read_index::ReadIndexes;
+use crate::partitions::query::{here_or_leader, partition_id, replica, unavailable};
+use crate::sessions::Sessions;
 use crate::sessions::outbox::OutboxProgress;
-use crate::stream::{Done, Stream};
+use crate::stream::Done;
 use crate::{Error, Event, Exception, proto};
 
 /// The pause before a step is retried.
@@ -57,30 +58,143 @@ pub enum MembershipOutcome {
     ClusterLimit,
 }
 
-/// This node's access to the topic memberships.
-pub(crate) struct TopicMemberships {
-    pub(crate) control: ControlPlane,
-    pub(crate) groups: Groups,
-    pub(crate) channels: Channels,
-    /// Indexed by partition.
-    pub(crate) streams: Vec<Stream>,
-    /// Indexed by partition.
-    pub(crate) read_indexes: Vec<ReadIndexes>,
-    pub(crate) events: mpsc::Sender<Event>,
-    pub(crate) sent: OutboxProgress,
-    pub(crate) partitions: u16,
-    pub(crate) limits: MembershipLimits,
-    /// The timeout of a read.
-    pub(crate) deadline: Duration,
+/// Topic memberships, which subscribe all sessions of a user to a Topic Filter and permit them to read it, and their markers.
+pub struct TopicMemberships {
+    partitions: Partitions,
+    control: ControlGroup,
+    members: Members,
+    health: Health,
+    events: mpsc::Sender<Event>,
+    sent: OutboxProgress,
     /// Whether this node has seen that every node reads memberships at CONNECT.
-    pub(crate) is_enabled_everywhere: AtomicBool,
-    pub(crate) notices: markers::Notices,
-    pub(crate) stop: CancellationToken,
+    is_enabled_everywhere: AtomicBool,
+    notices: markers::Notices,
 }
 
 impl TopicMemberships {
+    /// Creates the handle; it starts no task.
+    pub(crate) fn new(
+        partitions: &Partitions,
+        plane: &ControlPlane,
+        sessions: &Sessions,
+        events: mpsc::Sender<Event>,
+    ) -> Self {
+        Self {
+            partitions: partitions.clone(),
+            control: plane.control.clone(),
+            members: plane.members.clone(),
+            health: plane.health.clone(),
+            events,
+            sent: sessions.sent.clone(),
+            is_enabled_everywhere: false.into(),
+            notices: Default::default(),
+        }
+    }
+
+    /// Starts the confirmation of changes, once the cluster has formed.
+    pub(crate) fn form(self: &Arc<Self>) {
+        let Partitions { groups, stop, .. } = &self.partitions;
+        groups.lead(stop, Arc::clone(self), Self::lead);
+    }
+
+    /// Whether any user may have a topic membership. It becomes true on all nodes before the first one is added, and stays true.
+    #[must_use]
+    pub fn are_used(&self) -> bool {
+        *self.control.uses_topic_memberships().borrow()
+    }
+
+    /// Adds, changes and removes topic memberships. When this returns, the changes are in effect on every stored session, and on the
+    /// connections of every node that is not down. The outcomes are in the order of the changes.
+    ///
+    /// # Errors
+    /// [`Error::TooNew`] below data format 4. After any other error, including the timeout `within`, some changes may still take effect;
+    /// retrying is safe.
+    pub fn change<'a>(
+        &'a self,
+        changes: &'a [MembershipChange],
+        within: Duration,
+    ) -> BoxFuture<'a, Result<Vec<MembershipOutcome>, Error>> {
+        Box::pin(async move {
+            if self.health.is_split_off() {
+                return Err(Error::NotProposed("a seed belongs to another cluster"));
+            }
+            let has_receipts = changes
+                .iter()
+                .any(|it| it.options.is_some_and(|it| it.receipts));
+            if has_receipts {
+                self.require_chats()?;
+            }
+            let changing = self.commit_changes(changes);
+            let too_late = Error::Unknown("a node or a partition has not confirmed the change yet");
+            tokio::time::timeout(within, changing)
+                .await
+                .map_err(|_| too_late)?
+        })
+    }
+
+    /// Whether `cluster.chats` is set on this node.
+    #[must_use]
+    pub fn has_chats(&self) -> bool {
+        self.partitions.config.chats
+    }
+
+    /// The filters whose push events name members.
+    #[must_use]
+    pub fn member_push_filters(&self) -> &[String] {
+        &self.partitions.config.member_push_filters
+    }
+
+    /// Checks that the data format has markers.
+    ///
+    /// # Errors
+    /// [`Error::TooNew`].
+    pub fn require_chats(&self) -> Result<(), Error> {
+        self.control
+            .allows(Requirement::CHATS.version)
+            .then_some(())
+            .ok_or(Error::TooNew(Requirement::CHATS))
+    }
+
+    /// Reads one membership linearizably. It needs data format 5.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if the user's partition does not answer; [`Error::Stopping`].
+    pub fn of_user_and_filter<'a>(
+        &'a self,
+        user: &'a Text,
+        filter: &'a str,
+    ) -> BoxFuture<'a, Result<Option<TopicMembership>, Error>> {
+        Box::pin(self.one(user, filter, None))
+    }
+
+    /// Commits a [`TopicMembershipRecord::Synchronize`]. Returns false if its memberships are out of date, and must be read again.
+    ///
+    /// # Errors
+    /// As `commit`; [`Error::Unknown`] if the client has a newer connection.
+    pub fn synchronize<'a>(
+        &'a self,
+        client: &'a ClientId,
+        record: TopicMembershipRecord,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            let record = [Record::TopicMembership(Box::new(record))];
+            let stream = self.partitions.stream(self.partitions.of_client(client));
+            match stream.commit(&record).await? {
+                Done::Taken { committed, .. } => match committed.place(0) {
+                    Ok(_) => Ok(true),
+                    Err(Exception::Conflicting) => Ok(false),
+                    Err(_) => Err(Error::Unknown("a newer connection of the client took over")),
+                },
+                Done::NotProposed => {
+                    Err(Error::NotProposed("the client's partition has no leader"))
+                }
+                Done::Unknown => Err(Error::Unknown("the client's partition did not answer")),
+            }
+        })
+    }
+
     /// Commits the changes, and returns their outcomes in the same order once they are in effect everywhere. There is no timeout.
-    pub(crate) async fn change(
+    async fn commit_changes(
         &self,
         changes: &[MembershipChange],
     ) -> Result<Vec<MembershipOutcome>, Error> {
@@ -88,7 +202,7 @@ impl TopicMemberships {
         let since = self.start_positions(changes).await?;
         let mut by_partition: BTreeMap<PartitionId, Vec<usize>> = BTreeMap::new();
         for (at, change) in changes.iter().enumerate() {
-            let partition = partition_of(&change.user, self.partitions);
+            let partition = partition_of(&change.user, self.partitions.count());
             by_partition.entry(partition).or_default().push(at);
         }
         let changing = by_partition
@@ -114,9 +228,10 @@ impl TopicMemberships {
             .await?;
         self.control.wait_applied(index).await;
         let applied = |node| async move {
-            let mut links =
-                proto::links_client::LinksClient::new(self.channels.to(node, Purpose::Waiting));
-            node == self.control.node()
+            let mut links = proto::links_client::LinksClient::new(
+                self.partitions.channels.to(node, Purpose::Waiting),
+            );
+            node == self.partitions.local.node
                 || links.applied(proto::AppliedRequest { index }).await.is_ok()
         };
         self.control.on_every_node(applied).await;
@@ -130,9 +245,13 @@ impl TopicMemberships {
         changes: &[MembershipChange],
     ) -> Result<BTreeMap<PartitionId, Position>, Error> {
         let joins = changes.iter().filter(|change| change.options.is_some());
-        let matched = joins.flat_map(|change| partitions_of(&change.filter, self.partitions));
+        let matched =
+            joins.flat_map(|change| partitions_of(&change.filter, self.partitions.count()));
         let mut since: BTreeMap<_, _> = matched.map(|it| (it, Position::START)).collect();
-        let asked: Vec<_> = since.keys().map(|it| self.read_index(*it)).collect();
+        let asked: Vec<_> = since
+            .keys()
+            .map(|it| self.partitions.read_index(*it))
+            .collect();
         for (position, index) in since.values_mut().zip(try_join_all(asked).await?) {
             *position = Position::end_of(index);
         }
@@ -149,14 +268,12 @@ impl TopicMemberships {
     ) -> Result<Vec<(usize, MembershipOutcome)>, Error> {
         let mut outcomes = Vec::with_capacity(open.len());
         loop {
-            let based_on = self.read_index(partition).await?;
+            let based_on = self.partitions.read_index(partition).await?;
             let records = open
                 .iter()
                 .map(|at| self.record(&changes[*at], since, based_on));
             let records: Vec<_> = records.collect();
-            let done = self.streams[usize::from(partition.0)]
-                .commit(&records)
-                .await;
+            let done = self.partitions.stream(partition).commit(&records).await;
             let committed = match done? {
                 Done::Taken { committed, .. } => committed,
                 Done::NotProposed => {
@@ -185,7 +302,7 @@ impl TopicMemberships {
             if open.is_empty() {
                 let index = match committed.first {
                     Some(first) => first.index(),
-                    None => self.read_index(partition).await?,
+                    None => self.partitions.read_index(partition).await?,
                 };
                 self.confirmed(partition, index).await;
                 return Ok(outcomes);
@@ -200,7 +317,7 @@ impl TopicMemberships {
         since: &BTreeMap<PartitionId, Position>,
         based_on: u64,
     ) -> Record {
-        let matched = partitions_of(&change.filter, self.partitions);
+        let matched = partitions_of(&change.filter, self.partitions.count());
         let start = change.options.map(|_| MembershipStart {
             at_ms: wall_ms(),
             since: matched.map(|it| (it, since[&it])).collect(),
@@ -209,7 +326,10 @@ impl TopicMemberships {
             change: change.clone(),
             start: start.unwrap_or_default(),
             based_on,
-            limits: self.limits,
+            limits: self
+                .partitions
+                .config
+                .membership_limits(self.partitions.count()),
         }))
     }
 
@@ -221,7 +341,7 @@ impl TopicMemberships {
             confirmed: true,
             ..Default::default()
         };
-        let asking = self.control.asking();
+        let asking = self.partitions.asking();
         while asking
             .leader(partition, request.clone(), ANSWER_WITHIN)
             .await
@@ -231,42 +351,60 @@ impl TopicMemberships {
         }
     }
 
-    /// Reads a user's memberships linearizably. Also returns their revision.
-    pub(crate) async fn of_user(
-        &self,
-        user: &Text,
-        after: &str,
+    /// Lists up to `limit` memberships of a user, ordered by filter, after the filter `after`. The list includes every change that was
+    /// committed before the call. Also returns its revision: of two lists of one user, the one with the higher revision is the newer.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if the user's partition does not answer; [`Error::Stopping`].
+    pub fn of_user<'a>(
+        &'a self,
+        user: &'a Text,
+        after: &'a str,
         limit: u32,
-    ) -> Result<(Position, Vec<TopicMembership>), Error> {
-        let request = proto::TopicMembershipsRequest {
-            user: Some(user.to_string()),
-            after: after.to_owned(),
-            limit,
-            ..Default::default()
-        };
-        self.read(partition_of(user, self.partitions), request)
-            .await
+    ) -> BoxFuture<'a, Result<(Position, Vec<TopicMembership>), Error>> {
+        Box::pin(async move {
+            if !self.control.allows(Version::FOURTH) {
+                return Ok(Default::default());
+            }
+            let request = proto::TopicMembershipsRequest {
+                user: Some(user.to_string()),
+                after: after.to_owned(),
+                limit,
+                ..Default::default()
+            };
+            self.read(partition_of(user, self.partitions.count()), request)
+                .await
+        })
     }
 
-    /// Reads the memberships of a filter from all partitions, linearizably.
-    pub(crate) async fn of_filter(
-        &self,
-        filter: &TopicFilter,
-        after: &str,
+    /// Lists up to `limit` memberships of exactly this filter, ordered by user, after the user `after`.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if a partition does not answer; [`Error::Stopping`].
+    pub fn of_filter<'a>(
+        &'a self,
+        filter: &'a TopicFilter,
+        after: &'a str,
         limit: u32,
-    ) -> Result<Vec<TopicMembership>, Error> {
-        let request = proto::TopicMembershipsRequest {
-            filter: Some(filter.to_string()),
-            after: after.to_owned(),
-            limit,
-            ..Default::default()
-        };
-        let reads = (0..self.partitions).map(|it| self.read(PartitionId(it), request.clone()));
-        let pages = try_join_all(reads).await?.into_iter();
-        let mut all: Vec<_> = pages.flat_map(|(_, page)| page).collect();
-        all.sort_unstable_by(|a, b| a.user.cmp(&b.user));
-        all.truncate(limit as usize);
-        Ok(all)
+    ) -> BoxFuture<'a, Result<Vec<TopicMembership>, Error>> {
+        Box::pin(async move {
+            if !self.control.allows(Version::FOURTH) {
+                return Ok(Vec::new());
+            }
+            let request = proto::TopicMembershipsRequest {
+                filter: Some(filter.to_string()),
+                after: after.to_owned(),
+                limit,
+                ..Default::default()
+            };
+            let reads =
+                (0..self.partitions.count()).map(|it| self.read(PartitionId(it), request.clone()));
+            let pages = try_join_all(reads).await?.into_iter();
+            let mut all: Vec<_> = pages.flat_map(|(_, page)| page).collect();
+            all.sort_unstable_by(|a, b| a.user.cmp(&b.user));
+            all.truncate(limit as usize);
+            Ok(all)
+        })
     }
 
     /// A request without an index is linearizable.
@@ -277,32 +415,20 @@ impl TopicMemberships {
     ) -> Result<(Position, Vec<TopicMembership>), Error> {
         request.partition = u32::from(partition.0);
         if request.at_least == 0 {
-            request.at_least = self.read_index(partition).await?;
+            request.at_least = self.partitions.read_index(partition).await?;
         }
-        let (asking, request) = (self.control.asking(), &request);
+        let (asking, request) = (self.partitions.asking(), &request);
         let here = || async move {
-            let served = serve(&self.groups, request.clone());
+            let served = serve(&self.partitions.groups, request.clone());
             tokio::time::timeout(LOCAL_WITHIN, served).await.ok()?.ok()
         };
         let leader = || asking.leader(partition, request.clone(), ANSWER_WITHIN);
         let too_late = Error::NotProposed("a user's partition does not answer");
-        let context = ReadContext {
-            asking,
-            stop: &self.stop,
-            deadline: self.deadline,
-        };
-        let reply = here_or_leader(context, here, leader, too_late).await?;
+        let reply = here_or_leader(self.partitions.reading(), here, leader, too_late).await?;
         let memberships = TopicMembership::decode_list(reply.memberships);
         let memberships = memberships
             .map_err(|_| Error::NotProposed("another node sent unreadable memberships"))?;
         Ok((Position(reply.revision), memberships))
-    }
-
-    pub(crate) async fn read_index(&self, partition: PartitionId) -> Result<u64, Error> {
-        let index = self.read_indexes[usize::from(partition.0)].ask().await;
-        index.ok_or(Error::NotProposed(
-            "a partition has no leader with a quorum",
-        ))
     }
 }
 

@@ -9,26 +9,20 @@ use magpie_rpc::PeerChannel;
 use magpie_state::{ClientId, PartitionId};
 use tonic::{Code, Request, Response, Status};
 
+use crate::partitions::Partitions;
 use crate::partitions::groups::Groups;
-use crate::partitions::query::{
-    Query, ReadContext, here_or_leader, partition_id, replica, unavailable,
-};
-use crate::partitions::read_index::ReadIndexes;
+use crate::partitions::query::{Query, here_or_leader, partition_id, replica, unavailable};
 use crate::{Error, proto};
 
 /// How long the local replica gets to catch up before the leader is asked.
 const LOCAL_WITHIN: Duration = Duration::from_millis(200);
 
-/// Reads all partitions linearizably. `read_indexes` is indexed by partition.
+/// Reads all partitions linearizably.
 pub(crate) async fn read(
-    context: ReadContext<'_>,
-    read_indexes: &[ReadIndexes],
+    partitions: &Partitions,
     client: &ClientId,
 ) -> Result<Vec<(Option<PacketId>, PartitionId)>, Error> {
-    let partitions = (0..).map(PartitionId).zip(read_indexes);
-    let reads =
-        partitions.map(|(partition, indexes)| read_one(context, partition, indexes, client));
-    let reads: Vec<_> = reads.collect();
+    let reads = Vec::from_iter(partitions.all().map(|it| read_one(partitions, it, client)));
     let mut unreleased = Vec::new();
     for (partition, reply) in (0..).map(PartitionId).zip(try_join_all(reads).await?) {
         let numbers = reply.packet_ids.into_iter();
@@ -40,14 +34,13 @@ pub(crate) async fn read(
 }
 
 async fn read_one(
-    context: ReadContext<'_>,
+    partitions: &Partitions,
     partition: PartitionId,
-    indexes: &ReadIndexes,
     client: &ClientId,
 ) -> Result<proto::UnreleasedReply, Error> {
-    let asking = context.asking;
+    let (context, asking) = (partitions.reading(), partitions.asking());
     let too_late = Error::NotProposed("a partition has no leader with a quorum");
-    let Some(at_least) = indexes.ask().await else {
+    let Some(at_least) = partitions.read_indexes(partition).ask().await else {
         return Err(too_late);
     };
     let request = proto::UnreleasedRequest {

@@ -14,13 +14,10 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
-use crate::control::ControlPlane;
+use super::Shares;
 use crate::interface::group_ids::group_of;
-use crate::partitions::query::ReadContext;
 use crate::partitions::replica_task::Partition;
 use crate::proto;
-use crate::queued::fetch::Reader;
-use crate::tail::Feeds;
 
 /// The approximate number of assignments per read. The assignments of one log entry are never split.
 const ASSIGNMENTS_PER_READ: Size<usize> = Size::new(1024, "queue page", 2);
@@ -39,11 +36,7 @@ const OPEN_WITHIN: Duration = Duration::from_secs(2);
 
 /// Reads the assignments of one partition for this node's connections.
 pub struct AssignmentTail {
-    control: ControlPlane,
-    feeds: Feeds,
-    /// The timeout for each fetch of messages.
-    deadline: Duration,
-    stop: CancellationToken,
+    shares: Shares,
     partition: PartitionId,
     /// The assignments up to this log index have been returned.
     after: u64,
@@ -60,18 +53,9 @@ pub struct AssignedMessage {
 }
 
 impl AssignmentTail {
-    pub(crate) fn new(
-        partition: PartitionId,
-        control: ControlPlane,
-        feeds: Feeds,
-        deadline: Duration,
-        stop: CancellationToken,
-    ) -> Self {
+    pub(super) fn new(partition: PartitionId, shares: Shares) -> Self {
         Self {
-            control,
-            feeds,
-            deadline,
-            stop,
+            shares,
             partition,
             after: 0,
             remote: None,
@@ -80,7 +64,7 @@ impl AssignmentTail {
 
     /// Waits for new assignments, and returns them in the order in which they were made. Returns `None` when the node stops.
     pub async fn next(&mut self) -> Option<Vec<AssignedMessage>> {
-        let stop = self.stop.clone();
+        let stop = self.shares.partitions.stop.clone();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return None,
@@ -101,8 +85,10 @@ impl AssignmentTail {
 
     /// Returns the next assignments, and the log index up to which they are complete.
     async fn read(&mut self) -> Option<(Vec<Assigned>, u64)> {
-        let control = self.control.clone();
-        let groups = control.asking().groups;
+        let (groups, local) = (
+            self.shares.partitions.groups.clone(),
+            self.shares.partitions.local,
+        );
         let partition = self.partition;
         let mut replicas_changed = groups.changed();
         loop {
@@ -110,7 +96,7 @@ impl AssignmentTail {
             if let Some(group) = groups.current(partition) {
                 self.remote = None;
                 tokio::select! {
-                    assigned = next_assignments(&group, control.local(), self.after) => return Some(assigned),
+                    assigned = next_assignments(&group, local, self.after) => return Some(assigned),
                     () = group.stopped() => {}
                     _ = replicas_changed.changed() => {}
                 }
@@ -131,7 +117,7 @@ impl AssignmentTail {
     }
 
     async fn read_remote(&mut self) -> Option<(Vec<Assigned>, u64)> {
-        let asking = self.control.asking();
+        let asking = self.shares.partitions.asking();
         let group = group_of(self.partition);
         if self.remote.is_none() {
             let leader = asking.leaders.leader(group);
@@ -165,8 +151,8 @@ impl AssignmentTail {
         let mut wanted: Vec<Position> = assigned.iter().map(|assigned| assigned.position).collect();
         wanted.sort_unstable();
         wanted.dedup();
-        let replica = self.control.asking().groups.current(self.partition);
-        let feed = self.feeds.of(self.partition);
+        let replica = self.shares.partitions.groups.current(self.partition);
+        let feed = self.shares.feeds.of(self.partition);
         let mut items = replica.map_or_else(Vec::new, |it| {
             feed.messages_at(self.partition, &it, &wanted)
         });
@@ -188,16 +174,7 @@ impl AssignmentTail {
 
     /// Fetches as many of these messages as fit into one response, to bound memory. Connections fetch the rest when they have capacity.
     async fn fetch(&self, positions: &[Position]) -> Vec<LogMessage> {
-        let context = ReadContext {
-            asking: self.control.asking(),
-            stop: &self.stop,
-            deadline: self.deadline,
-        };
-        let reader = Reader {
-            context,
-            control: &self.control,
-            partition: self.partition,
-        };
+        let reader = self.shares.queued.reader(self.partition);
         loop {
             match reader.at(positions).await {
                 Ok(fetched) => return fetched.items,

@@ -15,7 +15,7 @@ use magpie_state::partition::{
 use magpie_state::{PartitionId, Position, ShareGroupId};
 use tokio::time::Instant;
 
-use super::ShareParts;
+use super::Shares;
 use super::group_index::GroupIndex;
 use super::ordered::{self, TopicQueue};
 use super::pending::{AvailableMember, Pending};
@@ -43,7 +43,7 @@ const GAUGES: [&str; 2] = [
 ];
 
 /// Runs a dispatcher during one term, whenever the partition has share groups.
-pub(crate) async fn lead(parts: Arc<ShareParts>, partition: PartitionId, group: Partition) {
+pub(crate) async fn lead(parts: Arc<Shares>, partition: PartitionId, group: Partition) {
     let mut applied = group.watch_applied();
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
@@ -75,7 +75,7 @@ fn with_capacity(group: &ShareGroup, window: usize) -> impl Iterator<Item = (&Sh
 
 /// A leader's working state for the share groups of its partition. None of it is replicated.
 struct Dispatcher {
-    parts: Arc<ShareParts>,
+    parts: Arc<Shares>,
     partition: PartitionId,
     group: Partition,
     reader: Reader,
@@ -102,7 +102,7 @@ struct GroupWork {
 }
 
 impl Dispatcher {
-    fn new(parts: Arc<ShareParts>, partition: PartitionId, group: Partition) -> Self {
+    fn new(parts: Arc<Shares>, partition: PartitionId, group: Partition) -> Self {
         let feed = parts.feeds.of(partition);
         let reader = Reader::new(group.clone(), feed, group.applied());
         Self {
@@ -229,7 +229,7 @@ impl Dispatcher {
 
     /// Finds the groups that have messages to assign and an available member.
     fn find_work(&mut self) -> Vec<GroupWork> {
-        let (window, control) = (self.parts.window, &self.parts.control);
+        let window = self.parts.partitions.config.share_window;
         let mut all_offline = Vec::new();
         let round = self.group.with_state(|state| {
             let returned = state.share_groups_with_returned().map(ShareGroup::id);
@@ -241,10 +241,13 @@ impl Dispatcher {
                 }
                 let reachable = with_capacity(group, window).filter_map(|(member, capacity)| {
                     let at = member.at()?;
-                    control.is_reachable(at.stream).then_some(AvailableMember {
-                        member: member.id(),
-                        capacity,
-                    })
+                    self.parts
+                        .members
+                        .is_reachable(at.stream)
+                        .then_some(AvailableMember {
+                            member: member.id(),
+                            capacity,
+                        })
                 });
                 let members: Vec<_> = reachable.collect();
                 GroupWork {
@@ -274,7 +277,7 @@ impl Dispatcher {
 
     /// Fetches messages for topics that are behind and for groups that are not live.
     async fn fetch(&mut self, round: &mut [GroupWork]) {
-        let Some(index) = self.parts.groups.index(self.partition) else {
+        let Some(index) = self.parts.partitions.groups.index(self.partition) else {
             return;
         };
         let read = Position::end_of(self.reader.position());

@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::ShareParts;
+use super::Shares;
 use crate::partitions::groups::Groups;
 use crate::partitions::query::{partition_id, replica, unavailable};
 use crate::partitions::replica_task::{Partition, propose};
@@ -49,7 +49,7 @@ impl Sweep {
     /// Starts a round if one is due and the previous one has finished.
     pub(super) fn start_if_due(
         &mut self,
-        parts: &Arc<ShareParts>,
+        parts: &Arc<Shares>,
         partition: PartitionId,
         group: &Partition,
     ) {
@@ -72,7 +72,7 @@ impl Sweep {
                     };
                     offline.insert(it.join_id, it.epoch);
                     if self.offline.get(&it.join_id) == Some(&it.epoch) {
-                        let sessions = partition_of(&client.0, parts.partitions);
+                        let sessions = partition_of(&client.0, parts.partitions.count());
                         due.push((it.join_id, (sessions, it)));
                     }
                 }
@@ -116,7 +116,7 @@ fn offline_member<'a>(
 }
 
 async fn remove_orphans(
-    parts: Arc<ShareParts>,
+    parts: Arc<Shares>,
     partition: PartitionId,
     group: Partition,
     candidates: HashMap<PartitionId, Vec<OfflineMember>>,
@@ -128,7 +128,7 @@ async fn remove_orphans(
             subscribers: candidates.iter().map(|it| it.subscriber.clone()).collect(),
         };
         // The members of a partition that does not answer are checked in a later round.
-        let asking = parts.control.asking();
+        let asking = parts.partitions.asking();
         let Some(reply) = asking.leader(sessions, request, ANSWER_WITHIN).await else {
             continue;
         };

@@ -9,8 +9,8 @@ use magpie_state::PartitionId;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use super::Sinks;
 use super::status::note;
-use crate::control::ControlPlane;
 use crate::history::archive_of;
 use crate::partitions::groups::Groups;
 use crate::partitions::sink_notes::Blocked;
@@ -72,13 +72,13 @@ impl BlockingMessage {
     }
 
     /// Makes it a dead letter. Returns false if it no longer blocks the sink.
-    pub(crate) async fn skip(self, control: &ControlPlane, sink: u64) -> Result<bool, Error> {
+    pub(crate) async fn skip(self, handle: &Sinks, sink: u64) -> Result<bool, Error> {
         let request = proto::SkipMessageRequest {
             partition: self.partition.into(),
             sink,
             message_id: self.id,
         };
-        let asking = control.asking();
+        let asking = handle.partitions.asking();
         let reply = asking
             .leader(PartitionId(self.partition), request, SKIPPED_WITHIN)
             .await;

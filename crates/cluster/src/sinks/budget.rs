@@ -7,9 +7,8 @@ use std::time::Duration;
 use magpie_state::SinkChange;
 use magpie_state::control::ControlCommand;
 
+use super::Sinks;
 use super::status::{self, SinkStatus};
-use crate::control::ControlPlane;
-use crate::partitions::groups::Groups;
 
 const ROUND_EVERY: Duration = Duration::from_secs(1);
 
@@ -23,12 +22,17 @@ const GAUGES: [&str; 7] = [
     "magpie_sink_suspended",
 ];
 
-pub(super) async fn watch(groups: &Groups, control: &ControlPlane) {
+pub(super) async fn watch(handle: &Sinks) {
     let mut previous: Vec<SinkStatus> = Vec::new();
     loop {
         magpie_task::tick(ROUND_EVERY).await;
-        let sinks = match groups.control().is_some_and(|it| it.is_leader()) {
-            true => status::collect(control).await,
+        let sinks = match handle
+            .partitions
+            .groups
+            .control()
+            .is_some_and(|it| it.is_leader())
+        {
+            true => status::collect(handle).await,
             false => Vec::new(),
         };
         for name in previous.iter().map(|it| &it.sink.name) {
@@ -52,7 +56,7 @@ pub(super) async fn watch(groups: &Groups, control: &ControlPlane) {
                 let revision = sink.revision;
                 let command = ControlCommand::Sinks(SinkChange::Suspend { revision });
                 // If this fails, further growth repeats it.
-                let _ = control.propose(command).await;
+                let _ = handle.control.propose(command).await;
             }
         }
         previous = sinks;

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::batch_limit::BatchLimit;
 use super::outlet::Outlet;
 use super::page::{Page, PageReader};
-use super::{RETRY_AFTER, Sinks, dead_letter, status};
+use super::{RETRY_AFTER, SinkTasks, dead_letter, status};
 use crate::history::blocking;
 use crate::partitions::archive::Archive;
 use crate::partitions::replica_task::{Partition, propose};
@@ -43,7 +43,7 @@ const REJECTIONS_MAX: u32 = 100;
 
 /// The delivery of one sink in one partition. Its methods return `None` if this node may no longer lead, or the cursor is unknown.
 pub(super) struct Delivery<'a> {
-    sinks: &'a Sinks,
+    sinks: &'a SinkTasks,
     partition: PartitionId,
     archive: Arc<Archive>,
     outlet: &'a Arc<Outlet>,
@@ -76,7 +76,7 @@ enum Next {
 
 impl<'a> Delivery<'a> {
     pub(super) async fn start(
-        sinks: &'a Sinks,
+        sinks: &'a SinkTasks,
         partition: PartitionId,
         group: &Partition,
         outlet: &'a Arc<Outlet>,

@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::control::ControlPlane;
+use super::Sinks;
 use crate::partitions::groups::Groups;
 
 /// The most partitions of a node that send to one sink at the same time. It bounds the connections, and the pages in memory.
@@ -93,15 +93,11 @@ impl Outlet {
 }
 
 /// Keeps `current` equal to the control group's sinks.
-pub(super) async fn follow(
-    groups: &Groups,
-    control: &ControlPlane,
-    current: watch::Sender<Arc<Outlets>>,
-) {
-    let mut applied = control.applied();
+pub(super) async fn follow(groups: &Groups, handle: &Sinks, current: watch::Sender<Arc<Outlets>>) {
+    let mut applied = handle.control.applied();
     loop {
         let known = Arc::clone(&current.borrow());
-        let changed = control.state(|state| {
+        let changed = handle.control.state(|state| {
             (state.sinks().revision > known.rules.revision).then(|| state.sinks().clone())
         });
         if let Some(sinks) = changed {
@@ -116,7 +112,7 @@ pub(super) async fn follow(
                 running.push(match same {
                     Some(same) => Arc::clone(same),
                     None => {
-                        let origin = super::origin(control, &sink.name);
+                        let origin = handle.origin(&sink.name);
                         Arc::new(Outlet::open(sink, origin).await)
                     }
                 });

@@ -12,7 +12,7 @@ use magpie_state::partition::{SinkCursor, SinkProgress};
 use magpie_state::{PartitionId, Position, Sink};
 use tonic::Status;
 
-use crate::control::ControlPlane;
+use super::Sinks;
 use crate::history::{archive_of, blocking, follow};
 use crate::partitions::archive::Archive;
 use crate::partitions::groups::Groups;
@@ -59,27 +59,25 @@ pub struct SinkStatus {
 }
 
 /// Asks the leader of a partition once.
-pub(crate) async fn report(
-    control: &ControlPlane,
-    partition: u16,
-) -> Option<proto::SinkStatusReply> {
+pub(crate) async fn report(handle: &Sinks, partition: u16) -> Option<proto::SinkStatusReply> {
     let request = proto::SinkStatusRequest {
         partition: partition.into(),
     };
-    let asking = control.asking();
+    let asking = handle.partitions.asking();
     asking
         .leader(PartitionId(partition), request, REPORT_WITHIN)
         .await
 }
 
 /// The status of all sinks.
-pub(crate) async fn collect(control: &ControlPlane) -> Vec<SinkStatus> {
-    let (sinks, partitions) =
-        control.state(|state| (state.sinks().sinks.clone(), state.settings().partitions));
+pub(crate) async fn collect(handle: &Sinks) -> Vec<SinkStatus> {
+    let (sinks, partitions) = handle
+        .control
+        .state(|state| (state.sinks().sinks.clone(), state.settings().partitions));
     if sinks.is_empty() {
         return Vec::new();
     }
-    let replies = join_all((0..partitions).map(|partition| report(control, partition))).await;
+    let replies = join_all((0..partitions).map(|partition| report(handle, partition))).await;
     let now_ms = wall_ms();
     let status_of = |sink: Sink| {
         let reported = replies.iter().flatten().flat_map(|reply| &reply.sinks);
@@ -117,12 +115,13 @@ pub(crate) async fn collect(control: &ControlPlane) -> Vec<SinkStatus> {
 }
 
 /// The QoS 0 and direct messages that each sink has skipped, by its id. Each node that responds has counted them since it started.
-pub(crate) async fn skipped(control: &ControlPlane) -> BTreeMap<u64, u64> {
-    let asking = control.asking();
-    let nodes = control
+pub(crate) async fn skipped(handle: &Sinks) -> BTreeMap<u64, u64> {
+    let asking = handle.partitions.asking();
+    let nodes = handle
+        .members
         .reachable_others()
         .into_iter()
-        .chain([control.node()]);
+        .chain([handle.partitions.local.node]);
     let requests = nodes.map(|node| asking.node(node, proto::SinkSkipsRequest {}, REPORT_WITHIN));
     let mut sums = BTreeMap::new();
     for count in join_all(requests)

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_rpc::{Channels, Purpose};
+use magpie_rpc::Purpose;
 use magpie_state::control::MemberState;
 use magpie_state::{NodeId, NodeIncarnation, PartitionId};
 use parking_lot::Mutex;
@@ -13,7 +13,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::control::ControlPlane;
+use crate::control::{ControlGroup, Members};
+use crate::partitions::Partitions;
 use crate::partitions::query::partition_id;
 use crate::proto;
 
@@ -29,8 +30,9 @@ const WARN_EVERY: Duration = Duration::from_secs(30);
 /// Waits for the tails of all nodes to pass an index.
 #[derive(Clone)]
 pub(crate) struct TailBarrier {
-    pub(crate) control: ControlPlane,
-    pub(crate) channels: Channels,
+    pub(crate) partitions: Partitions,
+    pub(crate) control: ControlGroup,
+    pub(crate) members: Members,
     /// The index that this node's tail has passed, for each partition.
     pub(crate) passed: Vec<watch::Receiver<u64>>,
     pub(crate) timeout: AdaptiveTimeout,
@@ -96,11 +98,11 @@ impl TailBarrier {
             up.map(|it| (it.id, it.incarnation, it.name.clone()))
                 .collect()
         });
-        let will_wait = self.control.will_wait();
+        let will_wait = self.partitions.config.will_wait;
         let waits = members.into_iter().map(async |(node, incarnation, name)| {
             let passed = self.passed_on(node, partition, index);
             let has_passed = self
-                .control
+                .members
                 .is_reachable(NodeIncarnation { node, incarnation })
                 && self.timeout.run(node, will_wait, passed).await == Some(true);
             (!has_passed).then_some(name)
@@ -114,11 +116,11 @@ impl TailBarrier {
 
     /// Returns false if the node cannot be asked.
     async fn passed_on(&self, node: NodeId, partition: PartitionId, index: u64) -> bool {
-        if node == self.control.node() {
+        if node == self.partitions.local.node {
             self.passed_here(partition, index).await;
             return true;
         }
-        let channel = self.channels.to(node, Purpose::Control);
+        let channel = self.partitions.channels.to(node, Purpose::Control);
         let mut sessions = proto::sessions_client::SessionsClient::new(channel);
         loop {
             let request = proto::PassedRequest {

@@ -5,6 +5,7 @@
 
 pub(crate) mod list;
 mod permission;
+mod requests;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +16,13 @@ use magpie_state::{Condition, PartitionId, Position, Publish, Record, ScheduleRe
 use magpie_storage::{Log, Space};
 
 use crate::Readiness;
-use crate::control::ControlPlane;
+use crate::control::{Access, ControlGroup, ControlPlane, Health};
+use crate::partitions::Partitions;
 use crate::partitions::leader_gauges::LeaderGauges;
 use crate::partitions::replica_task::{Partition, uncancelled};
-use crate::sessions::outbox::{OutboxParts, at_most_once};
+use crate::sessions::Sessions;
 use crate::sessions::topic_memberships::TopicMemberships;
-use crate::stream::{Done, Stream};
+use crate::stream::Done;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// The most messages in one batch. It also ends with the message that reaches the size.
@@ -29,19 +31,47 @@ const BATCH_BYTES: usize = 256 << 10;
 
 const GAUGES: [&str; 2] = ["magpie_delayed_messages", "magpie_delayed_bytes"];
 
-/// The dependencies of the leaders' tasks.
-pub(crate) struct Scheduler {
-    pub(crate) control: ControlPlane,
-    pub(crate) streams: Vec<Stream>,
-    pub(crate) memberships: Arc<TopicMemberships>,
-    pub(crate) outbox: Arc<OutboxParts>,
-    pub(crate) log: Log,
+/// Lists, cancels and publishes scheduled messages. Cheap to clone.
+#[derive(Clone)]
+pub struct Scheduler {
+    partitions: Partitions,
+    control: ControlGroup,
+    health: Health,
+    access: Access,
+    memberships: Arc<TopicMemberships>,
+    sessions: Sessions,
+    log: Log,
 }
 
 impl Scheduler {
+    /// Creates the handle; it starts no task.
+    pub(crate) fn new(
+        partitions: &Partitions,
+        plane: &ControlPlane,
+        memberships: Arc<TopicMemberships>,
+        sessions: Sessions,
+        log: Log,
+    ) -> Self {
+        Self {
+            partitions: partitions.clone(),
+            control: plane.control.clone(),
+            health: plane.health.clone(),
+            access: plane.access.clone(),
+            memberships,
+            sessions,
+            log,
+        }
+    }
+
+    /// Starts to publish due messages, once the cluster has formed.
+    pub(crate) fn form(&self) {
+        let Partitions { groups, stop, .. } = &self.partitions;
+        groups.lead(stop, Arc::new(self.clone()), Self::lead);
+    }
+
     /// Publishes the due messages during one term.
-    pub(crate) async fn lead(self: Arc<Self>, partition: PartitionId, group: Partition) {
-        let readiness = self.control.readiness();
+    async fn lead(self: Arc<Self>, partition: PartitionId, group: Partition) {
+        let readiness = self.health.readiness();
         loop {
             group
                 .until(|state| state.schedule_size().messages > 0)
@@ -71,7 +101,7 @@ impl Scheduler {
         due: Vec<(Position, Scheduled)>,
     ) -> Option<()> {
         let publishes = Vec::from_iter(due.iter().map(|(_, it)| (it.permit, it.publish())));
-        let allowed = permission::check(&self.control, &self.memberships, &publishes).await?;
+        let allowed = permission::check(&self.access, &self.memberships, &publishes).await?;
         let published_ms = wall_ms();
         let records =
             due.iter()
@@ -87,7 +117,9 @@ impl Scheduler {
                 });
         let (this, records) = (Arc::clone(self), Vec::from_iter(records));
         uncancelled(async move {
-            let Done::Taken { committed, .. } = this.streams[usize::from(partition.0)]
+            let Done::Taken { committed, .. } = this
+                .partitions
+                .stream(partition)
                 .commit(&records)
                 .await
                 .ok()?
@@ -107,7 +139,7 @@ impl Scheduler {
             for (result, count) in [("published", published.len() as u64), ("denied", denied)] {
                 metrics::counter!("magpie_delayed_due_total", "result" => result).increment(count);
             }
-            at_most_once::hand_over(&this.outbox, &published).await;
+            this.sessions.hand_over(&published).await;
             Some(())
         })
         .await

@@ -31,7 +31,7 @@ struct Running {
 impl Running {
     async fn start(node: &Node) -> Self {
         let (sender, output) = mpsc::channel(10_000);
-        let coordinator = node.cluster.backup().await.unwrap().run(sender);
+        let coordinator = node.cluster.backups.begin().await.unwrap().run(sender);
         Self {
             coordinator,
             output,
@@ -41,7 +41,7 @@ impl Running {
     /// Advances until a node has pinned a checkpoint. The outboxes are paused then, and no row has been read.
     async fn until_pinned(&mut self, node: &Node) {
         let pinned = poll_fn(|context| {
-            if node.cluster.backup_status().pinned > 0 {
+            if node.cluster.backups.status().pinned > 0 {
                 return Poll::Ready(());
             }
             assert!(self.coordinator.as_mut().poll(context).is_pending());
@@ -72,7 +72,11 @@ async fn fill(node: &Node, prefix: &str) {
     };
     for number in 0..12 {
         let name = format!("{prefix}{number}");
-        node.cluster.attach(attach(&name, 3600)).await.unwrap();
+        node.cluster
+            .sessions
+            .attach(attach(&name, 3600))
+            .await
+            .unwrap();
         assert_committed(&submit(node, &name, "x", &head).await.await.unwrap());
     }
 }
@@ -97,7 +101,7 @@ async fn send_will(nodes: &mut [Node], name: &str) {
     let (id, topic) = (key_led_by(&nodes[1], name), key_led_by(&nodes[2], name));
     subscribe(&nodes[0], &topic).await;
     let request = with_will(attach(&id, 0), &topic, 0);
-    let attached = nodes[0].cluster.attach(request).await.unwrap();
+    let attached = nodes[0].cluster.sessions.attach(request).await.unwrap();
     detached(&nodes[0], detach(&id, &attached, false)).await;
     assert_eq!(delivered(&mut nodes[0], 1).await, [topic]);
 }
@@ -109,16 +113,16 @@ async fn a_backup_has_what_was_acknowledged_wherever_the_replicas_are() {
         fill(&nodes[0], prefix).await;
         let contents = Running::start(&nodes[round]).await.finish().await;
         assert_holds(&contents.unwrap(), 12 * (round + 1));
-        let status = nodes[round].cluster.backup_status();
+        let status = nodes[round].cluster.backups.status();
         assert_eq!(
             (status.pinned, status.spool_bytes, status.last_ms),
             (0, 0, None)
         );
     }
 
-    nodes[0].cluster.record_backup(1234).await.unwrap();
+    nodes[0].cluster.backups.record(1234).await.unwrap();
     let restarted = restart(nodes.remove(2)).await;
-    assert_eq!(restarted.cluster.backup_status().last_ms, Some(1234));
+    assert_eq!(restarted.cluster.backups.status().last_ms, Some(1234));
 
     // The only replica of a partition is lost.
     let running = Running::start(&nodes[0]).await;
@@ -139,7 +143,7 @@ async fn an_interrupted_backup_releases_its_pause_and_pins() {
     send_will(&mut nodes, "first").await;
     send_will(&mut nodes, "second").await;
     assert!(outbox_batches(&nodes) >= 2);
-    let second = nodes[2].cluster.backup().await;
+    let second = nodes[2].cluster.backups.begin().await;
     assert!(matches!(second, Err(BackupError::Busy(_))));
 
     drop(running);
@@ -161,7 +165,7 @@ async fn an_interrupted_backup_releases_its_pause_and_pins() {
         matches!(outcome, Err(BackupError::Abandoned)),
         "{outcome:?}"
     );
-    let is_released = |node: &Node| node.cluster.backup_status().pinned == 0;
+    let is_released = |node: &Node| node.cluster.backups.status().pinned == 0;
     until("the pins are released", async || {
         nodes.iter().all(is_released)
     })
@@ -179,7 +183,7 @@ async fn the_pause_ends_although_the_coordinator_stalls() {
         outbox_batches(&nodes) == 0
     })
     .await;
-    assert_eq!(nodes[1].cluster.backup_status().pinned, 1);
+    assert_eq!(nodes[1].cluster.backups.status().pinned, 1);
     running.finish().await.unwrap();
     stop(&nodes).await;
 }
@@ -210,7 +214,7 @@ async fn an_older_data_format_is_backed_up_but_records_no_time() {
     let nodes = nodes_with(1, |config| config.newest = magpie_state::Version::THIRD).await;
     fill(&nodes[0], "a").await;
     assert_holds(&Running::start(&nodes[0]).await.finish().await.unwrap(), 12);
-    let refusal = nodes[0].cluster.record_backup(1).await.unwrap_err();
+    let refusal = nodes[0].cluster.backups.record(1).await.unwrap_err();
     assert!(refusal.to_string().contains("magpie ctl upgrade"));
     stop(&nodes).await;
 }
@@ -234,7 +238,7 @@ async fn history_is_copied_without_a_pin_and_can_be_left_out() {
     }
     // With this capacity, the backup advances only as the test reads it.
     let (sender, mut output) = mpsc::channel(1);
-    let coordinator = tokio::spawn(nodes[1].cluster.backup().await.unwrap().run(sender));
+    let coordinator = tokio::spawn(nodes[1].cluster.backups.begin().await.unwrap().run(sender));
     let mut file = Vec::new();
     while !Reader::open(&file[..])
         .and_then(|mut it| it.next_piece())
@@ -244,7 +248,7 @@ async fn history_is_copied_without_a_pin_and_can_be_left_out() {
     }
     assert!(!coordinator.is_finished());
     for node in &nodes {
-        let status = node.cluster.backup_status();
+        let status = node.cluster.backups.status();
         assert_eq!((status.pinned, status.spool_bytes), (0, 0));
     }
     // This message is newer than the partition's section.
@@ -262,7 +266,8 @@ async fn history_is_copied_without_a_pin_and_can_be_left_out() {
     let (sender, output) = mpsc::channel(10_000);
     let coordinator = nodes[0]
         .cluster
-        .backup()
+        .backups
+        .begin()
         .await
         .unwrap()
         .omitting_history(true)

@@ -44,7 +44,7 @@ async fn what_commits_above_a_barrier_is_offered_however_late_the_leader_knows_t
     assert_eq!(delivered(&mut nodes[0], 1).await, ["held"]);
 
     let filter = TopicFilter::try_from(new.as_str()).unwrap();
-    let watch = nodes[0].cluster.watch([&filter]);
+    let watch = nodes[0].cluster.subscriptions.watch([&filter]);
     let partitions = nodes[0].cluster.partitions_of(&filter);
     let publishing = async {
         let mut published = Vec::new();
@@ -58,7 +58,10 @@ async fn what_commits_above_a_barrier_is_offered_however_late_the_leader_knows_t
         drop(held);
         published
     };
-    let (passed, published) = tokio::join!(nodes[0].cluster.passed(&partitions, watch), publishing);
+    let (passed, published) = tokio::join!(
+        nodes[0].cluster.subscriptions.passed(&partitions, watch),
+        publishing
+    );
     let upto = passed[0].expect("the leader answers");
     assert_committed(&publish(&nodes[1], &new, "last").await);
     let above = published.into_iter().filter(|(index, _)| *index > upto);
@@ -81,11 +84,13 @@ async fn direct_messages_reach_the_nodes_that_have_subscribers() {
     assert!(
         nodes[0]
             .cluster
+            .direct
             .is_direct(&TopicName::from_static("telemetry/1"))
     );
     assert!(
         !nodes[0]
             .cluster
+            .direct
             .is_direct(&TopicName::from_static("chat/1"))
     );
     subscribe(&nodes[1], "telemetry/#").await;
@@ -103,7 +108,7 @@ async fn direct_messages_reach_the_nodes_that_have_subscribers() {
             plain: true,
             shares: Vec::new(),
         };
-        nodes[0].cluster.forward(
+        nodes[0].cluster.direct.forward(
             vec![direct],
             Some(Box::new(move |outcome| {
                 let _ = done.send(outcome);
@@ -135,7 +140,7 @@ async fn forward_until_received(node: &Node, messages: Vec<Direct>) {
     let confirmed = async {
         // On a busy machine, a SUBSCRIBE stops waiting for its route.
         let topic = TopicName::from_static("telemetry/1");
-        while !node.cluster.routes_of(&topic).is_forwarded {
+        while !node.cluster.direct.routes_of(&topic).is_forwarded {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         loop {
@@ -143,7 +148,7 @@ async fn forward_until_received(node: &Node, messages: Vec<Direct>) {
             let done = Box::new(move |outcome| {
                 let _ = done.send(outcome);
             });
-            node.cluster.forward(messages.clone(), Some(done));
+            node.cluster.direct.forward(messages.clone(), Some(done));
             if outcome.await.unwrap() == DirectOutcome::Received {
                 return;
             }
@@ -225,16 +230,20 @@ async fn the_newest_retained_message_stays_when_both_wait_for_room() {
         let cluster = nodes[0].cluster.clone();
         // On the node's own runtime, as the broker does.
         let submitting = nodes[0].runtime.as_ref().unwrap().spawn(async move {
-            drop(cluster.retain([old]));
-            cluster.retain_behind(partition, &topic);
+            drop(cluster.retained.retain([old]));
+            cluster.retained.retain_behind(partition, &topic);
             cluster.submit(partition, new).await.unwrap();
-            cluster.retained_by(vec![partition]).await;
+            cluster.retained.retained_by(vec![partition]).await;
         });
         submitting.await.unwrap();
         assert_committed(&first.await.unwrap());
         assert_committed(&outcome.await.unwrap());
         let filter = TopicFilter::try_from(key).unwrap();
-        let retained = nodes[2].cluster.retained(partition, &filter, 1, None).await;
+        let retained = nodes[2]
+            .cluster
+            .retained
+            .page(partition, &filter, 1, None)
+            .await;
         let retained = retained.unwrap().items;
         assert_eq!(&retained[0].item.message.payload[..], b"new", "{round}");
     }

@@ -18,18 +18,29 @@ async fn a_read_of_the_log_passes_over_erased_messages_without_a_gap() {
         after: Position::START,
         bytes_max,
     };
-    let all = cluster.fetch(partition, &fetch(1000)).await.unwrap().items;
+    let all = cluster
+        .queued
+        .fetch(partition, &fetch(1000))
+        .await
+        .unwrap()
+        .items;
     let positions: Vec<_> = all.iter().map(|it| it.position).collect();
     cluster
+        .erasures
         .erase(Erasure::Topic(TopicName::from_static("gone")))
         .await
         .unwrap();
     for bytes_max in [1, 1000] {
-        let page = cluster.fetch(partition, &fetch(bytes_max)).await.unwrap();
+        let page = cluster
+            .queued
+            .fetch(partition, &fetch(bytes_max))
+            .await
+            .unwrap();
         let found: Vec<_> = page.items.iter().map(|it| it.position).collect();
         assert_eq!((found, page.is_whole), (vec![positions[2]], true));
     }
     let by_position = cluster
+        .queued
         .fetch_some_at(partition, &positions)
         .await
         .unwrap()
@@ -38,8 +49,10 @@ async fn a_read_of_the_log_passes_over_erased_messages_without_a_gap() {
         Vec::from_iter(by_position.iter().map(|it| it.position)),
         [positions[2]]
     );
-    let is_erased = all
-        .iter()
-        .map(|it| cluster.is_erased(partition, it.position, &it.message));
+    let is_erased = all.iter().map(|it| {
+        cluster
+            .erasures
+            .is_erased(partition, it.position, &it.message)
+    });
     assert_eq!(Vec::from_iter(is_erased), [true, true, false, true]);
 }

@@ -32,7 +32,7 @@ pub(crate) async fn set_rule(node: &Node, filter: &str, retention_s: u64, bytes_
         now_ms: wall_ms(),
         edit_within_s: 0,
     };
-    node.cluster.change_history(change).await.unwrap();
+    node.cluster.history.change(change).await.unwrap();
 }
 
 pub(crate) async fn publish(node: &Node, topic: &str, payloads: &[String]) {
@@ -74,7 +74,8 @@ async fn read(node: &Node, filter: &str, is_newest_first: bool) -> Vec<String> {
     loop {
         let page = node
             .cluster
-            .read_history(PARTITION, &selection)
+            .history
+            .read(PARTITION, &selection)
             .await
             .unwrap()
             .remove(0);
@@ -95,7 +96,7 @@ async fn page(node: &Node, filter: &'static str) -> HistoryPage {
         TopicFilter::from_static(filter),
         1000,
     )];
-    let pages = node.cluster.read_history(PARTITION, &all).await;
+    let pages = node.cluster.history.read(PARTITION, &all).await;
     pages.unwrap().remove(0)
 }
 
@@ -149,7 +150,8 @@ async fn an_acknowledged_message_is_in_the_next_page_on_every_node() {
     }];
     let page = nodes[0]
         .cluster
-        .read_history(PARTITION, &counting)
+        .history
+        .read(PARTITION, &counting)
         .await
         .unwrap()
         .remove(0);
@@ -161,7 +163,8 @@ async fn an_acknowledged_message_is_in_the_next_page_on_every_node() {
     let filter = "chat/#".to_owned();
     nodes[2]
         .cluster
-        .change_history(HistoryChange::Remove { filter })
+        .history
+        .change(HistoryChange::Remove { filter })
         .await
         .unwrap();
     for node in &nodes {
@@ -219,13 +222,17 @@ async fn the_node_with_the_only_copy_of_some_history_is_removed_only_by_force() 
     }
     // This read tries both replicas, which makes them find the damage.
     let all = [HistorySelection::new(TopicFilter::from_static("#"), 1000)];
-    assert!(cluster.read_history(PARTITION, &all).await.is_err());
-    let refusal = cluster.remove_member(gone, false).await.unwrap_err();
+    assert!(cluster.history.read(PARTITION, &all).await.is_err());
+    let refusal = cluster
+        .removal
+        .remove_member(gone, false)
+        .await
+        .unwrap_err();
     assert!(refusal.to_string().contains("only copy"), "{refusal}");
 
-    cluster.remove_member(gone, true).await.unwrap();
+    cluster.removal.remove_member(gone, true).await.unwrap();
     until("the intact part is readable", async || {
-        cluster.read_history(PARTITION, &all).await.is_ok()
+        cluster.history.read(PARTITION, &all).await.is_ok()
     })
     .await;
     let saved = read(&nodes[0], "chat/1", false).await;
@@ -245,7 +252,7 @@ async fn the_intact_blocks_of_a_damaged_file_survive_on_whichever_replica_it_is(
         until("a flush", async || has_on_disk(node, &numbered(0..300))).await;
     }
     // The log no longer has the messages then.
-    nodes[0].cluster.flush_erasures(PATIENCE).await.unwrap();
+    nodes[0].cluster.erasures.flush(PATIENCE).await.unwrap();
     let leads = |node: &Node| {
         node.cluster
             .status()
@@ -273,7 +280,7 @@ async fn the_intact_blocks_of_a_damaged_file_survive_on_whichever_replica_it_is(
     let all = [HistorySelection::new(TopicFilter::from_static("#"), 1000)];
     for node in &nodes {
         until("the loss is settled", async || {
-            node.cluster.read_history(PARTITION, &all).await.is_ok()
+            node.cluster.history.read(PARTITION, &all).await.is_ok()
         })
         .await;
         let saved = read(node, "chat/1", false).await;
@@ -296,7 +303,7 @@ async fn restart_unscrubbed(node: Node) -> Node {
 #[tokio::test]
 async fn a_new_replica_keeps_its_history_if_it_restarts_before_its_first_scrub() {
     let node = nodes(1).await.remove(0);
-    let left = node.cluster.flush_erasures(PATIENCE).await.unwrap();
+    let left = node.cluster.erasures.flush(PATIENCE).await.unwrap();
     assert!(left.is_empty(), "{left:?}");
     let node = restart_unscrubbed(node).await;
     set_rule(&node, "chat/#", 3600, 1 << 30).await;
@@ -344,10 +351,10 @@ async fn a_new_rule_is_complete_after_the_last_message_that_it_missed() {
     assert_eq!(page(&node, "chat/1").await.floor.unwrap().1, missed_ms + 1);
 
     // The time outlives the log.
-    node.cluster.flush_erasures(PATIENCE).await.unwrap();
+    node.cluster.erasures.flush(PATIENCE).await.unwrap();
     let node = restart(node).await;
     assert_eq!(page(&node, "chat/1").await.floor.unwrap().1, missed_ms + 1);
-    let usage = node.cluster.history_usage().await.unwrap();
+    let usage = node.cluster.history.usage().await.unwrap();
     assert_eq!(usage[0].complete_from_ms, missed_ms + 1);
 }
 
@@ -377,11 +384,11 @@ async fn expired_messages_leave_the_disk_and_do_not_return_with_a_longer_period(
     publish_at(&node, "chat/1", &numbered(0..20), ago(5)).await;
     publish_at(&node, "chat/1", &numbered(20..30), ago(3)).await;
     // One file has all of these, and does not expire as a whole.
-    node.cluster.flush_erasures(PATIENCE).await.unwrap();
+    node.cluster.erasures.flush(PATIENCE).await.unwrap();
     assert!(has_on_disk(&node, &numbered(0..30)));
 
     set_rule(&node, "chat/#", 4 * 3600, 1 << 30).await;
-    node.cluster.flush_erasures(PATIENCE).await.unwrap();
+    node.cluster.erasures.flush(PATIENCE).await.unwrap();
     assert!(
         numbered(0..20)
             .chunks(1)

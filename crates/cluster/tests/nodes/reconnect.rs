@@ -28,15 +28,15 @@ async fn a_disconnect_that_takes_seconds_still_discards_the_will() {
     let mut nodes = patient_nodes(3).await;
     subscribe(&nodes[2], "will").await;
     let first = with_will(attach("phone", 3600), "will", 0);
-    let first = nodes[0].cluster.attach(first).await.unwrap();
+    let first = nodes[0].cluster.sessions.attach(first).await.unwrap();
     let (here, there) = (nodes[0].cluster.clone(), nodes[1].cluster.clone());
     let closing = nodes[0].has_newer.clone().lock_owned().await;
     let disconnecting = async {
         sleep(Duration::from_secs(2)).await;
-        here.detach(detach("phone", &first, true));
+        here.sessions.detach(detach("phone", &first, true));
         drop(closing);
     };
-    let attaching = while_gone(&mut nodes[0], there.attach(attach("phone", 3600)));
+    let attaching = while_gone(&mut nodes[0], there.sessions.attach(attach("phone", 3600)));
     let (back, ()) = tokio::join!(attaching, disconnecting);
 
     let phone = client("phone");
@@ -55,9 +55,13 @@ async fn a_delayed_attach_does_not_take_over_a_newer_connection() {
     *nodes[1].has_newer.lock().await = true;
     // The stalled node sees no connection, and its stream sends nothing until the other attach is committed.
     let thaw = nodes[0].stall().await;
-    let delayed = tokio::spawn(async move { stalled.attach(attach("phone", 3600)).await });
+    let delayed = tokio::spawn(async move { stalled.sessions.attach(attach("phone", 3600)).await });
     sleep(Duration::from_millis(100)).await;
-    let newer = healthy.attach(attach("phone", 3600)).await.unwrap();
+    let newer = healthy
+        .sessions
+        .attach(attach("phone", 3600))
+        .await
+        .unwrap();
     drop(thaw);
 
     let delayed = while_gone(&mut nodes[1], delayed).await.unwrap();
@@ -68,7 +72,7 @@ async fn a_delayed_attach_does_not_take_over_a_newer_connection() {
         ),
         "{delayed:?}"
     );
-    let session = healthy.session(&id).await.unwrap().unwrap();
+    let session = healthy.inspector.session(&id).await.unwrap().unwrap();
     assert_eq!(session.attached.unwrap().0, newer.epoch);
     stop(&nodes).await;
 }
@@ -112,14 +116,14 @@ async fn queued_messages_are_read_from_a_partition_without_a_leader() {
         after: Position::START,
         bytes_max: 1 << 20,
     };
-    let resent = timeout(PATIENCE, reader.fetch_at(partition, vec![position])).await;
+    let resent = timeout(PATIENCE, reader.queued.fetch_at(partition, vec![position])).await;
     assert_eq!(resent.unwrap().unwrap()[0].message.payload, "queued");
-    let queued = timeout(PATIENCE, reader.fetch(partition, &fetch)).await;
+    let queued = timeout(PATIENCE, reader.queued.fetch(partition, &fetch)).await;
     assert_eq!(queued.unwrap().unwrap().items[0].message.payload, "queued");
 
     // The deadline is longer than this test waits.
     drop(follower);
-    let failing = async { while reader.try_fetch(partition, &fetch).await.is_ok() {} };
+    let failing = async { while reader.queued.try_fetch(partition, &fetch).await.is_ok() {} };
     timeout(PATIENCE, failing).await.unwrap();
 }
 

@@ -32,16 +32,16 @@ async fn a_will_is_published_once_by_takeover_or_when_its_delay_is_over() {
 
     // Taken over: of a connection that ended without DISCONNECT.
     let first = with_will(attach("phone", 3600), "will/taken-over", 0);
-    nodes[0].cluster.attach(first).await.unwrap();
+    nodes[0].cluster.sessions.attach(first).await.unwrap();
     let second = with_will(attach("phone", 3600), "will/resumed", 2);
     let cluster = nodes[1].cluster.clone();
-    let attaching = cluster.attach(second.clone());
+    let attaching = cluster.sessions.attach(second.clone());
     let second_attached = while_gone(&mut nodes[0], attaching).await.unwrap();
     assert_eq!(arrivals(&mut nodes[2], 1).await, ["will/taken-over"]);
 
     // Resumed in time, and then not.
     detached(&nodes[1], detach("phone", &second_attached, false)).await;
-    let resumed = nodes[1].cluster.attach(second).await.unwrap();
+    let resumed = nodes[1].cluster.sessions.attach(second).await.unwrap();
     assert!(resumed.session.is_some());
     let quiet = timeout(Duration::from_secs(5), nodes[2].delivered.recv()).await;
     assert!(
@@ -61,7 +61,7 @@ async fn a_will_is_published_once_when_its_node_dies() {
     let mut nodes = nodes(3, &[]).await;
     subscribe(&nodes[2], "will/#").await;
     let dies = with_will(attach("phone", 3600), "will/node-died", 0);
-    nodes[0].cluster.attach(dies).await.unwrap();
+    nodes[0].cluster.sessions.attach(dies).await.unwrap();
     drop(nodes.remove(0));
     assert_eq!(arrivals(&mut nodes[1], 1).await, ["will/node-died"]);
     stop(&nodes).await;
@@ -75,14 +75,17 @@ async fn outboxes_lose_and_double_nothing_while_leaders_change() {
     let attaching = (0..CLIENTS).map(|number| {
         let attach = attach(&format!("phone-{number}"), 0);
         let attach = with_will(attach, &format!("will/{number:03}"), 0);
-        nodes[0].cluster.attach(attach)
+        nodes[0].cluster.sessions.attach(attach)
     });
     let attached = futures::future::join_all(attaching).await;
     for round in 0..3 {
         for number in (0..CLIENTS).filter(|number| number % 3 == round) {
             let attached = attached[number].as_ref().unwrap();
             let id = format!("phone-{number}");
-            nodes[0].cluster.detach(detach(&id, attached, false));
+            nodes[0]
+                .cluster
+                .sessions
+                .detach(detach(&id, attached, false));
         }
         // Every leader goes once, in the middle of it.
         if round < 2 {
@@ -112,7 +115,7 @@ async fn sessions_and_retained_messages_are_read_from_nodes_without_a_replica() 
         assert_committed(&outcome.await.unwrap());
     }
     let cleared = TopicName::from_static("state/007");
-    nodes[1].cluster.clear_retained(&cleared).await.unwrap();
+    nodes[1].cluster.retained.clear(&cleared).await.unwrap();
     let filter = TopicFilter::from_static("state/#");
     for node in &nodes {
         let mut topics = Vec::new();
@@ -121,7 +124,8 @@ async fn sessions_and_retained_messages_are_read_from_nodes_without_a_replica() 
             loop {
                 let page =
                     node.cluster
-                        .retained(PartitionId(partition), &filter, 1, after.as_ref());
+                        .retained
+                        .page(PartitionId(partition), &filter, 1, after.as_ref());
                 let page = page.await.unwrap();
                 assert!(page.items.iter().all(|it| it.item.retain));
                 let items = page.items.iter().map(|it| &it.item);
@@ -137,7 +141,8 @@ async fn sessions_and_retained_messages_are_read_from_nodes_without_a_replica() 
         assert!(!topics.contains(&cleared.to_string()));
         let (list, more) = node
             .cluster
-            .retained_list(&filter, Some(&cleared), 10)
+            .retained
+            .list(&filter, Some(&cleared), 10)
             .await
             .unwrap();
         assert_eq!((list.len(), more), (10, true));
@@ -146,31 +151,47 @@ async fn sessions_and_retained_messages_are_read_from_nodes_without_a_replica() 
 
     let ids: Vec<String> = (0..10).map(|number| format!("phone-{number}")).collect();
     for id in &ids {
-        let attached = nodes[0].cluster.attach(attach(id, 3600)).await.unwrap();
+        let attached = nodes[0]
+            .cluster
+            .sessions
+            .attach(attach(id, 3600))
+            .await
+            .unwrap();
         detached(&nodes[0], detach(id, &attached, true)).await;
-        let resumed = nodes[2].cluster.attach(attach(id, 3600)).await.unwrap();
+        let resumed = nodes[2]
+            .cluster
+            .sessions
+            .attach(attach(id, 3600))
+            .await
+            .unwrap();
         assert_eq!(resumed.incarnation, attached.epoch);
         detached(&nodes[2], detach(id, &resumed, true)).await;
     }
     for node in &nodes {
         let after = ClientId(client(&ids[3]).0);
-        let listed = node.cluster.sessions(Some(&after), 4).await.unwrap();
+        let listed = node
+            .cluster
+            .inspector
+            .sessions(Some(&after), 4)
+            .await
+            .unwrap();
         let listed: Vec<_> = listed.iter().map(|it| it.client.to_string()).collect();
         assert_eq!(listed, ["phone-4", "phone-5", "phone-6", "phone-7"]);
     }
     assert!(
         nodes[1]
             .cluster
+            .inspector
             .end_session(&client("phone-4"), None)
             .await
             .unwrap()
     );
     let gone = async {
         let (cluster, phone) = (&nodes[0].cluster, client("phone-4"));
-        while cluster.session(&phone).await.unwrap().is_some() {
+        while cluster.inspector.session(&phone).await.unwrap().is_some() {
             sleep(Duration::from_millis(20)).await;
         }
-        assert!(!cluster.end_session(&phone, None).await.unwrap());
+        assert!(!cluster.inspector.end_session(&phone, None).await.unwrap());
     };
     timeout(PATIENCE, gone).await.expect("ended in time");
     stop(&nodes).await;
@@ -187,7 +208,12 @@ async fn a_user_has_no_more_sessions_than_one_may_have_on_all_nodes() {
     for number in 0..20 {
         let node = &nodes[number % 2];
         let expiry_s = if number % 3 == 0 { 0 } else { 60 };
-        match node.cluster.attach(of("ann", number, expiry_s)).await {
+        match node
+            .cluster
+            .sessions
+            .attach(of("ann", number, expiry_s))
+            .await
+        {
             Ok(_) => admitted.push(number),
             Err(error) => {
                 assert!(matches!(error, Error::Full(_)), "{error}");
@@ -201,19 +227,37 @@ async fn a_user_has_no_more_sessions_than_one_may_have_on_all_nodes() {
     for number in refused {
         let gone = async {
             let client = client(&format!("ann-{number}"));
-            while nodes[0].cluster.session(&client).await.unwrap().is_some() {
+            while nodes[0]
+                .cluster
+                .inspector
+                .session(&client)
+                .await
+                .unwrap()
+                .is_some()
+            {
                 sleep(Duration::from_millis(20)).await;
             }
         };
         timeout(PATIENCE, gone).await.expect("ended again");
     }
     // Others have theirs, and who has a session goes on with it, on another node.
-    nodes[0].cluster.attach(of("bob", 0, 60)).await.unwrap();
+    nodes[0]
+        .cluster
+        .sessions
+        .attach(of("bob", 0, 60))
+        .await
+        .unwrap();
     nodes[1]
         .cluster
+        .sessions
         .attach(attach("anybody", 60))
         .await
         .unwrap();
-    nodes[0].cluster.attach(of("ann", 1, 60)).await.unwrap();
+    nodes[0]
+        .cluster
+        .sessions
+        .attach(of("ann", 1, 60))
+        .await
+        .unwrap();
     stop(&nodes).await;
 }

@@ -19,7 +19,8 @@ async fn join(node: &Node, member: u64, session: Option<ShareSession>) {
     let member = ShareMember(member);
     let joined = node
         .cluster
-        .join_share(&filter, member, qos, session, false);
+        .shares
+        .join(&filter, member, qos, session, false);
     joined.await.unwrap();
 }
 
@@ -57,7 +58,8 @@ async fn done(node: &Node, partition: PartitionId, message: &AssignedMessage) {
     let done = vec![(message.assigned.join_id, vec![message.assigned.position])];
     let record = [Record::ShareDone { done }];
     node.cluster
-        .commit_shares(partition, &record)
+        .shares
+        .commit(partition, &record)
         .await
         .unwrap();
 }
@@ -69,7 +71,8 @@ async fn part(node: &Node, member: u64) {
     }];
     for partition in (0..node.cluster.partitions()).map(PartitionId) {
         node.cluster
-            .commit_shares(partition, &record)
+            .shares
+            .commit(partition, &record)
             .await
             .unwrap();
     }

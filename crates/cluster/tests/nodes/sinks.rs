@@ -83,7 +83,7 @@ async fn publish_with(
 async fn status(node: &Node, what: &str, holds: impl Fn(&SinkStatus) -> bool) -> SinkStatus {
     let deadline = tokio::time::Instant::now() + PATIENCE;
     loop {
-        match node.cluster.sink_status().await.into_iter().next() {
+        match node.cluster.sinks.status().await.into_iter().next() {
             Some(first) if first.is_complete && holds(&first) => return first,
             other => assert!(tokio::time::Instant::now() < deadline, "{what}: {other:?}"),
         }
@@ -116,7 +116,7 @@ async fn first_deliveries_are_complete_and_in_order_across_outages_and_leader_ch
     let (mut nodes, receiver) = (nodes(3, 1).await, Receiver::start().await);
     publish(&nodes[0], "chat/a", 900..901).await;
     let new = sink("db", &["chat/#", "+/a"], &receiver, Some(40));
-    nodes[1].cluster.add_sink(new).await.unwrap();
+    nodes[1].cluster.sinks.add(new).await.unwrap();
     receiver.answer(Some(503));
     for round in 0..4 {
         for topic in TOPICS {
@@ -136,12 +136,14 @@ async fn first_deliveries_are_complete_and_in_order_across_outages_and_leader_ch
     // The leader stalls inside a window, and sends again after it was deposed.
     receiver.answer(None);
     let held = receiver.responses.lock().await;
-    until("a request", async || receiver.payloads().len() >= 40).await;
+    // Its size depends on how often the outage has halved the batch.
+    until("a request", async || !receiver.payloads().is_empty()).await;
+    let accepted = receiver.payloads().len();
     // After this time, the leader commits its cursor before the next request.
     tokio::time::sleep(Duration::from_millis(250)).await;
     drop(held);
     let held = receiver.responses.lock().await;
-    until("the next", async || receiver.payloads().len() >= 80).await;
+    until("the next", async || receiver.payloads().len() > accepted).await;
     let leader = async |nodes: &[Node], except: usize| {
         let mut found = None;
         until("a leader", async || {
@@ -181,18 +183,18 @@ async fn a_sink_that_has_caught_up_sends_each_message_once_and_then_commits_noth
     let (nodes, receiver) = (nodes_with(1, |_| {}).await, Receiver::start().await);
     let node = &nodes[0];
     let new = sink("db", &["#", "a/#"], &receiver, Some(7));
-    node.cluster.add_sink(new).await.unwrap();
+    node.cluster.sinks.add(new).await.unwrap();
     let topics = ["a", "b", "c", "d"];
     for topic in topics {
         publish(node, topic, 0..30).await;
     }
     drained(node).await;
-    node.cluster.pause_sink("db").await.unwrap();
+    node.cluster.sinks.pause("db").await.unwrap();
     publish(node, "a", 30..40).await;
     publish_with(node, "a", &["expires".to_owned()], Some(1)).await;
     tokio::time::sleep(Duration::from_millis(1100)).await;
     assert_eq!(receiver.payloads().len(), 120);
-    node.cluster.resume_sink("db").await.unwrap();
+    node.cluster.sinks.resume("db").await.unwrap();
     assert_eq!(drained(node).await.delivered, 130);
     assert_eq!(receiver.payloads().len(), 130);
     assert_eq!(firsts(&receiver, "a"), numbered("a", 0..40));
@@ -211,7 +213,7 @@ async fn the_last_delivered_message_leaves_the_backlog() {
     let (nodes, receiver) = (nodes(1, 1).await, Receiver::start().await);
     let node = &nodes[0];
     let new = sink("db", &["#"], &receiver, None);
-    node.cluster.add_sink(new).await.unwrap();
+    node.cluster.sinks.add(new).await.unwrap();
     let held = receiver.responses.lock().await;
     publish(node, "a", 0..1).await;
     until("the log is trimmed", async || has_files(node)).await;
@@ -229,22 +231,22 @@ async fn a_sink_over_its_budget_keeps_its_backlog_and_counts_what_it_misses() {
         bytes_max: Some(SINK_BYTES_MIN),
         ..sink("db", &["a"], &receiver, Some(100))
     };
-    node.cluster.add_sink(new).await.unwrap();
+    node.cluster.sinks.add(new).await.unwrap();
     // One partition may use the whole budget.
     publish(node, "a", 0..250).await;
     tokio::time::sleep(Duration::from_millis(2500)).await;
-    assert!(!node.cluster.sinks()[0].is_suspended);
+    assert!(!node.cluster.sinks.all()[0].is_suspended);
     publish(node, "a", 250..400).await;
     status(node, "the suspension", |it| it.sink.is_suspended).await;
     // This returns when the partitions know of the suspension.
     let nothing = SinkUpdate::default();
-    node.cluster.update_sink("db", nothing).await.unwrap();
+    node.cluster.sinks.update("db", nothing).await.unwrap();
     publish(node, "a", 400..430).await;
     let suspended = status(node, "a report", |_| true).await;
     assert_eq!((suspended.lag_messages, suspended.missed), (400, 30));
 
     receiver.answer(None);
-    node.cluster.resume_sink("db").await.unwrap();
+    node.cluster.sinks.resume("db").await.unwrap();
     drained(node).await;
     publish(node, "a", 430..440).await;
     let resumed = drained(node).await;
@@ -262,18 +264,18 @@ async fn a_resumed_sink_over_its_budget_is_suspended_by_growth_and_not_by_a_new_
         bytes_max: Some(SINK_BYTES_MIN),
         ..sink("db", &["a"], &receiver, Some(100))
     };
-    node.cluster.add_sink(new).await.unwrap();
+    node.cluster.sinks.add(new).await.unwrap();
     publish(&node, "a", 0..400).await;
     status(&node, "the suspension", |it| it.sink.is_suspended).await;
-    node.cluster.resume_sink("db").await.unwrap();
+    node.cluster.sinks.resume("db").await.unwrap();
 
     let node = restart(node).await;
     status(&node, "the backlog", |it| it.lag_messages == 400).await;
     tokio::time::sleep(Duration::from_millis(2500)).await;
-    assert!(!node.cluster.sinks()[0].is_suspended);
+    assert!(!node.cluster.sinks.all()[0].is_suspended);
     until("the next suspension", async || {
         publish(&node, "a", 400..401).await;
-        node.cluster.sinks()[0].is_suspended
+        node.cluster.sinks.all()[0].is_suspended
     })
     .await;
 }
@@ -290,13 +292,13 @@ async fn a_rejected_message_becomes_one_dead_letter_which_causes_no_other() {
         sink("strict", &[dead_letters], &receiver, None),
         sink("archive", &[dead_letters], &archive, None),
     ] {
-        node.cluster.add_sink(new).await.unwrap();
+        node.cluster.sinks.add(new).await.unwrap();
     }
     let mut payloads = numbered("a", 0..100);
     payloads.insert(37, "poison".to_owned());
     publish_with(node, "a", &payloads, None).await;
     let counts = async || {
-        let sinks = node.cluster.sink_status().await;
+        let sinks = node.cluster.sinks.status().await;
         Vec::from_iter(
             sinks
                 .iter()
@@ -333,7 +335,8 @@ async fn a_refused_sink_continues_by_itself() {
     let nodes = nodes(1, 1).await;
     let (node, receiver) = (&nodes[0], Receiver::start().await);
     node.cluster
-        .add_sink(sink("db", &["#"], &receiver, None))
+        .sinks
+        .add(sink("db", &["#"], &receiver, None))
         .await
         .unwrap();
     receiver.answer(Some(404));
@@ -354,7 +357,8 @@ async fn retry_after_holds_back_all_partitions() {
     let (node, receiver, other) = (&nodes[0], Receiver::start().await, Receiver::start().await);
     for (name, receiver) in [("db", &receiver), ("other", &other)] {
         node.cluster
-            .add_sink(sink(name, &["#"], receiver, None))
+            .sinks
+            .add(sink(name, &["#"], receiver, None))
             .await
             .unwrap();
     }
@@ -377,14 +381,15 @@ async fn gone_or_many_rejections_pause_a_sink_without_a_loss() {
     let node = &nodes[0];
     let (old, new) = (Receiver::start().await, Receiver::start().await);
     node.cluster
-        .add_sink(sink("db", &["a"], &old, Some(10)))
+        .sinks
+        .add(sink("db", &["a"], &old, Some(10)))
         .await
         .unwrap();
     for (answer, reason, dead_letters) in [(410, "410", 0), (400, "100 messages in a row", 100)] {
-        node.cluster.pause_sink("db").await.unwrap();
+        node.cluster.sinks.pause("db").await.unwrap();
         old.answer(Some(answer));
         publish(node, "a", dead_letters..dead_letters + 100).await;
-        node.cluster.resume_sink("db").await.unwrap();
+        node.cluster.sinks.resume("db").await.unwrap();
         let paused = status(node, "the pause", |it| it.sink.pause.is_some()).await;
         let is_explained =
             matches!(&paused.sink.pause, Some(SinkPause::Failed(why)) if why.contains(reason));
@@ -398,17 +403,17 @@ async fn gone_or_many_rejections_pause_a_sink_without_a_loss() {
         destination: Some(new.destination(None)),
         bytes_max: None,
     };
-    node.cluster.update_sink("db", update).await.unwrap();
-    node.cluster.resume_sink("db").await.unwrap();
+    node.cluster.sinks.update("db", update).await.unwrap();
+    node.cluster.sinks.resume("db").await.unwrap();
     drained(node).await;
     assert_eq!(new.payloads(), numbered("a", 100..200));
 
-    node.cluster.pause_sink("db").await.unwrap();
+    node.cluster.sinks.pause("db").await.unwrap();
     publish(node, "a", 0..10).await;
     until("a flush", async || has_files(node)).await;
-    node.cluster.remove_sink("db").await.unwrap();
+    node.cluster.sinks.remove("db").await.unwrap();
     until("the files are deleted", async || !has_files(node)).await;
-    let again = node.cluster.remove_sink("db").await;
+    let again = node.cluster.sinks.remove("db").await;
     assert!(matches!(again, Err(SinkError::NotFound)), "{again:?}");
 }
 
@@ -421,7 +426,7 @@ async fn a_sink_from_history_continues_with_new_messages_without_a_gap_or_a_dupl
         start: SinkStart::History { from_ms },
         ..sink(name, &["chat/+"], receiver, Some(500))
     };
-    let refused = node.cluster.add_sink(from("all", &all, 0)).await;
+    let refused = node.cluster.sinks.add(from("all", &all, 0)).await;
     assert!(
         matches!(refused, Err(SinkError::Invalid { field: "from", .. })),
         "{refused:?}"
@@ -434,7 +439,7 @@ async fn a_sink_from_history_continues_with_new_messages_without_a_gap_or_a_dupl
             now_ms: wall_ms(),
             edit_within_s: 0,
         };
-        node.cluster.change_history(change).await.unwrap();
+        node.cluster.history.change(change).await.unwrap();
     }
     for round in 0..3 {
         publish(node, "chat/a", round * 800..round * 800 + 800).await;
@@ -445,7 +450,7 @@ async fn a_sink_from_history_continues_with_new_messages_without_a_gap_or_a_dupl
     publish(node, "chat/b", 0..10).await;
     all.answer(Some(503));
     for new in [from("all", &all, 0), from("recent", &recent, from_ms)] {
-        node.cluster.add_sink(new).await.unwrap();
+        node.cluster.sinks.add(new).await.unwrap();
     }
     publish(node, "chat/a", 2400..2410).await;
     assert!(
@@ -470,17 +475,22 @@ async fn an_erased_message_is_not_sent_even_if_it_was_read_already() {
     let (nodes, receiver) = (nodes(1, 1).await, Receiver::start().await);
     let node = &nodes[0];
     node.cluster
-        .add_sink(sink("db", &["#"], &receiver, None))
+        .sinks
+        .add(sink("db", &["#"], &receiver, None))
         .await
         .unwrap();
-    node.cluster.pause_sink("db").await.unwrap();
+    node.cluster.sinks.pause("db").await.unwrap();
     for topic in ["a", "b", "c"] {
         publish(node, topic, 0..5).await;
     }
-    let erase = |topic| node.cluster.erase(Erasure::Topic(message(topic, "").topic));
+    let erase = |topic| {
+        node.cluster
+            .erasures
+            .erase(Erasure::Topic(message(topic, "").topic))
+    };
     erase("b").await.unwrap();
     let held = receiver.responses.lock().await;
-    node.cluster.resume_sink("db").await.unwrap();
+    node.cluster.sinks.resume("db").await.unwrap();
     until("the first request", async || receiver.payloads().len() == 1).await;
     erase("c").await.unwrap();
     drop(held);
@@ -496,7 +506,7 @@ async fn an_invalid_sink_is_refused_with_its_field() {
     let field_after = |change: fn(&mut NewSink)| {
         let mut new = valid.clone();
         change(&mut new);
-        match cluster.check_sink(&new) {
+        match cluster.sinks.check(&new) {
             Err(SinkError::Invalid { field, .. }) => field,
             other => panic!("{new:?}: {other:?}"),
         }
@@ -522,9 +532,9 @@ async fn an_invalid_sink_is_refused_with_its_field() {
         field_after(|it| it.dead_letter_topic = Some("$events/push/0".into())),
         "dead_letter_topic"
     );
-    cluster.add_sink(valid.clone()).await.unwrap();
+    cluster.sinks.add(valid.clone()).await.unwrap();
     assert!(matches!(
-        cluster.add_sink(valid).await,
+        cluster.sinks.add(valid).await,
         Err(SinkError::Exists)
     ));
 }

@@ -30,12 +30,13 @@ async fn a_takeover_waits_for_the_previous_node_or_fences_it() {
         clean_start: true,
         ..attach("phone", 0)
     };
-    let first = nodes[0].cluster.attach(attach()).await.unwrap();
+    let first = nodes[0].cluster.sessions.attach(attach()).await.unwrap();
 
     // The previous node confirms.
     let second = {
         let cluster = nodes[1].cluster.clone();
-        let attaching = tokio::spawn(async move { cluster.attach(attach()).await.unwrap() });
+        let attaching =
+            tokio::spawn(async move { cluster.sessions.attach(attach()).await.unwrap() });
         let (who, epoch, gone) = timeout(PATIENCE, nodes[0].superseded.recv())
             .await
             .unwrap()
@@ -52,7 +53,8 @@ async fn a_takeover_waits_for_the_previous_node_or_fences_it() {
     // The previous node does not: its connection's publishes are refused, everywhere.
     let third = {
         let cluster = nodes[2].cluster.clone();
-        let attaching = tokio::spawn(async move { cluster.attach(attach()).await.unwrap() });
+        let attaching =
+            tokio::spawn(async move { cluster.sessions.attach(attach()).await.unwrap() });
         let (_, epoch, held) = timeout(PATIENCE, nodes[1].superseded.recv())
             .await
             .unwrap()
@@ -113,7 +115,12 @@ async fn a_session_survives_its_leader_and_is_handed_over() {
     let mut nodes = nodes(3, &[]).await;
     let id = client_led_by(&nodes[1]).await;
     let phone = client(&id);
-    let first = nodes[0].cluster.attach(attach(&id, 3600)).await.unwrap();
+    let first = nodes[0]
+        .cluster
+        .sessions
+        .attach(attach(&id, 3600))
+        .await
+        .unwrap();
     assert!(first.session.is_none());
     assert_eq!(first.incarnation, first.epoch);
 
@@ -132,7 +139,14 @@ async fn a_session_survives_its_leader_and_is_handed_over() {
         epoch: first.epoch,
         subscriptions: vec![subscription.clone()],
     };
-    assert!(nodes[0].cluster.commit(&phone, subscribe).await.unwrap());
+    assert!(
+        nodes[0]
+            .cluster
+            .sessions
+            .commit(&phone, subscribe)
+            .await
+            .unwrap()
+    );
     let bind = Record::Bind {
         client: phone.clone(),
         epoch: first.epoch,
@@ -146,7 +160,7 @@ async fn a_session_survives_its_leader_and_is_handed_over() {
     };
     let (done, outcome) = oneshot::channel();
     let done = Box::new(move |outcome| drop(done.send(outcome)));
-    let submitting = nodes[0].cluster.submit_session(&phone, bind, done);
+    let submitting = nodes[0].cluster.sessions.submit(&phone, bind, done);
     submitting.await.unwrap();
     assert_committed(&outcome.await.unwrap());
     let progress = Record::Progress {
@@ -163,7 +177,10 @@ async fn a_session_survives_its_leader_and_is_handed_over() {
         joined: Vec::new(),
     };
     let partition = nodes[0].cluster.session_partition(&phone);
-    let report = nodes[0].cluster.report_progress(partition, progress);
+    let report = nodes[0]
+        .cluster
+        .sessions
+        .report_progress(partition, progress);
     report.await.unwrap();
 
     // The leader of the session's partition dies. The session goes to another node, with what its previous node knows better.
@@ -184,7 +201,7 @@ async fn a_session_survives_its_leader_and_is_handed_over() {
         let cluster = nodes[1].cluster.clone();
         let attaching = async {
             loop {
-                match cluster.attach(attach(&id, 3600)).await {
+                match cluster.sessions.attach(attach(&id, 3600)).await {
                     Ok(attached) => break attached,
                     // Until there is another leader.
                     Err(error) => println!("{error}"),
@@ -222,7 +239,14 @@ async fn a_session_survives_its_leader_and_is_handed_over() {
         filters: vec![TopicFilter::from_static("chat/+")],
         inflight: Vec::new(),
     };
-    assert!(!nodes[0].cluster.commit(&phone, late).await.unwrap());
+    assert!(
+        !nodes[0]
+            .cluster
+            .sessions
+            .commit(&phone, late)
+            .await
+            .unwrap()
+    );
     stop(&nodes).await;
 }
 
@@ -232,7 +256,10 @@ async fn what_a_connection_left_is_there_whether_its_detach_is_committed_or_not(
     let mut known = 0;
     for round in 0..20u16 {
         let (from, to) = (usize::from(round % 3), usize::from((round + 1) % 3));
-        let attached = timeout(PATIENCE, nodes[from].cluster.attach(attach("phone", 3600)));
+        let attached = timeout(
+            PATIENCE,
+            nodes[from].cluster.sessions.attach(attach("phone", 3600)),
+        );
         let attached = attached.await.unwrap().unwrap();
         let left = inflight(
             round + 1,
@@ -240,7 +267,7 @@ async fn what_a_connection_left_is_there_whether_its_detach_is_committed_or_not(
             QoS::AtLeastOnce,
             Stage::Published,
         );
-        nodes[from].cluster.detach(Detach {
+        nodes[from].cluster.sessions.detach(Detach {
             last: Some(Box::new(SessionProgress {
                 // What was under way in the rounds before is done.
                 cursors: vec![Cursor {
@@ -254,7 +281,7 @@ async fn what_a_connection_left_is_there_whether_its_detach_is_committed_or_not(
         });
         let asked = Instant::now();
         let cluster = nodes[to].cluster.clone();
-        let attaching = cluster.attach(attach("phone", 3600));
+        let attaching = cluster.sessions.attach(attach("phone", 3600));
         let next = while_gone(&mut nodes[from], attaching).await.unwrap();
         // A node that answers later than this is fenced, and what it would have handed over may be lost.
         if asked.elapsed() < CONFIRM_WITHIN {
@@ -275,7 +302,12 @@ async fn what_was_given_up_is_kept_out_although_its_connection_is_gone() {
     let phone = client(&id);
     subscribe(&nodes[2], "chat/#").await;
     assert_committed(&publish(&nodes[0], &topic, "before").await);
-    let first = nodes[0].cluster.attach(attach(&id, 3600)).await.unwrap();
+    let first = nodes[0]
+        .cluster
+        .sessions
+        .attach(attach(&id, 3600))
+        .await
+        .unwrap();
 
     // The partition stands still while a message of the connection is on its way; the connection is given up.
     let frozen = Instant::now();
@@ -283,13 +315,13 @@ async fn what_was_given_up_is_kept_out_although_its_connection_is_gone() {
     let head_of = |epoch| head(&phone, epoch);
     let old = submit(&nodes[0], &topic, "old", &head_of(first.epoch)).await;
     assert_eq!(old.await.unwrap(), Submitted::Unknown);
-    nodes[0].cluster.detach(detach(&id, &first, false));
+    nodes[0].cluster.sessions.detach(detach(&id, &first, false));
     sleep(Duration::from_millis(500)).await;
 
     // Until it is known what became of the message, nobody else can act for the client.
     let second = loop {
         let cluster = nodes[1].cluster.clone();
-        let attaching = cluster.attach(attach(&id, 3600));
+        let attaching = cluster.sessions.attach(attach(&id, 3600));
         match while_gone(&mut nodes[0], attaching).await {
             Ok(attached) => break attached,
             Err(error) => println!("after {:?}: {error}", frozen.elapsed()),
@@ -318,7 +350,12 @@ async fn what_was_given_up_is_kept_out_although_its_connection_is_gone() {
 async fn what_is_handed_over_while_the_fence_is_raised_counts_and_ends_the_wait() {
     let mut nodes = separate_nodes(PATIENCE).await;
     let id = key_led_by(&nodes[1], "phone-");
-    let first = nodes[0].cluster.attach(attach(&id, 3600)).await.unwrap();
+    let first = nodes[0]
+        .cluster
+        .sessions
+        .attach(attach(&id, 3600))
+        .await
+        .unwrap();
     let last = inflight(9, Position::at(16, 0), QoS::AtLeastOnce, Stage::Published);
     let left = Handover {
         epoch: first.epoch,
@@ -331,7 +368,7 @@ async fn what_is_handed_over_while_the_fence_is_raised_counts_and_ends_the_wait(
     // One partition is gone, so no fence can be raised there; the previous node answers late.
     drop(nodes.pop());
     let cluster = nodes[1].cluster.clone();
-    let attaching = tokio::spawn(async move { cluster.attach(attach(&id, 3600)).await });
+    let attaching = tokio::spawn(async move { cluster.sessions.attach(attach(&id, 3600)).await });
     let asked = timeout(PATIENCE, nodes[0].superseded.recv()).await;
     let (_, _, gone) = asked.expect("asked in time").unwrap();
     sleep(CONFIRM_WITHIN * 2).await;
@@ -348,12 +385,17 @@ async fn fences_are_lowered_in_a_partition_that_was_down() {
         let mut nodes = separate_nodes(Duration::from_secs(2)).await;
         let topic = key_led_by(&nodes[2], "chat/");
         let id = key_led_by(&nodes[1], "phone-");
-        let first = nodes[0].cluster.attach(attach(&id, 3600)).await.unwrap();
+        let first = nodes[0]
+            .cluster
+            .sessions
+            .attach(attach(&id, 3600))
+            .await
+            .unwrap();
         if !is_raised_there {
             nodes[2].cluster.stop().await;
         }
         let (cluster, second) = (nodes[1].cluster.clone(), attach(&id, 3600));
-        let attaching = tokio::spawn(async move { cluster.attach(second).await });
+        let attaching = tokio::spawn(async move { cluster.sessions.attach(second).await });
         let asked = timeout(PATIENCE, nodes[0].superseded.recv()).await;
         let (_, _, gone) = asked.expect("asked in time").unwrap();
         if is_raised_there {
@@ -398,7 +440,11 @@ async fn fences_are_lowered_in_a_partition_that_was_down() {
 async fn a_packet_id_that_commits_after_a_clean_start_is_released() {
     let mut nodes = nodes(1, &[]).await;
     let (cluster, phone) = (nodes[0].cluster.clone(), client("phone"));
-    let first = cluster.attach(attach("phone", 3600)).await.unwrap();
+    let first = cluster
+        .sessions
+        .attach(attach("phone", 3600))
+        .await
+        .unwrap();
     let exactly_once = PublishHead {
         qos: QoS::ExactlyOnce,
         dedup: Some(Dedup {
@@ -408,7 +454,13 @@ async fn a_packet_id_that_commits_after_a_clean_start_is_released() {
         ..head(&phone, first.epoch)
     };
     let released = async || {
-        while !cluster.unreleased(&phone).await.unwrap().is_empty() {
+        while !cluster
+            .sessions
+            .unreleased(&phone)
+            .await
+            .unwrap()
+            .is_empty()
+        {
             sleep(Duration::from_millis(5)).await;
         }
     };
@@ -420,7 +472,7 @@ async fn a_packet_id_that_commits_after_a_clean_start_is_released() {
         ..attach("phone", 0)
     };
     let other = cluster.clone();
-    let attaching = tokio::spawn(async move { other.attach(clean_start).await });
+    let attaching = tokio::spawn(async move { other.sessions.attach(clean_start).await });
     let asked = timeout(PATIENCE, nodes[0].superseded.recv()).await;
     let (_, _, gone) = asked.expect("asked in time").unwrap();
     timeout(PATIENCE, released()).await.expect("released");
@@ -448,12 +500,17 @@ async fn who_comes_again_and_again_from_a_dead_node_gets_in_without_the_partitio
     })
     .await;
     let id = key_led_by(&nodes[1], "phone-");
-    nodes[2].cluster.attach(attach(&id, 3600)).await.unwrap();
+    nodes[2]
+        .cluster
+        .sessions
+        .attach(attach(&id, 3600))
+        .await
+        .unwrap();
     drop(nodes.pop());
     let cluster = nodes[0].cluster.clone();
     let attaching = async {
         loop {
-            let attaching = cluster.attach(attach(&id, 3600));
+            let attaching = cluster.sessions.attach(attach(&id, 3600));
             if let Ok(Ok(attached)) = timeout(Duration::from_secs(2), attaching).await {
                 return attached;
             }
@@ -472,11 +529,16 @@ async fn a_client_does_not_wait_for_a_partition_that_cannot_take_its_will_but_it
     let id = key_led_by(&nodes[1], "phone-");
     subscribe(&nodes[0], "will/#").await;
     let first = with_will(attach(&id, 3600), &topic, 0);
-    let first = nodes[0].cluster.attach(first).await.unwrap();
+    let first = nodes[0].cluster.sessions.attach(first).await.unwrap();
     nodes[2].cluster.stop().await;
     detached(&nodes[0], detach(&id, &first, false)).await;
 
-    let second = nodes[0].cluster.attach(attach(&id, 3600)).await.unwrap();
+    let second = nodes[0]
+        .cluster
+        .sessions
+        .attach(attach(&id, 3600))
+        .await
+        .unwrap();
     let phone = client(&id);
     let head = head(&phone, second.epoch);
     let online = submit(&nodes[0], &topic, "online", &head).await;
@@ -502,13 +564,16 @@ async fn who_says_goodbye_and_comes_back_at_once_has_no_last_words() {
     for round in 0..24 {
         let topic = format!("will/{round}");
         let with_will = with_will(attach("phone", 3600), &topic, 0);
-        let held = nodes[0].cluster.attach(with_will).await.unwrap();
+        let held = nodes[0].cluster.sessions.attach(with_will).await.unwrap();
         // The other node has heard of it.
-        let known = nodes[1].cluster.session(&phone).await.unwrap();
+        let known = nodes[1].cluster.inspector.session(&phone).await.unwrap();
         assert!(known.is_some_and(|it| it.attached.is_some_and(|(epoch, _)| epoch == held.epoch)));
-        nodes[0].cluster.detach(detach("phone", &held, true));
+        nodes[0]
+            .cluster
+            .sessions
+            .detach(detach("phone", &held, true));
         let cluster = nodes[1].cluster.clone();
-        let attaching = cluster.attach(attach("phone", 3600));
+        let attaching = cluster.sessions.attach(attach("phone", 3600));
         let back = while_gone(&mut nodes[0], attaching).await.unwrap();
         let online = submit(&nodes[1], &topic, "online", &head(&phone, back.epoch)).await;
         assert_committed(&online.await.unwrap());
@@ -525,19 +590,20 @@ async fn who_ends_the_session_and_comes_back_at_once_begins_anew() {
     for round in 0..24 {
         let held = nodes[0]
             .cluster
+            .sessions
             .attach(attach("phone", 3600))
             .await
             .unwrap();
         assert!(held.session.is_none(), "{round}");
         // The other node has heard of it.
-        let known = nodes[1].cluster.session(&phone).await.unwrap();
+        let known = nodes[1].cluster.inspector.session(&phone).await.unwrap();
         assert!(known.is_some_and(|it| it.attached.is_some_and(|(epoch, _)| epoch == held.epoch)));
-        nodes[0].cluster.detach(Detach {
+        nodes[0].cluster.sessions.detach(Detach {
             session_expiry_s: Some(0),
             ..detach("phone", &held, true)
         });
         let cluster = nodes[1].cluster.clone();
-        let attaching = cluster.attach(attach("phone", 3600));
+        let attaching = cluster.sessions.attach(attach("phone", 3600));
         let back = while_gone(&mut nodes[0], attaching).await.unwrap();
         assert!(back.session.is_none(), "{round}");
         let end = Detach {
@@ -558,14 +624,14 @@ async fn who_comes_back_at_once_on_a_node_without_a_replica_has_left_too() {
     for round in 0..24 {
         let topic = format!("will/{round}");
         let with_will = with_will(attach(&id, 3600), &topic, 0);
-        let held = nodes[0].cluster.attach(with_will).await.unwrap();
+        let held = nodes[0].cluster.sessions.attach(with_will).await.unwrap();
         let end = |attached| Detach {
             session_expiry_s: Some(0),
             ..detach(&id, attached, true)
         };
-        nodes[0].cluster.detach(end(&held));
+        nodes[0].cluster.sessions.detach(end(&held));
         let cluster = nodes[2].cluster.clone();
-        let attaching = cluster.attach(attach(&id, 3600));
+        let attaching = cluster.sessions.attach(attach(&id, 3600));
         let back = while_gone(&mut nodes[0], attaching).await.unwrap();
         assert!(back.session.is_none(), "{round}: its session had ended");
         let online = submit(&nodes[2], &topic, "online", &head(&client(&id), back.epoch)).await;

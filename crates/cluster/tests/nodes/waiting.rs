@@ -81,7 +81,7 @@ async fn fetch_all(cluster: &Cluster, filter: &str, bytes_max: usize) -> Vec<Str
             bytes_max,
         };
         loop {
-            let fetched = cluster.fetch(partition, &fetch).await.unwrap();
+            let fetched = cluster.queued.fetch(partition, &fetch).await.unwrap();
             let is_last = fetched.items.is_empty();
             assert!(fetched.items.is_sorted_by_key(|item| item.position));
             for item in fetched.items {
@@ -217,7 +217,7 @@ impl Session {
             owner: None,
             user_sessions_max: None,
         };
-        let attached = cluster.attach(attach).await.unwrap();
+        let attached = cluster.sessions.attach(attach).await.unwrap();
         let partitions = usize::from(cluster.partitions());
         Self {
             client,
@@ -256,7 +256,7 @@ impl Session {
             epoch: self.epoch,
             subscriptions: vec![subscription],
         };
-        assert!(cluster.commit(&self.client, record).await.unwrap());
+        assert!(cluster.sessions.commit(&self.client, record).await.unwrap());
         if self.filters.iter().all(|(known, _)| *known != filter) {
             self.filters.push((filter, positions));
         }
@@ -285,7 +285,11 @@ impl Session {
                     after: self.floors[at],
                     bytes_max: 30_000,
                 };
-                let fetched = cluster.fetch(PartitionId(partition), &fetch).await.unwrap();
+                let fetched = cluster
+                    .queued
+                    .fetch(PartitionId(partition), &fetch)
+                    .await
+                    .unwrap();
                 assert_eq!(fetched.lost, 0);
                 let count = fetched.items.len();
                 for item in fetched.items.into_iter().take(left) {
@@ -326,11 +330,15 @@ impl Session {
             joined: Vec::new(),
         };
         let partition = cluster.session_partition(&self.client);
-        cluster.report_progress(partition, record).await.unwrap();
+        cluster
+            .sessions
+            .report_progress(partition, record)
+            .await
+            .unwrap();
     }
 
     fn end(&self, cluster: &Cluster) {
-        cluster.detach(Detach {
+        cluster.sessions.detach(Detach {
             client: self.client.clone(),
             epoch: self.epoch,
             close_kind: magpie_state::CloseKind::Clean,
@@ -348,7 +356,7 @@ async fn applied(cluster: &Cluster, partition: PartitionId) -> Position {
         after: Position::START,
         bytes_max: 0,
     };
-    cluster.fetch(partition, &fetch).await.unwrap().upto
+    cluster.queued.fetch(partition, &fetch).await.unwrap().upto
 }
 
 /// Trims and purges as fast as it can.

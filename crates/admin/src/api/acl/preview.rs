@@ -140,6 +140,7 @@ async fn show(
     for rule in add.iter().cloned() {
         state
             .formed_cluster()?
+            .access
             .check_format(Change::AddRule { rule })?;
     }
     let changes = PreviewQuery { add, remove };

@@ -45,7 +45,8 @@ pub(super) async fn of_user(
     );
     let after = page.after.unwrap_or_default();
     let (_, found) = cluster
-        .memberships_of_user(&user, &after, limit as u32 + 1)
+        .memberships
+        .of_user(&user, &after, limit as u32 + 1)
         .await?;
     Ok(Json(MembershipList::new(cluster, &found, limit, |it| {
         &it.filter
@@ -62,7 +63,8 @@ pub(super) async fn of_filter(
         params.after.unwrap_or_default(),
     );
     let found = cluster
-        .memberships_of_filter(&filter, &after, limit as u32 + 1)
+        .memberships
+        .of_filter(&filter, &after, limit as u32 + 1)
         .await?;
     Ok(Json(MembershipList::new(cluster, &found, limit, |it| {
         &it.user

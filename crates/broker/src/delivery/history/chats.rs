@@ -160,6 +160,7 @@ impl Reader {
         if let Some(read) = read
             && !self
                 .cluster
+                .subscriptions
                 .has_committed(partition, read)
                 .await
                 .map_err(unavailable)?
@@ -175,7 +176,8 @@ impl Reader {
         }
         let marked = self
             .cluster
-            .mark_chat(Mark {
+            .memberships
+            .mark(Mark {
                 user,
                 chat,
                 by,
@@ -197,7 +199,7 @@ impl Reader {
         self.require_chats()?;
         let after = query.after.as_deref().map(parse_cursor).transpose()?;
         let limit = query.limit.unwrap_or(LIMIT_MAX).clamp(1, LIMIT_MAX) as usize;
-        let memberships = self.cluster.memberships_of_user(user, "", u32::MAX).await;
+        let memberships = self.cluster.memberships.of_user(user, "", u32::MAX).await;
         let (_, memberships) = memberships.map_err(unavailable)?;
         let rows = memberships
             .iter()
@@ -255,7 +257,11 @@ impl Reader {
         after: &str,
     ) -> Result<Readers, Failure> {
         self.require_chats()?;
-        let own = self.cluster.membership(user, chat.as_str()).await;
+        let own = self
+            .cluster
+            .memberships
+            .of_user_and_filter(user, chat.as_str())
+            .await;
         if !own
             .map_err(unavailable)?
             .ok_or_else(no_member)?
@@ -273,7 +279,8 @@ impl Reader {
         );
         let members = self
             .cluster
-            .memberships_of_filter(&filter, after, READERS_MAX)
+            .memberships
+            .of_filter(&filter, after, READERS_MAX)
             .await;
         let members = members.map_err(unavailable)?;
         let showing = members.iter().filter(|it| it.options.receipts);
@@ -289,13 +296,13 @@ impl Reader {
     }
 
     fn require_chats(&self) -> Result<(), Failure> {
-        if !self.cluster.has_chats() {
+        if !self.cluster.memberships.has_chats() {
             return Err(Failure::new(
                 Code::NotEnabled,
                 "chats are not enabled: set cluster.chats on all nodes",
             ));
         }
-        let allowed = self.cluster.require_chats();
+        let allowed = self.cluster.memberships.require_chats();
         allowed.map_err(|error| Failure::new(Code::NotEnabled, error.to_string()))
     }
 

@@ -114,7 +114,7 @@ async fn read_with_rules(
 ) -> Result<(HistoryPage, Vec<HistoryRule>), Error> {
     for _ in 0..RULES_READS_MAX {
         let page = read_one(cluster, part.cursor.partition, selection.clone()).await?;
-        let mut rules = cluster.history_rules();
+        let mut rules = cluster.history.rules();
         rules.retain(|it| part.rules.contains(&it.id));
         if rules.iter().all(|it| range_of(it, &page).is_some()) {
             return Ok((page, rules));
@@ -212,7 +212,7 @@ pub(super) async fn read_one(
     selection: HistorySelection,
 ) -> Result<HistoryPage, Error> {
     let selections = [selection];
-    let mut pages = cluster.read_history(partition, &selections).await?;
+    let mut pages = cluster.history.read(partition, &selections).await?;
     pages
         .pop()
         .ok_or(Error::NotProposed("a replica returned no page of history"))

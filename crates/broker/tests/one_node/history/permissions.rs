@@ -124,7 +124,8 @@ async fn a_membership_grants_history_from_the_join_or_all_or_none() {
             }),
         };
         node.cluster
-            .change_memberships(&[change], Duration::from_secs(60))
+            .memberships
+            .change(&[change], Duration::from_secs(60))
             .await
             .unwrap();
     };

@@ -40,18 +40,18 @@ async fn set_rule(node: &TestNode, filter: &str, bytes_max: u64, now_ms: u64) {
         now_ms,
         edit_within_s: 0,
     };
-    node.cluster.change_history(change).await.unwrap();
+    node.cluster.history.change(change).await.unwrap();
 }
 
 /// Has the budget of `filter` drop all messages of `topic` so far.
 async fn drop_history(node: &TestNode, filter: &str, topic: &'static str) {
     set_rule(node, filter, 4096, wall_ms()).await;
-    let flushed = node.cluster.flush_erasures(Duration::from_secs(60)).await;
+    let flushed = node.cluster.erasures.flush(Duration::from_secs(60)).await;
     assert!(flushed.unwrap().is_empty());
     let partition = node.cluster.partition_of(&TopicName::from_static(topic));
     let selections = [HistorySelection::new(TopicFilter::from_static(topic), 1)];
     for _ in 0..3000 {
-        let pages = node.cluster.read_history(partition, &selections).await;
+        let pages = node.cluster.history.read(partition, &selections).await;
         if pages.unwrap()[0].messages.is_empty() {
             return set_rule(node, filter, 1 << 30, wall_ms()).await;
         }
@@ -74,7 +74,8 @@ async fn set_membership(node: &TestNode, filter: &str, history: VisibleHistory) 
     let changes = [change];
     let changed = node
         .cluster
-        .change_memberships(&changes, Duration::from_secs(60));
+        .memberships
+        .change(&changes, Duration::from_secs(60));
     changed.await.unwrap();
 }
 

@@ -34,7 +34,7 @@ fn check_in(
     caught_up: &[u64],
     expected: Option<[&[u64]; 2]>,
 ) {
-    let now = Members {
+    let now = magpie_raft::Members {
         voters: ids(voters),
         learners: ids(learners),
         is_joint: false,

@@ -18,7 +18,7 @@ fn copies(numbers: &[u64]) -> Nodes {
 
 /// Waits until a node reports exactly these nodes as copies.
 fn reports(nodes: &Nodes, number: u64, expected: &[&str]) {
-    let found = || nodes.node(number).control.status().foreign_seeds;
+    let found = || nodes.node(number).plane.status().foreign_seeds;
     eventually(found, || {
         let mut names: Vec<_> = found()
             .into_iter()
@@ -51,7 +51,7 @@ fn copies_that_are_seeds_of_each_other_are_not_ready() {
     nodes.start(3);
     nodes.all_ready();
     nodes.know(&nodes.ids());
-    let status = || nodes.node(1).control.status();
+    let status = || nodes.node(1).plane.status();
     let is_well = || status().foreign_seeds.is_empty() && status().under_replicated.is_empty();
     eventually(status, || is_well().then_some(()));
 }
@@ -91,9 +91,9 @@ fn a_copy_is_not_taken_for_a_member_that_has_moved() {
     nodes.all_ready();
     let member = nodes.node(1).id();
     nodes.kill(1);
-    let (node, control) = (nodes.node(3), &nodes.node(3).control);
+    let (node, control) = (nodes.node(3), &nodes.node(3).plane);
     nodes.not_ready(3, "nor did node-1");
-    assert_eq!(node.block_on(control.find(member)), None);
+    assert_eq!(node.block_on(control.members.find(member)), None);
 }
 
 #[test]

@@ -34,10 +34,15 @@ fn a_founder_starts_its_control_group_although_the_call_was_cancelled() {
             replication_factor: 1,
             direct_filters: Vec::new(),
         },
-        members: vec![node.control.member()],
+        members: vec![node.plane.node.member()],
         version: Version::NEWEST,
     };
-    let cancelled = node.block_on(async { node.control.take_on_founding(founding).now_or_never() });
+    let cancelled = node.block_on(async {
+        node.plane
+            .formation
+            .take_on_founding(founding)
+            .now_or_never()
+    });
     assert_eq!(cancelled, None);
     eventually(|| node.why_not(), || node.groups.control().map(drop));
 }
@@ -162,9 +167,9 @@ fn only_a_cluster_of_one_stops_for_a_seed_of_another_cluster() {
     let (larger, stray) = (nodes.running.remove(&1).unwrap(), nodes.address(3));
     let reports = |seeds: &[&str]| {
         eventually(
-            || larger.control.status(),
+            || larger.plane.status(),
             || {
-                let found = larger.control.status().foreign_seeds;
+                let found = larger.plane.status().foreign_seeds;
                 let is_reported = found.iter().map(|it| &it.seed).eq(seeds);
                 (is_reported && larger.is_ready()).then_some(())
             },
@@ -189,7 +194,7 @@ fn a_node_with_a_cluster_id_joins_only_that_cluster() {
     nodes.start(1);
     nodes.start(2);
     nodes.all_ready();
-    let id_of = |nodes: &Nodes, number| nodes.node(number).control.status().cluster_id;
+    let id_of = |nodes: &Nodes, number| nodes.node(number).plane.status().cluster_id;
     nodes.cluster_id = id_of(&nodes, 2);
     nodes.set_seeds(&[1]);
     nodes.start(3);

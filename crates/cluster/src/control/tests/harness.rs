@@ -5,21 +5,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use magpie_raft::{Members, Registry};
+use magpie_raft::Members;
 use magpie_rpc::{Channels, Directory, Guard, Identity, Secret};
 use magpie_state::control::{ControlState, MemberState};
-use magpie_state::{NodeId, PartitionId, Version};
+use magpie_state::{NodeId, NodeIncarnation, PartitionId, Version};
 use magpie_storage::{DataDir, Log, Options, PayloadDir, RealDisk, SledStore};
 use magpie_tests::{free_ports, scratch_dir};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
 
 use crate::control::identity_file::IdentityFile;
 use crate::control::{ControlParts, ControlPlane};
 use crate::interface::status::fatal_switch::FatalSwitch;
+use crate::partitions::Partitions;
 use crate::partitions::groups::Groups;
 use crate::partitions::leaders::Leaders;
 use crate::{Config, Event, Fatal, Readiness, StartError};
@@ -29,7 +28,7 @@ pub(super) const SOON: Duration = Duration::from_secs(120);
 
 /// One running node.
 pub(super) struct Node {
-    pub(super) control: ControlPlane,
+    pub(super) plane: ControlPlane,
     pub(super) groups: Groups,
     pub(super) leaders: Leaders,
     pub(super) fatal: FatalSwitch,
@@ -41,22 +40,22 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) fn id(&self) -> NodeId {
-        self.control.node()
+        self.plane.node.id()
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        *self.control.readiness().borrow() == Readiness::Ready
+        *self.plane.health.readiness().borrow() == Readiness::Ready
     }
 
     pub(super) fn why_not(&self) -> String {
-        match &*self.control.readiness().borrow() {
+        match &*self.plane.health.readiness().borrow() {
             Readiness::Ready => String::from("ready"),
             Readiness::NotReady(why) => why.clone(),
         }
     }
 
     pub(super) fn state<R>(&self, read: impl FnOnce(&ControlState) -> R) -> R {
-        self.control.state(read)
+        self.plane.control.state(read)
     }
 
     pub(super) fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
@@ -193,34 +192,30 @@ impl Nodes {
             identity_file.incarnation(),
             Secret::new(b"secret"),
         );
-        let registry = Registry::default();
         let guard = Guard::new(Arc::clone(&identity));
-        let (groups, leaders) = (Groups::default(), Leaders::default());
+        let local = NodeIncarnation {
+            node: identity.node,
+            incarnation: identity.incarnation,
+        };
+        let channels = Channels::new(Arc::clone(&identity), Directory::default());
+        let partitions = Partitions::new(local, Arc::clone(&config), channels);
+        let (groups, leaders) = (partitions.groups.clone(), partitions.leaders.clone());
         let fatal = FatalSwitch::default();
         let (events, received) = mpsc::channel(16);
         let parts = ControlParts {
-            config: Arc::clone(&config),
+            partitions,
             identity_file: identity_file.clone(),
-            channels: Channels::new(Arc::clone(&identity), Directory::default()),
             identity,
-            guard: guard.clone(),
-            registry: registry.clone(),
+            guard,
             log: log.clone(),
             stores,
-            groups: groups.clone(),
-            leaders: leaders.clone(),
             feed_of: Arc::new(|_| (Arc::new(()), Arc::new(u64::MAX.into()))),
             events,
             fatal: fatal.clone(),
-            stop: CancellationToken::new(),
         };
         let control = runtime.block_on(async {
-            let control = ControlPlane::start(parts).await?;
+            let (control, services) = ControlPlane::start(parts).await?;
             let listener = TcpListener::bind(&config.cluster_advertise).await.unwrap();
-            let (formation, members) = control.services();
-            let services = Routes::new(registry.service(&guard))
-                .add_service(formation)
-                .add_service(members);
             magpie_task::spawn(magpie_rpc::serve(
                 listener.into(),
                 None,
@@ -230,7 +225,7 @@ impl Nodes {
             Ok::<_, StartError>(control)
         })?;
         let node = Node {
-            control,
+            plane: control,
             groups,
             leaders,
             fatal,
@@ -251,7 +246,7 @@ impl Nodes {
     /// Ends a node as a crash of its process would.
     pub(super) fn kill(&mut self, number: u64) {
         let node = self.running.remove(&number).unwrap();
-        drop((node.control, node.groups, node.identity_file));
+        drop((node.plane, node.groups, node.identity_file));
         node.runtime.shutdown_timeout(SOON);
         node.log.close();
     }
@@ -316,7 +311,7 @@ impl Nodes {
     pub(super) fn replicated_on(&self, nodes: &BTreeSet<NodeId>) {
         let members = || {
             let all = self.running.values();
-            all.map(|node| (node.id(), node.control.status().groups))
+            all.map(|node| (node.id(), node.plane.status().groups))
                 .collect::<Vec<_>>()
         };
         eventually(members, || {

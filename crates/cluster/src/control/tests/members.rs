@@ -71,7 +71,7 @@ fn zones_move_replicas_only_after_the_upgrade_to_format_4() {
     }
     nodes.all_ready();
     let loads = |nodes: &Nodes| [1, 2, 3, 4].map(|it| nodes.node(it).groups.partitions().len());
-    let zone_a = |nodes: &Nodes| nodes.node(3).control.status().zones.remove(0);
+    let zone_a = |nodes: &Nodes| nodes.node(3).plane.status().zones.remove(0);
     let reach = |nodes: &Nodes, expected: [usize; 4], stopped: usize| {
         eventually(
             || (loads(nodes), zone_a(nodes)),
@@ -91,10 +91,10 @@ fn zones_move_replicas_only_after_the_upgrade_to_format_4() {
     nodes.all_ready();
     let asked = nodes.node(3);
     eventually(
-        || asked.control.upgrade_status(),
+        || asked.plane.formats.upgrade_status(),
         || {
-            let _ = asked.block_on(asked.control.upgrade());
-            asked.control.allows(Version::FOURTH).then_some(())
+            let _ = asked.block_on(asked.plane.formats.upgrade());
+            asked.plane.control.allows(Version::FOURTH).then_some(())
         },
     );
     reach(&nodes, [2, 2, 4, 4], 0);
@@ -143,7 +143,7 @@ fn leaderships_spread_and_are_handed_over() {
     );
     let leader = nodes.control_leader();
     let node = nodes.node(leader);
-    node.block_on(node.control.hand_over(Duration::from_secs(10)));
+    node.block_on(node.plane.health.hand_over(Duration::from_secs(10)));
     assert_eq!(led(leader), 0);
     assert!(!node.groups.control().unwrap().is_leader());
     assert!(node.why_not().contains("stop") || !node.is_ready());
@@ -154,7 +154,7 @@ fn a_member_that_is_down_is_removed() {
     let mut nodes = Nodes::three();
     let gone = nodes.node(3).id();
     let asked = nodes.node(1);
-    let refused = || asked.block_on(asked.control.remove_member(gone, false));
+    let refused = || asked.block_on(asked.plane.removal.remove_member(gone, false));
     // There may be no leader for a moment.
     eventually(refused, || {
         matches!(refused(), Err(Error::Refused(_))).then_some(())
@@ -163,9 +163,9 @@ fn a_member_that_is_down_is_removed() {
     let asked = nodes.node(1);
     let last = std::cell::RefCell::new(None);
     eventually(
-        || format!("{:?} {:?}", last.borrow(), asked.control.status()),
+        || format!("{:?} {:?}", last.borrow(), asked.plane.status()),
         || {
-            let outcome = asked.block_on(asked.control.remove_member(gone, false));
+            let outcome = asked.block_on(asked.plane.removal.remove_member(gone, false));
             let is_done = outcome.is_ok();
             *last.borrow_mut() = Some(outcome);
             is_done.then_some(())
@@ -205,7 +205,7 @@ fn nothing_is_removed_while_a_partition_lacks_its_majority() {
     let last = std::cell::RefCell::new(None);
     let remove = |nodes: &Nodes| {
         let asked = nodes.running.values().next().unwrap();
-        let outcome = asked.block_on(asked.control.remove_member(lost[0], false));
+        let outcome = asked.block_on(asked.plane.removal.remove_member(lost[0], false));
         *last.borrow_mut() = Some(format!("{outcome:?}"));
         outcome
     };
@@ -225,20 +225,20 @@ fn partitions_are_under_replicated_while_a_member_lacks_its_replicas() {
     nodes.start(1);
     nodes.all_ready();
     let cluster_addr = nodes.address(2);
-    let (node, control) = (nodes.node(1), &nodes.node(1).control);
+    let (node, control) = (nodes.node(1), &nodes.node(1).plane);
     assert!(control.status().under_replicated.is_empty());
     // This member stops right after its join.
     let join = ControlCommand::Join {
         member: Member {
             id: NodeId(2),
             cluster_addr,
-            ..control.member()
+            ..control.node.member()
         },
         replaces: None,
         newest: Version::NEWEST,
     };
-    let (index, _) = node.block_on(control.propose(join)).unwrap();
-    node.block_on(control.wait_applied(index));
+    let (index, _) = node.block_on(control.control.propose(join)).unwrap();
+    node.block_on(control.control.wait_applied(index));
     let all = Vec::from_iter(0..PARTITIONS);
     assert_eq!(control.status().under_replicated, all);
 }

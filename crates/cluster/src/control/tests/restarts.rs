@@ -9,7 +9,7 @@ use magpie_state::{Incarnation, NodeId, NodeIncarnation};
 use super::harness::{Nodes, eventually};
 use crate::control::proto::formation_client::FormationClient;
 use crate::control::proto::membership_client::MembershipClient;
-use crate::control::service::to_json;
+use crate::control::proto::to_json;
 use crate::control::{ControlPlane, proto};
 use crate::{Event, Fatal, StartError};
 
@@ -52,7 +52,7 @@ fn all_nodes_come_back_under_other_addresses() {
         for number in numbers {
             let (id, address) = (nodes.node(number).id(), nodes.address(number));
             for other in nodes.running.values().filter(|other| other.id() != id) {
-                let found = other.block_on(other.control.find(id));
+                let found = other.block_on(other.plane.members.find(id));
                 assert_eq!(found.as_deref(), Some(address.as_str()));
                 let announced = other.state(|state| state.members()[&id].cluster_addr.clone());
                 assert_eq!(announced, address);
@@ -92,7 +92,7 @@ fn a_member_has_time_to_come_back_before_its_address_is_given_away() {
     };
     let refused = nodes
         .node(1)
-        .block_on(join(&nodes.node(1).control, &newcomer));
+        .block_on(join(&nodes.node(1).plane, &newcomer));
     assert!(refused.contains("given time"), "{refused}");
     nodes.move_on(&[3]);
     nodes.start(3);
@@ -104,7 +104,7 @@ fn a_member_has_time_to_come_back_before_its_address_is_given_away() {
 async fn join(asked: &ControlPlane, newcomer: &Member) -> String {
     let identity = Identity::new(newcomer.id, newcomer.incarnation, Secret::new(b"secret"));
     let channel =
-        Channels::new(identity, Directory::default()).stranger(&asked.member().cluster_addr);
+        Channels::new(identity, Directory::default()).stranger(&asked.node.member().cluster_addr);
     let request = proto::JoinRequest {
         member: to_json(newcomer).into(),
     };
@@ -117,7 +117,7 @@ async fn join(asked: &ControlPlane, newcomer: &Member) -> String {
 fn a_node_that_lives_is_dialled_at_once() {
     let nodes = Nodes::three();
     let (caller, callee) = (nodes.node(1), nodes.node(2).id());
-    let channels = &caller.control.inner.channels;
+    let channels = &caller.plane.node.channels;
     // Nothing else uses this channel here.
     let length = Duration::from_secs(3600);
     caller.block_on(async { channels.pause(callee, Purpose::Snapshot, length) });
@@ -158,7 +158,7 @@ fn a_node_without_quorum_is_not_ready_and_heals() {
 fn a_silent_member_is_declared_down_and_comes_back_with_a_new_life() {
     let mut nodes = Nodes::three();
     let silent = nodes.control_leader();
-    let id = nodes.node(silent).control.local();
+    let id = nodes.node(silent).plane.node.local();
     nodes.kill(silent);
     let others: Vec<u64> = nodes.running.keys().copied().collect();
     for other in &others {
@@ -172,11 +172,11 @@ fn a_silent_member_is_declared_down_and_comes_back_with_a_new_life() {
             },
         );
     }
-    assert!(!nodes.node(others[0]).control.is_reachable(id));
+    assert!(!nodes.node(others[0]).plane.members.is_reachable(id));
     nodes.start(silent);
     nodes.all_ready();
     nodes.know(&nodes.ids());
-    let new = nodes.node(silent).control.local();
+    let new = nodes.node(silent).plane.node.local();
     assert!(
         nodes
             .node(others[0])
@@ -205,7 +205,7 @@ fn a_restored_directory_is_fenced() {
 fn a_wiped_node_takes_the_place_of_its_former_self() {
     let mut nodes = Nodes::three();
     let former = nodes.node(2).id();
-    let former_id = nodes.node(2).control.local();
+    let former_id = nodes.node(2).plane.node.local();
     nodes.wipe(2);
     nodes.start(2);
     nodes.all_ready();
@@ -252,12 +252,12 @@ fn a_member_is_not_replaced_while_a_partition_needs_its_replica() {
 #[test]
 fn a_life_declared_down_while_it_goes_on_stops() {
     let nodes = Nodes::three();
-    let victim = nodes.node(2).control.local();
+    let victim = nodes.node(2).plane.node.local();
     let NodeIncarnation { node, incarnation } = victim;
     let down = magpie_state::control::ControlCommand::MarkDown { node, incarnation };
     let asked = nodes.node(1);
-    let (index, _) = asked.block_on(asked.control.propose(down)).unwrap();
-    asked.block_on(asked.control.wait_applied(index));
+    let (index, _) = asked.block_on(asked.plane.control.propose(down)).unwrap();
+    asked.block_on(asked.plane.control.wait_applied(index));
     assert!(matches!(nodes.node(2).fatal(), Fatal::Down(_)));
     let state = asked.state(|state| state.members()[&node].state);
     assert_eq!(state, MemberState::Down);

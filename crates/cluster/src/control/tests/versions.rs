@@ -25,14 +25,18 @@ impl Nodes {
     fn all_write(&self, version: Version) {
         let status = || {
             let all = self.running.values();
-            let status =
-                all.map(|node| (node.control.upgrade_status(), node.identity_file.format()));
+            let status = all.map(|node| {
+                (
+                    node.plane.formats.upgrade_status(),
+                    node.identity_file.format(),
+                )
+            });
             status.collect::<Vec<_>>()
         };
         eventually(status, || {
             let mut all = self.running.values();
             let is_there = all.all(|node| {
-                let allows = |version| node.control.allows(version);
+                let allows = |version| node.plane.control.allows(version);
                 let mut partitions = (0..PARTITIONS).map(PartitionId);
                 allows(version)
                     && !allows(Version(version.0 + 1))
@@ -50,7 +54,7 @@ impl Nodes {
 
     fn upgrade(&self, through: u64) -> Result<crate::Upgrade, Error> {
         let node = self.node(through);
-        node.block_on(node.control.upgrade())
+        node.block_on(node.plane.formats.upgrade())
     }
 }
 
@@ -79,7 +83,7 @@ fn a_cluster_is_upgraded_node_by_node_and_then_raised() {
     let status = eventually(
         || "node 3 is not down",
         || {
-            let status = nodes.node(1).control.upgrade_status();
+            let status = nodes.node(1).plane.formats.upgrade_status();
             let mut waits_for = status.waits_for.iter();
             let is_named = waits_for.any(|it| it.name == "node-3" && it.why.contains("is down"));
             is_named.then_some(status)
@@ -140,7 +144,7 @@ fn a_prepared_raise_waits_for_all_and_can_be_taken_back() {
     nodes.kill(3);
     let node = nodes.node(1);
     let prepare = magpie_state::control::ControlCommand::PrepareRaise(raise);
-    node.block_on(node.control.propose(prepare)).unwrap();
+    node.block_on(node.plane.control.propose(prepare)).unwrap();
     let formats = |nodes: &Nodes| {
         let all = nodes.running.values();
         all.map(|node| node.identity_file.format())
@@ -153,9 +157,9 @@ fn a_prepared_raise_waits_for_all_and_can_be_taken_back() {
         );
     };
     wait_for(&nodes, NEXT);
-    let status = nodes.node(2).control.upgrade_status();
+    let status = nodes.node(2).plane.formats.upgrade_status();
     assert!(status.prepared && status.format == OLD.0, "{status:?}");
-    assert!(!nodes.node(1).control.allows(NEXT));
+    assert!(!nodes.node(1).plane.control.allows(NEXT));
     let down = |nodes: &Nodes| {
         nodes.node(1).state(|state| {
             let mut members = state.members().values();
@@ -165,7 +169,7 @@ fn a_prepared_raise_waits_for_all_and_can_be_taken_back() {
     eventually(|| "node 3 is not down", || down(&nodes).then_some(()));
 
     let node = nodes.node(2);
-    let status = node.block_on(node.control.cancel_upgrade()).unwrap();
+    let status = node.block_on(node.plane.formats.cancel_upgrade()).unwrap();
     assert!(!status.prepared);
     wait_for(&nodes, OLD);
     // So the old binary starts again, and meets what it passes over or knows.

@@ -32,7 +32,7 @@ async fn log_of(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn control_commands_that_are_too_new_are_refused() {
     let nodes = nodes_with(1, |config| config.newest = Version::FOURTH).await;
-    let control = &nodes[0].cluster.inner.control;
+    let control = &nodes[0].cluster.control;
     let add = |who| {
         let (effect, action, pattern) = (Effect::Allow, Action::History, "a".try_into().unwrap());
         let rule = Rule {
@@ -52,7 +52,7 @@ async fn control_commands_that_are_too_new_are_refused() {
     assert_eq!((&*unmet.to_string(), unmet.field), (why, Some("prefix")));
     // The leader may only lag behind the node that has forwarded it, so it gives no answer, and that node retries.
     assert!(control.propose_here(new.encode()).await.answer.is_empty());
-    let groups = &control.inner.groups;
+    let groups = &nodes[0].cluster.partitions.groups;
     let log = log_of(groups, groups.control().unwrap(), old.encode()).await;
     assert!(log.contains(&old.encode()) && !log.contains(&new.encode()));
 }
@@ -61,8 +61,8 @@ async fn control_commands_that_are_too_new_are_refused() {
 async fn partition_commands_and_records_that_are_too_new_are_refused() {
     let nodes = nodes_with(1, |config| config.newest = Version::THIRD).await;
     let cluster = &nodes[0].cluster;
-    let stream = cluster.stream(PartitionId(0));
-    let group = cluster.inner.groups.partition(PartitionId(0)).unwrap();
+    let stream = cluster.partitions.stream(PartitionId(0));
+    let group = cluster.partitions.groups.partition(PartitionId(0)).unwrap();
     let raise = |to| PartitionCommand::RaiseVersion { to }.encode();
     let expire = PartitionCommand::ExpireRetained { now_ms: 1 }.encode();
     for command in [expire, raise(Version::FOURTH)] {
@@ -79,7 +79,7 @@ async fn partition_commands_and_records_that_are_too_new_are_refused() {
         assert_eq!(done == Ok(Done::NotProposed), sender.is_some());
     }
     let mut records = Vec::new();
-    for entry in log_of(&cluster.inner.groups, &group, raise(Version::THIRD)).await {
+    for entry in log_of(&cluster.partitions.groups, &group, raise(Version::THIRD)).await {
         match PartitionCommand::decode(&entry).unwrap() {
             PartitionCommand::Append(batch) => {
                 records.extend(batch.records().map(|it| it.version()))
@@ -90,7 +90,7 @@ async fn partition_commands_and_records_that_are_too_new_are_refused() {
     assert_eq!(records, [Version::FIRST]);
 
     // A leader whose control state lags still accepts what its partition has. Any control command ends the lag, and the attempt with it.
-    let format = cluster.inner.control.format();
+    let format = cluster.control.format();
     while format.get() != Version::FIRST {
         format.set(Version::FIRST);
         group.propose(raise(Version::THIRD)).await.unwrap();

@@ -48,7 +48,7 @@ async fn the_task_of_a_leader_ends_with_its_replica_and_at_stop() {
     let node = crate::node::nodes_with(1, |it| it.partitions = 1)
         .await
         .remove(0);
-    let groups = &node.cluster.inner.groups;
+    let groups = &node.cluster.partitions.groups;
     let lead = async |stop| {
         let (started, mut tasks) = mpsc::channel(1);
         groups.lead(&stop, started, |started, _, _| report(started));
@@ -68,7 +68,7 @@ async fn the_task_of_a_leader_ends_with_its_replica_and_at_stop() {
 
 /// Puts a blank replica in the place of the one that a node has. No leader finds it, so it stays blank.
 async fn make_blank(node: &Node, partition: PartitionId) -> tempfile::TempDir {
-    let inner = &node.cluster.inner;
+    let inner = &node.cluster;
     let disk = tempfile::tempdir().unwrap();
     let (log, _) = Log::open(disk.path(), Options::default(), RealDisk).unwrap();
     let blank = GroupParts {
@@ -79,7 +79,7 @@ async fn make_blank(node: &Node, partition: PartitionId) -> tempfile::TempDir {
             rows: Arc::new(MemoryStore::default()),
             payloads: PayloadDir::new(disk.path().join("payloads"), RealDisk),
         },
-        channels: inner.channels.clone(),
+        channels: inner.partitions.channels.clone(),
         registry: Registry::default(),
         config: Config::default(),
         format: inner.control.format().clone(),
@@ -87,9 +87,12 @@ async fn make_blank(node: &Node, partition: PartitionId) -> tempfile::TempDir {
         hold: Arc::new(u64::MAX.into()),
     };
     let (blank, access) = RaftGroup::start(blank).await.unwrap();
-    let replaced = inner.groups.partition(partition).unwrap();
+    let replaced = inner.partitions.groups.partition(partition).unwrap();
     let history = magpie_history::StoreFiles::open("absent".into()).unwrap();
-    inner.groups.insert(partition, blank, access, history);
+    inner
+        .partitions
+        .groups
+        .insert(partition, blank, access, history);
     replaced.stop().await;
     disk
 }
@@ -100,7 +103,7 @@ async fn clients_of_a_node_with_a_blank_replica_are_served_by_the_leader() {
     let topic = TopicName::from_static("jobs/1");
     let partition = nodes[0].cluster.partition_of(&topic);
     for node in &nodes {
-        let caught_up = node.cluster.inner.groups.has_current(partition);
+        let caught_up = node.cluster.partitions.groups.has_current(partition);
         timeout(PATIENCE, caught_up).await.unwrap();
     }
     let follower = nodes.iter().position(|node| !node.leads(partition));
@@ -112,7 +115,8 @@ async fn clients_of_a_node_with_a_blank_replica_are_served_by_the_leader() {
     let qos = QoS::AtLeastOnce;
     let joined = reader
         .cluster
-        .join_share(&workers, ShareMember(1), qos, None, false);
+        .shares
+        .join(&workers, ShareMember(1), qos, None, false);
     timeout(PATIENCE, joined).await.unwrap().unwrap();
     let expected = ["a", "b", "c"];
     for payload in expected {
@@ -125,7 +129,12 @@ async fn clients_of_a_node_with_a_blank_replica_are_served_by_the_leader() {
         after: Position::START,
         bytes_max: 1 << 20,
     };
-    let fetched = reader.cluster.fetch(partition, &fetch).await.unwrap();
+    let fetched = reader
+        .cluster
+        .queued
+        .fetch(partition, &fetch)
+        .await
+        .unwrap();
     assert_eq!(fetched.items.len(), expected.len());
 
     let client = (0..)
@@ -134,20 +143,28 @@ async fn clients_of_a_node_with_a_blank_replica_are_served_by_the_leader() {
         .unwrap();
     nodes[0]
         .cluster
+        .sessions
         .attach(attach(&client.0, 3600))
         .await
         .unwrap();
-    let sessions = reader.cluster.sessions(None, 10).await.unwrap();
+    let sessions = reader.cluster.inspector.sessions(None, 10).await.unwrap();
     assert_eq!(sessions[0].client, client);
     // As whoever asks for no position in particular.
-    let takeover = &reader.cluster.parts().takeover;
+    let takeover = &reader.cluster.sessions.takeover;
     assert!(takeover.look_up(&client, 0).await.unwrap().is_some());
 
     let assigned = timeout(PATIENCE, reader.assigned.recv()).await;
     let (_, assigned) = assigned.expect("dealt in time").unwrap();
     assert_eq!(assigned.message.unwrap().message.payload, expected[0]);
 
-    assert!(reader.cluster.inner.groups.current(partition).is_none());
+    assert!(
+        reader
+            .cluster
+            .partitions
+            .groups
+            .current(partition)
+            .is_none()
+    );
     for node in nodes.iter().chain([&reader]) {
         node.cluster.stop().await;
     }

@@ -9,19 +9,19 @@ use magpie_codec::QoS;
 use magpie_state::Publish;
 use tokio::sync::oneshot;
 
-use super::OutboxParts;
+use crate::direct::forwarder::Forwarder;
 use crate::{Direct, Event, ShareTarget};
+use tokio::sync::mpsc;
 
 /// Sends each QoS 0 message among `messages`, which the target has just committed, to one member of each matching share group.
-pub(crate) async fn hand_over(parts: &OutboxParts, messages: &[Publish]) {
-    let OutboxParts {
-        forwarder,
-        events,
-        groups,
-        ..
-    } = parts;
+pub(crate) async fn hand_over(
+    forwarder: &Forwarder,
+    events: &mpsc::Sender<Event>,
+    messages: &[Publish],
+) {
     let at_most_once = messages.iter().filter(|it| it.qos == QoS::AtMostOnce);
-    (groups.sink_skips()).count(&at_most_once.clone().map(|it| &it.message.topic));
+    (forwarder.partitions.groups.sink_skips())
+        .count(&at_most_once.clone().map(|it| &it.message.topic));
     let (mut here, mut elsewhere) = (Vec::new(), Vec::new());
     for publish in at_most_once {
         let shares = forwarder.choose_shares(&publish.message.topic);
@@ -31,7 +31,7 @@ pub(crate) async fn hand_over(parts: &OutboxParts, messages: &[Publish]) {
         elsewhere.extend(direct(publish, others));
     }
     if !elsewhere.is_empty() {
-        forwarder.forward(elsewhere, None);
+        forwarder.send(elsewhere, None);
     }
     if !here.is_empty() {
         // Do not wait for the messages to reach the mailboxes.

@@ -10,10 +10,10 @@ use magpie_state::{Basis, ClientId, PartitionId, Position};
 use tonic::Status;
 
 use super::round::Summary;
+use crate::partitions::Partitions;
 use crate::partitions::groups::Groups;
 use crate::partitions::query::{partition_id, replica, unavailable};
 use crate::proto;
-use crate::share::ShareParts;
 
 /// The most messages in one query, and the size of their names at which it ends.
 const MESSAGES_MAX: Size<usize> = Size::new(1024, "push step", 1);
@@ -108,7 +108,7 @@ fn may_read(policy: &Policy, recipient: &proto::Recipient, now_ms: u64) -> bool 
 /// Reads the next page for `summaries`, from the client after `after`. Returns `None` if the query must be repeated: a partition did not
 /// respond, or the caller `may_wait` and a partition expects a progress report.
 pub(super) async fn ask(
-    parts: &ShareParts,
+    partitions: &Partitions,
     partition: PartitionId,
     summaries: &[Summary],
     after: &str,
@@ -137,14 +137,14 @@ pub(super) async fn ask(
             break;
         }
     }
-    let asking = parts.control.asking();
-    let replies = (0..parts.partitions).map(|sessions| {
+    let asking = partitions.asking();
+    let replies = (0..partitions.count()).map(|sessions| {
         let request = proto::RecipientsRequest {
             sessions: u32::from(sessions),
             partition: u32::from(partition.0),
             messages: messages.clone(),
             after: after.to_owned(),
-            bytes_max: (PAGE_BYTES / u32::from(parts.partitions)).max(REPLY_BYTES_MIN),
+            bytes_max: (PAGE_BYTES / u32::from(partitions.count())).max(REPLY_BYTES_MIN),
             may_wait,
         };
         asking.leader(PartitionId(sessions), request, ANSWER_WITHIN)

@@ -8,8 +8,8 @@ use magpie_failpoint::{Size, wall_ms};
 use magpie_state::partition::{NewestMessage, OpenRound};
 use magpie_state::{ClientId, PartitionId, Position, Publish, Record};
 
-use crate::control::ControlPlane;
-use crate::history::read::{self as history, HISTORY_LIMIT_MAX, HistorySelection};
+use crate::history::History;
+use crate::history::read::{HISTORY_LIMIT_MAX, HistorySelection};
 use crate::partitions::index::PartitionIndex;
 
 /// The size of one read from the topic index.
@@ -76,7 +76,7 @@ impl Round {
     /// Adds the messages of the member filters in `(after, upto]`, which the log may no longer have.
     pub(super) async fn read_history(
         &mut self,
-        control: &ControlPlane,
+        history: &History,
         partition: PartitionId,
         after: Position,
         upto: Position,
@@ -92,13 +92,9 @@ impl Round {
                 ..HistorySelection::new(filter.clone(), HISTORY_LIMIT_MAX)
             };
             loop {
-                let pages = history::read(
-                    control,
-                    partition,
-                    upto.index(),
-                    std::slice::from_ref(&selection),
-                )
-                .await;
+                let pages = history
+                    .read_at(partition, upto.index(), std::slice::from_ref(&selection))
+                    .await;
                 let page = pages.ok()?.pop()?;
                 for stored in page.messages {
                     if !filters[..at]

@@ -28,7 +28,7 @@ impl Takeover {
         note: Option<Record>,
         began: Instant,
     ) -> Result<(Attaching, Attached, Vec<PendingWill>), Error> {
-        let (client, parts) = (&attach.client, &self.inner.parts);
+        let (client, parts) = (&attach.client, &self.inner);
         let (mut index, mut conflicts) = (0, 0);
         loop {
             let known = self.wait_for_closing(client, began, index).await?;
@@ -41,7 +41,9 @@ impl Takeover {
                     attaching.set_epoch(answer.epoch);
                     return Ok((attaching, answer, wills));
                 }
-                Response::Conflict(_) if began.elapsed() >= parts.deadline => {
+                Response::Conflict(_)
+                    if began.elapsed() >= parts.partitions.config.publish_deadline =>
+                {
                     return Err(Error::NotProposed("the client has another connection"));
                 }
                 Response::Conflict(at) => (index, conflicts) = (at, conflicts + 1),

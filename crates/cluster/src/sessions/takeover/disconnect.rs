@@ -56,28 +56,28 @@ impl Takeover {
 
     /// An older connection that takes longer than this to close is taken over.
     fn closing_wait(&self) -> Duration {
-        self.inner.parts.deadline / 2
+        self.inner.partitions.config.publish_deadline / 2
     }
 
     async fn until_unreachable(&self, holder: NodeIncarnation, began: Instant) {
-        let control = &self.inner.parts.control;
+        let control = &self.inner.control;
         // The attach may have been delayed by a network partition, after which the pings take a moment to succeed again.
         if began.elapsed() >= Attach::GIVES_UP_AFTER && !control.has_ended(holder) {
             tokio::time::sleep(CONFIRM_WITHIN).await;
         }
-        while control.is_reachable(holder) {
+        while self.inner.members.is_reachable(holder) {
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }
 
     /// Waits for the connections that are closing on `holder`. Returns whether the client has a newer connection there.
     async fn ask_holder(&self, client: &ClientId, holder: NodeIncarnation, began: Instant) -> bool {
-        let parts = &self.inner.parts;
-        if holder == parts.local {
+        let parts = &self.inner;
+        if holder == parts.partitions.local {
             return self.has_left(client, began.elapsed()).await;
         }
         let group = group_of(self.partition_of(client));
-        let channel = parts.channels.to(holder.node, Purpose::Waiting);
+        let channel = parts.partitions.channels.to(holder.node, Purpose::Waiting);
         let mut sessions = proto::sessions_client::SessionsClient::new(channel);
         loop {
             let request = proto::LeftRequest {
@@ -89,7 +89,7 @@ impl Takeover {
                 // after the election.
                 Err(status)
                     if status.code() == Code::DeadlineExceeded
-                        && !parts.leaders.confirmed_within(group, LED_WITHIN) => {}
+                        && !parts.partitions.leaders.confirmed_within(group, LED_WITHIN) => {}
                 reply => return reply.is_ok_and(|it| it.get_ref().has_newer),
             }
         }
@@ -97,7 +97,11 @@ impl Takeover {
 
     /// The client's attachment, according to the local replica or else the leader.
     async fn attachment(&self, client: &ClientId, index: u64) -> Option<(Epoch, NodeIncarnation)> {
-        let group = self.inner.parts.groups.current(self.partition_of(client));
+        let group = self
+            .inner
+            .partitions
+            .groups
+            .current(self.partition_of(client));
         match group.filter(|it| it.applied() >= index) {
             Some(group) => group.with_state(|state: &PartitionState| state.attachment(client)),
             None => self.look_up(client, index).await.ok()??.attached,
@@ -120,7 +124,7 @@ impl Takeover {
             left,
         };
         // Both fail only when the node stops.
-        let _ = self.inner.parts.events.send(event).await;
+        let _ = self.inner.events.send(event).await;
         if has_left.await == Ok(true) {
             return true;
         }

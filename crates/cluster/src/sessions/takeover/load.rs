@@ -10,7 +10,7 @@ use tonic::{Request, Status};
 
 use super::{Takeover, taken_over};
 use crate::interface::group_ids::group_of;
-use crate::partitions::query::{ReadContext, here_or_leader};
+use crate::partitions::query::here_or_leader;
 use crate::{Error, proto};
 
 /// How long the local replica gets to apply the attach before the leader is asked.
@@ -45,12 +45,8 @@ impl Takeover {
 
     /// Reads the session from a replica that has applied the attach of `epoch`.
     async fn read(&self, client: &ClientId, epoch: Epoch) -> Result<Option<StoredSession>, Error> {
-        let parts = &self.inner.parts;
-        let context = ReadContext {
-            asking: parts.control.asking(),
-            stop: &parts.stop,
-            deadline: parts.deadline,
-        };
+        let parts = &self.inner;
+        let context = parts.partitions.reading();
         let here = || self.load_here(client, epoch, LOCAL_WITHIN);
         let leader = || self.load_from_leader(client, epoch);
         let too_late = Error::Unknown("loading the client's session timed out");
@@ -64,7 +60,10 @@ impl Takeover {
         epoch: Epoch,
         within: Duration,
     ) -> Option<Option<StoredSession>> {
-        let (groups, leaders) = (&self.inner.parts.groups, &self.inner.parts.leaders);
+        let (groups, leaders) = (
+            &self.inner.partitions.groups,
+            &self.inner.partitions.leaders,
+        );
         let partition = self.partition_of(client);
         // Waiting for the attach rules out a blank replica. Index 0 waits for nothing, so the replica has to be chosen with care.
         let group = match epoch.index() {
@@ -81,13 +80,13 @@ impl Takeover {
         client: &ClientId,
         epoch: Epoch,
     ) -> Option<Option<StoredSession>> {
-        let parts = &self.inner.parts;
+        let parts = &self.inner;
         let group = group_of(self.partition_of(client));
-        let leader = parts.leaders.leader(group)?;
-        if leader == parts.local.node {
+        let leader = parts.partitions.leaders.leader(group)?;
+        if leader == parts.partitions.local.node {
             return None;
         }
-        let channel = parts.channels.forwarding(leader);
+        let channel = parts.partitions.channels.forwarding(leader);
         let mut sessions = proto::sessions_client::SessionsClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
         let mut request = Request::new(proto::LoadRequest {
@@ -96,7 +95,11 @@ impl Takeover {
         });
         request.set_timeout(APPLIED_WITHIN);
         let call = sessions.load(request);
-        let reply = parts.leaders.while_led_by(group, leader, call).await?;
+        let reply = parts
+            .partitions
+            .leaders
+            .while_led_by(group, leader, call)
+            .await?;
         let reply = reply.ok()?.into_inner();
         if reply.session.is_empty() {
             return Some(None);

@@ -29,16 +29,16 @@ impl Takeover {
         owned: u32,
         max: u64,
     ) -> bool {
-        if max == 0 || u64::from(owned) <= max / u64::from(self.inner.partitions) {
+        if max == 0 || u64::from(owned) <= max / u64::from(self.inner.partitions.count()) {
             return false;
         }
         let here = self.partition_of(client);
-        let partitions = (0..self.inner.partitions).map(PartitionId);
+        let partitions = (0..self.inner.partitions.count()).map(PartitionId);
         let others = partitions.filter(|partition| *partition != here);
-        let ours = self.inner.parts.local.node;
+        let ours = self.inner.partitions.local.node;
         let mut asked: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
         for partition in others {
-            let leader = self.inner.parts.leaders.leader(group_of(partition));
+            let leader = self.inner.partitions.leaders.leader(group_of(partition));
             // Without a leader, fall back to the local replica.
             let of_node = asked.entry(leader.unwrap_or(ours)).or_default();
             of_node.push(u32::from(partition.0));
@@ -52,14 +52,14 @@ impl Takeover {
                 true => None,
                 false => self.ask_owned(node, request.clone()).await.ok(),
             };
-            reported.unwrap_or_else(|| count_owned(&self.inner.parts.groups, &request))
+            reported.unwrap_or_else(|| count_owned(&self.inner.partitions.groups, &request))
         });
         let elsewhere: u64 = futures::future::join_all(counts).await.into_iter().sum();
         u64::from(owned).saturating_add(elsewhere) > max
     }
 
     async fn ask_owned(&self, node: NodeId, request: proto::OwnedRequest) -> Result<u64, Status> {
-        let channel = self.inner.parts.channels.to(node, Purpose::Control);
+        let channel = self.inner.partitions.channels.to(node, Purpose::Control);
         let mut sessions = proto::sessions_client::SessionsClient::new(channel);
         let mut request = Request::new(request);
         request.set_timeout(ANSWER_WITHIN);
@@ -68,7 +68,7 @@ impl Takeover {
 
     pub(crate) fn serve_owned(&self, request: &proto::OwnedRequest) -> proto::OwnedReply {
         proto::OwnedReply {
-            sessions: count_owned(&self.inner.parts.groups, request),
+            sessions: count_owned(&self.inner.partitions.groups, request),
         }
     }
 }

@@ -55,15 +55,16 @@ impl Takeover {
 
     /// How long CONNACK waits for `target`. Zero if it has lacked a leader for longer than an election takes: waiting is unlikely to help.
     fn connack_wait(&self, target: PartitionId) -> Duration {
-        let parts = &self.inner.parts;
+        let parts = &self.inner;
         let is_led = parts
+            .partitions
             .leaders
             .confirmed_within(group_of(target), FINISH_WITHIN);
         match is_led {
             // The whole attach has a deadline.
             true => FINISH_WITHIN
-                .max(parts.control.will_wait() + COMMIT_WITHIN)
-                .min(parts.deadline / 2),
+                .max(parts.partitions.config.will_wait + COMMIT_WITHIN)
+                .min(parts.partitions.config.publish_deadline / 2),
             false => Duration::ZERO,
         }
     }
@@ -82,7 +83,7 @@ impl Takeover {
             loop {
                 let mut sent = pin!(takeover.sent(batch));
                 while tokio::time::timeout(LOOK_EVERY, &mut sent).await.is_err() {
-                    stream.give_up_held(&client, takeover.inner.parts.deadline);
+                    stream.give_up_held(&client, takeover.inner.partitions.config.publish_deadline);
                 }
                 match stream.release(&client, batch).await {
                     Ok(()) => return,
@@ -94,17 +95,22 @@ impl Takeover {
 
     /// Returns when a batch of an outbox is committed in its target, or the node stops.
     async fn sent(&self, batch: OutboxBatchId) {
-        let parts = &self.inner.parts;
+        let parts = &self.inner;
         let group = group_of(batch.source);
-        let mut again = RetryPause::new(&parts.leaders);
+        let mut again = RetryPause::new(&parts.partitions.leaders);
         loop {
-            let is_sent = match parts.leaders.leader(group) {
-                Some(leader) if leader == parts.local.node => {
-                    parts.sent.wait(&parts.groups, batch).await
+            let is_sent = match parts.partitions.leaders.leader(group) {
+                Some(leader) if leader == parts.partitions.local.node => {
+                    parts.sent.wait(&parts.partitions.groups, batch).await
                 }
                 Some(leader) => {
                     let asking = self.is_sent_by(leader, batch);
-                    parts.leaders.while_led_by(group, leader, asking).await == Some(true)
+                    parts
+                        .partitions
+                        .leaders
+                        .while_led_by(group, leader, asking)
+                        .await
+                        == Some(true)
                 }
                 None => false,
             };
@@ -112,14 +118,14 @@ impl Takeover {
                 return;
             }
             tokio::select! {
-                () = parts.stop.cancelled() => return,
+                () = parts.partitions.stop.cancelled() => return,
                 () = again.pause() => {}
             }
         }
     }
 
     async fn is_sent_by(&self, leader: NodeId, batch: OutboxBatchId) -> bool {
-        let channel = self.inner.parts.channels.to(leader, Purpose::Waiting);
+        let channel = self.inner.partitions.channels.to(leader, Purpose::Waiting);
         let mut sessions = proto::sessions_client::SessionsClient::new(channel);
         let mut request = Request::new(proto::SentRequest {
             source: u32::from(batch.source.0),
@@ -143,7 +149,7 @@ impl Takeover {
         let partition = |number| {
             let number = u16::try_from(number)
                 .ok()
-                .filter(|it| *it < self.inner.partitions);
+                .filter(|it| *it < self.inner.partitions.count());
             number
                 .map(PartitionId)
                 .ok_or_else(|| Status::invalid_argument("no such partition"))
@@ -154,8 +160,8 @@ impl Takeover {
             seq: request.seq,
             index: request.index,
         };
-        let parts = &self.inner.parts;
-        match parts.sent.wait(&parts.groups, batch).await {
+        let parts = &self.inner;
+        match parts.sent.wait(&parts.partitions.groups, batch).await {
             true => Ok(proto::SentReply {}),
             false => Err(Status::failed_precondition(
                 "this node does not lead the partition",

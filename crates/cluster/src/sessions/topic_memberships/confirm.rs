@@ -86,7 +86,7 @@ impl TopicMemberships {
                 seq,
                 index: upto.index(),
             };
-            self.sent.wait(&self.groups, batch)
+            self.sent.wait(&self.partitions.groups, batch)
         });
         if join_all(sent).await.into_iter().all(|is_sent| is_sent) {
             for users in users.chunks(USERS_MAX) {
@@ -106,10 +106,10 @@ impl TopicMemberships {
 
     /// Returns whether the node has updated the connections of these users.
     async fn update_node(&self, node: NodeId, users: &[Text]) -> bool {
-        if node == self.control.node() {
+        if node == self.partitions.local.node {
             return self.update_connections(users.to_vec()).await;
         }
-        let channel = self.channels.to(node, Purpose::Waiting);
+        let channel = self.partitions.channels.to(node, Purpose::Waiting);
         let mut sessions = proto::sessions_client::SessionsClient::new(channel);
         let users = users.iter().map(ToString::to_string).collect();
         let request = proto::UpdateMembershipsRequest { users };

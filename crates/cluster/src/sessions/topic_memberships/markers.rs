@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use super::TopicMemberships;
 use crate::stream::Done;
 use crate::{Error, Event, Exception, Mark, proto};
+use futures::future::BoxFuture;
 
 /// Further notices are dropped while this many wait.
 const NOTICES_MAX: usize = 65_536;
@@ -32,46 +33,48 @@ const NOTIFY_EVERY: Duration = Duration::from_millis(10);
 pub(crate) struct Notices(Mutex<Option<Vec<proto::ChatNotice>>>);
 
 impl TopicMemberships {
-    /// Returns the membership as it is afterwards; `None` if there is none.
-    pub(crate) async fn mark(
+    /// Changes a marker, and returns its membership; `None` if there is none. The position must be committed.
+    ///
+    /// # Errors
+    /// The change may still take effect; retrying is safe.
+    pub fn mark(
         self: &Arc<Self>,
         mark: Mark,
-    ) -> Result<Option<TopicMembership>, Error> {
-        let partition = partition_of(&mark.user, self.partitions);
-        let record = Record::TopicMembership(Box::new(TopicMembershipRecord::Mark {
-            user: mark.user.clone(),
-            chat: mark.chat.clone().into(),
-            read: mark.read.unwrap_or(Position::START),
-            muted_until_ms: mark.muted_until_ms,
-        }));
-        let committed = match self.streams[usize::from(partition.0)]
-            .commit(&[record])
-            .await?
-        {
-            Done::Taken { committed, .. } => committed,
-            Done::NotProposed => {
-                return Err(Error::NotProposed("the user's partition has no leader"));
+    ) -> BoxFuture<'_, Result<Option<TopicMembership>, Error>> {
+        Box::pin(async move {
+            let partition = partition_of(&mark.user, self.partitions.count());
+            let record = Record::TopicMembership(Box::new(TopicMembershipRecord::Mark {
+                user: mark.user.clone(),
+                chat: mark.chat.clone().into(),
+                read: mark.read.unwrap_or(Position::START),
+                muted_until_ms: mark.muted_until_ms,
+            }));
+            let committed = match self.partitions.stream(partition).commit(&[record]).await? {
+                Done::Taken { committed, .. } => committed,
+                Done::NotProposed => {
+                    return Err(Error::NotProposed("the user's partition has no leader"));
+                }
+                Done::Unknown => return Err(Error::Unknown("the user's partition did not answer")),
+            };
+            let exception = committed.exceptions.first().map(|it| it.1);
+            if exception == Some(Exception::Refused) {
+                return Ok(None);
             }
-            Done::Unknown => return Err(Error::Unknown("the user's partition did not answer")),
-        };
-        let exception = committed.exceptions.first().map(|it| it.1);
-        if exception == Some(Exception::Refused) {
-            return Ok(None);
-        }
-        let index = committed.first.map(Position::index);
-        let membership = self.one(&mark.user, mark.chat.as_str(), index).await?;
-        if let (Some(membership), None) = (&membership, exception) {
-            self.notify(proto::ChatNotice {
-                user: mark.user.to_string(),
-                chat: mark.chat.to_string(),
-                by: mark.by.to_string(),
-                read: mark.read.map(|_| membership.read().0),
-                muted_until_ms: mark
-                    .muted_until_ms
-                    .map(|_| membership.marker.muted_until_ms),
-            });
-        }
-        Ok(membership)
+            let index = committed.first.map(Position::index);
+            let membership = self.one(&mark.user, mark.chat.as_str(), index).await?;
+            if let (Some(membership), None) = (&membership, exception) {
+                self.notify(proto::ChatNotice {
+                    user: mark.user.to_string(),
+                    chat: mark.chat.to_string(),
+                    by: mark.by.to_string(),
+                    read: mark.read.map(|_| membership.read().0),
+                    muted_until_ms: mark
+                        .muted_until_ms
+                        .map(|_| membership.marker.muted_until_ms),
+                });
+            }
+            Ok(membership)
+        })
     }
 
     /// Reads one membership, once the log is applied up to `index`, or else linearizably.
@@ -88,7 +91,7 @@ impl TopicMemberships {
             ..Default::default()
         };
         Ok(self
-            .read(partition_of(user, self.partitions), request)
+            .read(partition_of(user, self.partitions.count()), request)
             .await?
             .1
             .pop())
@@ -127,7 +130,7 @@ impl TopicMemberships {
         while let Some(notices) = self.take_notices() {
             let to_node = async |node| {
                 let mut sessions = proto::sessions_client::SessionsClient::new(
-                    self.channels.to(node, Purpose::Waiting),
+                    self.partitions.channels.to(node, Purpose::Waiting),
                 );
                 for some in notices.chunks(CALL_NOTICES_MAX) {
                     let _ = sessions
@@ -137,7 +140,7 @@ impl TopicMemberships {
                         .await;
                 }
             };
-            let others = join_all(self.control.reachable_others().into_iter().map(to_node));
+            let others = join_all(self.members.reachable_others().into_iter().map(to_node));
             let all = async { tokio::join!(self.notify_connections(&notices), others) };
             let _ = tokio::join!(
                 tokio::time::timeout(NOTIFY_WITHIN, all),

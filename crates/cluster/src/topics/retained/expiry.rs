@@ -8,14 +8,18 @@ use magpie_state::partition::{PartitionCommand, PartitionState};
 use magpie_state::{PartitionId, Version};
 
 use crate::Readiness;
-use crate::control::ControlPlane;
+use crate::control::{ControlGroup, Health};
 use crate::partitions::replica_task::{Partition, propose};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Removes expired retained messages during one term.
-pub(crate) async fn lead(control: ControlPlane, _: PartitionId, group: Partition) {
-    let readiness = control.readiness();
+pub(crate) async fn lead(
+    (control, health): (ControlGroup, Health),
+    _: PartitionId,
+    group: Partition,
+) {
+    let readiness = health.readiness();
     loop {
         // A clock that is ahead would remove live messages, but it also makes the node unready. The clock is read before the sleep, so that
         // the readiness check has time to notice a jump.

@@ -10,7 +10,7 @@ use magpie_codec::Text;
 use magpie_failpoint::wall_ms;
 use magpie_state::{Permit, Publish, TopicMembership, any_covering};
 
-use crate::control::ControlPlane;
+use crate::control::Access;
 use crate::sessions::topic_memberships::TopicMemberships;
 
 /// The decision of the policy alone.
@@ -22,12 +22,12 @@ enum Verdict<'a> {
 
 /// Decides by every change that was committed before the call. Returns `None` if a user's partition does not respond.
 pub(super) async fn check(
-    control: &ControlPlane,
+    access: &Access,
     memberships: &TopicMemberships,
     due: &[(Permit, Publish)],
 ) -> Option<Vec<bool>> {
-    control.confirm_policy(Duration::ZERO).await;
-    let policy = Arc::clone(&control.policy().borrow());
+    access.confirm_policy(Duration::ZERO).await;
+    let policy = Arc::clone(&access.policy().borrow());
     let verdicts = Vec::from_iter(
         due.iter()
             .map(|(permit, publish)| verdict(&policy, *permit, publish)),

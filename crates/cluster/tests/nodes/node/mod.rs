@@ -147,7 +147,7 @@ async fn start(dir: Arc<tempfile::TempDir>, config: Config, takes_tails: bool) -
     });
     let mut node = node.await.unwrap();
     node.runtime = Some(runtime);
-    let mut readiness = node.cluster.readiness();
+    let mut readiness = node.cluster.health.readiness();
     let ready = readiness.wait_for(|readiness| *readiness == Readiness::Ready);
     timeout(PATIENCE, ready)
         .await
@@ -170,7 +170,10 @@ async fn run_broker(
     let tails = Arc::new(tokio::sync::Mutex::new(()));
     let partitions = if takes_tails { cluster.partitions() } else { 0 };
     for partition in 0..partitions {
-        let (mut tail, deliver) = (cluster.take_tail(PartitionId(partition)), deliver.clone());
+        let (mut tail, deliver) = (
+            cluster.subscriptions.take_tail(PartitionId(partition)),
+            deliver.clone(),
+        );
         let tails = Arc::clone(&tails);
         tokio::spawn(async move {
             while let Some(tailed) = tail.next().await {
@@ -192,7 +195,7 @@ async fn run_broker(
     }
     let (assignment, assigned) = mpsc::channel(100_000);
     for partition in (0..partitions).map(PartitionId) {
-        let (mut tail, assignment) = (cluster.assignments(partition), assignment.clone());
+        let (mut tail, assignment) = (cluster.shares.assignments(partition), assignment.clone());
         tokio::spawn(async move {
             while let Some(messages) = tail.next().await {
                 for message in messages {
@@ -316,11 +319,11 @@ pub(crate) async fn delivered(node: &mut Node, count: usize) -> Vec<String> {
 
 pub(crate) async fn subscribe(node: &Node, filter: &str) {
     let filter = TopicFilter::try_from(filter).unwrap();
-    let watch = node.cluster.watch([&filter]);
+    let watch = node.cluster.subscriptions.watch([&filter]);
     let partitions = node.cluster.partitions_of(&filter);
-    let passed = node.cluster.passed(&partitions, watch).await;
+    let passed = node.cluster.subscriptions.passed(&partitions, watch).await;
     assert!(passed.iter().all(Option::is_some), "{passed:?}");
-    node.cluster.routed(watch).await;
+    node.cluster.subscriptions.routed(watch).await;
 }
 
 /// Stops a node and starts it again, with its data, as another life.

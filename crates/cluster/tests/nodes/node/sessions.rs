@@ -76,9 +76,9 @@ pub(crate) fn inflight(number: u16, position: Position, qos: QoS, stage: Stage) 
 /// Detaches, and waits until that is so.
 pub(crate) async fn detached(node: &Node, request: Detach) {
     let client = request.client.clone();
-    node.cluster.detach(request);
+    node.cluster.sessions.detach(request);
     let gone = async {
-        while let Some(session) = node.cluster.session(&client).await.unwrap() {
+        while let Some(session) = node.cluster.inspector.session(&client).await.unwrap() {
             if session.attached.is_none() {
                 break;
             }

@@ -92,9 +92,11 @@ impl PeerQuery for OfflinePreviewQuery {
         let then = self.changes.applied_to(&now)?;
         let partitions: Vec<_> = self.partitions.into_iter().map(PartitionId).collect();
         let judge = move |client, session| affected(&now, &then, client, session);
-        let judged = state
-            .formed_cluster()?
-            .map_away_sessions(&partitions, SESSIONS_MAX, judge);
+        let judged =
+            state
+                .formed_cluster()?
+                .inspector
+                .map_away_sessions(&partitions, SESSIONS_MAX, judge);
         let (judged, complete) = judged.await?;
         Ok(OfflinePreview {
             checked: judged.len(),

@@ -1,10 +1,10 @@
-//! The [`Cluster`] methods for the record of erasures. See ADR 36.
+//! Reads the record of erasures from the partitions, in pages. See ADR 36.
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, try_join_all};
 use magpie_state::{PartitionId, Position, RecordedErasure, Version};
 
-use super::Cluster;
+use super::Eraser;
 use crate::{Error, proto};
 
 /// Where a page of the record begins. The default is its start.
@@ -27,17 +27,14 @@ pub struct RecordPage {
     pub next: Option<RecordCursor>,
 }
 
-impl Cluster {
+impl Eraser {
     /// Reads a page of the pending and the recorded erasures. One that is completed while the pages are read may appear in both forms.
     ///
     /// # Errors
     /// [`Error::Refused`] before data format 5; [`Error::NotProposed`] if a partition does not respond.
-    pub fn erasure_record(
-        &self,
-        mut cursor: RecordCursor,
-    ) -> BoxFuture<'_, Result<RecordPage, Error>> {
+    pub fn record(&self, mut cursor: RecordCursor) -> BoxFuture<'_, Result<RecordPage, Error>> {
         Box::pin(async move {
-            if !self.allows(Version::FIFTH) {
+            if !self.control.allows(Version::FIFTH) {
                 let why = "the record of erasures needs data format 5: run `magpie ctl upgrade` once all nodes have this release";
                 return Err(Error::Refused(why.to_owned()));
             }
@@ -47,7 +44,7 @@ impl Cluster {
                     partition: partition.0.into(),
                     after,
                 };
-                let reply = self.ask_leader(partition, request).await;
+                let reply = self.partitions.ask_leader(partition, request).await;
                 let reply = reply.ok_or(Error::NotProposed(
                     "a partition has no leader; repeat the request",
                 ))?;
@@ -57,7 +54,7 @@ impl Cluster {
                 })?;
                 let next = match reply.next {
                     Some(after) => Some(RecordCursor { partition, after }),
-                    None => (partition.0 + 1 < self.partitions()).then(|| RecordCursor {
+                    None => (partition.0 + 1 < self.partitions.count()).then(|| RecordCursor {
                         partition: PartitionId(partition.0 + 1),
                         after: Bytes::new(),
                     }),
@@ -79,8 +76,8 @@ impl Cluster {
     /// For each partition, the newest erasure of messages that it has neither pending nor in its record.
     pub(crate) async fn unrecorded_erasures(&self) -> Result<Vec<Position>, Error> {
         let all = self
-            .all_partitions()
-            .into_iter()
+            .partitions
+            .all()
             .map(|it| self.erasure_status(it, false));
         Ok(try_join_all(all)
             .await?

@@ -1,14 +1,18 @@
-//! The [`Cluster`] methods for message history.
+//! The [`History`] handle, through which the rest of the node uses message history.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, try_join_all};
-use magpie_codec::{Message, MessageId, TopicFilter};
+use magpie_codec::Message;
 use magpie_state::control::ControlCommand;
-use magpie_state::{HistoryChange, HistoryRule, PartitionId, Position};
+use magpie_state::{HistoryChange, HistoryRule, PartitionId};
+use tokio::sync::Semaphore;
 
-use super::Cluster;
-use crate::history::read::{self, HISTORY_SELECTIONS_MAX};
+use super::HistoryTasks;
+use crate::control::{ControlGroup, ControlPlane, Health};
+use crate::history::read::HISTORY_SELECTIONS_MAX;
+use crate::partitions::Partitions;
 use crate::partitions::query::RetryPause;
 use crate::{Error, HistoryPage, HistorySelection, proto};
 
@@ -30,54 +34,57 @@ pub struct HistoryUsage {
     pub has_gap: bool,
 }
 
-/// Why a message id names no position in the history that is being read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ForeignId {
-    /// It has another cluster's mark, or a partition that this cluster does not have.
-    #[error("the message id belongs to another cluster: start without an id, or from a time")]
-    Cluster,
-    /// Its message is in another partition.
-    #[error(
-        "the message id belongs to another topic: use an id of this topic, or start from a time"
-    )]
-    Partition,
+/// Changes the rules of message history, and reads it. Cheap to clone.
+#[derive(Clone)]
+pub struct History {
+    pub(super) partitions: Partitions,
+    pub(super) control: ControlGroup,
+    /// One merge, copy or scrub runs at a time on a node, which bounds their disk space and their effect on the log's writes.
+    pub(crate) rewrites: Arc<Semaphore>,
 }
 
-impl Cluster {
-    /// Whether this node knows any history rule. Costs one atomic load.
-    #[must_use]
-    pub fn has_history_rules(&self) -> bool {
-        self.inner.control.has_history_rules()
+impl History {
+    /// Creates the handle; it starts no task.
+    pub(crate) fn new(partitions: &Partitions, plane: &ControlPlane) -> Self {
+        Self {
+            partitions: partitions.clone(),
+            control: plane.control.clone(),
+            rewrites: Arc::new(Semaphore::new(1)),
+        }
     }
 
-    /// The place in the log that a message id names. `partition` is where the caller reads; `None` accepts an id of any partition. The
-    /// message need not exist. After a restore to more partitions, it may be in any partition that accepts its id.
-    ///
-    /// # Errors
-    /// The id is from another cluster or partition.
-    pub fn position_of(
-        &self,
-        id: MessageId,
-        partition: Option<PartitionId>,
-    ) -> Result<(PartitionId, Position), ForeignId> {
-        let (own, position, mark) = id.parts();
-        if mark != self.mark() || own >= self.partitions() {
-            return Err(ForeignId::Cluster);
-        }
-        // An id from before a split is valid in every child of its partition.
-        let partition = partition.unwrap_or(PartitionId(own));
-        if MessageId::new(partition.0, position, self.mark()) != id {
-            return Err(ForeignId::Partition);
-        }
-        Ok((partition, Position(position)))
+    /// Starts the expiry, merges, repairs and verification of the local replicas' history.
+    pub(crate) fn start(&self, health: Health) {
+        let (
+            Self {
+                partitions,
+                control,
+                rewrites,
+            },
+            clock,
+        ) = (self.clone(), Arc::default());
+        magpie_task::spawn(
+            HistoryTasks {
+                partitions,
+                control,
+                health,
+                rewrites,
+                clock,
+            }
+            .run(),
+        );
+    }
+
+    /// Whether this node knows any history rule. Costs one atomic load.
+    #[must_use]
+    pub fn has_rules(&self) -> bool {
+        self.control.has_history_rules()
     }
 
     /// The history rules as this node knows them.
     #[must_use]
-    pub fn history_rules(&self) -> Vec<HistoryRule> {
-        self.inner
-            .control
-            .state(|state| state.history().rules.clone())
+    pub fn rules(&self) -> Vec<HistoryRule> {
+        self.control.state(|state| state.history().rules.clone())
     }
 
     /// For a message that claims to be an edit or a delete and is not verified: the edit window of its topic, in seconds. `None` means that
@@ -88,35 +95,27 @@ impl Cluster {
     #[must_use]
     pub fn edit_window_s(&self, message: &Message) -> Option<u64> {
         let window = || {
-            self.inner
-                .control
+            self.control
                 .state(|state| HistoryRule::edit_window_s(&state.history().rules, &message.topic))
         };
         message.has_unverified_amendment().then(window)?
-    }
-
-    /// The filters of the direct class. Their messages bypass the logs, and so history and sinks.
-    #[must_use]
-    pub fn direct_filters(&self) -> Vec<TopicFilter> {
-        let direct = self.inner.direct.lock();
-        let texts = direct.texts.iter().map(String::as_str);
-        texts.flat_map(TopicFilter::try_from).collect()
     }
 
     /// Sets or removes a history rule, and returns when the change is in force in every partition.
     ///
     /// # Errors
     /// [`Error::Refused`] with the reason; [`Error::TooNew`]; [`Error::NotProposed`]; [`Error::Unknown`], after which the change may still take effect.
-    pub fn change_history(&self, change: HistoryChange) -> BoxFuture<'_, Result<(), Error>> {
+    pub fn change(&self, change: HistoryChange) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let control = &self.inner.control;
+            let control = &self.control;
             let index = control.commit(ControlCommand::History(change)).await?;
             let in_force = async {
                 control.wait_applied(index).await;
                 self.history_status(control.state(|state| state.history().revision))
                     .await
             };
-            let done = tokio::time::timeout(self.inner.publish_deadline, in_force).await;
+            let done =
+                tokio::time::timeout(self.partitions.config.publish_deadline, in_force).await;
             done.map_err(|_| Error::Unknown("a partition has not taken the history rules yet"))?
                 .map(drop)
         })
@@ -124,11 +123,16 @@ impl Cluster {
 
     /// The free space that this node's disk lacks for all history rules and sinks to use their whole budgets, if it lacks any.
     #[must_use]
-    pub fn history_disk_shortfall(&self) -> Option<u64> {
-        let (control, groups) = (&self.inner.control, &self.inner.groups);
-        let rules = self.history_rules().into_iter().map(|it| it.bytes_max);
-        let budgets = rules.chain(self.sinks().into_iter().map(|it| it.bytes_max));
-        let share = budgets.fold(0, u64::saturating_add) / u64::from(self.partitions().max(1));
+    pub fn disk_shortfall(&self) -> Option<u64> {
+        let groups = &self.partitions.groups;
+        let budgets: Vec<u64> = self.control.state(|state| {
+            let rules = state.history().rules.iter().map(|it| it.bytes_max);
+            rules
+                .chain(state.sinks().sinks.iter().map(|it| it.bytes_max))
+                .collect()
+        });
+        let share = budgets.into_iter().fold(0, u64::saturating_add)
+            / u64::from(self.partitions.count().max(1));
         let growth = groups.partitions().into_iter().map(|(partition, _)| {
             let all = groups
                 .archive(partition)
@@ -139,7 +143,7 @@ impl Cluster {
                 .map(|it| it.series.view().runs().map(|run| run.bytes).sum::<u64>());
             share.saturating_sub(sizes.sum())
         });
-        let disk = rustix::fs::statvfs(&control.config().data_dir).ok()?;
+        let disk = rustix::fs::statvfs(&self.partitions.config.data_dir).ok()?;
         let needed = growth.fold(DISK_RESERVE_BYTES, u64::saturating_add);
         needed.checked_sub(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
@@ -148,9 +152,9 @@ impl Cluster {
     ///
     /// # Errors
     /// [`Error::NotProposed`] if a partition does not respond.
-    pub fn history_usage(&self) -> BoxFuture<'_, Result<Vec<HistoryUsage>, Error>> {
+    pub fn usage(&self) -> BoxFuture<'_, Result<Vec<HistoryUsage>, Error>> {
         Box::pin(async move {
-            let rules = self.inner.control.state(|state| state.history().clone());
+            let rules = self.control.state(|state| state.history().clone());
             if rules.rules.is_empty() {
                 return Ok(Vec::new());
             }
@@ -177,7 +181,7 @@ impl Cluster {
     ///
     /// # Errors
     /// [`Error::Full`] for too many selections; [`Error::NotProposed`] if the partition has no leader, or no replica has the range.
-    pub fn read_history<'a>(
+    pub fn read<'a>(
         &'a self,
         partition: PartitionId,
         selections: &'a [HistorySelection],
@@ -186,14 +190,13 @@ impl Cluster {
             if selections.len() > HISTORY_SELECTIONS_MAX {
                 return Err(Error::Full("too many topics in one read of history"));
             }
-            let index = self.parts().read_indexes[usize::from(partition.0)]
-                .ask()
-                .await;
+            let index = self.partitions.read_indexes(partition).ask().await;
             let index = index.ok_or(Error::NotProposed(
                 "history cannot be read: the partition has no leader",
             ))?;
-            let reading = read::read(&self.inner.control, partition, index, selections);
-            let pages = tokio::time::timeout(self.inner.publish_deadline, reading).await;
+            let reading = self.read_at(partition, index, selections);
+            let pages =
+                tokio::time::timeout(self.partitions.config.publish_deadline, reading).await;
             let mut pages = pages.map_err(|_| {
                 Error::NotProposed("history cannot be read: no reachable replica has this range")
             })??;
@@ -214,9 +217,10 @@ impl Cluster {
             let request = proto::HistoryStatusRequest {
                 partition: partition.into(),
             };
-            let mut again = RetryPause::new(&self.inner.leaders);
+            let mut again = RetryPause::new(&self.partitions.leaders);
             loop {
                 match self
+                    .partitions
                     .asking()
                     .leader(PartitionId(partition), request, STATUS_WITHIN)
                     .await
@@ -226,9 +230,13 @@ impl Cluster {
                 }
             }
         };
-        let within =
-            |partition| tokio::time::timeout(self.inner.publish_deadline, status_of(partition));
-        let replies = try_join_all((0..self.partitions()).map(within)).await;
+        let within = |partition| {
+            tokio::time::timeout(
+                self.partitions.config.publish_deadline,
+                status_of(partition),
+            )
+        };
+        let replies = try_join_all((0..self.partitions.count()).map(within)).await;
         replies.map_err(|_| Error::NotProposed("a partition does not report on its history"))
     }
 }

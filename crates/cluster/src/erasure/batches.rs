@@ -7,7 +7,7 @@ use futures::future::join_all;
 use magpie_failpoint::wall_ms;
 use magpie_state::{Erasure, PartitionId, Position, Version};
 
-use super::Cluster;
+use super::Eraser;
 use crate::Readiness;
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -15,17 +15,17 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const CLOCK_CHECKED_WITHIN: Duration = Duration::from_secs(1);
 const LEFTOVERS: Erasure = Erasure::Leftovers { is_urgent: false };
 
-impl Cluster {
+impl Eraser {
     /// At the end of each period with erasures, makes all partitions take part in its batch: they may have copies of the messages.
     /// Never returns.
     pub(crate) async fn spread_erasure_batches(&self) {
         let (mut spread_ms, mut missing) = (0, Vec::new());
         loop {
             magpie_task::tick(LOOK_EVERY).await;
-            self.inner.recent_erasures.expire();
-            let end_ms = self.inner.config.erasure_period_at(wall_ms());
+            self.recent_erasures.expire();
+            let end_ms = self.partitions.config.erasure_period_at(wall_ms());
             if end_ms != spread_ms && self.has_erasures_in(spread_ms..end_ms) {
-                missing = self.all_partitions();
+                missing = Vec::from_iter(self.partitions.all());
             }
             spread_ms = end_ms;
             // Retry only where it failed: each further record is due at once, and would make the nodes scrub their disks again.
@@ -35,21 +35,22 @@ impl Cluster {
 
     /// At the end of each expiry period, erases the expired messages of the local replicas. Never returns.
     pub(crate) async fn erase_expired_messages(&self) {
-        let (config, readiness, mut done_ms) = (&self.inner.config, self.readiness(), 0);
+        let (config, readiness, mut done_ms) =
+            (&self.partitions.config, self.health.readiness(), 0);
         loop {
             let Some(now_ms) = self.checked_wall_ms().await else {
                 continue;
             };
             let until_ms = config.expiry_period_at(now_ms);
             if until_ms == done_ms
-                || !self.allows(Version::FIFTH)
+                || !self.control.allows(Version::FIFTH)
                 || *readiness.borrow() != Readiness::Ready
             {
                 continue;
             }
             let (mut due, mut others): (Vec<_>, Vec<_>) = self
-                .all_partitions()
-                .into_iter()
+                .partitions
+                .all()
                 .partition(|it| self.has_expired(*it, until_ms));
             if !due.is_empty() {
                 let (end_ms, expired) = (
@@ -72,7 +73,7 @@ impl Cluster {
     pub(super) async fn checked_wall_ms(&self) -> Option<u64> {
         let now_ms = wall_ms();
         magpie_task::tick(CLOCK_CHECKED_WITHIN).await;
-        (!self.inner.control.has_wrong_clock()).then_some(now_ms)
+        (!self.members.has_wrong_clock()).then_some(now_ms)
     }
 
     /// Adds an erasure to the batch of the period that ends at `end_ms`. Keeps the partitions in which that failed.
@@ -88,18 +89,22 @@ impl Cluster {
 
     /// Whether a local replica has a pending erasure of messages from this period.
     fn has_erasures_in(&self, period_ms: Range<u64>) -> bool {
-        self.inner.groups.partitions().iter().any(|(_, group)| {
-            group.with_state(|state| {
-                state
-                    .erasures_above(Position::START)
-                    .any(|(_, it)| it.erasure.names_messages() && period_ms.contains(&it.at_ms))
+        self.partitions
+            .groups
+            .partitions()
+            .iter()
+            .any(|(_, group)| {
+                group.with_state(|state| {
+                    state
+                        .erasures_above(Position::START)
+                        .any(|(_, it)| it.erasure.names_messages() && period_ms.contains(&it.at_ms))
+                })
             })
-        })
     }
 
     /// Whether the local replica may have a message that expired by `until_ms`, and that no pending erasure covers.
     fn has_expired(&self, partition: PartitionId, until_ms: u64) -> bool {
-        let Some(archive) = self.inner.groups.archive(partition) else {
+        let Some(archive) = self.partitions.groups.archive(partition) else {
             return false;
         };
         let (next_ms, pending_ms) = archive

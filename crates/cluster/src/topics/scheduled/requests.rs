@@ -1,4 +1,4 @@
-//! The [`Cluster`] methods for scheduled messages.
+//! The limits on scheduled messages, and the requests that list and cancel them.
 
 use std::time::Duration;
 
@@ -6,32 +6,27 @@ use futures::future::{BoxFuture, try_join_all};
 use magpie_codec::{MessageId, Text};
 use magpie_state::{PartitionId, ScheduleLimits, ScheduleRecord, ScheduleSize, Version};
 
-use super::Cluster;
+use super::Scheduler;
+use crate::interface::message_id::position_of;
 use crate::stream::Done;
 use crate::topics::scheduled::list;
 use crate::{Error, ScheduledPage, ScheduledQuery};
 
-impl Cluster {
+impl Scheduler {
     /// The longest delay of a scheduled message; `None` unless `cluster.delayed` is set on this node.
     #[must_use]
     pub fn delay_max(&self) -> Option<Duration> {
-        self.inner
+        self.partitions
             .config
             .delayed
-            .then_some(self.inner.config.delay_max)
-    }
-
-    /// Whether this node's wall clock is so far from the others' that it must not set a due time.
-    #[must_use]
-    pub fn has_wrong_clock(&self) -> bool {
-        self.inner.control.has_wrong_clock()
+            .then_some(self.partitions.config.delay_max)
     }
 
     /// The limits for a record that schedules a message.
     #[must_use]
-    pub fn schedule_limits(&self) -> ScheduleLimits {
-        let (config, share) = (&self.inner.config, |limit: u64| {
-            limit.div_ceil(self.partitions().into())
+    pub fn limits(&self) -> ScheduleLimits {
+        let (config, share) = (&self.partitions.config, |limit: u64| {
+            limit.div_ceil(self.partitions.count().into())
         });
         ScheduleLimits {
             all: ScheduleSize {
@@ -49,7 +44,7 @@ impl Cluster {
     ///
     /// # Errors
     /// [`Error::NotProposed`] if a partition does not respond.
-    pub fn scheduled<'a>(
+    pub fn list<'a>(
         &'a self,
         query: &'a ScheduledQuery,
     ) -> BoxFuture<'a, Result<ScheduledPage, Error>> {
@@ -58,21 +53,20 @@ impl Cluster {
             query
                 .topic
                 .as_ref()
-                .is_none_or(|topic| self.partition_of(topic) == *it)
+                .is_none_or(|topic| self.partitions.of_topic(topic) == *it)
         });
-        Box::pin(list::read(self.read_context(), partitions, query))
+        Box::pin(list::read(self.partitions.reading(), partitions, query))
     }
 
     /// Cancels a scheduled message. Returns false if it is not waiting.
     ///
     /// # Errors
     /// [`Error::NotProposed`]; [`Error::Unknown`], after which it may be cancelled.
-    pub fn cancel_scheduled(&self, id: MessageId) -> BoxFuture<'_, Result<bool, Error>> {
+    pub fn cancel(&self, id: MessageId) -> BoxFuture<'_, Result<bool, Error>> {
         // After a restore to more partitions, several accept the id.
-        let places = self
-            .scheduling_partitions()
-            .into_iter()
-            .filter_map(|it| self.position_of(id, Some(it)).ok());
+        let places = self.scheduling_partitions().into_iter().filter_map(|it| {
+            position_of(id, Some(it), (self.control.mark(), self.partitions.count())).ok()
+        });
         Box::pin(
             self.change_schedules(
                 places
@@ -85,8 +79,8 @@ impl Cluster {
     /// Cancels all scheduled messages of a user.
     ///
     /// # Errors
-    /// As [`cancel_scheduled`](Self::cancel_scheduled).
-    pub fn cancel_scheduled_of(&self, user: &Text) -> BoxFuture<'_, Result<(), Error>> {
+    /// As [`cancel`](Self::cancel).
+    pub fn cancel_all_of(&self, user: &Text) -> BoxFuture<'_, Result<(), Error>> {
         let records = self
             .scheduling_partitions()
             .into_iter()
@@ -97,8 +91,8 @@ impl Cluster {
 
     /// No partition has a schedule before data format 5.
     fn scheduling_partitions(&self) -> Vec<PartitionId> {
-        if self.allows(Version::FIFTH) {
-            self.all_partitions()
+        if self.control.allows(Version::FIFTH) {
+            Vec::from_iter(self.partitions.all())
         } else {
             Vec::new()
         }
@@ -110,6 +104,7 @@ impl Cluster {
         records: Vec<(PartitionId, ScheduleRecord)>,
     ) -> Result<bool, Error> {
         let commit = async |(partition, record): (_, ScheduleRecord)| match self
+            .partitions
             .stream(partition)
             .commit(&[record.into()])
             .await?

@@ -1,4 +1,4 @@
-//! The [`Cluster`] methods for sinks. A change returns when it is in force in every partition.
+//! The [`Sinks`] handle, through which operators manage sinks.
 
 use std::collections::BTreeMap;
 
@@ -6,15 +6,16 @@ use futures::future::{BoxFuture, join_all};
 use magpie_codec::{MessageId, TopicFilter, TopicName};
 use magpie_failpoint::wall_ms;
 use magpie_sink::{Destination, Origin};
-use magpie_state::control::{ControlCommand, Requirement};
+use magpie_state::control::{ControlCommand, ControlState, Requirement};
 use magpie_state::{
-    SINK_BYTES_DEFAULT, SINK_BYTES_MIN, SINK_FILTERS_MAX, Sink, SinkChange, SinkDestination,
-    SinkStart,
+    ClusterId, SINK_BYTES_DEFAULT, SINK_BYTES_MIN, SINK_FILTERS_MAX, Sink, SinkChange,
+    SinkDestination, SinkStart,
 };
 
-use super::Cluster;
+use super::{SinkTasks, status};
+use crate::control::{ControlGroup, ControlPlane, Members};
+use crate::partitions::Partitions;
 use crate::partitions::query::RetryPause;
-use crate::sinks::{self, status};
 use crate::{Error, SinkStatus};
 
 const NAME_BYTES_MAX: usize = 64;
@@ -76,42 +77,69 @@ pub enum SinkError {
 
 type Changed<'a> = BoxFuture<'a, Result<(), SinkError>>;
 
-impl Cluster {
+/// Adds, changes and inspects sinks. A change returns when it is in force in every partition. Cheap to clone.
+#[derive(Clone)]
+pub struct Sinks {
+    pub(super) partitions: Partitions,
+    pub(super) control: ControlGroup,
+    pub(super) members: Members,
+}
+
+impl Sinks {
+    /// Creates the handle; it starts no task.
+    pub(crate) fn new(partitions: &Partitions, plane: &ControlPlane) -> Self {
+        Self {
+            partitions: partitions.clone(),
+            control: plane.control.clone(),
+            members: plane.members.clone(),
+        }
+    }
+
+    /// Starts the delivery of the backlogs that this node leads.
+    pub(crate) fn start(&self) {
+        magpie_task::spawn(SinkTasks::run(self.clone()));
+    }
+
     /// The sinks as this node knows them, oldest first.
     #[must_use]
-    pub fn sinks(&self) -> Vec<Sink> {
-        let control = &self.inner.control;
+    pub fn all(&self) -> Vec<Sink> {
+        let control = &self.control;
         control.state(|state| state.sinks().sinks.clone())
     }
 
     /// The destination of a sink, with its secrets.
     #[must_use]
-    pub fn sink_destination(&self, name: &str) -> Option<Destination> {
+    pub fn destination(&self, name: &str) -> Option<Destination> {
         Destination::from_bytes(&self.sink_named(name)?.destination.0).ok()
     }
 
     /// The sinks with their progress, as the partitions' leaders report it.
     #[must_use]
-    pub fn sink_status(&self) -> BoxFuture<'_, Vec<SinkStatus>> {
-        Box::pin(status::collect(&self.inner.control))
+    pub fn status(&self) -> BoxFuture<'_, Vec<SinkStatus>> {
+        Box::pin(status::collect(self))
     }
 
     /// The QoS 0 and direct messages that each sink has skipped, by its id. Each node counts them from its start.
     #[must_use]
-    pub fn sink_skips(&self) -> BoxFuture<'_, BTreeMap<u64, u64>> {
-        Box::pin(status::skipped(&self.inner.control))
+    pub fn skips(&self) -> BoxFuture<'_, BTreeMap<u64, u64>> {
+        Box::pin(status::skipped(self))
     }
 
     /// The name by which bridges know this cluster.
     #[must_use]
     pub fn bridge_name(&self) -> String {
-        sinks::bridge_name(&self.inner.control)
+        let cluster = self.control.state(ControlState::cluster);
+        cluster.map(ClusterId::bridge_name).unwrap_or_default()
     }
 
-    /// Describes a sink of this name to a sender, for a probe.
+    /// Describes a sink of this name to its sender.
     #[must_use]
-    pub fn sink_origin(&self, name: &str) -> Origin {
-        sinks::origin(&self.inner.control, name)
+    pub fn origin(&self, name: &str) -> Origin {
+        Origin {
+            sink: name.to_owned(),
+            cluster: self.bridge_name(),
+            partitions: self.control.state(|state| state.settings().partitions),
+        }
     }
 
     /// Checks that a destination is valid, and that all nodes can use it.
@@ -127,19 +155,19 @@ impl Cluster {
         ];
         let mut unmet = requirements
             .into_iter()
-            .filter(|it| it.0 && !self.allows(it.1.version));
+            .filter(|it| it.0 && !self.control.allows(it.1.version));
         unmet
             .next()
             .map_or(Ok(()), |it| Err(Error::TooNew(it.1).into()))
     }
 
-    /// Checks a sink as [`add_sink`](Self::add_sink) does, without any request.
+    /// Checks a sink as [`add`](Self::add) does, without any request.
     ///
     /// # Errors
     /// See [`SinkError`].
-    pub fn check_sink(&self, new: &NewSink) -> Result<(), SinkError> {
+    pub fn check(&self, new: &NewSink) -> Result<(), SinkError> {
         // The caller tries the destination before it proposes the sink.
-        if !self.allows(Requirement::SINKS.version) {
+        if !self.control.allows(Requirement::SINKS.version) {
             return Err(Error::TooNew(Requirement::SINKS).into());
         }
         check_name(&new.name)?;
@@ -151,7 +179,13 @@ impl Cluster {
         }
         let is_covered = |rule: &TopicFilter| filters.iter().any(|it| it.overlaps(rule));
         if new.start != SinkStart::Now
-            && !self.history_rules().iter().any(|it| is_covered(&it.filter))
+            && !self.control.state(|state| {
+                state
+                    .history()
+                    .rules
+                    .iter()
+                    .any(|it| is_covered(&it.filter))
+            })
         {
             return Err(invalid(
                 "from",
@@ -168,9 +202,9 @@ impl Cluster {
     ///
     /// # Errors
     /// See [`SinkError`].
-    pub fn add_sink(&self, new: NewSink) -> Changed<'_> {
+    pub fn add(&self, new: NewSink) -> Changed<'_> {
         Box::pin(async move {
-            self.check_sink(&new)?;
+            self.check(&new)?;
             let sink = Sink {
                 id: 0,
                 revision: 0,
@@ -193,7 +227,7 @@ impl Cluster {
     ///
     /// # Errors
     /// See [`SinkError`].
-    pub fn update_sink<'a>(&'a self, name: &'a str, update: SinkUpdate) -> Changed<'a> {
+    pub fn update<'a>(&'a self, name: &'a str, update: SinkUpdate) -> Changed<'a> {
         Box::pin(async move {
             check_budget(update.bytes_max)?;
             if let Some(destination) = &update.destination {
@@ -212,7 +246,7 @@ impl Cluster {
     ///
     /// # Errors
     /// See [`SinkError`].
-    pub fn pause_sink<'a>(&'a self, name: &'a str) -> Changed<'a> {
+    pub fn pause<'a>(&'a self, name: &'a str) -> Changed<'a> {
         self.change_sink(name, SinkChange::Pause)
     }
 
@@ -220,7 +254,7 @@ impl Cluster {
     ///
     /// # Errors
     /// See [`SinkError`].
-    pub fn resume_sink<'a>(&'a self, name: &'a str) -> Changed<'a> {
+    pub fn resume<'a>(&'a self, name: &'a str) -> Changed<'a> {
         self.change_sink(name, SinkChange::Resume)
     }
 
@@ -230,8 +264,7 @@ impl Cluster {
     /// See [`SinkError`].
     pub fn skip_message<'a>(&'a self, name: &'a str, id: MessageId) -> Changed<'a> {
         Box::pin(async move {
-            let control = &self.inner.control;
-            let mut sinks = status::collect(control).await.into_iter();
+            let mut sinks = status::collect(self).await.into_iter();
             let status = sinks
                 .find(|it| it.sink.name == name)
                 .ok_or(SinkError::NotFound)?;
@@ -241,7 +274,7 @@ impl Cluster {
                 .find(|it| it.id == id.to_string());
             let skipping = blocking
                 .ok_or(SinkError::NotBlocking)?
-                .skip(control, status.sink.id);
+                .skip(self, status.sink.id);
             skipping.await?.then_some(()).ok_or(SinkError::NotBlocking)
         })
     }
@@ -250,12 +283,12 @@ impl Cluster {
     ///
     /// # Errors
     /// See [`SinkError`].
-    pub fn remove_sink<'a>(&'a self, name: &'a str) -> Changed<'a> {
+    pub fn remove<'a>(&'a self, name: &'a str) -> Changed<'a> {
         self.change_sink(name, SinkChange::Remove)
     }
 
     fn sink_named(&self, name: &str) -> Option<Sink> {
-        let control = &self.inner.control;
+        let control = &self.control;
         control.state(|state| state.sinks().named(name).cloned())
     }
 
@@ -266,31 +299,29 @@ impl Cluster {
     ) -> Changed<'a> {
         Box::pin(async move {
             // The sink may have been added through another node a moment ago.
-            self.inner.control.catch_up().await?;
+            self.control.catch_up().await?;
             let sink = self.sink_named(name).ok_or(SinkError::NotFound)?;
             self.change_sinks(change(sink.id)).await
         })
     }
 
     async fn change_sinks(&self, change: SinkChange) -> Result<(), SinkError> {
-        let control = &self.inner.control;
+        let control = &self.control;
         let index = control.commit(ControlCommand::Sinks(change)).await?;
         let in_force = async {
             control.wait_applied(index).await;
             let revision = control.state(|state| state.sinks().revision);
-            join_all((0..self.partitions()).map(|it| self.has_sinks(it, revision))).await;
+            join_all((0..self.partitions.count()).map(|it| self.has_sinks(it, revision))).await;
         };
-        let done = tokio::time::timeout(self.inner.publish_deadline, in_force).await;
+        let done = tokio::time::timeout(self.partitions.config.publish_deadline, in_force).await;
         Ok(done
             .map_err(|_| Error::Unknown("a partition has not taken the change of the sinks yet"))?)
     }
 
     /// Resolves when a partition has at least this revision of the sinks.
     async fn has_sinks(&self, partition: u16, revision: u64) {
-        let mut again = RetryPause::new(&self.inner.leaders);
-        while (status::report(&self.inner.control, partition).await)
-            .is_none_or(|it| it.revision < revision)
-        {
+        let mut again = RetryPause::new(&self.partitions.leaders);
+        while (status::report(self, partition).await).is_none_or(|it| it.revision < revision) {
             again.pause().await;
         }
     }
@@ -304,7 +335,7 @@ impl Cluster {
             );
             return Err(invalid("dead_letter_topic", why));
         };
-        let direct = (self.inner.control).state(|state| state.settings().direct_filters.clone());
+        let direct = (self.control).state(|state| state.settings().direct_filters.clone());
         let is_in = |filters: &[String]| {
             let mut filters = filters
                 .iter()
@@ -312,7 +343,7 @@ impl Cluster {
             filters.any(|filter| filter.matches(&topic))
         };
         // A push event about a dead letter could be rejected, and become a dead letter in turn.
-        if is_in(&direct) || is_in(&self.inner.control.config().all_push_filters()) {
+        if is_in(&direct) || is_in(&self.partitions.config.all_push_filters()) {
             let why = "the dead-letter topic must match none of direct_filters, cluster.push_filters and cluster.member_push_filters";
             return Err(invalid("dead_letter_topic", why));
         }

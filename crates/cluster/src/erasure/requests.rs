@@ -1,4 +1,4 @@
-//! The [`Cluster`] methods for erasing messages. ADR 26 has the whole procedure.
+//! Commits an operator's erasures, and reports their progress.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use magpie_state::{Erasure, LogMessage, NodeId, PartitionId, Position, Record, V
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
-use super::Cluster;
+use super::Eraser;
 use crate::erasure::lead::{completed_by, measure};
 use crate::erasure::recent::Source;
-use crate::partitions::query::{Query, RetryPause, partition_id};
+use crate::partitions::query::partition_id;
 use crate::stream::Done;
 use crate::{Error, proto};
 
@@ -43,26 +43,26 @@ struct Report {
     lagging: Vec<NodeId>,
 }
 
-impl Cluster {
+impl Eraser {
     /// Erases messages. When this returns, no node returns or sends them any more. They leave the disks within `erase_within`.
     ///
     /// # Errors
     /// [`Error::Refused`] before data format 4. After any other error, the erasure may be partly in force; repeating it is safe.
     pub fn erase(&self, erasure: Erasure) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            self.check_erasure_format()?;
+            self.check_format()?;
             // Retained QoS 0 messages and wills may still be on their way into the log.
             let partitions = match &erasure {
-                Erasure::Message(topic, _) => vec![self.partition_of(topic)],
+                Erasure::Message(topic, _) => vec![self.partitions.of_topic(topic)],
                 Erasure::Topic(topic) => {
                     let filter = TopicFilter::try_from(topic.as_str()).ok();
-                    self.settle_retained(filter.as_slice()).await;
-                    vec![self.partition_of(topic)]
+                    self.retained.settle(filter.as_slice()).await;
+                    vec![self.partitions.of_topic(topic)]
                 }
                 Erasure::Sender(_) | Erasure::Expired { .. } | Erasure::Leftovers { .. } => {
-                    self.settle_retained(&[TopicFilter::from_static("#")]).await;
+                    self.retained.settle(&[TopicFilter::from_static("#")]).await;
                     self.drain_outboxes().await?;
-                    self.all_partitions()
+                    Vec::from_iter(self.partitions.all())
                 }
             };
             let positions = self
@@ -75,9 +75,13 @@ impl Cluster {
                 partitions: partitions.iter().map(|it| it.0.into()).collect(),
                 positions: positions.iter().map(|it| it.0).collect(),
             };
-            let control = &self.inner.control;
+            let control = &self.control;
             let hidden = control.on_every_node(|node| self.hide_on(node, request.clone()));
-            let hidden = timeout(control.down_after() + self.inner.publish_deadline, hidden).await;
+            let hidden = timeout(
+                self.partitions.config.down_after + self.partitions.config.publish_deadline,
+                hidden,
+            )
+            .await;
             metrics::counter!("magpie_erasures_total").increment(1);
             hidden.map_err(|_| {
                 Error::Unknown(
@@ -93,19 +97,16 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`erase`](Self::erase).
-    pub fn flush_erasures(
-        &self,
-        within: Duration,
-    ) -> BoxFuture<'_, Result<Vec<PendingErasures>, Error>> {
+    pub fn flush(&self, within: Duration) -> BoxFuture<'_, Result<Vec<PendingErasures>, Error>> {
         Box::pin(async move {
-            self.check_erasure_format()?;
+            self.check_format()?;
             let deadline = Instant::now() + within;
             self.drain_outboxes().await?;
             let (partitions, flush) = (
-                self.all_partitions(),
+                Vec::from_iter(self.partitions.all()),
                 Erasure::Leftovers { is_urgent: true },
             );
-            if self.allows(Version::FIFTH)
+            if self.control.allows(Version::FIFTH)
                 && let Some(until_ms) = self.checked_wall_ms().await
             {
                 self.commit_erasure(&partitions, &Erasure::Expired { until_ms }, until_ms)
@@ -117,8 +118,8 @@ impl Cluster {
                 magpie_task::tick(LOOK_EVERY).await;
                 let mut reports = self.erasure_reports().await?;
                 reports.retain(|it| it.status.forgotten < target(it));
-                let mut reachable = self.inner.control.reachable_others();
-                reachable.push(self.node_id());
+                let mut reachable = self.members.reachable_others();
+                reachable.push(self.partitions.local.node);
                 let is_stuck = |it: &Report| {
                     it.status.released >= target(it)
                         && !it.lagging.is_empty()
@@ -135,9 +136,9 @@ impl Cluster {
     ///
     /// # Errors
     /// [`Error::NotProposed`] if a partition does not respond.
-    pub fn pending_erasures(&self) -> BoxFuture<'_, Result<Vec<PendingErasures>, Error>> {
+    pub fn pending(&self) -> BoxFuture<'_, Result<Vec<PendingErasures>, Error>> {
         Box::pin(async move {
-            match self.allows(Version::FOURTH) {
+            match self.control.allows(Version::FOURTH) {
                 true => Ok(self.pending_of(self.erasure_reports().await?)),
                 false => Ok(Vec::new()),
             }
@@ -146,30 +147,28 @@ impl Cluster {
 
     /// Whether a partition that this node leads has an erasure that is older than `erase_within`.
     #[must_use]
-    pub fn has_overdue_erasures(&self) -> bool {
+    pub fn has_overdue(&self) -> bool {
         let led = self
-            .inner
+            .partitions
             .groups
             .partitions()
             .into_iter()
             .filter(|(_, group)| group.is_leader());
         let mut oldest = led.filter_map(|(_, group)| group.with_state(measure).1);
-        oldest.any(|at_ms| self.inner.config.erasure_overdue_ms(at_ms) > 0)
+        oldest.any(|at_ms| self.partitions.config.erasure_overdue_ms(at_ms) > 0)
     }
 
     /// The time within which erased messages are removed from the disks.
     #[must_use]
     pub fn erase_within(&self) -> Duration {
-        self.inner.config.erasure_deadline()
+        self.partitions.config.erasure_deadline()
     }
 
     /// Whether a message that this node has in memory was erased since it was read. Check it before sending the message to a client.
     #[inline]
     #[must_use]
     pub fn is_erased(&self, partition: PartitionId, position: Position, message: &Message) -> bool {
-        self.inner
-            .recent_erasures
-            .hides(partition, position, message)
+        self.recent_erasures.hides(partition, position, message)
     }
 
     /// Call for each message of a tail. If it is a delete, [`is_erased`](Self::is_erased) covers its original from now on.
@@ -181,8 +180,7 @@ impl Cluster {
             .filter(|it| it.kind == AmendmentKind::Delete)
         {
             let erasure = Erasure::Message(item.message.topic.clone(), Position(delete.original));
-            self.inner
-                .recent_erasures
+            self.recent_erasures
                 .insert(Source::Delete, partition, item.position, &erasure);
         }
     }
@@ -194,10 +192,9 @@ impl Cluster {
         let mut applying = Vec::new();
         for (partition, position) in request.partitions.into_iter().zip(request.positions) {
             let (partition, position) = (partition_id(partition)?, Position(position));
-            self.inner
-                .recent_erasures
+            self.recent_erasures
                 .insert(Source::Request, partition, position, &erasure);
-            let replica = self.inner.groups.current(partition);
+            let replica = self.partitions.groups.current(partition);
             applying
                 .extend(replica.map(|it| async move { it.wait_applied(position.index()).await }));
         }
@@ -209,16 +206,12 @@ impl Cluster {
     ///
     /// # Errors
     /// [`Error::Refused`] before data format 4.
-    pub fn check_erasure_format(&self) -> Result<(), Error> {
+    pub fn check_format(&self) -> Result<(), Error> {
         let why = "erasing messages needs data format 4: run `magpie ctl upgrade` once all nodes have this version";
-        let is_allowed = self.allows(Version::FOURTH);
+        let is_allowed = self.control.allows(Version::FOURTH);
         is_allowed
             .then_some(())
             .ok_or_else(|| Error::Refused(why.to_owned()))
-    }
-
-    pub(super) fn all_partitions(&self) -> Vec<PartitionId> {
-        (0..self.partitions()).map(PartitionId).collect()
     }
 
     /// Returns its position in each of the partitions.
@@ -233,7 +226,7 @@ impl Cluster {
         let unknown =
             || Error::Unknown("a partition did not confirm the erasure; repeat the request");
         let commit = |partition: PartitionId| async move {
-            match self.stream(partition).commit(records).await? {
+            match self.partitions.stream(partition).commit(records).await? {
                 Done::Taken { committed, .. } => match committed.place(0) {
                     Ok(position) => position.ok_or_else(unknown),
                     Err(_) => Err(Error::Full(
@@ -251,10 +244,10 @@ impl Cluster {
     }
 
     async fn hide_on(&self, node: NodeId, request: proto::HideRequest) -> bool {
-        if node == self.node_id() {
+        if node == self.partitions.local.node {
             return self.serve_hide(request).await.is_ok();
         }
-        let channel = self.inner.channels.to(node, Purpose::Waiting);
+        let channel = self.partitions.channels.to(node, Purpose::Waiting);
         let mut sessions = proto::sessions_client::SessionsClient::new(channel);
         sessions.hide(request).await.is_ok()
     }
@@ -262,8 +255,8 @@ impl Cluster {
     /// Waits until the wills and events that are in the outboxes now have reached their topics' partitions.
     async fn drain_outboxes(&self) -> Result<(), Error> {
         let drained = self
-            .all_partitions()
-            .into_iter()
+            .partitions
+            .all()
             .map(|it| self.erasure_status(it, true));
         try_join_all(drained).await.map(drop)
     }
@@ -280,32 +273,10 @@ impl Cluster {
         };
         let late =
             "a partition has no leader, or a backup is holding its outbox; repeat the request";
-        self.ask_leader(partition, request)
+        self.partitions
+            .ask_leader(partition, request)
             .await
             .ok_or(Error::NotProposed(late))
-    }
-
-    /// Repeats a query until the partition's leader answers, or the publish deadline has passed.
-    pub(super) async fn ask_leader<Q: Query + Clone>(
-        &self,
-        partition: PartitionId,
-        request: Q,
-    ) -> Option<Q::Answer> {
-        let within = self.inner.publish_deadline;
-        let asking = async {
-            let mut again = RetryPause::new(&self.inner.leaders);
-            loop {
-                match self
-                    .asking()
-                    .leader(partition, request.clone(), within)
-                    .await
-                {
-                    Some(reply) => return reply,
-                    None => again.pause().await,
-                }
-            }
-        };
-        timeout(within, asking).await.ok()
     }
 
     async fn erasure_reports(&self) -> Result<Vec<Report>, Error> {
@@ -314,7 +285,8 @@ impl Cluster {
             let is_open = status.released > status.forgotten;
             let members = if is_open { &status.members[..] } else { &[] };
             let members: Vec<_> = members.iter().copied().map(NodeId).collect();
-            let mut completed = completed_by(self.asking(), partition, members.into_iter()).await;
+            let mut completed =
+                completed_by(self.partitions.asking(), partition, members.into_iter()).await;
             completed.retain(|(_, upto)| *upto < Some(Position(status.released)));
             let lagging = completed.into_iter().map(|(node, _)| node).collect();
             Ok::<_, Error>(Report {
@@ -323,13 +295,12 @@ impl Cluster {
                 lagging,
             })
         };
-        try_join_all(self.all_partitions().into_iter().map(report)).await
+        try_join_all(self.partitions.all().map(report)).await
     }
 
     fn pending_of(&self, reports: Vec<Report>) -> Vec<PendingErasures> {
         let name = |node: &NodeId| {
             let known = self
-                .inner
                 .control
                 .state(|state| state.members().get(node).map(|it| it.name.clone()));
             known.unwrap_or_else(|| node.to_string())
@@ -340,7 +311,7 @@ impl Cluster {
                 partition: it.partition,
                 count: it.status.pending,
                 oldest_ms,
-                is_overdue: self.inner.config.erasure_overdue_ms(oldest_ms) > 0,
+                is_overdue: self.partitions.config.erasure_overdue_ms(oldest_ms) > 0,
                 waiting_for: it.lagging.iter().map(name).collect(),
             })
         });
