@@ -6,5 +6,4 @@ pub(crate) mod backups;
 pub(crate) mod links;
 pub(crate) mod operators;
 pub(crate) mod partitions;
-mod queries;
 pub(crate) mod sessions;

@@ -33,7 +33,6 @@ use crate::{Committed, Error, ShareMember};
 
 pub(crate) use assignments::serve_assignments;
 pub use assignments::{AssignedMessage, AssignmentTail};
-pub(crate) use sweep::serve_subscribed;
 
 /// The pause before a failed commit is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(100);

@@ -147,8 +147,10 @@ pub(crate) async fn completed_by(
     join_all(asked).await
 }
 
+crate::query!(ErasureStatusRequest -> ErasureStatusReply: erasure_status, serve_status);
+
 /// Reports on the local replica. The caller bounds the wait.
-pub(crate) async fn serve_status(
+async fn serve_status(
     groups: &Groups,
     request: proto::ErasureStatusRequest,
 ) -> Result<proto::ErasureStatusReply, Status> {

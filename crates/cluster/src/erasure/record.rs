@@ -48,8 +48,10 @@ impl Eraser {
     }
 }
 
+crate::query!(ErasureRecordRequest -> ErasureRecordReply: erasure_record, serve);
+
 /// Serves the pending erasures and then the completed ones. In this order, one that is completed between two pages is not missed.
-pub(crate) async fn serve(
+async fn serve(
     groups: &Groups,
     request: proto::ErasureRecordRequest,
 ) -> Result<proto::ErasureRecordReply, Status> {

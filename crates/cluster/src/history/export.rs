@@ -9,14 +9,16 @@ use magpie_state::partition::HistoryGap;
 use tonic::Status;
 
 use super::repair::read_page;
-use super::{archive_of, follow};
 use crate::partitions::archive::RuleSeries;
+use crate::partitions::archive::serve::{archive_of, follow};
 use crate::partitions::groups::Groups;
 use crate::partitions::query::unavailable;
 use crate::proto;
 
+crate::query!(HistoryExportRequest -> HistoryExportReply: history_export, serve);
+
 /// Lists the series of the local replica, or serves one page. Fails if the replica has a hole there.
-pub(crate) async fn serve(
+async fn serve(
     groups: &Groups,
     request: proto::HistoryExportRequest,
 ) -> Result<proto::HistoryExportReply, Status> {

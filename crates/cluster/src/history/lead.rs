@@ -10,9 +10,10 @@ use magpie_state::{HistoryRule, HistoryRules, PartitionId, Version};
 
 use super::completeness::expired_ms;
 use super::expiry::{drop_expired, drop_runs};
-use super::{HistoryTasks, blocking, follow};
+use super::{HistoryTasks, blocking};
 use crate::Readiness;
 use crate::partitions::archive::RuleSeries;
+use crate::partitions::archive::serve::follow;
 use crate::partitions::replica_task::{Partition, propose, rounds, uncancelled};
 
 /// The interval between rounds. A change in the control group starts one at once.

@@ -12,17 +12,16 @@ use magpie_history::{
 use magpie_state::{LogMessage, PartitionId, Position};
 use tonic::Status;
 
-use super::History;
 use super::completeness::{Completeness, HistoryRange, expired_ms};
 use super::repair::cursor_at;
 use super::window::HistoryWindow;
-use super::{archive_of, blocking, follow};
-use crate::Error;
+use super::{History, blocking};
 use crate::interface::group_ids::group_of;
+use crate::partitions::archive::serve::{archive_of, follow};
 use crate::partitions::archive::{RuleSeries, archived_of};
 use crate::partitions::groups::Groups;
 use crate::partitions::query::{RetryPause, unavailable};
-use crate::proto;
+use crate::{Error, proto};
 
 /// The most messages that one selection returns or counts.
 pub const HISTORY_LIMIT_MAX: u32 = 10_000;
@@ -219,8 +218,10 @@ impl History {
     }
 }
 
+crate::query!(HistoryReadRequest -> HistoryReadReply: history_read, serve);
+
 /// Serves a read from the local replica.
-pub(crate) async fn serve(
+async fn serve(
     groups: &Groups,
     request: proto::HistoryReadRequest,
 ) -> Result<proto::HistoryReadReply, Status> {

@@ -16,7 +16,8 @@ use magpie_state::partition::{HistoryCommand, HistoryGap, PartitionCommand, Sink
 use magpie_state::{NodeId, PartitionId, Position, Version};
 use tonic::Status;
 
-use super::{HistoryTasks, archive_of, blocking, follow};
+use super::{HistoryTasks, blocking};
+use crate::partitions::archive::serve::{archive_of, follow};
 use crate::partitions::archive::{AnySeries, Archive, RuleSeries};
 use crate::partitions::groups::Groups;
 use crate::partitions::query::unavailable;
@@ -171,8 +172,10 @@ impl HistoryTasks {
     }
 }
 
+crate::query!(HistoryCopyRequest -> HistoryCopyReply: history_copy, serve);
+
 /// Serves one page of the oldest piece that the local replica has of the requested span.
-pub(crate) async fn serve(
+async fn serve(
     groups: &Groups,
     request: proto::HistoryCopyRequest,
 ) -> Result<proto::HistoryCopyReply, Status> {

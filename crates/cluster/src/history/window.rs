@@ -46,7 +46,7 @@ impl HistoryWindow {
     }
 
     /// A position at or below which none of these series has a message of the window. A read need not visit those entries.
-    pub(super) fn start_in(&self, views: &[View]) -> u64 {
+    pub(crate) fn start_in(&self, views: &[View]) -> u64 {
         let start_of = |view: &View| {
             let mut start = view.span().above;
             for run in view.runs() {
@@ -62,7 +62,7 @@ impl HistoryWindow {
         by_time.unwrap_or(0).max(self.above.0)
     }
 
-    pub(super) const fn encode(&self) -> proto::HistoryWindow {
+    pub(crate) const fn encode(&self) -> proto::HistoryWindow {
         proto::HistoryWindow {
             above: self.above.0,
             from_ms: self.from_ms,
@@ -70,7 +70,7 @@ impl HistoryWindow {
         }
     }
 
-    pub(super) const fn decode(window: &proto::HistoryWindow) -> Self {
+    pub(crate) const fn decode(window: &proto::HistoryWindow) -> Self {
         Self {
             above: Position(window.above),
             from_ms: window.from_ms,

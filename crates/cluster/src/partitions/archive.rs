@@ -6,6 +6,7 @@
 
 mod erasure;
 mod rule_start;
+pub(crate) mod serve;
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -170,7 +170,7 @@ impl Partitions {
     }
 
     /// Repeats a query until the partition's leader answers, or the publish deadline has passed.
-    pub(crate) async fn ask_leader<Q: Query + Clone>(
+    pub(crate) async fn ask_leader<O, Q: Query<O> + Clone>(
         &self,
         partition: PartitionId,
         request: Q,

@@ -42,8 +42,11 @@ pub(crate) struct ReadContext<'a> {
     pub(crate) deadline: Duration,
 }
 
-/// A request that a node can serve from a replica.
-pub(crate) trait Query: Send + Sized + 'static {
+/// A request that a node can serve from a replica. Implement it with [`query!`](crate::query!).
+///
+/// The requests are generated in this crate, so the crate that serves one may implement the trait only with a type of its own as `Owner`.
+/// Each request has one implementation, and the compiler infers the parameter.
+pub(crate) trait Query<Owner>: Send + Sized + 'static {
     type Answer: Send + 'static;
 
     /// Sends the query to another node.
@@ -56,9 +59,44 @@ pub(crate) trait Query: Send + Sized + 'static {
     fn answer(self, groups: &Groups) -> impl Future<Output = Result<Self::Answer, Status>> + Send;
 }
 
+/// Implements [`Query`] for a request, given its reply type, its gRPC method, and the function that serves it from the local replicas.
+#[macro_export]
+macro_rules! query {
+    ($request:ident -> $reply:ident: $call:ident, $serve:ident) => {
+        const _: () = {
+            use tonic::{Request, Response, Status};
+            use $crate::proto;
+
+            #[allow(unreachable_pub, reason = "callers in other crates infer it")]
+            pub struct Owner;
+
+            impl $crate::partitions::query::Query<Owner> for proto::$request {
+                type Answer = proto::$reply;
+
+                async fn send(
+                    request: Request<Self>,
+                    to: magpie_rpc::PeerChannel,
+                ) -> Result<Response<Self::Answer>, Status> {
+                    proto::partitions_client::PartitionsClient::new(to)
+                        .max_decoding_message_size(magpie_rpc::MESSAGE_BYTES_MAX)
+                        .$call(request)
+                        .await
+                }
+
+                async fn answer(
+                    self,
+                    groups: &$crate::partitions::groups::Groups,
+                ) -> Result<Self::Answer, Status> {
+                    $serve(groups, self).await
+                }
+            }
+        };
+    };
+}
+
 impl QueryContext<'_> {
     /// Queries one node once. Returns `None` if the query fails or times out.
-    pub(crate) async fn node<Q: Query>(
+    pub(crate) async fn node<O, Q: Query<O>>(
         &self,
         node: NodeId,
         query: Q,
@@ -78,7 +116,7 @@ impl QueryContext<'_> {
     }
 
     /// Queries the leader of a partition once. Returns `None` if no leader is known, the leader changes, or the query fails or times out.
-    pub(crate) async fn leader<Q: Query>(
+    pub(crate) async fn leader<O, Q: Query<O>>(
         &self,
         partition: PartitionId,
         question: Q,

@@ -107,8 +107,10 @@ async fn ask_leader(partitions: &Partitions, partition: PartitionId) -> Option<u
     reply.indexes.first().copied().filter(|index| *index > 0)
 }
 
+crate::query!(ReadIndexRequest -> ReadIndexReply: read_index, serve);
+
 /// Returns a read index for each requested partition that this node leads, and 0 for the others.
-pub(crate) async fn serve(
+async fn serve(
     groups: &Groups,
     request: proto::ReadIndexRequest,
 ) -> Result<proto::ReadIndexReply, Status> {

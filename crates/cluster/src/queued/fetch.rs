@@ -173,11 +173,10 @@ impl<'a> Reader<'a> {
     }
 }
 
+crate::query!(FetchRequest -> FetchReply: fetch, serve);
+
 /// Serves the request of a node that has no replica.
-pub(crate) async fn serve(
-    groups: &Groups,
-    request: proto::FetchRequest,
-) -> Result<proto::FetchReply, Status> {
+async fn serve(groups: &Groups, request: proto::FetchRequest) -> Result<proto::FetchReply, Status> {
     let partition = partition_id(request.partition)?;
     let index = groups.index(partition).ok_or_else(no_replica)?;
     let fetched = if request.positions.is_empty() {

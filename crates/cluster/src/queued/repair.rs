@@ -160,8 +160,10 @@ fn requests(messages: Vec<(Position, u32)>) -> Vec<Vec<Position>> {
     requests
 }
 
+crate::query!(QueuedCopiesRequest -> QueuedCopiesReply: queued_copies, serve);
+
 /// Serves the request of a damaged replica. A replica that lags answers too, because it may have the only intact copy.
-pub(crate) async fn serve(
+async fn serve(
     groups: &Groups,
     request: proto::QueuedCopiesRequest,
 ) -> Result<proto::QueuedCopiesReply, Status> {

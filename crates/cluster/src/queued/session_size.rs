@@ -165,11 +165,10 @@ async fn weigh(
     })
 }
 
+crate::query!(WeighRequest -> WeighReply: weigh, serve);
+
 /// Serves the query of a node that has no replica.
-pub(crate) async fn serve(
-    groups: &Groups,
-    request: proto::WeighRequest,
-) -> Result<proto::WeighReply, Status> {
+async fn serve(groups: &Groups, request: proto::WeighRequest) -> Result<proto::WeighReply, Status> {
     let partition = partition_id(request.partition)?;
     let measure = request.measure();
     let index = groups.index(partition).ok_or_else(no_replica)?;

@@ -145,13 +145,15 @@ impl UndeliveredQuery<'_> {
     }
 }
 
+crate::query!(NeededRequest -> NeededReply: needed, serve);
+
 /// Serves the query for the sessions of a partition that this node leads.
 ///
 /// The read is linearizable: it takes a read index after the query arrives, and waits until that is applied. A subscription that the reply
 /// misses therefore commits after the query, its SUBACK is sent later still, and it is owed no message committed before the query. Known
 /// subscriptions can only need fewer of these messages over time: floors and a subscription's `since` never decrease, even when a session
 /// is taken over or a node stops. The caller may therefore act on the reply at any later time.
-pub(crate) async fn serve(
+async fn serve(
     groups: &Groups,
     request: proto::NeededRequest,
 ) -> Result<proto::NeededReply, Status> {

@@ -243,7 +243,10 @@ impl proto::partitions_server::Partitions for PartitionService {
 }
 
 impl PartitionService {
-    async fn answer<Q: Query>(&self, request: Request<Q>) -> Result<Response<Q::Answer>, Status> {
+    async fn answer<O, Q: Query<O>>(
+        &self,
+        request: Request<Q>,
+    ) -> Result<Response<Q::Answer>, Status> {
         request
             .into_inner()
             .answer(&self.groups)

@@ -57,8 +57,10 @@ pub(crate) async fn find(
     Ok(reply.position.map(Position))
 }
 
+crate::query!(FirstAttemptRequest -> FirstAttemptReply: first_attempt, serve);
+
 /// The caller bounds the wait.
-pub(crate) async fn serve(
+async fn serve(
     groups: &Groups,
     request: proto::FirstAttemptRequest,
 ) -> Result<proto::FirstAttemptReply, Status> {

@@ -155,11 +155,10 @@ async fn report(
     is_known
 }
 
+crate::query!(AwaitRequest -> AwaitReply: r#await, serve);
+
 /// Finds the sessions for which the reported messages are queued, in a partition that this node leads, and proposes their events.
-pub(crate) async fn serve(
-    groups: &Groups,
-    request: proto::AwaitRequest,
-) -> Result<proto::AwaitReply, Status> {
+async fn serve(groups: &Groups, request: proto::AwaitRequest) -> Result<proto::AwaitReply, Status> {
     let sessions = partition_id(request.sessions)?;
     let partition = partition_id(request.partition)?;
     if request.topics.len() > TOPICS_MAX || request.topics.len() != request.positions.len() {

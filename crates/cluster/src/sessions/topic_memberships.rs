@@ -432,8 +432,10 @@ impl TopicMemberships {
     }
 }
 
+crate::query!(TopicMembershipsRequest -> TopicMembershipsReply: topic_memberships, serve);
+
 /// Serves a read from the local replica. The caller bounds the wait.
-pub(crate) async fn serve(
+async fn serve(
     groups: &Groups,
     request: proto::TopicMembershipsRequest,
 ) -> Result<proto::TopicMembershipsReply, Status> {

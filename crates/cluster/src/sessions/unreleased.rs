@@ -53,7 +53,7 @@ async fn read_one(
     here_or_leader(context, here, leader, too_late).await
 }
 
-impl Query for proto::UnreleasedRequest {
+impl Query<super::Sessions> for proto::UnreleasedRequest {
     type Answer = proto::UnreleasedReply;
 
     async fn send(

@@ -147,8 +147,10 @@ async fn remove_orphans(
     let _ = propose(&group, &PartitionCommand::DropMembers { join_ids }).await;
 }
 
+crate::query!(SubscribedRequest -> SubscribedReply: subscribed, serve_subscribed);
+
 /// Reports whether each session has its subscription, with a linearizable read of a partition that this node leads.
-pub(crate) async fn serve_subscribed(
+async fn serve_subscribed(
     groups: &Groups,
     request: proto::SubscribedRequest,
 ) -> Result<proto::SubscribedReply, Status> {

@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::Sinks;
 use super::status::note;
-use crate::history::archive_of;
+use crate::partitions::archive::serve::archive_of;
 use crate::partitions::groups::Groups;
 use crate::partitions::sink_notes::Blocked;
 use crate::{Error, proto};
@@ -87,8 +87,10 @@ impl BlockingMessage {
     }
 }
 
+crate::query!(SkipMessageRequest -> SkipMessageReply: skip_message, serve_skip);
+
 /// Passes the order to the delivery, and waits for its commit. The caller limits the time.
-pub(crate) async fn serve_skip(
+async fn serve_skip(
     groups: &Groups,
     request: proto::SkipMessageRequest,
 ) -> Result<proto::SkipMessageReply, Status> {

@@ -13,8 +13,9 @@ use magpie_state::{PartitionId, Position, Sink};
 use tonic::Status;
 
 use super::Sinks;
-use crate::history::{archive_of, blocking, follow};
+use crate::history::blocking;
 use crate::partitions::archive::Archive;
+use crate::partitions::archive::serve::{archive_of, follow};
 use crate::partitions::groups::Groups;
 use crate::partitions::query::unavailable;
 use crate::partitions::sink_notes::{Backlog, SinkNotes};
@@ -135,6 +136,8 @@ pub(crate) async fn skipped(handle: &Sinks) -> BTreeMap<u64, u64> {
     sums
 }
 
+crate::query!(SinkSkipsRequest -> SinkSkipsReply: sink_skips, serve_skips);
+
 pub(crate) fn serve_skips(
     groups: &Groups,
     _: proto::SinkSkipsRequest,
@@ -146,8 +149,10 @@ pub(crate) fn serve_skips(
     }))
 }
 
+crate::query!(SinkStatusRequest -> SinkStatusReply: sink_status, serve);
+
 /// Reports the sinks of the local replica, if it leads.
-pub(crate) async fn serve(
+async fn serve(
     groups: &Groups,
     request: proto::SinkStatusRequest,
 ) -> Result<proto::SinkStatusReply, Status> {

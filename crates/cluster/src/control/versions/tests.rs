@@ -4,7 +4,8 @@
 use bytes::Bytes;
 use magpie_access::{Action, Change, Effect, Rule, Who};
 use magpie_codec::Text;
-use magpie_raft::ProposeError;
+use magpie_raft::{ProposeError, RaftGroup};
+use magpie_state::partition::PartitionCommand;
 use magpie_state::{EncodedRecords, Epoch, PartitionId, Record, StateMachine};
 
 use super::*;

@@ -153,9 +153,11 @@ pub(super) async fn ask(
     Page::merge(replies.into_iter().collect::<Option<_>>()?, messages.len())
 }
 
+crate::query!(RecipientsRequest -> RecipientsReply: recipients, serve);
+
 /// Serves the query for the sessions of a partition that this node leads. The read is linearizable, so a new leader does not overlook
 /// subscriptions or acknowledgements that it has yet to apply.
-pub(crate) async fn serve(
+async fn serve(
     groups: &Groups,
     request: proto::RecipientsRequest,
 ) -> Result<proto::RecipientsReply, Status> {

@@ -76,8 +76,10 @@ pub(crate) async fn read_page(
     Ok(page.await?.into_items(partition))
 }
 
+crate::query!(RetainedRequest -> RetainedReply: retained, serve);
+
 /// Serves another node's request from the local replica.
-pub(crate) async fn serve(
+async fn serve(
     groups: &Groups,
     request: proto::RetainedRequest,
 ) -> Result<proto::RetainedReply, Status> {

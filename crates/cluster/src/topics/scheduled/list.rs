@@ -97,8 +97,10 @@ pub(crate) async fn read(
     Ok(ScheduledPage { messages, next })
 }
 
+crate::query!(ScheduledRequest -> ScheduledReply: scheduled, serve);
+
 /// The caller bounds the wait.
-pub(crate) async fn serve(
+async fn serve(
     groups: &Groups,
     request: proto::ScheduledRequest,
 ) -> Result<proto::ScheduledReply, Status> {
