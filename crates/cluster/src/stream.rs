@@ -31,6 +31,8 @@ pub(crate) use append::{Appended, PendingWill, check, propose_append};
 use held::Held;
 use overdue::Overdue;
 
+const LOG: &str = "magpie_cluster::stream";
+
 /// Maximum number of submissions queued for the sender; further ones wait. Bytes are limited separately.
 const QUEUED_MAX: usize = 1024;
 /// Bookkeeping overhead that each submission adds to the queue's size.
@@ -218,13 +220,14 @@ impl Stream {
     pub(crate) async fn submit(&self, records: Records, done: OnDone) -> Result<(), Stopping> {
         let (bytes, needed) = (records.encoded.size(), records.encoded.version());
         if needed > self.format.get() {
-            tracing::debug!(%needed, "refused records of a newer data format");
+            tracing::debug!(target: LOG, %needed, "refused records of a newer data format");
             done(Done::NotProposed);
             return Ok(());
         }
         if bytes > SUBMISSION_BYTES_MAX {
             // It could never be committed, and would block all later submissions.
             tracing::warn!(
+                target: LOG,
                 bytes,
                 "refused a submission that is too large for a log entry"
             );

@@ -30,6 +30,8 @@ pub(crate) use interest::Interest;
 pub(crate) use reader::{Read, Reader};
 use remote::RemoteTail;
 
+const LOG: &str = "magpie_cluster::tail";
+
 /// Delay before the leader is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
@@ -157,7 +159,7 @@ impl Tail {
                 match read {
                     Read::Entries { entries, upto } => self.take(entries, upto),
                     Read::Gap { upto } => {
-                        tracing::info!(partition = %self.parts.partition, upto, "a snapshot skipped messages, reading them from the leader");
+                        tracing::info!(target: LOG, partition = %self.parts.partition, upto, "a snapshot skipped messages, reading them from the leader");
                         self.gap_upto = Some(upto);
                         self.source = Source::None;
                     }

@@ -24,6 +24,8 @@ use crate::{ConsistencyCheck, Fatal};
 use magpie_task::OpaqueArc;
 use std::sync::Arc;
 
+const LOG: &str = "magpie_cluster::control::consistency_check";
+
 /// The interval between checks. It is short in debug builds, so that tests find divergence.
 const EVERY: Duration = Duration::from_secs(if cfg!(debug_assertions) { 2 } else { 60 });
 /// The approximate number of rows per check, so that applying is blocked for milliseconds at most.
@@ -151,7 +153,7 @@ impl ConsistencyChecker {
             equal: known.differing.is_none(),
         };
         if verdict != Verdict::Equal && known.shown != Some(shown) {
-            tracing::error!(%partition, index = own.index, "the local replica differs from another replica");
+            tracing::error!(target: LOG, %partition, index = own.index, "the local replica differs from another replica");
         }
         known.shown = Some(shown);
         known.wrong_since = match verdict {

@@ -20,6 +20,8 @@ use super::this_node::ThisNode;
 use super::versions::Formats;
 use crate::interface::group_ids::group_of;
 
+const LOG: &str = "magpie_cluster::control::control_leader";
+
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// The timeout of a membership change. The next round checks its outcome.
 const CHANGE_WITHIN: Duration = Duration::from_secs(5);
@@ -108,7 +110,7 @@ impl ControlLeader {
         let grace = config.down_after / 2 + config.quorum_lost_after;
         for id in detector.unresponsive(&incarnations, heard, asks_since, grace, config.down_after)
         {
-            tracing::warn!(node = %id.node, life = %id.incarnation, "member declared down");
+            tracing::warn!(target: LOG, node = %id.node, life = %id.incarnation, "member declared down");
             let NodeIncarnation { node, incarnation } = id;
             self.command(ControlCommand::MarkDown { node, incarnation })
                 .await;
@@ -131,6 +133,7 @@ impl ControlLeader {
             return;
         };
         tracing::info!(
+            target: LOG,
             ?voters,
             ?learners,
             "changing the members of the control group"
@@ -139,9 +142,11 @@ impl ControlLeader {
         match tokio::time::timeout(CHANGE_WITHIN, change).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                tracing::info!(%error, "membership change of the control group failed")
+                tracing::info!(target: LOG, %error, "membership change of the control group failed")
             }
-            Err(_) => tracing::info!("membership change of the control group timed out"),
+            Err(_) => {
+                tracing::info!(target: LOG, "membership change of the control group timed out")
+            }
         }
     }
 
@@ -173,7 +178,7 @@ impl ControlLeader {
             if !is_new && !self.is_settled() {
                 return;
             }
-            tracing::info!(%partition, ?replicas, "placing a partition");
+            tracing::info!(target: LOG, %partition, ?replicas, "placing a partition");
             let is_placed = self
                 .command(ControlCommand::SetReplicas {
                     partition,

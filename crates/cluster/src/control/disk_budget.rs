@@ -14,6 +14,8 @@ use magpie_task::OpaqueArc;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
+const LOG: &str = "magpie_cluster::control::disk_budget";
+
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
@@ -150,7 +152,7 @@ impl Disk {
                 let shortfall = known.and_then(|(limits, size)| limits.shortfall(size));
                 let before = std::mem::replace(&mut *self.disk_shortfall.lock(), shortfall.clone());
                 if let Some(shortfall) = shortfall.filter(|_| before.is_none()) {
-                    tracing::warn!("this node {shortfall}");
+                    tracing::warn!(target: LOG, "this node {shortfall}");
                 }
                 magpie_task::tick(CHECK_EVERY).await;
             }

@@ -10,6 +10,8 @@ use super::readiness::Health;
 use crate::Readiness;
 use futures::future::BoxFuture;
 
+const LOG: &str = "magpie_cluster::control::operations";
+
 impl Health {
     /// Transfers Raft leaderships to other nodes, so that stopping this node interrupts no client. Takes at most `deadline`.
     pub fn hand_over(&self, deadline: Duration) -> BoxFuture<'_, ()> {
@@ -29,7 +31,7 @@ impl Health {
                 moves().await;
             };
             if tokio::time::timeout(deadline, all).await.is_err() {
-                tracing::info!("not all leaderships were handed over in time");
+                tracing::info!(target: LOG, "not all leaderships were handed over in time");
             }
         })
     }
@@ -57,7 +59,7 @@ impl Health {
             if let Some(heir) = others.find(|node| self.members.can_take(&metrics, **node)) {
                 let within = self.node.config.election_timeout;
                 if let Err(error) = group.transfer_leader(*heir, within).await {
-                    tracing::debug!(group = %group.group(), %error, "leadership not handed over");
+                    tracing::debug!(target: LOG, group = %group.group(), %error, "leadership not handed over");
                 }
             }
             if group.is_leader() {

@@ -16,6 +16,8 @@ use magpie_raft::Registry;
 use magpie_state::{NodeId, StateMachine};
 use magpie_task::OpaqueArc;
 
+const LOG: &str = "magpie_cluster::control::failover";
+
 /// A connection attempt that takes longer is inconclusive.
 const DIAL_WITHIN: Duration = Duration::from_millis(250);
 /// An exiting process may still accept connections for a moment, so it is dialled several times with a pause.
@@ -44,7 +46,7 @@ impl Failover {
             }
             for leader in self.leaders_elsewhere() {
                 if self.is_gone(leader).await {
-                    tracing::info!(node = %leader, "a leader's process has exited, starting failover");
+                    tracing::info!(target: LOG, node = %leader, "a leader's process has exited, starting failover");
                     self.fail_over_groups(leader);
                 }
             }

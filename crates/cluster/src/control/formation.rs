@@ -33,6 +33,8 @@ use super::this_node::ThisNode;
 use super::throttled_log::ThrottledLog;
 use crate::control::identity_file::{Founding, draw};
 
+const LOG: &str = "magpie_cluster::control::formation";
+
 /// The initial and maximum pause between rounds.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_millis(1000);
@@ -222,7 +224,7 @@ impl Formation {
             members,
             version,
         };
-        tracing::info!(cluster = %founding.cluster, nodes = founding.members.len(), "forming a cluster");
+        tracing::info!(target: LOG, cluster = %founding.cluster, nodes = founding.members.len(), "forming a cluster");
         self.take_on_founding(founding).await
     }
 
@@ -283,7 +285,7 @@ impl Formation {
             return Ok(());
         }
         fail_point!("join.answered", [seed]);
-        tracing::info!(%cluster, through = seed, "joining a cluster");
+        tracing::info!(target: LOG, %cluster, through = seed, "joining a cluster");
         let file = self.node.file.clone();
         self.take_on(cluster, move || {
             file.set_joined(cluster, addresses, version)

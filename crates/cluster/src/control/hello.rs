@@ -13,6 +13,8 @@ use super::members::Members;
 use super::proto::formation_client::FormationClient;
 use super::proto::{self, cluster_of, from_json, to_json};
 
+const LOG: &str = "magpie_cluster::control::formation";
+
 /// The timeout of a call to a seed.
 pub(super) const HELLO_WITHIN: Duration = Duration::from_secs(1);
 
@@ -86,7 +88,7 @@ pub(super) async fn hello(
     });
     let reply = tokio::time::timeout(HELLO_WITHIN, call).await;
     let reply = reply.map_err(|_| "no answer")?.map_err(|status| {
-        tracing::debug!(seed, %status, "seed does not answer");
+        tracing::debug!(target: LOG, seed, %status, "seed does not answer");
         NoReply {
             why: first_cause(&status),
             is_secret_refused: status.code() == Code::Unauthenticated,

@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Config, StartError};
 
+const LOG: &str = "magpie_cluster::control::identity_file";
+
 const FILE: &str = "node.json";
 
 /// The identity file of an open data directory. Cheap to clone. Every change is on disk before it takes effect.
@@ -197,7 +199,7 @@ impl IdentityFile {
     pub(crate) fn fence(&self, why: &str) -> String {
         let written = self.change(|content| content.fenced = Some(why.to_owned()));
         if let Err(error) = written {
-            tracing::error!(%error, "cannot mark the data directory as fenced");
+            tracing::error!(target: LOG, %error, "cannot mark the data directory as fenced");
         }
         fenced(&self.inner.dir, why)
     }

@@ -20,6 +20,8 @@ use crate::partitions::Partitions;
 use crate::partitions::replica_task::{Partition, propose, uncancelled};
 use crate::stream::{Done, Stopping};
 
+const LOG: &str = "magpie_cluster::control::partition_leader";
+
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// The timeout of a membership change or a proposal. The next round checks its outcome.
 const CHANGE_WITHIN: Duration = Duration::from_secs(5);
@@ -189,7 +191,7 @@ impl PartitionLeader {
                     .copied()
                     .find(|node| self.members.can_take(&metrics, *node));
                 if let Some(heir) = heir {
-                    tracing::debug!(%partition, %heir, "handing leadership over");
+                    tracing::debug!(target: LOG, %partition, %heir, "handing leadership over");
                     // The next round or the next leader finds the outcome.
                     let _ = group.transfer_leader(heir, TRANSFER_WITHIN).await;
                 }
@@ -197,12 +199,14 @@ impl PartitionLeader {
             }
             voters.insert(self.node.id());
         }
-        tracing::info!(%partition, ?voters, ?learners, "changing the members of a partition");
+        tracing::info!(target: LOG, %partition, ?voters, ?learners, "changing the members of a partition");
         let change = group.change_members(&voters, &learners);
         match tokio::time::timeout(CHANGE_WITHIN, change).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::info!(%partition, %error, "membership change failed"),
-            Err(_) => tracing::info!(%partition, "membership change timed out"),
+            Ok(Err(error)) => {
+                tracing::info!(target: LOG, %partition, %error, "membership change failed")
+            }
+            Err(_) => tracing::info!(target: LOG, %partition, "membership change timed out"),
         }
         false
     }
@@ -271,7 +275,7 @@ impl PartitionLeader {
         let group = group.clone();
         uncancelled(async move {
             let outcome = group.transfer_leader(preferred, TRANSFER_WITHIN).await;
-            tracing::info!(%partition, to = %preferred, ?outcome, "leadership transfer to the preferred node");
+            tracing::info!(target: LOG, %partition, to = %preferred, ?outcome, "leadership transfer to the preferred node");
             outcome.ok()
         })
         .await;
@@ -293,7 +297,7 @@ impl PartitionLeader {
         });
         for stream in over {
             self.refuse_everywhere(stream).await;
-            tracing::debug!(group = %group.group(), node = %stream.node, life = %stream.incarnation, "ending a stream");
+            tracing::debug!(target: LOG, group = %group.group(), node = %stream.node, life = %stream.incarnation, "ending a stream");
             let (command, began) = (PartitionCommand::EndStream { stream }, Instant::now());
             let step = async || {
                 let proposal = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.encode()));

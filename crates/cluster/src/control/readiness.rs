@@ -23,6 +23,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::sync::{mpsc, watch};
 
+const LOG: &str = "magpie_cluster::control::readiness";
+
 /// A node that resumes after a stall briefly looks isolated, so isolation must last this long to count.
 const ALONE_FOR: Duration = Duration::from_millis(300);
 
@@ -163,7 +165,7 @@ impl Health {
             };
             if let Some(why) = why.filter(|_| !is_closed) {
                 is_closed = true;
-                tracing::warn!(why, "closing all clients");
+                tracing::warn!(target: LOG, why, "closing all clients");
                 let sent = self.events.send(Event::CloseAll { why });
                 tokio::select! {
                     () = self.node.stop.cancelled() => return,
@@ -226,8 +228,8 @@ impl Health {
             let changed = *then != now && !(now == Readiness::Ready && self.is_draining());
             if changed {
                 match &now {
-                    Readiness::Ready => tracing::debug!("ready"),
-                    Readiness::NotReady(why) => tracing::debug!(why, "not ready"),
+                    Readiness::Ready => tracing::debug!(target: "magpie_cluster::control::operations", "ready"),
+                    Readiness::NotReady(why) => tracing::debug!(target: "magpie_cluster::control::operations", why, "not ready"),
                 }
                 *then = now;
             }

@@ -22,6 +22,8 @@ use super::this_node::ThisNode;
 use super::{proto, tunnel};
 use magpie_task::OpaqueArc;
 
+const LOG: &str = "magpie_cluster::control::relay";
+
 /// The most members that one search tries as a relay.
 const CANDIDATES_MAX: usize = 3;
 /// The direct route is tried at this interval, and used again after so many successes in a row. Each change breaks the connections.
@@ -154,10 +156,10 @@ impl Relays {
         let tunnel = self.tunnel(node, relay);
         let mut chosen = self.routes.chosen.lock();
         if let Some(relay) = relay {
-            tracing::warn!(%node, %relay, "cannot reach a node directly; relaying through another");
+            tracing::warn!(target: LOG, %node, %relay, "cannot reach a node directly; relaying through another");
             chosen.insert(node, relay);
         } else if chosen.remove(&node).is_some() {
-            tracing::info!(%node, "no longer relaying to a node");
+            tracing::info!(target: LOG, %node, "no longer relaying to a node");
         } else {
             return;
         }

@@ -28,6 +28,8 @@ use magpie_state::partition::PartitionState;
 use magpie_task::OpaqueArc;
 use tokio::sync::watch;
 
+const LOG: &str = "magpie_cluster::control::replicas";
+
 /// The longest interval between comparisons of the placement with the running replicas.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 const FOLLOWER_LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -117,7 +119,7 @@ impl Replicas {
             .insert(partition, group.clone(), access, history);
         let duty = self.clone().watch_replica(partition, group.clone());
         magpie_task::spawn(until_stopped(self.node.stop.clone(), group, duty));
-        tracing::debug!(%partition, "replica started");
+        tracing::debug!(target: LOG, %partition, "replica started");
         Ok(())
     }
 
@@ -185,7 +187,7 @@ impl Replicas {
                 magpie_raft::erase(&self.disk.log, &self.disk.stores, group_of(partition))
                     .await
                     .map_err(|error| Fatal::Disk(error.to_string()))?;
-                tracing::info!(%partition, "replica removed");
+                tracing::info!(target: LOG, %partition, "replica removed");
                 if self.disk.log.groups().iter().all(|it| *it == CONTROL) {
                     magpie_task::spawn(self.clone().scrub_after_last_replica());
                 }
@@ -205,6 +207,7 @@ impl Replicas {
             .await
         {
             tracing::warn!(
+                target: LOG,
                 error,
                 "cannot clear the disk of the messages of former replicas"
             );
@@ -292,7 +295,7 @@ impl Replicas {
         if (is_first && are_there) || started.elapsed() > patience {
             let voters: BTreeSet<NodeId> = founders.into_iter().collect();
             if let Err(error) = group.initialize(&voters).await {
-                tracing::info!(%partition, %error, "cannot initialize the Raft group");
+                tracing::info!(target: "magpie_cluster::control::partition_leader", %partition, %error, "cannot initialize the Raft group");
             }
         }
     }

@@ -5,6 +5,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+const LOG: &str = "magpie_cluster::control::throttled_log";
+
 /// The same text is logged again only after this long.
 const AGAIN_AFTER: Duration = Duration::from_secs(30);
 
@@ -18,14 +20,14 @@ impl ThrottledLog {
     /// Logs `text` at info level, unless it is a recent repeat.
     pub(super) fn say(&self, text: &str) {
         if self.is_due(text) {
-            tracing::info!("{text}");
+            tracing::info!(target: LOG, "{text}");
         }
     }
 
     /// Logs `text` at warn level, unless it is a recent repeat.
     pub(super) fn warn(&self, text: &str) {
         if self.is_due(text) {
-            tracing::warn!("{text}");
+            tracing::warn!(target: LOG, "{text}");
         }
     }
 

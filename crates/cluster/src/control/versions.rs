@@ -23,6 +23,8 @@ use super::this_node::ThisNode;
 use crate::control::identity_file::draw;
 use crate::{Error, Fatal, Upgrade, UpgradeBlocker};
 
+const LOG: &str = "magpie_cluster::control::versions";
+
 /// The pause before another attempt to write the format.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The interval at which the preparation is proposed again, in case a member that could confirm has missed it.
@@ -121,12 +123,12 @@ impl Formats {
             let file = self.node.file.clone();
             let written = magpie_task::spawn_blocking(move || file.set_format(wanted)).await;
             if let Ok(Err(error)) = &written {
-                tracing::warn!(%error, "cannot record the data format in the data directory");
+                tracing::warn!(target: LOG, %error, "cannot record the data format in the data directory");
             }
             if !matches!(written, Ok(Ok(()))) {
                 return false;
             }
-            tracing::info!(format = %wanted, "data format of the data directory changed");
+            tracing::info!(target: LOG, format = %wanted, "data format of the data directory changed");
         }
         let attempt = raise.map_or(0, |raise| raise.attempt);
         self.confirmed.store(attempt, Ordering::Relaxed);
@@ -280,7 +282,7 @@ impl Formats {
     }
 
     async fn prepare(&self, raise: Raise) -> Result<(), Error> {
-        tracing::info!(format = %raise.to, "preparing a new data format");
+        tracing::info!(target: LOG, format = %raise.to, "preparing a new data format");
         self.control
             .execute(ControlCommand::PrepareRaise(raise))
             .await
@@ -311,7 +313,7 @@ impl Formats {
             let confirmed = member_versions.into_iter().map(|(node, _)| node).collect();
             let command = ControlCommand::CommitRaise { raise, confirmed };
             if let Ok((_, ControlAnswer::Done)) = self.control.propose(command).await {
-                tracing::info!(format = %raise.to, "the cluster writes a new data format");
+                tracing::info!(target: LOG, format = %raise.to, "the cluster writes a new data format");
             }
             return;
         }

@@ -11,6 +11,8 @@ use super::members::Members;
 use crate::ZoneStatus;
 use crate::interface::group_ids::{CONTROL, group_of};
 
+const LOG: &str = "magpie_cluster::control::zones";
+
 impl Members {
     /// On the control group's leader: commits the zones that have changed. Returns false while a member that is up may be in another zone
     /// than the recorded one, because replicas would then move twice.
@@ -36,7 +38,7 @@ impl Members {
             } else if reported.of(node) != recorded.of(node) {
                 is_current = false;
                 let zone = reported.of(node).map(str::to_owned);
-                tracing::info!(%node, ?zone, "recording the zone of a member");
+                tracing::info!(target: LOG, %node, ?zone, "recording the zone of a member");
                 // The next round retries on failure.
                 let _ = self
                     .control

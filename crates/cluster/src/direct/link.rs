@@ -25,6 +25,8 @@ use crate::{Direct, DirectOutcome};
 
 use sender::{Burst, LinkQueue};
 
+const LOG: &str = "magpie_cluster::direct::link";
+
 /// The nodes that receive a message, each with whether its non-shared subscribers do (false: only members of share groups).
 pub(crate) type Targets = SmallVec<[(NodeId, bool); 4]>;
 
@@ -164,7 +166,7 @@ pub(crate) fn spawn_link_task<T: Send + 'static>(
     task: impl Future<Output = T> + Send + 'static,
 ) {
     // A link outlives the connection whose message starts it, so it does not inherit that connection's span.
-    let span = debug_span!(parent: None, "link", %peer);
+    let span = debug_span!(target: LOG, parent: None, "link", %peer);
     if span.is_disabled() {
         magpie_task::spawn(task);
     } else {

@@ -22,6 +22,8 @@ use tokio_util::sync::CancellationToken;
 use crate::control::ControlGroup;
 use crate::proto;
 
+const LOG: &str = "magpie_cluster::direct::routes";
+
 /// Maximum number of changes in one command.
 const CHANGES_MAX: usize = 1000;
 /// Approximate limit on the filter bytes in one command: a filter may have 64 KiB, and a command 16 MiB.
@@ -283,11 +285,11 @@ impl Routes {
             Ok((index, ControlAnswer::Done)) => Some((index, Vec::new())),
             Ok((index, ControlAnswer::RoutesRefused { ordinals })) => Some((index, ordinals)),
             Ok((_, answer)) => {
-                tracing::warn!(?answer, "the control group refused this node's routes");
+                tracing::warn!(target: LOG, ?answer, "the control group refused this node's routes");
                 None
             }
             Err(error) => {
-                tracing::debug!(%error, "route announcement failed, retrying");
+                tracing::debug!(target: LOG, %error, "route announcement failed, retrying");
                 None
             }
         }
@@ -389,6 +391,7 @@ impl Table {
         if !std::mem::replace(&mut self.has_refusals, true) {
             // Log only once: there may be a refusal for every client.
             tracing::warn!(
+                target: LOG,
                 // `?` escapes control characters, so a filter cannot inject terminal commands.
                 ?filter,
                 "the cluster's route table is full, subscription refused; further refusals are not logged"

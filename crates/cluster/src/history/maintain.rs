@@ -11,6 +11,8 @@ use super::{HistoryTasks, blocking};
 use crate::partitions::archive::Archive;
 use crate::partitions::leader_gauges::LeaderGauges;
 
+const LOG: &str = "magpie_cluster::history::maintain";
+
 const ROUND_EVERY: Duration = Duration::from_secs(1);
 /// A run that is not read for one or two of these is closed.
 const CLOSE_IDLE_EVERY: Duration = Duration::from_secs(60);
@@ -52,7 +54,7 @@ impl HistoryTasks {
                 .set(measure(&archive, stalled_s));
             let failure = self.round(partition, &archive).await.err();
             if let (Some(error), false) = (&failure, has_failed) {
-                tracing::warn!(%partition, %error, "cannot maintain the history files");
+                tracing::warn!(target: LOG, %partition, %error, "cannot maintain the history files");
             }
             has_failed = failure.is_some();
             if has_failed {

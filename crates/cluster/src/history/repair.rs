@@ -24,6 +24,8 @@ use crate::partitions::query::unavailable;
 use crate::partitions::replica_task::propose;
 use crate::proto;
 
+const LOG: &str = "magpie_cluster::history::repair";
+
 /// The size of one reply, unless a single message is larger.
 const PAGE_BYTES: Size<usize> = Size::new(1 << 20, "history page", 300);
 const PAGE_WITHIN: Duration = Duration::from_secs(10);
@@ -83,7 +85,7 @@ impl HistoryTasks {
             let saved = blocking(move || (series.salvage(hole), permit).0).await?;
             metrics::counter!("magpie_history_losses_total").increment(1);
             let (above, upto) = (Position(hole.above), Position(hole.upto));
-            tracing::error!(%partition, filters = ?rule.spec.filters, %above, %upto, saved, "no replica has an intact copy of this history or sink backlog; the unreadable part is lost");
+            tracing::error!(target: LOG, %partition, filters = ?rule.spec.filters, %above, %upto, saved, "no replica has an intact copy of this history or sink backlog; the unreadable part is lost");
         }
         Ok(())
     }

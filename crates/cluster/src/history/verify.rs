@@ -9,6 +9,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{HistoryTasks, blocking};
 
+const LOG: &str = "magpie_cluster::history::verify";
+
 /// The first pass leaves a node this long to catch up.
 const FIRST_AFTER: Duration = Duration::from_secs(600);
 const STEP_BYTES: u64 = 256 << 10;
@@ -40,11 +42,11 @@ impl HistoryTasks {
                             Err(error @ Error::Damaged { .. }) => {
                                 metrics::counter!("magpie_history_damaged_files_total")
                                     .increment(1);
-                                tracing::warn!(%partition, %error, "a history file is damaged, and will be copied from another replica");
+                                tracing::warn!(target: LOG, %partition, %error, "a history file is damaged, and will be copied from another replica");
                             }
                             Err(error) => {
                                 is_complete = false;
-                                tracing::warn!(%partition, %error, "cannot verify a history file");
+                                tracing::warn!(target: LOG, %partition, %error, "cannot verify a history file");
                             }
                         }
                     }

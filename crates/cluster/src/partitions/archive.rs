@@ -26,6 +26,8 @@ use magpie_state::{Archived, HistoryRule, PartitionId, Position, Version};
 use super::replica_task::Partition;
 use super::sink_notes::SinkNotes;
 
+const LOG: &str = "magpie_cluster::partitions::archive";
+
 /// Bytes of the log that are read at once.
 const READ_BYTES: Size<usize> = Size::new(1 << 20, "log read", 300);
 /// Entries that are applied within this time are archived together.
@@ -122,7 +124,7 @@ impl Archive {
                 .err()
                 .filter(|_| !self.group.is_stopped());
             if let (Some(error), false) = (&failure, has_failed) {
-                tracing::error!(group = %self.group.group(), %error, "cannot write history; the log keeps the messages until it can");
+                tracing::error!(target: LOG, group = %self.group.group(), %error, "cannot write history; the log keeps the messages until it can");
             }
             has_failed = failure.is_some();
             if has_failed {

@@ -15,6 +15,8 @@ use crate::Config;
 use crate::partitions::index::Waiting;
 use crate::partitions::replica_task::{Partition, propose, uncancelled};
 
+const LOG: &str = "magpie_cluster::queued::eviction";
+
 /// An eviction frees an extra 1/`LOSE_PART` of the size limit, so that not every new message needs a command.
 const LOSE_PART: u64 = 16;
 /// The most topics and bytes that one command reports. The last topic may exceed the byte limit.
@@ -89,7 +91,7 @@ impl Eviction {
         let untold = left - self.tell(steps).await;
         if untold > 0 {
             count_untold(self.partition, untold);
-            tracing::warn!(partition = %self.partition, untold, "some lost messages are missing from the counts of their sessions; check that all partitions have a leader, or raise cluster.outbox_bytes_max and cluster.log_retain");
+            tracing::warn!(target: LOG, partition = %self.partition, untold, "some lost messages are missing from the counts of their sessions; check that all partitions have a leader, or raise cluster.outbox_bytes_max and cluster.log_retain");
         }
         Some(messages)
     }

@@ -20,6 +20,8 @@ use crate::partitions::query::{
 };
 use crate::{Error, proto};
 
+const LOG: &str = "magpie_cluster::queued::fetch";
+
 /// The most bytes of records in one response, unless a single record is larger.
 const ANSWER_BYTES_MAX: Size<usize> = Size::new(1 << 20, "queue page", 300);
 /// The most positions in one request.
@@ -138,7 +140,7 @@ impl<'a> Reader<'a> {
         match wanted.read(&index).await {
             Ok(fetched) => Some(Fetched::new(partition, &fetched)),
             Err(error) => {
-                tracing::debug!(%partition, %error, "cannot read queued messages from the local replica");
+                tracing::debug!(target: LOG, %partition, %error, "cannot read queued messages from the local replica");
                 None
             }
         }

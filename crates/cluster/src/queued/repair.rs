@@ -21,6 +21,8 @@ use crate::partitions::query::{no_replica, partition_id, unavailable};
 use crate::partitions::replica_task::Partition;
 use crate::proto;
 
+const LOG: &str = "magpie_cluster::queued::repair";
+
 const ROUND_EVERY: Duration = Duration::from_secs(1);
 /// The most messages in one round.
 const MESSAGES_MAX: usize = 32_768;
@@ -54,13 +56,13 @@ impl Retention {
                 match index.repair(copies).await {
                     Ok(stored) => count += stored,
                     Err(error) => {
-                        tracing::warn!(%partition, %error, "cannot store the copies of damaged queued messages")
+                        tracing::warn!(target: LOG, %partition, %error, "cannot store the copies of damaged queued messages")
                     }
                 }
             }
             if count > 0 {
                 repaired.increment(count as u64);
-                tracing::info!(%partition, messages = count, "damaged queued messages repaired");
+                tracing::info!(target: LOG, %partition, messages = count, "damaged queued messages repaired");
             }
             if !lost.is_empty() && group.is_leader() {
                 // A later round, or the next leader, completes unfinished work.
@@ -135,7 +137,7 @@ impl Retention {
             began: Instant::now(),
         };
         let removal = |lost| PartitionCommand::Evict { positions, lost };
-        let log = move |lost| tracing::error!(%partition, lost, "queued messages are lost: no replica has an intact copy");
+        let log = move |lost| tracing::error!(target: LOG, %partition, lost, "queued messages are lost: no replica has an intact copy");
         evictor
             .remove(Limit::Damage, by_topic(&lost), removal, log)
             .await

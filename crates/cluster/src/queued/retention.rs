@@ -35,6 +35,8 @@ use crate::partitions::leader_gauges::LeaderGauges;
 use crate::partitions::replica_task::{Partition, propose};
 use crate::queued::undelivered::UndeliveredQuery;
 
+const LOG: &str = "magpie_cluster::queued::retention";
+
 /// The number of rounds per `log_retain`.
 const ROUNDS_PER_RETENTION: u32 = 8;
 /// Bounds on the interval between rounds.
@@ -284,7 +286,7 @@ async fn enforce_hold_bytes(
     };
     let removal = move |lost| PartitionCommand::EvictUpTo { upto, lost };
     let partition = evictor.partition;
-    let log = move |lost| tracing::warn!(%partition, %upto, lost, limit, "queued messages exceed cluster.message_hold_bytes, oldest dropped");
+    let log = move |lost| tracing::warn!(target: LOG, %partition, %upto, lost, limit, "queued messages exceed cluster.message_hold_bytes, oldest dropped");
     evictor.remove(Limit::Room, topics, removal, log).await
 }
 

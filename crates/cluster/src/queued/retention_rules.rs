@@ -15,6 +15,8 @@ use super::eviction::{Eviction, Limit, by_topic, excess};
 use crate::Config;
 use crate::partitions::index::{PartitionIndex, Waiting};
 
+const LOG: &str = "magpie_cluster::queued::retention_rules";
+
 /// The most messages and topics that one command removes.
 const MESSAGES_MAX: usize = 32_768;
 const TOPICS_MAX: usize = 1024;
@@ -135,7 +137,7 @@ async fn evict(evictor: &Eviction, old: &Waiting, limit: Limit) -> Option<()> {
     let positions = old.messages.iter().map(|it| it.position).collect();
     let removal = |lost| PartitionCommand::Evict { positions, lost };
     let partition = evictor.partition;
-    let log = move |lost| tracing::info!(%partition, limit = limit.name(), lost, "queued messages exceed a retention limit, oldest dropped");
+    let log = move |lost| tracing::info!(target: LOG, %partition, limit = limit.name(), lost, "queued messages exceed a retention limit, oldest dropped");
     evictor.remove(limit, by_topic(old), removal, log).await
 }
 

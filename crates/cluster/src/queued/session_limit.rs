@@ -12,6 +12,8 @@ use super::retention::Retention;
 use crate::partitions::replica_task::{Partition, propose, rounds, uncancelled};
 use crate::queued::session_size::SessionSizeQuery;
 
+const LOG: &str = "magpie_cluster::queued::session_limit";
+
 /// Sessions read per acquisition of the state lock.
 const PAGE: usize = 128;
 /// After each page, the task sleeps this many times as long as the page took, which bounds its CPU use.
@@ -56,7 +58,7 @@ impl Retention {
                 let Some(excess) = size_query.excess(&session, limit).await else {
                     continue;
                 };
-                tracing::warn!(%partition, client = ?client.0, lost = excess.weight.messages, bytes = excess.weight.bytes, limit, "session exceeds cluster.session_bytes_max, oldest queued messages dropped");
+                tracing::warn!(target: LOG, %partition, client = ?client.0, lost = excess.weight.messages, bytes = excess.weight.bytes, limit, "session exceeds cluster.session_bytes_max, oldest queued messages dropped");
                 losses.push(Loss {
                     client,
                     session: session.session,

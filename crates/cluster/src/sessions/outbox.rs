@@ -40,6 +40,8 @@ use crate::{Event, proto};
 pub(crate) use pause::OutboxPause;
 pub(crate) use progress::OutboxProgress;
 
+const LOG: &str = "magpie_cluster::sessions::outbox";
+
 /// Minimum interval between checks of an outbox, unless an attach is waiting for it.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// Maximum number of batches sent in one round. The receiver's response queue holds at least as many.
@@ -338,11 +340,11 @@ impl Outbox {
             }
             AppendAnswer::Gap { last } => {
                 // Should not happen: batches arrive in order, and leave the outbox only after the target has accepted them.
-                tracing::error!(source = %self.source, target = %self.target, seq, last, "the target of an outbox is missing batches that it had accepted");
+                tracing::error!(target: LOG, source = %self.source, target = %self.target, seq, last, "the target of an outbox is missing batches that it had accepted");
                 Err(SendError::Broken)
             }
             AppendAnswer::Ended => {
-                tracing::error!(source = %self.source, target = %self.target, "the target of an outbox has closed its stream");
+                tracing::error!(target: LOG, source = %self.source, target = %self.target, "the target of an outbox has closed its stream");
                 Err(SendError::Broken)
             }
         }

@@ -39,6 +39,8 @@ use pace::Pace;
 use recipients::Place;
 use round::{Round, Summary};
 
+const LOG: &str = "magpie_cluster::sessions::push";
+
 /// The interval between checks for a due round, and between retries.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// A command ends with the event that reaches this size, or a quarter of the outbox.
@@ -129,6 +131,7 @@ impl Push {
         tokio::time::sleep(FORMAT_KNOWN_AFTER).await;
         if !self.is_allowed() {
             tracing::warn!(
+                target: LOG,
                 "cluster.push_filters has no effect before data format 4: upgrade all nodes, then run `magpie ctl upgrade`"
             );
         }

@@ -19,6 +19,8 @@ use crate::interface::group_ids::group_of;
 use crate::partitions::replica_task::Partition;
 use crate::proto;
 
+const LOG: &str = "magpie_cluster::share::assignments";
+
 /// The approximate number of assignments per read. The assignments of one log entry are never split.
 const ASSIGNMENTS_PER_READ: Size<usize> = Size::new(1024, "queue page", 2);
 /// A chunk for another node ends when it reaches this size.
@@ -138,7 +140,7 @@ impl AssignmentTail {
             chunk = chunks.message() => {
                 let read = from_chunk(chunk.ok()??);
                 if read.is_none() {
-                    tracing::warn!(partition = %self.partition, %leader, "invalid share group assignment from the leader, retrying");
+                    tracing::warn!(target: LOG, partition = %self.partition, %leader, "invalid share group assignment from the leader, retrying");
                     tokio::time::sleep(UNREADABLE_RETRY_AFTER).await;
                 }
                 read
@@ -179,7 +181,7 @@ impl AssignmentTail {
             match reader.at(positions).await {
                 Ok(fetched) => return fetched.items,
                 Err(error) => {
-                    tracing::debug!(partition = %self.partition, %error, "fetching assigned messages failed, retrying");
+                    tracing::debug!(target: LOG, partition = %self.partition, %error, "fetching assigned messages failed, retrying");
                     tokio::time::sleep(RETRY_AFTER).await;
                 }
             }

@@ -25,6 +25,8 @@ use crate::partitions::replica_task::{Partition, propose};
 use crate::queued::fetch;
 use crate::tail::{Entry, Read, Reader};
 
+const LOG: &str = "magpie_cluster::share::dispatcher";
+
 /// The shortest time between two checks for share groups.
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 /// The longest time between rounds. Changes in reachability do not wake the dispatcher.
@@ -311,7 +313,7 @@ impl Dispatcher {
                     pending.handle_fetched(items, upto, read);
                 }
                 Err(error) => {
-                    tracing::debug!(partition = %self.partition, %error, "fetching the queue of a share group failed");
+                    tracing::debug!(target: LOG, partition = %self.partition, %error, "fetching the queue of a share group failed");
                 }
             }
         }

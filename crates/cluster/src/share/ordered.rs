@@ -14,6 +14,8 @@ use super::pending::{AvailableMember, Pending};
 use crate::partitions::index::PartitionIndex;
 use crate::queued::fetch;
 
+const LOG: &str = "magpie_cluster::share::ordered";
+
 /// The most queued messages that one plan examines. Planning holds the lock of the state.
 const EXAMINED_MAX: usize = 1024;
 /// The most topics that one plan catches up.
@@ -61,7 +63,7 @@ pub(super) async fn fetch(
     let fetched = index.fetch(&filters, after, TOPIC_BYTES).await;
     let fetched = fetched
         .inspect_err(|error| {
-            tracing::debug!(%partition, %error, "fetching the queue of a topic failed");
+            tracing::debug!(target: LOG, %partition, %error, "fetching the queue of a topic failed");
         })
         .ok()?;
     let items = fetch::Fetched::new(partition, &fetched).items;

@@ -20,6 +20,8 @@ use crate::partitions::query::{partition_id, replica, unavailable};
 use crate::partitions::replica_task::{Partition, propose};
 use crate::proto;
 
+const LOG: &str = "magpie_cluster::share::sweep";
+
 /// The time between rounds. A member is checked if it was offline at the start of two consecutive rounds.
 const SWEEP_EVERY: Duration = Duration::from_secs(30);
 /// The most members that are checked in one round.
@@ -143,7 +145,7 @@ async fn remove_orphans(
     if join_ids.is_empty() {
         return;
     }
-    tracing::info!(%partition, count = join_ids.len(), "removing share group members whose sessions have ended");
+    tracing::info!(target: LOG, %partition, count = join_ids.len(), "removing share group members whose sessions have ended");
     let _ = propose(&group, &PartitionCommand::DropMembers { join_ids }).await;
 }
 

@@ -10,6 +10,8 @@ use magpie_state::control::ControlCommand;
 use super::Sinks;
 use super::status::{self, SinkStatus};
 
+const LOG: &str = "magpie_cluster::sinks::budget";
+
 const ROUND_EVERY: Duration = Duration::from_secs(1);
 
 const GAUGES: [&str; 7] = [
@@ -49,6 +51,7 @@ pub(super) async fn watch(handle: &Sinks) {
                 && has_grown(status, before)
             {
                 tracing::error!(
+                    target: LOG,
                     sink = sink.name,
                     backlog_bytes = status.backlog_bytes,
                     "a sink has exceeded its budget and is suspended; it misses new messages until magpie ctl sink resume"

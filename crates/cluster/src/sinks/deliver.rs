@@ -26,6 +26,8 @@ use crate::partitions::archive::Archive;
 use crate::partitions::replica_task::{Partition, propose};
 use crate::partitions::sink_notes::{Blocked, SinkNotes};
 
+const LOG: &str = "magpie_cluster::sinks::deliver";
+
 /// The least interval between commits of the cursor. A new leader repeats the messages of about this time.
 const COMMIT_EVERY: Duration = Duration::from_millis(200);
 /// An older page is read again, which skips newly expired messages and lets another partition send.
@@ -357,7 +359,7 @@ impl<'a> Delivery<'a> {
     async fn back_off(&mut self, reason: String) -> Option<()> {
         // Only the third failure in a row is logged, so that an unreliable receiver does not fill the log.
         if self.backoff == BACKOFF_MIN * 2 {
-            tracing::warn!(sink = self.outlet.sink.name, partition = %self.partition, reason, "a sink cannot deliver, and retries");
+            tracing::warn!(target: LOG, sink = self.outlet.sink.name, partition = %self.partition, reason, "a sink cannot deliver, and retries");
         }
         self.backoff = (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
         self.count("magpie_sink_failures_total", 1);
@@ -376,7 +378,7 @@ impl<'a> Delivery<'a> {
 
     async fn pause(&mut self, reason: String) -> Option<()> {
         let sink = &self.outlet.sink;
-        tracing::error!(sink = sink.name, partition = %self.partition, reason, "a sink is paused; remove the cause and run magpie ctl sink resume");
+        tracing::error!(target: LOG, sink = sink.name, partition = %self.partition, reason, "a sink is paused; remove the cause and run magpie ctl sink resume");
         let command = ControlCommand::Sinks(SinkChange::Fail {
             revision: sink.revision,
             reason: reason.clone(),

@@ -27,6 +27,8 @@ use crate::interface::group_ids::group_of;
 use crate::partitions::query::SILENT_AFTER;
 use crate::proto;
 
+const LOG: &str = "magpie_cluster::stream::sender";
+
 /// Maximum number of batches in flight. The partition must remember more outcomes than this, to answer every batch that is resent.
 const WINDOW: usize = 8;
 const _: () = assert!((WINDOW as u64) < magpie_state::partition::ANSWERS_KEPT);
@@ -284,7 +286,7 @@ impl Sender {
                             last_words,
                         }) => LinkAnswer::Answer(index, answer, last_words),
                         Ok(Appended { answer, .. }) => {
-                            tracing::error!(?answer, "unexpected response to an append");
+                            tracing::error!(target: LOG, ?answer, "unexpected response to an append");
                             LinkAnswer::Broken
                         }
                         Err(magpie_raft::ProposeError::NotLeader { leader }) => {
@@ -316,7 +318,7 @@ impl Sender {
                     .front()
                     .map_or(self.next_seq, |batch| batch.seq);
                 if last.saturating_add(1) < first {
-                    tracing::error!(partition = %self.partition, last, first, "the partition is missing batches that it had accepted");
+                    tracing::error!(target: LOG, partition = %self.partition, last, first, "the partition is missing batches that it had accepted");
                 }
                 return Err(LinkEnd::Retry { pause: false });
             }

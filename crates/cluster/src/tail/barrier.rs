@@ -18,6 +18,8 @@ use crate::partitions::Partitions;
 use crate::partitions::query::partition_id;
 use crate::proto;
 
+const LOG: &str = "magpie_cluster::tail::barrier";
+
 /// A node that keeps lagging gets this fraction of `will_wait`. An outbox sends nothing during the wait, and would fill up.
 const LAGGING_DIVISOR: u32 = 10;
 /// A node counts as lagging for this multiple of `will_wait` after a timeout.
@@ -74,6 +76,7 @@ impl AdaptiveTimeout {
         if warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             *warned_at = Some(Instant::now());
             tracing::warn!(
+                target: LOG,
                 %partition,
                 nodes = nodes.join(","),
                 "nodes did not confirm a will in time, so their subscribers may receive the client's next QoS 0 messages before it; check these \

@@ -10,6 +10,8 @@ use tokio::sync::watch;
 use super::entry::{Entry, Refused};
 use super::feed::{Fed, Feed};
 
+const LOG: &str = "magpie_cluster::tail::reader";
+
 /// Approximate size of one read.
 const READ_BYTES: Size<usize> = Size::new(1 << 20, "log read", 300);
 
@@ -81,7 +83,7 @@ impl Reader {
         {
             Ok(range) => range,
             Err(error) => {
-                tracing::error!(group = %self.group.group().0, %error, "cannot read the log");
+                tracing::error!(target: LOG, group = %self.group.group().0, %error, "cannot read the log");
                 return Read::Stopped;
             }
         };

@@ -21,6 +21,8 @@ use super::{Pending, spawn_link_task};
 use crate::DirectOutcome;
 use crate::proto;
 
+const LOG: &str = "magpie_cluster::direct::link::sender";
+
 /// Maximum size of a frame, unless it holds a single larger message.
 const FRAME_BYTES: usize = 64 << 10;
 /// Maximum number of messages in a frame.
@@ -221,7 +223,7 @@ impl LinkQueue {
             .ok()??;
         self.inner.queue.lock().resume_after(resume.upto)?;
         self.acknowledge(resume.upto);
-        tracing::debug!(upto = resume.upto, "outgoing link opened");
+        tracing::debug!(target: LOG, upto = resume.upto, "outgoing link opened");
         let mut next = 0;
         let mut deadlines = magpie_task::ticks(DEADLINES_EVERY);
         loop {

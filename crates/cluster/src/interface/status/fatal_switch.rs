@@ -6,6 +6,8 @@ use tokio::sync::watch;
 
 use crate::Fatal;
 
+const LOG: &str = "magpie_cluster::interface::status::fatal_switch";
+
 /// Holds the first fatal error. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct FatalSwitch {
@@ -26,7 +28,7 @@ impl FatalSwitch {
         self.cause.send_if_modified(|known| {
             let is_first = known.is_none();
             if is_first {
-                tracing::error!(%cause, "fatal error, stopping the node");
+                tracing::error!(target: LOG, %cause, "fatal error, stopping the node");
                 *known = Some(cause);
             }
             is_first

@@ -8,6 +8,8 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::Archive;
 
+const LOG: &str = "magpie_cluster::partitions::archive::erasure";
+
 impl Archive {
     /// Removes the messages of the erasures up to `upto` from all series, in memory and on disk, and everything below their floors. The
     /// log must be purged up to there. The caller holds `exclusive` to keep merges and copies away.
@@ -65,7 +67,7 @@ impl Archive {
             return Ok(following);
         }
         if !self.store.ids().is_empty() {
-            tracing::info!(group = %self.group.group(), "this replica has missed an erasure, and copies its history again");
+            tracing::info!(target: LOG, group = %self.group.group(), "this replica has missed an erasure, and copies its history again");
         }
         let store = Arc::clone(&self.store);
         let discard = move || store.discard(forgotten).map(|()| following);

@@ -14,6 +14,8 @@ use magpie_state::{Position, published_ms};
 use super::PartitionIndex;
 use super::topic_index::{Found, TopicIndex};
 
+const LOG: &str = "magpie_cluster::partitions::index::follow";
+
 /// Bytes of the log read at once.
 const READ_BYTES: Size<usize> = Size::new(1 << 20, "log read", 300);
 /// What is applied meanwhile is read together.
@@ -57,7 +59,7 @@ impl PartitionIndex {
                 if self.group.is_stopped() {
                     return;
                 }
-                tracing::warn!(group = %self.group.group(), %error, "the index of waiting messages is not up to date");
+                tracing::warn!(target: LOG, group = %self.group.group(), %error, "the index of waiting messages is not up to date");
             }
             let more = async {
                 let changed = applied.changed().await;
@@ -240,7 +242,7 @@ fn load_rows(stored: &Stored, trimmed: u64, held: &[Position]) -> io::Result<Top
         }
         let topic = Text::try_from(summary.topic).ok();
         let Some(topic) = topic.and_then(|topic| TopicName::try_from(topic).ok()) else {
-            return tracing::error!(%position, "a kept message cannot be read");
+            return tracing::error!(target: LOG, %position, "a kept message cannot be read");
         };
         let offset = 0;
         index.note_time(position, summary.published_ms);

@@ -8,6 +8,8 @@ use magpie_state::{Position, StateMachine as _};
 
 use super::{PartitionIndex, Waiting};
 
+const LOG: &str = "magpie_cluster::partitions::index::repair";
+
 /// The most missing records that are remembered at a time.
 const MISSING_MAX: usize = 4096;
 
@@ -16,7 +18,7 @@ impl PartitionIndex {
     pub(super) fn note_missing(&self, position: Position, bytes: u32) {
         let mut missing = self.missing.lock();
         if missing.len() < MISSING_MAX && missing.insert(position, bytes).is_none() {
-            tracing::error!(group = %self.group.group(), %position, "a queued message is missing from the checkpoint");
+            tracing::error!(target: LOG, group = %self.group.group(), %position, "a queued message is missing from the checkpoint");
         }
     }
 
