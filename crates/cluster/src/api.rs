@@ -8,7 +8,24 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use magpie_archive::history::History;
+use magpie_archive::sinks::Sinks;
+use magpie_chats::memberships::TopicMemberships;
 use magpie_codec::{ClusterMark, MessageId, TopicFilter, TopicName};
+use magpie_control::{
+    Access, ControlGroup, ControlPlane, Disk, Formats, Health, Loads, Members, Removal,
+};
+use magpie_delivery::direct::forwarder::Forwarder;
+use magpie_delivery::queued::Queued;
+use magpie_delivery::retained::Retained;
+use magpie_delivery::sessions::Sessions;
+use magpie_delivery::share::Shares;
+use magpie_delivery::subscriptions::Subscriptions;
+use magpie_delivery::tail::Feeds;
+use magpie_partitions::Partitions;
+use magpie_partitions::interface::message_id::{self, ForeignId};
+use magpie_partitions::interface::status::fatal_switch::FatalSwitch;
+use magpie_partitions::stream::{Records, Stream, answer_with};
 use magpie_rpc::{Identity, NodeTls, Secret};
 use magpie_state::{ClientId, NodeId, PartitionId, Position, Version};
 use magpie_storage::{Log, Space};
@@ -17,27 +34,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::backup::Backups;
-use crate::control::{
-    Access, ControlGroup, ControlPlane, Disk, Formats, Health, Loads, Members, Removal,
-};
-use crate::direct::forwarder::Forwarder;
 use crate::erasure::Eraser;
-use crate::history::History;
-use crate::interface::message_id::{self, ForeignId};
-use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::operator::fan_out::NodeQueries;
 use crate::operator::inspect::Inspector;
-use crate::partitions::Partitions;
-use crate::queued::Queued;
-use crate::sessions::Sessions;
-use crate::sessions::topic_memberships::TopicMemberships;
-use crate::share::Shares;
-use crate::sinks::Sinks;
-use crate::stream::{Records, Stream, answer_with};
-use crate::subscriptions::Subscriptions;
-use crate::tail::Feeds;
-use crate::topics::retained::Retained;
-use crate::topics::scheduled::Scheduler;
+use crate::scheduled::Scheduler;
 use crate::{ConfigError, Error, Fatal, Status, Submission, Submitted};
 
 /// Handle to the cluster, cheap to clone. It dereferences to the handles of the [`Features`].

@@ -6,7 +6,6 @@
 //! | `batches` | every node | starts the batches that no request asks for |
 //! | `pages` | any node | reads the record of erasures |
 //! | `recent` | every node | hides messages that are already on their way to a client |
-//! | `schedule` | a partition's leader | decides when a batch of erasures is due |
 //! | `lead` | a partition's leader | releases a batch, and forgets it when all replicas are done |
 //! | `scrub` | every node | clears the disk |
 //! | `record` | a partition's leader | trims and serves the record of completed erasures |
@@ -17,17 +16,16 @@ pub(crate) mod pages;
 pub(crate) mod recent;
 pub(crate) mod record;
 pub(crate) mod requests;
-mod schedule;
 mod scrub;
 
 use std::sync::Arc;
 
+use magpie_archive::history::History;
+use magpie_control::{ControlGroup, ControlPlane, Disk, Health, Members};
+use magpie_delivery::retained::Retained;
+use magpie_partitions::Partitions;
 use tokio::sync::Semaphore;
 
-use crate::control::{ControlGroup, ControlPlane, Disk, Health, Members};
-use crate::history::History;
-use crate::partitions::Partitions;
-use crate::topics::retained::Retained;
 use recent::RecentErasures;
 
 /// Erases messages, and tracks their removal from the disks. Cheap to clone.

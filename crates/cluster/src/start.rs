@@ -7,7 +7,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use magpie_archive::history::History;
+use magpie_archive::sinks::Sinks;
+use magpie_chats::memberships::TopicMemberships;
+use magpie_chats::push;
+use magpie_control::identity_file::{IdentityFile, check_log, check_required_cluster};
+use magpie_control::{ControlParts, ControlPlane};
+use magpie_delivery::direct::forwarder::Forwarder;
+use magpie_delivery::queued::Queued;
+use magpie_delivery::retained::Retained;
+use magpie_delivery::sessions::Sessions;
+use magpie_delivery::share::Shares;
+use magpie_delivery::subscriptions::Subscriptions;
+use magpie_delivery::tail::Feeds;
 use magpie_dial::TcpListener;
+use magpie_partitions::interface::group_ids::CONTROL;
+use magpie_partitions::interface::status::fatal_switch::FatalSwitch;
+use magpie_partitions::{Partitions, clock, proto};
 use magpie_raft::Stores;
 use magpie_rpc::{Channels, Directory, Guard, Identity, MESSAGE_BYTES_MAX, NodeTls, Secret};
 use magpie_state::control::Settings;
@@ -21,31 +37,16 @@ use tonic::service::interceptor::InterceptedService;
 
 use crate::api::{Cluster, Features};
 use crate::backup::Backups;
-use crate::control::identity_file::{IdentityFile, check_log, check_required_cluster};
-use crate::control::{ControlParts, ControlPlane};
-use crate::direct::forwarder::Forwarder;
 use crate::erasure::Eraser;
-use crate::history::History;
-use crate::interface::group_ids::CONTROL;
-use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::operator::fan_out::NodeQueries;
 use crate::operator::inspect::Inspector;
-use crate::partitions::{Partitions, clock};
-use crate::queued::Queued;
+use crate::scheduled::Scheduler;
 use crate::services::backups::BackupService;
 use crate::services::links::LinkService;
 use crate::services::operators::serve_operators;
 use crate::services::partitions::PartitionService;
 use crate::services::sessions::SessionService;
-use crate::sessions::topic_memberships::TopicMemberships;
-use crate::sessions::{Sessions, push};
-use crate::share::Shares;
-use crate::sinks::Sinks;
-use crate::subscriptions::Subscriptions;
-use crate::tail::Feeds;
-use crate::topics::retained::Retained;
-use crate::topics::scheduled::Scheduler;
-use crate::{Config, Event, Events, Fatal, StartError, proto};
+use crate::{Config, Event, Events, Fatal, StartError};
 
 impl Cluster {
     /// Opens the data directory, starts the local Raft groups, listens for other nodes, and returns. Forming or joining a cluster continues

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use magpie_backup::{Piece, Writer};
 use magpie_history::Span;
+use magpie_partitions::proto::{HistoryExportReply, HistoryExportRequest, HistorySeries};
 use magpie_state::partition::SinkProgress;
 use magpie_state::{NodeId, PartitionId, Version};
 use tokio::sync::mpsc;
@@ -14,7 +15,6 @@ use tokio::time::Instant;
 
 use super::{BackupError, send, spool};
 use crate::backup::Backups;
-use crate::proto::{HistoryExportReply, HistoryExportRequest, HistorySeries};
 
 /// The timeout of one replica's answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use magpie_partitions::proto::backup_request::Step;
+use magpie_partitions::proto::backups_client::BackupsClient;
+use magpie_partitions::proto::{BackupReply, BackupRequest};
 use magpie_rpc::Purpose;
 use magpie_state::NodeId;
 use tokio::sync::mpsc;
@@ -11,9 +14,6 @@ use tonic::{Code, Status, Streaming};
 use super::BackupError;
 use super::source::Source;
 use crate::backup::Backups;
-use crate::proto::backup_request::Step;
-use crate::proto::backups_client::BackupsClient;
-use crate::proto::{BackupReply, BackupRequest};
 
 /// The timeout for opening a source. It is longer than a source waits for the previous backup.
 const OPEN_WITHIN: Duration = Duration::from_secs(5);

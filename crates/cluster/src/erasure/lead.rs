@@ -7,21 +7,21 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use magpie_delivery::queued::retention::trim;
+use magpie_delivery::queued::sweep::sweep;
+use magpie_delivery::queued::undelivered::UndeliveredQuery;
 use magpie_failpoint::wall_ms;
+use magpie_partitions::groups::Groups;
+use magpie_partitions::leader_gauges::LeaderGauges;
+use magpie_partitions::proto;
+use magpie_partitions::query::{QueryContext, partition_id, replica, unavailable};
+use magpie_partitions::replica_task::{Partition, propose, rounds};
 use magpie_state::partition::{PartitionCommand, PartitionState};
 use magpie_state::{NodeId, PartitionId, Position, Version};
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::Eraser;
-use crate::partitions::groups::Groups;
-use crate::partitions::leader_gauges::LeaderGauges;
-use crate::partitions::query::{QueryContext, partition_id, replica, unavailable};
-use crate::partitions::replica_task::{Partition, propose, rounds};
-use crate::proto;
-use crate::queued::retention::trim;
-use crate::queued::sweep::sweep;
-use crate::queued::undelivered::UndeliveredQuery;
 
 const ROUND_EVERY: Duration = Duration::from_millis(400);
 /// The timeout of one replica's report.
@@ -147,7 +147,7 @@ pub(crate) async fn completed_by(
     join_all(asked).await
 }
 
-crate::query!(ErasureStatusRequest -> ErasureStatusReply: erasure_status, serve_status);
+magpie_partitions::query!(ErasureStatusRequest -> ErasureStatusReply: erasure_status, serve_status);
 
 /// Reports on the local replica. The caller bounds the wait.
 async fn serve_status(

@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, try_join_all};
+use magpie_partitions::proto;
 use magpie_state::{PartitionId, Position, RecordedErasure, Version};
 
 use super::Eraser;
-use crate::{Error, proto};
+use crate::Error;
 
 /// Where a page of the record begins. The default is its start.
 #[derive(Debug, Clone, Default)]

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use magpie_failpoint::wall_ms;
+use magpie_partitions::groups::Groups;
+use magpie_partitions::leader_gauges::LeaderGauges;
+use magpie_partitions::proto;
+use magpie_partitions::query::{partition_id, replica, unavailable};
+use magpie_partitions::replica_task::{Partition, propose};
 use magpie_state::partition::{PartitionCommand, PartitionState, RecordLimits};
 use magpie_state::{PartitionId, Position};
 use tonic::Status;
 
 use super::Eraser;
-use crate::partitions::groups::Groups;
-use crate::partitions::leader_gauges::LeaderGauges;
-use crate::partitions::query::{partition_id, replica, unavailable};
-use crate::partitions::replica_task::{Partition, propose};
-use crate::proto;
 
 const TRIM_EVERY: Duration = Duration::from_secs(10);
 /// The most pending erasures in a reply.
@@ -48,7 +48,7 @@ impl Eraser {
     }
 }
 
-crate::query!(ErasureRecordRequest -> ErasureRecordReply: erasure_record, serve);
+magpie_partitions::query!(ErasureRecordRequest -> ErasureRecordReply: erasure_record, serve);
 
 /// Serves the pending erasures and then the completed ones. In this order, one that is completed between two pages is not missed.
 async fn serve(

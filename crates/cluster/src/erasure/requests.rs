@@ -5,17 +5,18 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all, try_join_all};
 use magpie_codec::{AmendmentKind, Message, TopicFilter};
 use magpie_failpoint::wall_ms;
+use magpie_partitions::proto;
+use magpie_partitions::query::partition_id;
+use magpie_partitions::stream::Done;
 use magpie_rpc::Purpose;
 use magpie_state::{Erasure, LogMessage, NodeId, PartitionId, Position, Record, Version};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::Eraser;
+use crate::Error;
 use crate::erasure::lead::{completed_by, measure};
 use crate::erasure::recent::Source;
-use crate::partitions::query::partition_id;
-use crate::stream::Done;
-use crate::{Error, proto};
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// How long a node waits for its replica to apply an erasure. If that lags further, the check of each delivery hides the messages.

@@ -7,14 +7,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use magpie_archive::history::blocking;
+use magpie_archive::history::maintain::collect_garbage;
+use magpie_partitions::archive::Archive;
+use magpie_partitions::replica_task::Partition;
 use magpie_state::Position;
 use tokio::time::Instant;
 
 use super::Eraser;
-use crate::history::blocking;
-use crate::history::maintain::collect_garbage;
-use crate::partitions::archive::Archive;
-use crate::partitions::replica_task::Partition;
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 const IDLE_LOOK_EVERY: Duration = Duration::from_secs(1);

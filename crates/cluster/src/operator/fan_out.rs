@@ -9,16 +9,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use magpie_control::{ControlGroup, ControlPlane, Members};
+use magpie_partitions::{Partitions, proto};
 use magpie_rpc::Purpose;
 use magpie_state::control::MemberState;
 use magpie_state::{NodeId, NodeIncarnation};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tonic::{Code, Request, Status};
-
-use crate::control::{ControlGroup, ControlPlane, Members};
-use crate::partitions::Partitions;
-use crate::proto;
 
 /// The timeout of a query.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);

@@ -6,6 +6,12 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use magpie_codec::{QoS, Text, TopicFilter};
+use magpie_delivery::queued::Queued;
+use magpie_delivery::sessions::Sessions;
+use magpie_partitions::groups::Groups;
+use magpie_partitions::interface::group_ids::group_of;
+use magpie_partitions::query::{partition_id, replica};
+use magpie_partitions::{FRESH_WITHIN, Partitions, proto};
 use magpie_rpc::MESSAGE_BYTES_MAX;
 use magpie_state::partition::{PartitionState, SessionSummary, StoredSession};
 use magpie_state::{
@@ -13,13 +19,7 @@ use magpie_state::{
 };
 use tonic::{Request, Status};
 
-use crate::interface::group_ids::group_of;
-use crate::partitions::groups::Groups;
-use crate::partitions::query::{partition_id, replica};
-use crate::partitions::{FRESH_WITHIN, Partitions};
-use crate::queued::Queued;
-use crate::sessions::Sessions;
-use crate::{Attach, Error, Fetch, Fetched, proto};
+use crate::{Attach, Error, Fetch, Fetched};
 
 /// The most rows in one response.
 const ROWS_MAX: usize = 1000;

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
 use magpie_codec::{QoS, TopicName};
+use magpie_partitions::FRESH_WITHIN;
+use magpie_partitions::interface::group_ids::group_of;
+use magpie_partitions::replica_task::Partition;
 use magpie_state::partition::{PartitionState, SessionSummary, StoredSession};
 use magpie_state::{ClientId, NodeId, PartitionId, partition_of};
 
 use super::inspect::Inspector;
 use crate::Error;
-use crate::interface::group_ids::group_of;
-use crate::partitions::FRESH_WITHIN;
-use crate::partitions::replica_task::Partition;
 
 /// Session summaries read per page.
 const SUMMARIES: usize = 4096;

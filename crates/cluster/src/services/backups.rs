@@ -1,12 +1,12 @@
 //! The `Backups` service, through which the coordinator of a backup uses this node's [`Source`].
 
+use magpie_partitions::proto::{BackupReply, BackupRequest, backups_server};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::backup::Backups;
 use crate::backup::source::Source;
-use crate::proto::{BackupReply, BackupRequest, backups_server};
 
 pub(crate) struct BackupService(pub(crate) Backups);
 

@@ -8,6 +8,11 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use magpie_control::ControlGroup;
+use magpie_delivery::direct::forwarder::Forwarder;
+use magpie_delivery::direct::link::{frame, spawn_link_task};
+use magpie_delivery::retained::Retained;
+use magpie_partitions::proto;
 use magpie_rpc::Peer;
 use magpie_state::{Incarnation, NodeId};
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -15,11 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::control::ControlGroup;
-use crate::direct::forwarder::Forwarder;
-use crate::direct::link::{frame, spawn_link_task};
-use crate::topics::retained::Retained;
-use crate::{Event, proto};
+use crate::Event;
 
 /// Capacity of the queue of outgoing acknowledgements.
 const ACKS: usize = 16;

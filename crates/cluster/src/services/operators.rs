@@ -1,10 +1,9 @@
 //! The `Operators` service, which answers operator queries that other nodes forward. It does not interpret them.
 
+use magpie_partitions::proto;
 use tonic::{Request, Response, Status};
 
-use crate::operator::fan_out::NodeQueries;
-use crate::operator::fan_out::QUESTION_BYTES_MAX;
-use crate::proto;
+use crate::operator::fan_out::{NodeQueries, QUESTION_BYTES_MAX};
 
 struct Operators(NodeQueries);
 

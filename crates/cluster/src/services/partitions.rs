@@ -6,6 +6,14 @@
 use std::pin::Pin;
 
 use futures::Stream as FutureStream;
+use magpie_control::{ControlGroup, Members};
+use magpie_delivery::share;
+use magpie_delivery::tail::Feeds;
+use magpie_partitions::groups::Groups;
+use magpie_partitions::proto;
+use magpie_partitions::query::{Query, partition_id};
+use magpie_partitions::replica_task::Partition;
+use magpie_partitions::stream::{Appended, check, propose_append};
 use magpie_raft::ProposeError;
 use magpie_rpc::Peer;
 use magpie_state::{NodeId, NodeIncarnation, PartitionId};
@@ -13,14 +21,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
-
-use crate::control::{ControlGroup, Members};
-use crate::partitions::groups::Groups;
-use crate::partitions::query::{Query, partition_id};
-use crate::partitions::replica_task::Partition;
-use crate::stream::{Appended, check, propose_append};
-use crate::tail::Feeds;
-use crate::{proto, share};
 
 /// Capacity of the response queue to one sender. It must exceed the sender's window.
 const ANSWERS: usize = 64;

@@ -1,11 +1,11 @@
 //! The `Sessions` service: takeovers, session listings, and the barriers that order wills. It only dispatches each call to its module.
 
+use magpie_delivery::sessions::takeover::Takeover;
+use magpie_partitions::proto;
 use tonic::{Request, Response, Status};
 
 use crate::api::Cluster;
 use crate::operator::inspect;
-use crate::proto;
-use crate::sessions::takeover::Takeover;
 
 /// Serves session requests. Takeover calls fail until the cluster is formed.
 pub(crate) struct SessionService {

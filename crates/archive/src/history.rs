@@ -1,0 +1,73 @@
+//! Message history across replicas. [`Archive`](magpie_partitions::archive::Archive) writes each replica's files; this module does the rest.
+//!
+//! | module | runs on | job |
+//! |---|---|---|
+//! | `lead` | the leader | copies the rules from the control group, and raises the floors |
+//! | `expiry` | the leader | chooses the floors |
+//! | `maintain` | every replica | merges and deletes runs |
+//! | `verify` | every node | finds damaged files |
+//! | `repair` | every replica | fills holes from other replicas |
+//! | `read` | any complete replica | serves pages and counts |
+//! | `completeness` | any complete replica | works out which messages a reader may miss |
+//! | `export` | any complete replica | serves backups |
+
+mod clock;
+mod expiry;
+pub(crate) mod export;
+mod handle;
+mod lead;
+pub mod maintain;
+pub mod read;
+pub(crate) mod repair;
+mod verify;
+
+use std::sync::Arc;
+
+use magpie_control::{ControlGroup, Health};
+use magpie_partitions::Partitions;
+use tokio::sync::Semaphore;
+
+pub use handle::{History, HistoryUsage};
+
+/// The background work on history. Cheap to clone.
+#[derive(Clone)]
+struct HistoryTasks {
+    partitions: Partitions,
+    control: ControlGroup,
+    health: Health,
+    rewrites: Arc<Semaphore>,
+    clock: Arc<parking_lot::Mutex<clock::ExpiryClock>>,
+}
+
+impl HistoryTasks {
+    /// Runs for each replica on this node, until the node stops.
+    async fn run(self) {
+        let Partitions { groups, stop, .. } = &self.partitions;
+        groups.lead(stop, self.clone(), Self::lead);
+        magpie_task::spawn(
+            stop.clone()
+                .run_until_cancelled_owned(self.clone().verify()),
+        );
+        groups
+            .tend(stop, |partition, _| self.clone().maintain(partition))
+            .await;
+    }
+
+    /// A partition's share of a budget.
+    fn share_of(&self, bytes: u64) -> u64 {
+        bytes
+            / u64::from(
+                self.control
+                    .state(|state| state.settings().partitions.max(1)),
+            )
+    }
+}
+
+/// Runs file operations on a blocking thread.
+pub async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, magpie_history::Error> + Send + 'static,
+) -> Result<T, magpie_history::Error> {
+    let done = magpie_task::spawn_blocking(work).await;
+    // The task fails only when the runtime is shutting down.
+    done.unwrap_or(Err(magpie_history::Error::Closed))
+}

@@ -1,0 +1,432 @@
+//! Reads pages and counts of history from any replica that has the range. A read index comes first, so a read sees every message that was
+//! acknowledged before it began (P9).
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use magpie_codec::{Text, TopicFilter, TopicName};
+use magpie_failpoint::{Size, wall_ms};
+use magpie_history::{
+    BlockWriter, Entry, Found, Selection, Span, Topics, View, entries, newest_first, scan,
+};
+use magpie_partitions::archive::completeness::{Completeness, HistoryRange, expired_ms};
+use magpie_partitions::archive::serve::{archive_of, follow};
+use magpie_partitions::archive::window::HistoryWindow;
+use magpie_partitions::archive::{RuleSeries, archived_of};
+use magpie_partitions::groups::Groups;
+use magpie_partitions::interface::group_ids::group_of;
+use magpie_partitions::query::{RetryPause, unavailable};
+use magpie_partitions::{Error, proto};
+use magpie_state::{LogMessage, PartitionId, Position};
+use tonic::Status;
+
+use super::repair::cursor_at;
+use super::{History, blocking};
+
+/// The most messages that one selection returns or counts.
+pub const HISTORY_LIMIT_MAX: u32 = 10_000;
+/// The most selections in one read.
+pub const HISTORY_SELECTIONS_MAX: usize = 1000;
+/// The most bytes of messages in one reply, apart from the last message.
+const REPLY_BYTES_MAX: usize = 2 << 20;
+/// A selection stops after this many entries, even if it hid or skipped them all.
+const VISITS_MAX: Size<u32> = Size::new(200_000, "history page", 5);
+/// A selection for a chat list stops after this many entries beyond its limit, because a list has many selections.
+const CHAT_SKIPS_MAX: u32 = 1000;
+/// The timeout of one replica's answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+/// Selects messages from the history of one partition.
+#[derive(Debug, Clone)]
+pub struct HistorySelection {
+    /// Their topics.
+    pub filter: TopicFilter,
+    /// They are above this position.
+    pub above: Position,
+    /// They are at or below this position.
+    pub upto: Position,
+    /// They were published at or after this time, in Unix milliseconds.
+    pub from_ms: u64,
+    /// They were published before this time.
+    pub until_ms: u64,
+    /// The newest first, which needs a filter without wildcards. Otherwise by topic, and the oldest of a topic first.
+    pub is_newest_first: bool,
+    /// The [`next`](HistoryPage::next) of the previous page.
+    pub after: Option<(TopicName, Position)>,
+    /// The most messages, up to [`HISTORY_LIMIT_MAX`].
+    pub limit: u32,
+    /// Counts the messages, and returns none.
+    pub only_count: bool,
+    /// The reader's permission: each message is in one of these windows.
+    pub windows: Vec<HistoryWindow>,
+    /// If not empty, only the rules with these ids count, and the page has their [`ranges`](HistoryPage::ranges).
+    pub rules: Vec<u64>,
+    /// For a chat list: leaves out quiet messages, and ends after a few that are left out. Every replica knows this and the next fields from data
+    /// format 5 on.
+    pub is_for_chats: bool,
+    /// Leaves out the messages of this user.
+    pub except_sender: Option<Text>,
+    /// Only the edits of the message at this position.
+    pub edits_of: Option<Position>,
+}
+
+/// The result of one selection.
+#[derive(Debug, Default)]
+pub struct HistoryPage {
+    /// The messages. A page may be short, or even empty, although more follow.
+    pub messages: Vec<LogMessage>,
+    /// The number of messages that were returned or counted.
+    pub count: u32,
+    /// Where the page ended; `None` if no selected message follows.
+    pub next: Option<(TopicName, Position)>,
+    /// The page considered the log up to this position.
+    pub upto: Position,
+    /// Messages may be missing if they are at or below this position and were published before this time: they were dropped, or are older
+    /// than the rules. `None` if no rule covers any of the topics.
+    pub floor: Option<(Position, u64)>,
+    /// Messages that belong on this page may be lost, although they are above the floor: by a restore, or because no replica had an intact
+    /// copy. With a wildcard, this holds for every page of a selection.
+    pub crosses_gap: bool,
+    /// No message from this time on is missing, neither below the floor nor in a gap. In Unix milliseconds.
+    pub complete_from_ms: u64,
+    /// For those of the selection's [`rules`](HistorySelection::rules) that are in force. A replica of release 0.3.0 sends none, and counts all rules.
+    pub ranges: Vec<HistoryRange>,
+    /// Whether a selection for a chat list has left out an edit.
+    pub has_edits: bool,
+}
+
+impl HistorySelection {
+    /// The oldest `limit` messages of a filter.
+    #[must_use]
+    pub fn new(filter: TopicFilter, limit: u32) -> Self {
+        Self {
+            filter,
+            above: Position::START,
+            upto: Position(u64::MAX),
+            from_ms: 0,
+            until_ms: u64::MAX,
+            is_newest_first: false,
+            after: None,
+            limit,
+            only_count: false,
+            windows: vec![HistoryWindow::ALL],
+            rules: Vec::new(),
+            is_for_chats: false,
+            except_sender: None,
+            edits_of: None,
+        }
+    }
+
+    fn encode(&self) -> proto::HistorySelection {
+        proto::HistorySelection {
+            filter: self.filter.filter().to_owned(),
+            above: self.above.0,
+            upto: self.upto.0,
+            from_ms: self.from_ms,
+            until_ms: self.until_ms,
+            is_newest_first: self.is_newest_first,
+            after: self
+                .after
+                .as_ref()
+                .map(|(topic, position)| proto::HistoryCursor {
+                    topic: topic.as_str().to_owned().into(),
+                    position: position.0,
+                }),
+            limit: self.limit,
+            only_count: self.only_count,
+            windows: self.windows.iter().map(HistoryWindow::encode).collect(),
+            rules: self.rules.clone(),
+            is_for_chats: self.is_for_chats,
+            except_sender: self.except_sender.as_deref().map(str::to_owned),
+            edits_of: self.edits_of.map(|it| it.0),
+        }
+    }
+}
+
+fn decode(partition: PartitionId, page: proto::HistoryPage, upto: Position) -> Option<HistoryPage> {
+    let message = |entry: &Entry<'_>| {
+        archived_of(entry)
+            .decode(partition, Position(entry.position))
+            .ok()
+    };
+    let next = match page.next {
+        Some(next) => Some((
+            TopicName::try_from(std::str::from_utf8(&next.topic).ok()?).ok()?,
+            Position(next.position),
+        )),
+        None => None,
+    };
+    Some(HistoryPage {
+        messages: entries(&page.entries)
+            .ok()?
+            .iter()
+            .map(message)
+            .collect::<Option<_>>()?,
+        count: page.count,
+        next,
+        upto,
+        floor: page.floor.map(|floor| (Position(floor), page.floor_ms)),
+        crosses_gap: page.crosses_gap,
+        has_edits: page.has_edits,
+        ranges: page.ranges.iter().map(HistoryRange::decode).collect(),
+        // Release 0.3.0 sends only the floor.
+        complete_from_ms: page.complete_from_ms.max(page.floor_ms),
+    })
+}
+
+impl History {
+    /// Asks the local replica, then the others, until one has the range. `index` is a read index. The caller sets the deadline.
+    pub async fn read_at(
+        &self,
+        partition: PartitionId,
+        index: u64,
+        selections: &[HistorySelection],
+    ) -> Result<Vec<HistoryPage>, Error> {
+        let request = proto::HistoryReadRequest {
+            partition: partition.0.into(),
+            index,
+            selections: selections.iter().map(HistorySelection::encode).collect(),
+        };
+        let asking = self.partitions.asking();
+        let mut again = RetryPause::new(asking.leaders);
+        loop {
+            let mut replicas = vec![asking.node];
+            replicas.extend(asking.leaders.leader(group_of(partition)));
+            replicas.extend(
+                self.control
+                    .state(|state| state.placement().get(&partition).cloned())
+                    .unwrap_or_default(),
+            );
+            for (at, node) in replicas.iter().enumerate() {
+                if !replicas[..at].contains(node)
+                    && let Some(reply) = asking.node(*node, request.clone(), ANSWER_WITHIN).await
+                {
+                    let pages = reply
+                        .pages
+                        .into_iter()
+                        .map(|page| decode(partition, page, Position::end_of(index)));
+                    let pages = pages
+                        .collect::<Option<Vec<_>>>()
+                        .filter(|pages| pages.len() == selections.len());
+                    return pages.ok_or(Error::NotProposed(
+                        "a replica returned history that cannot be read",
+                    ));
+                }
+            }
+            again.pause().await;
+        }
+    }
+}
+
+magpie_partitions::query!(HistoryReadRequest -> HistoryReadReply: history_read, serve);
+
+/// Serves a read from the local replica.
+async fn serve(
+    groups: &Groups,
+    request: proto::HistoryReadRequest,
+) -> Result<proto::HistoryReadReply, Status> {
+    if request.selections.len() > HISTORY_SELECTIONS_MAX {
+        return Err(Status::invalid_argument("too many selections"));
+    }
+    let archive = archive_of(groups, request.partition)?;
+    follow(&archive, request.index).await?;
+    let rules = archive.dated_rules().await.map_err(unavailable)?;
+    let read = move || {
+        let mut reader = Reader {
+            rules,
+            upto: Position::end_of(request.index).0,
+            now_ms: wall_ms(),
+            bytes_left: REPLY_BYTES_MAX,
+        };
+        request
+            .selections
+            .iter()
+            .map(|selection| reader.page(selection))
+            .collect()
+    };
+    let pages = blocking(read).await.map_err(unavailable)?;
+    Ok(proto::HistoryReadReply { pages })
+}
+
+/// The state of one request.
+struct Reader {
+    rules: Vec<RuleSeries>,
+    upto: u64,
+    now_ms: u64,
+    bytes_left: usize,
+}
+
+impl Reader {
+    fn page(
+        &mut self,
+        wanted: &proto::HistorySelection,
+    ) -> Result<proto::HistoryPage, magpie_history::Error> {
+        let filter = TopicFilter::try_from(wanted.filter.as_str())
+            .ok()
+            .filter(|it| it.is_exact() || !wanted.is_newest_first);
+        let filter = filter.ok_or(magpie_history::Error::Malformed)?;
+        let rules: Vec<_> = self
+            .rules
+            .iter()
+            .filter(|it| wanted.rules.is_empty() || wanted.rules.contains(&it.rule.id))
+            .filter(|it| it.rule.filter.overlaps(&filter))
+            .collect();
+        let views: Vec<View> = rules.iter().map(|it| it.series.view()).collect();
+        let floor_of = |it: &RuleSeries| Position::end_of(it.extent.floor.index).0;
+        if (rules.iter().zip(&views)).any(|(it, view)| view.span().above > floor_of(it)) {
+            // History was dropped after the rules were read, so the page would not report it. The caller asks again.
+            return Err(magpie_history::Error::Incomplete);
+        }
+        let of_rules = rules.iter().map(|it| {
+            (
+                &it.rule.filter,
+                Completeness::of_rule(&it.rule, &it.extent, self.now_ms),
+            )
+        });
+        let of_rules: Vec<_> = of_rules.collect();
+        let asked = rules.iter().zip(&of_rules).take(wanted.rules.len());
+        let ranges = asked
+            .map(|(it, (_, of_rule))| of_rule.range(&it.rule, self.now_ms))
+            .collect();
+        let Some(mut completeness) = Completeness::of_filter(&filter, &of_rules) else {
+            return Ok(proto::HistoryPage::default());
+        };
+        let windows: Vec<_> = wanted.windows.iter().map(HistoryWindow::decode).collect();
+        let is_wanted = |entry: &Found<'_>, topic: &str| {
+            (wanted.from_ms..wanted.until_ms).contains(&entry.time_ms)
+                && windows
+                    .iter()
+                    .any(|it| it.contains(Position(entry.position), entry.time_ms))
+                && filter.matches_text(topic)
+        };
+        let is_kept = |entry: &Entry<'_>, topic: &str| {
+            rules.iter().any(|it| {
+                entry.position > floor_of(it)
+                    && entry.time_ms >= expired_ms(&it.rule, self.now_ms)
+                    && it.rule.filter.matches_text(topic)
+            })
+        };
+        let (mut block, mut count, mut visits) = (BlockWriter::default(), 0, 0);
+        let visits_max = match wanted.is_for_chats {
+            true => wanted.limit.min(HISTORY_LIMIT_MAX) + CHAT_SKIPS_MAX,
+            false => VISITS_MAX.get(),
+        };
+        let (mut last, mut has_edits) = (wanted.after.clone(), false);
+        let visit = |found: &Found<'_>| {
+            visits += 1;
+            let topic = std::str::from_utf8(found.topic).ok();
+            let topic = topic.filter(|topic| is_wanted(found, topic));
+            let entry = topic.and_then(|_| found.entry());
+            let entry = entry.filter(|it| {
+                let archived = archived_of(it);
+                let is_own = wanted
+                    .except_sender
+                    .as_ref()
+                    .is_some_and(|user| user.as_bytes() == it.sender);
+                has_edits |= wanted.is_for_chats && archived.edits().is_some();
+                let is_left_out = match wanted.edits_of {
+                    Some(original) => archived.edits() != Some(Position(original)),
+                    None => wanted.is_for_chats && archived.is_quiet(),
+                };
+                !(is_own || is_left_out || archived.has_expired(self.now_ms))
+            });
+            if let Some((entry, topic)) = entry.zip(topic)
+                && is_kept(entry, topic)
+            {
+                // Only a further message proves that another page follows.
+                let is_full = !wanted.only_count && block.bytes().len() >= self.bytes_left;
+                if count >= wanted.limit.min(HISTORY_LIMIT_MAX) || is_full {
+                    return ControlFlow::Break(
+                        last.take()
+                            .unwrap_or_else(|| before(found, wanted.is_newest_first)),
+                    );
+                }
+                count += 1;
+                last = Some(cursor_at(found));
+                if !wanted.only_count {
+                    block.push(entry);
+                    // A chat list needs no proof that older messages follow, which could take a search through all runs.
+                    if wanted.is_for_chats && count >= wanted.limit {
+                        return ControlFlow::Break(cursor_at(found));
+                    }
+                }
+            } else if entry.is_some() {
+                // The replicated floor lags behind the retention period.
+                completeness.floor = completeness.floor.max(Position(found.position));
+            }
+            match visits >= visits_max {
+                true => ControlFlow::Break(cursor_at(found)),
+                false => ControlFlow::Continue(()),
+            }
+        };
+        let after = wanted.after.as_ref().map(|it| (&it.topic[..], it.position));
+        let mut span = Span {
+            above: (windows.iter().map(|it| it.start_in(&views)).min())
+                .map_or(u64::MAX, |start| start.max(wanted.above)),
+            upto: wanted.upto.min(self.upto),
+        };
+        let next = if wanted.is_newest_first {
+            span.upto = span
+                .upto
+                .min(after.map_or(u64::MAX, |(_, position)| position.saturating_sub(1)));
+            newest_first(&views, filter.filter().as_bytes(), span, visit)?
+        } else {
+            let (topics, from_ms) = (topics_of(&filter), wanted.from_ms);
+            scan(
+                &views,
+                Selection {
+                    topics,
+                    span,
+                    from_ms,
+                    after,
+                },
+                visit,
+            )?
+        };
+        // The range that this page answers for. With a wildcard, each topic begins at the start of the selection.
+        span.above = wanted.above;
+        let end = next.as_ref().map(|it| it.position);
+        if wanted.is_newest_first {
+            span.above = end.unwrap_or(span.above);
+        } else if filter.is_exact() {
+            span.above = span.above.max(after.map_or(0, |(_, position)| position));
+            span.upto = end.unwrap_or(span.upto);
+        }
+        self.bytes_left = self.bytes_left.saturating_sub(block.bytes().len());
+        Ok(proto::HistoryPage {
+            entries: block.finish().into(),
+            count,
+            next,
+            floor: Some(completeness.floor.0),
+            floor_ms: completeness.floor_ms,
+            crosses_gap: completeness.has_gap_in(span, wanted.from_ms, &windows),
+            complete_from_ms: completeness.complete_from_ms(),
+            ranges,
+            has_edits,
+        })
+    }
+}
+
+/// The cursor from which a page continues with `found`.
+fn before(found: &Found<'_>, is_newest_first: bool) -> proto::HistoryCursor {
+    let position = found
+        .position
+        .saturating_add_signed(if is_newest_first { 1 } else { -1 });
+    proto::HistoryCursor {
+        position,
+        ..cursor_at(found)
+    }
+}
+
+/// The range of topics in which a filter's matches are.
+pub(crate) fn topics_of(filter: &TopicFilter) -> Topics<'_> {
+    let text = filter.filter();
+    match text.split_once(['+', '#']) {
+        None => Topics::Exact(text.as_bytes()),
+        // `sport/#` also matches `sport`.
+        Some((parent, "")) if text.ends_with('#') => {
+            Topics::Prefix(parent.strip_suffix('/').unwrap_or(parent).as_bytes())
+        }
+        Some((prefix, _)) => Topics::Prefix(prefix.as_bytes()),
+    }
+}

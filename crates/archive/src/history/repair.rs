@@ -1,0 +1,253 @@
+//! Fills a hole in a replica's history from another replica. One call serves new replicas, snapshots and damaged files.
+//!
+//! A hole counts as lost only when every other member of the Raft group has answered that it lacks all of it. While one is unreachable, the
+//! hole stays, and other replicas serve the reads. A loss of history is committed as a gap before the hole is closed, so that readers are
+//! notified. Only the leader can do that. A replica that has a damaged file there then closes the hole with its intact blocks, or else the
+//! leader with nothing, and the others copy the result.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use magpie_failpoint::{Size, wall_ms};
+use magpie_history::{BlockWriter, Error, Found, Selection, Span, View, scan};
+use magpie_partitions::archive::serve::{archive_of, follow};
+use magpie_partitions::archive::{AnySeries, Archive, RuleSeries};
+use magpie_partitions::groups::Groups;
+use magpie_partitions::proto;
+use magpie_partitions::query::unavailable;
+use magpie_partitions::replica_task::propose;
+use magpie_state::partition::{HistoryCommand, HistoryGap, PartitionCommand, SinkProgress};
+use magpie_state::{NodeId, PartitionId, Position, Version};
+use tonic::Status;
+
+use super::{HistoryTasks, blocking};
+
+const LOG: &str = "magpie_cluster::history::repair";
+
+/// The size of one reply, unless a single message is larger.
+const PAGE_BYTES: Size<usize> = Size::new(1 << 20, "history page", 300);
+const PAGE_WITHIN: Duration = Duration::from_secs(10);
+/// A copy leaves this much free space, so that the log keeps accepting messages.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+
+/// The result of asking one replica.
+enum Copied {
+    Piece,
+    /// It has no part of the hole.
+    Nothing,
+    /// It has only a damaged file.
+    Remains,
+    Failed,
+}
+
+impl HistoryTasks {
+    /// Copies the oldest available pieces of a hole.
+    pub(super) async fn repair(
+        &self,
+        partition: PartitionId,
+        archive: &Archive,
+        rule: &AnySeries,
+        span: Span,
+    ) -> Result<(), Error> {
+        let this = self.partitions.local.node;
+        let mut last_donor = None;
+        'holes: while let Some(&hole) = rule.series.view().holes(span).first() {
+            let mut members: Vec<NodeId> = archive.group.members().all().collect();
+            // Otherwise an unresponsive member would cost a timeout for every piece.
+            members.sort_by_key(|node| Some(*node) != last_donor);
+            let mut is_lost = members.contains(&this);
+            let mut savers = Vec::from_iter(rule.series.has_remains(hole).then_some(this));
+            for donor in members.into_iter().filter(|node| *node != this) {
+                match self.copy(partition, donor, archive, rule, hole).await? {
+                    Copied::Piece => {
+                        last_donor = Some(donor);
+                        continue 'holes;
+                    }
+                    Copied::Nothing => {}
+                    Copied::Remains => savers.push(donor),
+                    Copied::Failed => is_lost = false,
+                }
+            }
+            if !is_lost || !self.record_gap(archive, rule, hole).await {
+                break;
+            }
+            let is_saver = match savers.into_iter().min() {
+                Some(saver) => saver == this,
+                None => archive.group.is_leader() || !self.needs_gap(rule),
+            };
+            if !is_saver {
+                break;
+            }
+            let permit = Arc::clone(&self.rewrites).acquire_owned().await;
+            let series = Arc::clone(&rule.series);
+            let saved = blocking(move || (series.salvage(hole), permit).0).await?;
+            metrics::counter!("magpie_history_losses_total").increment(1);
+            let (above, upto) = (Position(hole.above), Position(hole.upto));
+            tracing::error!(target: LOG, %partition, filters = ?rule.spec.filters, %above, %upto, saved, "no replica has an intact copy of this history or sink backlog; the unreadable part is lost");
+        }
+        Ok(())
+    }
+
+    /// A sink's destination cannot be notified; the alarm reports its loss.
+    fn needs_gap(&self, of: &AnySeries) -> bool {
+        SinkProgress::sink_of_series(of.spec.id).is_none() && self.control.allows(Version::FIFTH)
+    }
+
+    /// Commits the gap of a lost hole, if this node leads. Returns whether readers know of the loss.
+    async fn record_gap(&self, archive: &Archive, of: &AnySeries, hole: Span) -> bool {
+        let rule = of.spec.id;
+        let is_recorded = |it: &RuleSeries| {
+            let covers = |gap: &HistoryGap| gap.above.0 <= hole.above && hole.upto <= gap.upto.0;
+            it.rule.id == rule && it.extent.gaps.iter().any(covers)
+        };
+        if !self.needs_gap(of) || archive.rules().iter().any(is_recorded) {
+            return true;
+        }
+        let next_ms = of.series.view().earliest_ms_above(hole.upto);
+        let gap = HistoryGap::new(
+            Position(hole.above),
+            Position(hole.upto),
+            next_ms,
+            wall_ms(),
+        );
+        let command = PartitionCommand::History(HistoryCommand::Gap { rule, gap });
+        archive.group.is_leader() && propose(&archive.group, &command).await.is_some()
+    }
+
+    async fn copy(
+        &self,
+        partition: PartitionId,
+        donor: NodeId,
+        archive: &Archive,
+        rule: &AnySeries,
+        hole: Span,
+    ) -> Result<Copied, Error> {
+        let _permit = self.rewrites.acquire().await;
+        let mut request = proto::HistoryCopyRequest {
+            partition: partition.0.into(),
+            rule: rule.spec.id,
+            above: hole.above,
+            upto: hole.upto,
+            after: None,
+            applied: archive.group.applied(),
+        };
+        let mut fill = None;
+        loop {
+            let asking = self.partitions.asking();
+            let reply = asking.node(donor, request.clone(), PAGE_WITHIN).await;
+            let Some(reply) = reply.filter(|_| self.free_bytes() >= FREE_BYTES_MIN) else {
+                return Ok(Copied::Failed);
+            };
+            let piece = Span {
+                above: reply.above,
+                upto: reply.upto,
+            };
+            if fill.is_some() && (piece.above, piece.upto) != (request.above, request.upto) {
+                return Ok(Copied::Failed);
+            }
+            if piece.above >= piece.upto {
+                return Ok(if reply.has_remains {
+                    Copied::Remains
+                } else {
+                    Copied::Nothing
+                });
+            }
+            (request.above, request.upto, request.after) = (piece.above, piece.upto, reply.next);
+            metrics::counter!("magpie_history_repaired_bytes_total")
+                .increment(reply.entries.len() as u64);
+            let (series, is_last) = (Arc::clone(&rule.series), request.after.is_none());
+            fill = blocking(move || {
+                let mut fill = fill.map_or_else(|| series.fill(piece), Ok)?;
+                fill.push(&reply.entries)?;
+                match is_last {
+                    true => fill.finish().map(|()| None),
+                    false => Ok(Some(fill)),
+                }
+            })
+            .await?;
+            if is_last {
+                return Ok(Copied::Piece);
+            }
+        }
+    }
+}
+
+magpie_partitions::query!(HistoryCopyRequest -> HistoryCopyReply: history_copy, serve);
+
+/// Serves one page of the oldest piece that the local replica has of the requested span.
+async fn serve(
+    groups: &Groups,
+    request: proto::HistoryCopyRequest,
+) -> Result<proto::HistoryCopyReply, Status> {
+    let archive = archive_of(groups, request.partition)?;
+    follow(
+        &archive,
+        Position(request.upto).index().max(request.applied),
+    )
+    .await?;
+    let rule = archive
+        .all()
+        .into_iter()
+        .find(|it| it.spec.id == request.rule);
+    let found = rule.map(|it| (it.series.view(), it.series));
+    let (view, series) = found
+        .filter(|it| it.0.span().above <= request.above)
+        .ok_or_else(|| Status::failed_precondition("that history has expired or was removed"))?;
+    let span = Span {
+        above: request.above,
+        upto: request.upto,
+    };
+    // A merge may have joined the piece with its neighbours since the first page, but it cannot have shortened it.
+    let Some(piece) = view.first_piece(span) else {
+        return Ok(proto::HistoryCopyReply {
+            has_remains: series.has_remains(span),
+            ..proto::HistoryCopyReply::default()
+        });
+    };
+    let page = read_page(view, piece, request.after).await;
+    let (entries, next) = page.map_err(unavailable)?;
+    Ok(proto::HistoryCopyReply {
+        above: piece.above,
+        upto: piece.upto,
+        entries,
+        next,
+        has_remains: false,
+    })
+}
+
+/// Reads the block of entries that follows `after` within a span. Returns it with its end, unless the span ends there.
+pub(super) async fn read_page(
+    view: View,
+    span: Span,
+    after: Option<proto::HistoryCursor>,
+) -> Result<(Bytes, Option<proto::HistoryCursor>), Error> {
+    blocking(move || {
+        let selection = Selection {
+            after: after.as_ref().map(|it| (&it.topic[..], it.position)),
+            ..Selection::of(span)
+        };
+        // Erased messages count too, so that a page takes bounded time even if it skips them all.
+        let (mut block, mut erased_bytes) = (BlockWriter::default(), 0);
+        let next = scan(&[view], selection, |found| {
+            match found.entry() {
+                Some(entry) => block.push(entry),
+                None => erased_bytes += found.bytes(),
+            }
+            match block.bytes().len() + erased_bytes >= PAGE_BYTES.get() {
+                true => ControlFlow::Break(cursor_at(found)),
+                false => ControlFlow::Continue(()),
+            }
+        })?;
+        Ok((block.finish().into(), next))
+    })
+    .await
+}
+
+pub(super) fn cursor_at(found: &Found<'_>) -> proto::HistoryCursor {
+    proto::HistoryCursor {
+        topic: found.topic.to_vec().into(),
+        position: found.position,
+    }
+}

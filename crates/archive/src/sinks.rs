@@ -1,0 +1,125 @@
+//! Delivers the backlogs of sinks. [`Archive`](magpie_partitions::archive::Archive) collects them on every replica, and each partition's
+//! leader sends its own. ADR 27 has the reasons.
+//!
+//! | module | runs on | job |
+//! |---|---|---|
+//! | `outlet` | every node | holds one sender for each running sink |
+//! | `deliver` | a partition's leader | sends, retries, and commits the cursor |
+//! | `batch_limit` | a partition's leader | shrinks batches to find a message that fails |
+//! | `blocked` | a partition's leader | reports that message, and skips it on request |
+//! | `page` | a partition's leader | reads the messages that follow a cursor |
+//! | `dead_letter` | a partition's leader | composes the copy of a rejected message |
+//! | `status` | a partition's leader | reports the lag and the skipped messages |
+//! | `budget` | the control group's leader | suspends sinks, and sets the gauges |
+
+mod batch_limit;
+pub(crate) mod blocked;
+mod budget;
+mod dead_letter;
+mod deliver;
+mod handle;
+mod outlet;
+mod page;
+pub(crate) mod status;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use magpie_control::ControlGroup;
+use magpie_partitions::Partitions;
+use magpie_partitions::groups::Groups;
+use magpie_partitions::replica_task::{Partition, propose};
+use magpie_state::PartitionId;
+use magpie_state::partition::{PartitionCommand, PartitionState, SinkCommand};
+use tokio::sync::watch;
+
+use deliver::Delivery;
+use outlet::{Outlet, Outlets};
+
+pub use handle::{NewSink, SinkError, SinkUpdate, Sinks};
+
+/// The pause after a proposal or a read that failed.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// The background work on sinks. Cheap to clone.
+#[derive(Clone)]
+struct SinkTasks {
+    groups: Groups,
+    control: ControlGroup,
+    outlets: watch::Receiver<Arc<Outlets>>,
+}
+
+impl SinkTasks {
+    /// Runs until the node stops.
+    async fn run(sinks: Sinks) {
+        let (current, outlets) = watch::channel(Arc::default());
+        let Partitions { groups, stop, .. } = &sinks.partitions;
+        let this = Self {
+            groups: groups.clone(),
+            control: sinks.control.clone(),
+            outlets,
+        };
+        groups.lead(stop, this, Self::lead);
+        tokio::select! {
+            () = stop.cancelled() => {}
+            () = outlet::follow(groups, &sinks, current) => {}
+            () = budget::watch(&sinks) => {}
+        }
+    }
+
+    /// Leads for one term, whose end cancels the requests.
+    async fn lead(self, partition: PartitionId, group: Partition) {
+        tokio::join!(self.copy_rules(&group), self.deliver_all(partition, &group));
+    }
+
+    /// Copies the rules from the outlets and not from the control group, so that a partition with a revision has stopped the older senders.
+    async fn copy_rules(&self, group: &Partition) {
+        let mut outlets = self.outlets.clone();
+        loop {
+            let rules = outlets.borrow_and_update().rules.clone();
+            if rules.revision <= group.with_state(PartitionState::sinks_revision) {
+                if outlets.changed().await.is_err() {
+                    return;
+                }
+                continue;
+            }
+            let command = PartitionCommand::Sinks(Box::new(SinkCommand::Rules(rules)));
+            if propose(group, &command).await.is_none() {
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+        }
+    }
+
+    /// Runs one delivery for each sink. A changed sink starts when its earlier delivery has committed the cursor.
+    async fn deliver_all(&self, partition: PartitionId, group: &Partition) {
+        let mut outlets = self.outlets.clone();
+        let (mut running, mut ids) = (FuturesUnordered::new(), Vec::new());
+        loop {
+            let current = Arc::clone(&outlets.borrow_and_update());
+            for outlet in current.running.iter().filter(|it| !it.is_closed()) {
+                if !ids.contains(&outlet.sink.id) {
+                    ids.push(outlet.sink.id);
+                    running.push(self.deliver(partition, group, Arc::clone(outlet)));
+                }
+            }
+            tokio::select! {
+                changed = outlets.changed() => if changed.is_err() { return },
+                Some(ended) = running.next() => ids.retain(|id| *id != ended),
+            }
+        }
+    }
+
+    /// Returns the sink's id when its outlet is closed.
+    async fn deliver(&self, partition: PartitionId, group: &Partition, outlet: Arc<Outlet>) -> u64 {
+        while !outlet.is_closed() {
+            if let Some(delivery) = Delivery::start(self, partition, group, &outlet).await {
+                // After a failed commit, the next delivery continues from the replicated cursor.
+                let _ = delivery.run().await;
+            }
+            outlet.sleep(RETRY_AFTER).await;
+        }
+        outlet.sink.id
+    }
+}

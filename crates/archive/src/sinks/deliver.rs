@@ -1,0 +1,466 @@
+//! Sends one partition's messages to one sink, one batch at a time.
+//!
+//! A message is sent only after all earlier ones of its topic were accepted, or committed as dead letters. That holds for a deposed leader
+//! too, so first deliveries are in order without fencing. A deposed leader sends duplicates until its next commit fails.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use magpie_codec::Message;
+use magpie_failpoint::wall_ms;
+use magpie_partitions::archive::Archive;
+use magpie_partitions::replica_task::{Partition, propose};
+use magpie_partitions::sink_notes::{Blocked, SinkNotes};
+use magpie_sink::{Event, Failure, FailureKind, Link, Outcome};
+use magpie_state::control::ControlCommand;
+use magpie_state::partition::{
+    PartitionCommand, PartitionState, SinkCommand, SinkCursor, SinkStep,
+};
+use magpie_state::{PartitionId, SinkChange};
+use tokio::time::Instant;
+
+use super::batch_limit::BatchLimit;
+use super::outlet::Outlet;
+use super::page::{Page, PageReader};
+use super::{RETRY_AFTER, SinkTasks, dead_letter, status};
+use crate::history::blocking;
+
+const LOG: &str = "magpie_cluster::sinks::deliver";
+
+/// The least interval between commits of the cursor. A new leader repeats the messages of about this time.
+const COMMIT_EVERY: Duration = Duration::from_millis(200);
+/// An older page is read again, which skips newly expired messages and lets another partition send.
+const PAGE_LIFETIME: Duration = Duration::from_secs(1);
+/// The least interval between reads of a sink that has caught up, which every log entry wakes, whether it matches or not.
+const READ_PAUSE: Duration = Duration::from_millis(10);
+/// The same after a batch, so that the next one can fill.
+const BATCH_PAUSE: Duration = Duration::from_millis(20);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// The pages behind the present one in which a link may look for a witness.
+const PAGES_AHEAD: usize = 4;
+/// This many rejected messages in a row pause the sink.
+const REJECTIONS_MAX: u32 = 100;
+
+/// The delivery of one sink in one partition. Its methods return `None` if this node may no longer lead, or the cursor is unknown.
+pub(super) struct Delivery<'a> {
+    sinks: &'a SinkTasks,
+    partition: PartitionId,
+    archive: Arc<Archive>,
+    outlet: &'a Arc<Outlet>,
+    committed: SinkCursor,
+    cursor: SinkCursor,
+    /// See [`PageReader::window_end`].
+    window_end: u64,
+    /// The number of messages accepted between the two cursors.
+    delivered: u64,
+    /// Whether any message lies between them.
+    has_passed_messages: bool,
+    committed_at: Instant,
+    batch: BatchLimit,
+    blocked: Option<Blocked>,
+    backoff: Duration,
+}
+
+/// How a page has ended.
+enum Next {
+    Continue,
+    /// No message is left. The next read follows after at least this time.
+    Wait(Duration),
+    /// The receiver has asked this node to wait.
+    Hold(Duration),
+    Retry(String),
+    /// Like `Retry`, with an alarm.
+    Refused(String),
+    Pause(String),
+}
+
+impl<'a> Delivery<'a> {
+    pub(super) async fn start(
+        sinks: &'a SinkTasks,
+        partition: PartitionId,
+        group: &Partition,
+        outlet: &'a Arc<Outlet>,
+    ) -> Option<Self> {
+        // The previous leader's last commit may not be applied yet.
+        group.catch_up().await.ok()?;
+        let cursor = group.with_state(|state| Some(state.sink(outlet.sink.id)?.cursor.clone()))?;
+        let delivery = Self {
+            sinks,
+            partition,
+            archive: sinks.groups.archive(partition)?,
+            outlet,
+            committed: cursor.clone(),
+            cursor,
+            window_end: 0,
+            delivered: 0,
+            has_passed_messages: false,
+            committed_at: Instant::now(),
+            batch: BatchLimit::NONE,
+            blocked: None,
+            backoff: Duration::ZERO,
+        };
+        // Prometheus sees the first increase only if the counter was 0 before.
+        delivery.count("magpie_sink_dead_letters_total", 0);
+        Some(delivery)
+    }
+
+    /// Delivers until the outlet is closed. A request that is under way is completed, so that a pause causes no duplicates.
+    pub(super) async fn run(mut self) -> Option<()> {
+        let sender = match &self.outlet.sender {
+            Ok(sender) => sender,
+            Err(reason) => return self.pause(reason.clone()).await,
+        };
+        let mut link = sender.link(self.partition.0);
+        let mut applied = self.archive.group.watch_applied();
+        while !self.outlet.is_closed() {
+            let (began, upto) = (Instant::now(), *applied.borrow_and_update());
+            match self
+                .deliver_page(&mut link, sender.batch_max(), upto)
+                .await?
+            {
+                Next::Continue => self.commit_if_due().await?,
+                Next::Wait(pause) => {
+                    self.recover();
+                    self.commit_if_due().await?;
+                    tokio::time::sleep_until(began + pause).await;
+                    let due = self.commit_due();
+                    tokio::select! {
+                        biased;
+                        () = link.keep_alive() => {}
+                        changed = applied.changed() => changed.ok()?,
+                        () = tokio::time::sleep_until(due.unwrap_or(began)), if due.is_some() => {}
+                        () = self.outlet.closed.cancelled() => {}
+                    }
+                }
+                Next::Hold(rest) => self.wait(rest).await?,
+                Next::Retry(reason) => self.back_off(reason).await?,
+                Next::Refused(reason) => {
+                    self.note(|notes| notes.is_refused = true);
+                    self.back_off(reason).await?;
+                }
+                Next::Pause(reason) => self.pause(reason).await?,
+            }
+        }
+        self.commit_messages().await
+    }
+
+    async fn deliver_page(&mut self, link: &mut Link, batch_max: usize, upto: u64) -> Option<Next> {
+        let outlet = self.outlet;
+        let _permit = outlet.senders.acquire().await.ok()?;
+        let page = match self
+            .read(self.cursor.clone(), self.window_end, upto, batch_max)
+            .await
+        {
+            Ok(page) => page,
+            Err(error) => return Some(Next::Retry(format!("cannot read the backlog: {error}"))),
+        };
+        self.window_end = page.window_end();
+        let (read_at, mut done) = (Instant::now(), 0);
+        while done < page.len() {
+            if outlet.is_closed() || (done > 0 && read_at.elapsed() > PAGE_LIFETIME) {
+                return Some(Next::Continue);
+            }
+            let count = self.batch.get().min(batch_max).min(page.len() - done);
+            let Some(events) = page.events(&self.archive, done..done + count) else {
+                return Some(Next::Continue);
+            };
+            // The blocking message may have expired or been erased.
+            if self
+                .blocked
+                .as_ref()
+                .is_some_and(|it| it.id != events[0].id)
+            {
+                self.unblock();
+            }
+            if let Some(blocked) = self.blocked.clone().filter(|it| it.skip.is_cancelled()) {
+                let reason = format!("an operator skipped it: {}", blocked.error);
+                self.reject(&events[0], reason, page.cursor_after(done))
+                    .await?;
+                blocked.skipped.cancel();
+                done += 1;
+                continue;
+            }
+            if let Some(rest) = outlet.held_for() {
+                return Some(Next::Hold(rest));
+            }
+            let is_examined = link.suspects(&events[0]);
+            let count = if is_examined { 1 } else { count };
+            let sending = async {
+                match is_examined {
+                    true => {
+                        link.examine(&self.backlog(&page, done, &events[0], upto).await)
+                            .await
+                    }
+                    false => link.send(events).await,
+                }
+            };
+            let Some(Outcome { accepted, failure }) = self.unless_skipped(sending).await else {
+                continue;
+            };
+            if accepted > 0 {
+                done += accepted;
+                self.accept(accepted as u64, page.cursor_after(done - 1));
+            }
+            let Some(Failure {
+                kind,
+                mut reason,
+                retry_after,
+                may_concern_message,
+            }) = failure
+            else {
+                self.commit_if_due().await?;
+                continue;
+            };
+            if let Some(duration) = retry_after {
+                outlet.hold(duration);
+            }
+            let is_retried = matches!(
+                kind,
+                FailureKind::Temporary | FailureKind::Closed | FailureKind::Refused
+            );
+            if is_retried
+                && may_concern_message
+                && accepted < count
+                && self.batch.fail(count - accepted)
+                && count == 1
+            {
+                reason = self.block(&events[0], reason);
+            }
+            match kind {
+                FailureKind::Closed if is_examined => return Some(Next::Continue),
+                FailureKind::Temporary | FailureKind::Closed => return Some(Next::Retry(reason)),
+                FailureKind::Refused => return Some(Next::Refused(reason)),
+                FailureKind::Gone => return Some(Next::Pause(reason)),
+                FailureKind::RejectedBatch if count - accepted > 1 => {
+                    self.batch.halve(count - accepted);
+                }
+                FailureKind::RejectedBatch | FailureKind::RejectedEvent => {
+                    if outlet.rejections.fetch_add(1, Ordering::Relaxed) >= REJECTIONS_MAX {
+                        let reason = format!(
+                            "the receiver has rejected {REJECTIONS_MAX} messages in a row: {reason}"
+                        );
+                        return Some(Next::Pause(reason));
+                    }
+                    self.reject(&events[accepted], reason, page.cursor_after(done))
+                        .await?;
+                    done += 1;
+                }
+            }
+        }
+        link.forget();
+        // The backlog keeps a window's messages until a cursor behind it is committed.
+        self.has_passed_messages |= page.has_skipped || self.committed.window.is_some();
+        self.cursor = page.end;
+        Some(match self.cursor.done >= upto {
+            false => Next::Continue,
+            true if done > 0 && batch_max > 1 => Next::Wait(BATCH_PAUSE),
+            true => Next::Wait(READ_PAUSE),
+        })
+    }
+
+    /// The `next` message, which is the page's event `done`, and some that follow it without a gap.
+    async fn backlog(&self, page: &Page, done: usize, next: &Event, upto: u64) -> Vec<Event> {
+        let (mut later, mut cursor) = (Vec::new(), page.end.clone());
+        while cursor.done < upto
+            && later.len() < PAGES_AHEAD
+            && let Ok(page) = self.read(cursor, 0, upto, 1).await
+        {
+            cursor = page.end.clone();
+            later.push(page);
+        }
+        let rest = std::iter::once((page, done + 1)).chain(later.iter().map(|it| (it, 0)));
+        let rest = rest.map_while(|(page, from)| page.events(&self.archive, from..page.len()));
+        std::iter::once(next)
+            .chain(rest.flatten())
+            .cloned()
+            .collect()
+    }
+
+    async fn read(
+        &self,
+        cursor: SinkCursor,
+        window_end: u64,
+        upto: u64,
+        batch_max: usize,
+    ) -> Result<Page, magpie_history::Error> {
+        self.archive.follow(upto).await?;
+        let reader = PageReader {
+            archive: Arc::clone(&self.archive),
+            outlet: Arc::clone(self.outlet),
+            partition: self.partition,
+            mark: self.sinks.control.mark(),
+            cursor,
+            window_end,
+            batch_max,
+        };
+        blocking(move || reader.read()).await
+    }
+
+    fn accept(&mut self, count: u64, cursor: SinkCursor) {
+        (self.cursor, self.has_passed_messages) = (cursor, true);
+        self.delivered += count;
+        self.batch.advance();
+        self.outlet.rejections.store(0, Ordering::Relaxed);
+        self.recover();
+    }
+
+    /// Commits the dead letter before any later message is sent. Otherwise the next leader could deliver this one out of order.
+    async fn reject(&mut self, event: &Event, reason: String, cursor: SinkCursor) -> Option<()> {
+        let group = &self.archive.group;
+        while !group.with_state(PartitionState::can_emit_events) {
+            tokio::time::sleep(RETRY_AFTER).await;
+            (!self.outlet.is_closed()).then_some(())?;
+        }
+        let all = (self.sinks.control).state(|state| state.sinks().sinks.clone());
+        let letter = dead_letter::of(
+            &self.outlet.sink,
+            &all,
+            event,
+            &reason,
+            group.command_bytes_max() / 2,
+        );
+        (self.cursor, self.has_passed_messages) = (cursor, true);
+        self.commit(1, letter.map(Arc::new)).await?;
+        self.count("magpie_sink_dead_letters_total", 1);
+        self.batch.advance();
+        self.recover();
+        self.note_error(format!("message {} was rejected: {reason}", event.id));
+        Some(())
+    }
+
+    /// Shows the message to the operator. Returns the reason with its id and topic.
+    fn block(&mut self, event: &Event, reason: String) -> String {
+        let blocked = self
+            .blocked
+            .get_or_insert_with(|| Blocked::by(event.id, event.message.topic.as_str()));
+        let named = format!(
+            "message {} on topic {:?} waits: {reason}",
+            blocked.id, blocked.topic
+        );
+        blocked.error = reason;
+        self.note(|notes| notes.blocked.clone_from(&self.blocked));
+        named
+    }
+
+    fn unblock(&mut self) {
+        if self.blocked.take().is_some() {
+            self.note(|notes| notes.blocked = None);
+        }
+    }
+
+    /// Returns `None` as soon as an operator skips the blocking message.
+    async fn unless_skipped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        match &self.blocked {
+            Some(blocked) => blocked.skip.run_until_cancelled(work).await,
+            None => Some(work.await),
+        }
+    }
+
+    async fn back_off(&mut self, reason: String) -> Option<()> {
+        // Only the third failure in a row is logged, so that an unreliable receiver does not fill the log.
+        if self.backoff == BACKOFF_MIN * 2 {
+            tracing::warn!(target: LOG, sink = self.outlet.sink.name, partition = %self.partition, reason, "a sink cannot deliver, and retries");
+        }
+        self.backoff = (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        self.count("magpie_sink_failures_total", 1);
+        self.note_error(reason);
+        // The partitions fail together, and should not all retry at one moment.
+        let jitter = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
+        self.wait(self.backoff.mul_f64(1.0 - jitter / 2.0)).await
+    }
+
+    async fn wait(&mut self, duration: Duration) -> Option<()> {
+        self.commit_messages().await?;
+        self.unless_skipped(self.outlet.sleep(duration)).await;
+        // A partitioned leader does not learn of its successor, and must not retry for ever.
+        self.archive.group.read_index().await.ok().map(drop)
+    }
+
+    async fn pause(&mut self, reason: String) -> Option<()> {
+        let sink = &self.outlet.sink;
+        tracing::error!(target: LOG, sink = sink.name, partition = %self.partition, reason, "a sink is paused; remove the cause and run magpie ctl sink resume");
+        let command = ControlCommand::Sinks(SinkChange::Fail {
+            revision: sink.revision,
+            reason: reason.clone(),
+        });
+        self.count("magpie_sink_failures_total", 1);
+        self.note_error(reason);
+        self.commit_messages().await?;
+        // If this fails, the next attempt meets the same refusal.
+        let _ = self.sinks.control.propose(command).await;
+        self.outlet.sleep(BACKOFF_MAX).await;
+        Some(())
+    }
+
+    fn commit_due(&self) -> Option<Instant> {
+        self.has_passed_messages
+            .then(|| self.committed_at + COMMIT_EVERY)
+    }
+
+    async fn commit_if_due(&mut self) -> Option<()> {
+        if self.commit_due().is_some_and(|due| due <= Instant::now()) {
+            self.commit(0, None).await?;
+        }
+        Some(())
+    }
+
+    async fn commit_messages(&mut self) -> Option<()> {
+        if self.has_passed_messages {
+            self.commit(0, None).await?;
+        }
+        Some(())
+    }
+
+    async fn commit(&mut self, rejected: u64, dead_letter: Option<Arc<Message>>) -> Option<()> {
+        let (group, id) = (&self.archive.group, self.outlet.sink.id);
+        let step = SinkStep {
+            sink: id,
+            from: self.committed.clone(),
+            to: self.cursor.clone(),
+            delivered: self.delivered,
+            rejected,
+            dead_letter,
+        };
+        propose(
+            group,
+            &PartitionCommand::Sinks(Box::new(SinkCommand::Step(step))),
+        )
+        .await?;
+        group.with_state(|state| (state.sink(id)?.cursor == self.cursor).then_some(()))?;
+        self.count("magpie_sink_delivered_total", self.delivered);
+        (self.committed, self.committed_at) = (self.cursor.clone(), Instant::now());
+        (self.delivered, self.has_passed_messages) = (0, false);
+        Some(())
+    }
+
+    /// Ends a series of failures.
+    fn recover(&mut self) {
+        self.unblock();
+        if !std::mem::take(&mut self.backoff).is_zero() {
+            self.note(|notes| (notes.is_failing, notes.is_refused) = (false, false));
+        }
+    }
+
+    fn note_error(&self, reason: String) {
+        self.note(|notes| {
+            notes.last_error = Some((wall_ms(), reason));
+            notes.is_failing = !self.backoff.is_zero();
+        });
+    }
+
+    fn note(&self, change: impl FnOnce(&mut SinkNotes)) {
+        status::note(&self.archive, self.outlet.sink.id, change);
+    }
+
+    fn count(&self, name: &'static str, count: u64) {
+        metrics::counter!(name, "sink" => self.outlet.sink.name.clone()).increment(count);
+    }
+}
+
+impl Drop for Delivery<'_> {
+    fn drop(&mut self) {
+        self.recover();
+    }
+}

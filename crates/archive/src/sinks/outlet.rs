@@ -1,0 +1,133 @@
+//! One sender for each running sink, which the partitions on this node share. It follows the control group.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::time::Duration;
+
+use magpie_codec::TopicFilter;
+use magpie_partitions::groups::Groups;
+use magpie_sink::{Destination, Origin, Sender};
+use magpie_state::Sink;
+use magpie_state::partition::SinkRules;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::Sinks;
+
+/// The most partitions of a node that send to one sink at the same time. It bounds the connections, and the pages in memory.
+const SENDERS_MAX: usize = 16;
+/// The least interval between looks at the control group, which routes change all the time.
+const LOOK_PAUSE: Duration = Duration::from_millis(50);
+
+/// The sinks at one revision.
+#[derive(Default)]
+pub(super) struct Outlets {
+    pub(super) rules: SinkRules,
+    /// The sinks that are not paused.
+    pub(super) running: Vec<Arc<Outlet>>,
+}
+
+/// One sink on this node, until it is changed, paused or removed.
+pub(super) struct Outlet {
+    pub(super) sink: Sink,
+    pub(super) filters: Vec<TopicFilter>,
+    /// The reason, if this node cannot use the destination.
+    pub(super) sender: Result<Sender, String>,
+    pub(super) senders: Semaphore,
+    /// The number of messages that were rejected since the last one was accepted.
+    pub(super) rejections: AtomicU32,
+    pub(super) closed: CancellationToken,
+    /// The receiver has asked for no request before this time.
+    held_until: parking_lot::Mutex<Option<Instant>>,
+}
+
+impl Outlet {
+    async fn open(sink: Sink, origin: Origin) -> Self {
+        let destination = sink.destination.clone();
+        // This may read the system's CA files.
+        let sender = magpie_task::spawn_blocking(move || {
+            let sender =
+                Destination::from_bytes(&destination.0).and_then(|it| Sender::new(&origin, &it));
+            sender.map_err(|invalid| invalid.to_string())
+        });
+        // The task fails only when the runtime is shutting down, which must not pause the sink.
+        let Ok(sender) = sender.await else {
+            return std::future::pending().await;
+        };
+        if let Ok(sender) = sender.clone() {
+            // It ends within the sink's timeout.
+            magpie_task::spawn(async move { sender.prepare().await });
+        }
+        Self {
+            filters: sink.topic_filters().collect(),
+            sink,
+            sender,
+            senders: Semaphore::new(SENDERS_MAX),
+            rejections: AtomicU32::new(0),
+            closed: CancellationToken::new(),
+            held_until: parking_lot::Mutex::default(),
+        }
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed.is_cancelled()
+    }
+
+    /// Keeps all partitions of this node from sending for a while.
+    pub(super) fn hold(&self, duration: Duration) {
+        let mut until = self.held_until.lock();
+        *until = (*until).max(Some(Instant::now() + duration));
+    }
+
+    /// The rest of a [`hold`](Self::hold).
+    pub(super) fn held_for(&self) -> Option<Duration> {
+        let rest = (*self.held_until.lock())?.saturating_duration_since(Instant::now());
+        (!rest.is_zero()).then_some(rest)
+    }
+
+    /// Ends early when the outlet is closed.
+    pub(super) async fn sleep(&self, duration: Duration) {
+        let _ = tokio::time::timeout(duration, self.closed.cancelled()).await;
+    }
+}
+
+/// Keeps `current` equal to the control group's sinks.
+pub(super) async fn follow(groups: &Groups, handle: &Sinks, current: watch::Sender<Arc<Outlets>>) {
+    let mut applied = handle.control.applied();
+    loop {
+        let known = Arc::clone(&current.borrow());
+        let changed = handle.control.state(|state| {
+            (state.sinks().revision > known.rules.revision).then(|| state.sinks().clone())
+        });
+        if let Some(sinks) = changed {
+            groups.sink_skips().follow(&sinks.sinks);
+            let rules = sinks.rules();
+            let mut running = Vec::new();
+            for sink in sinks.sinks.into_iter().filter(|it| it.pause.is_none()) {
+                let same = known
+                    .running
+                    .iter()
+                    .find(|it| it.sink.revision == sink.revision);
+                running.push(match same {
+                    Some(same) => Arc::clone(same),
+                    None => {
+                        let origin = handle.origin(&sink.name);
+                        Arc::new(Outlet::open(sink, origin).await)
+                    }
+                });
+            }
+            for old in &known.running {
+                if !running.iter().any(|it| Arc::ptr_eq(it, old)) {
+                    old.closed.cancel();
+                }
+            }
+            current.send_replace(Arc::new(Outlets { rules, running }));
+        }
+        drop(known);
+        tokio::time::sleep(LOOK_PAUSE).await;
+        if applied.changed().await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Reads the messages that follow a sink's cursor, from its backlog or from history.
+
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use magpie_codec::{ClusterMark, MessageId, TopicName};
+use magpie_failpoint::{Size, wall_ms};
+use magpie_history::{Entry, Error, Found, Selection, Span, Topics, View, scan};
+use magpie_partitions::archive::completeness::expired_ms;
+use magpie_partitions::archive::{Archive, RuleSeries, archived_of};
+use magpie_sink::{BATCH_BYTES, Event};
+use magpie_state::partition::{PartitionState, SinkCursor, SinkWindow};
+use magpie_state::{HistoryRule, PartitionId, Position, SinkStart};
+
+use super::dead_letter;
+use super::outlet::Outlet;
+use crate::history::read::topics_of;
+
+/// A page has up to this many messages, rounded up to whole batches, and about [`BATCH_BYTES`].
+const PAGE_MESSAGES: Size<usize> = Size::new(2000, "sink page", 2);
+/// A page ends after this many entries, even if it has skipped them all.
+const VISITS_MAX: Size<u32> = Size::new(200_000, "sink page", 5);
+
+/// Consecutive messages of one window.
+pub(super) struct Page {
+    events: Vec<Event>,
+    /// The cursor behind the page.
+    pub(super) end: SinkCursor,
+    /// Whether the cursor must be committed even without events, because the page has left out messages or was a part of history.
+    pub(super) has_skipped: bool,
+    /// One for each event.
+    positions: Vec<Position>,
+    /// The log index before the window, and its last one.
+    window: (u64, u64),
+}
+
+/// The arguments of one read. The caller has archived the log.
+pub(super) struct PageReader {
+    pub(super) archive: Arc<Archive>,
+    pub(super) outlet: Arc<Outlet>,
+    pub(super) partition: PartitionId,
+    pub(super) mark: ClusterMark,
+    pub(super) cursor: SinkCursor,
+    /// The end of the previous page's window. A window does not grow between retries, so that each retry sends the same messages.
+    pub(super) window_end: u64,
+    pub(super) batch_max: usize,
+}
+
+impl Page {
+    /// The cursor behind one of the events.
+    pub(super) fn cursor_after(&self, event: usize) -> SinkCursor {
+        self.cursor_at(
+            self.events[event].message.topic.clone(),
+            self.positions[event],
+        )
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.events.len()
+    }
+
+    /// The last log index of its window.
+    pub(super) const fn window_end(&self) -> u64 {
+        self.window.1
+    }
+
+    /// Some events; `None` if one of them was erased after the page was read.
+    pub(super) fn events(&self, archive: &Archive, range: Range<usize>) -> Option<&[Event]> {
+        let erasures = archive.group.with_state(|state| state.erasures().clone());
+        let is_erased =
+            |at: usize| erasures.hides_message(&self.events[at].message, self.positions[at]);
+        (erasures.is_empty() || !range.clone().any(is_erased)).then(|| &self.events[range])
+    }
+
+    const fn cursor_at(&self, topic: TopicName, position: Position) -> SinkCursor {
+        let (done, upto) = self.window;
+        let window = Some(SinkWindow {
+            upto,
+            topic,
+            position,
+        });
+        SinkCursor { done, window }
+    }
+}
+
+impl PageReader {
+    pub(super) fn read(&self) -> Result<Page, Error> {
+        let Self {
+            archive,
+            outlet,
+            cursor,
+            ..
+        } = self;
+        let found = archive.group.with_state(|state| {
+            let progress = state.sink(outlet.sink.id)?;
+            Some((progress.start, archive.store.series(progress.series_id())))
+        });
+        let (start, series) = found.ok_or(Error::Closed)?;
+        if let (true, SinkStart::History { from_ms }) = (cursor.done < start, outlet.sink.start) {
+            return self.read_history(start, from_ms);
+        }
+        let view = series.view();
+        let upto = match &cursor.window {
+            Some(window) => window.upto,
+            None if self.window_end > cursor.done => self.window_end,
+            None => window_end(&view, cursor.done),
+        };
+        self.scan(&[view], upto, Selection::of(Span::ALL), |_| true)
+    }
+
+    /// All of history is one window, because merged runs may be large, and a part of one costs as much to read as the whole.
+    fn read_history(&self, start: u64, from_ms: u64) -> Result<Page, Error> {
+        let (filters, now_ms) = (&self.outlet.filters, wall_ms());
+        let mut rules = self.archive.rules();
+        rules.retain(|it| filters.iter().any(|filter| it.rule.filter.overlaps(filter)));
+        let views: Vec<View> = rules.iter().map(|it| it.series.view()).collect();
+        let is_wanted = |entry: &Found<'_>| {
+            let topic = std::str::from_utf8(entry.topic).unwrap_or_default();
+            let keeps = |it: &RuleSeries| {
+                Position(entry.position).index() > it.extent.floor.index
+                    && entry.time_ms >= expired_ms(&it.rule, now_ms)
+                    && it.rule.filter.matches_text(topic)
+            };
+            filters.iter().any(|it| it.matches_text(topic)) && rules.iter().any(keeps)
+        };
+        let selection = Selection {
+            topics: match &filters[..] {
+                [filter] => topics_of(filter),
+                _ => Topics::Prefix(&[]),
+            },
+            from_ms,
+            ..Selection::of(Span::ALL)
+        };
+        let mut page = self.scan(&views, start, selection, is_wanted)?;
+        page.has_skipped = true;
+        Ok(page)
+    }
+
+    /// Reads the window that ends at the log index `upto`.
+    fn scan(
+        &self,
+        views: &[View],
+        upto: u64,
+        selection: Selection<'_>,
+        is_wanted: impl Fn(&Found<'_>) -> bool,
+    ) -> Result<Page, Error> {
+        let SinkCursor { done, window } = &self.cursor;
+        let selection = Selection {
+            span: Span {
+                above: Position::end_of(*done).0,
+                upto: Position::end_of(upto).0,
+            },
+            after: window
+                .as_ref()
+                .map(|it| (it.topic.as_str().as_bytes(), it.position.0)),
+            ..selection
+        };
+        let mut page = Page {
+            events: Vec::new(),
+            end: SinkCursor::after(upto),
+            has_skipped: false,
+            positions: Vec::new(),
+            window: (*done, upto),
+        };
+        let (events_max, now_ms) = (
+            PAGE_MESSAGES.get().next_multiple_of(self.batch_max),
+            wall_ms(),
+        );
+        let (mut bytes, mut visits) = (0, 0);
+        let end = scan(views, selection, |found| {
+            let entry = is_wanted(found).then(|| found.entry()).flatten();
+            let due = entry.filter(|it| !archived_of(it).has_expired(now_ms));
+            match due.map(|entry| self.event_of(entry)) {
+                Some(Err(error)) => return ControlFlow::Break(Err(error)),
+                Some(Ok(event)) if !dead_letter::is_from(&self.outlet.sink, &event.message) => {
+                    bytes += event.message.bytes();
+                    if bytes > BATCH_BYTES && !page.events.is_empty() {
+                        return ControlFlow::Break(Ok(page.cursor_after(page.events.len() - 1)));
+                    }
+                    page.events.push(event);
+                    page.positions.push(Position(found.position));
+                }
+                _ => page.has_skipped = true,
+            }
+            visits += 1;
+            if page.events.len() < events_max && visits < VISITS_MAX.get() {
+                return ControlFlow::Continue(());
+            }
+            let topic = std::str::from_utf8(found.topic).ok();
+            let topic = topic.and_then(|it| TopicName::try_from(it).ok());
+            let end = topic.map(|topic| page.cursor_at(topic, Position(found.position)));
+            ControlFlow::Break(end.ok_or(Error::Malformed))
+        })?;
+        if let Some(end) = end {
+            page.end = end?;
+        }
+        Ok(page)
+    }
+
+    fn event_of(&self, entry: &Entry<'_>) -> Result<Event, Error> {
+        let decoded = archived_of(entry).decode(self.partition, Position(entry.position));
+        let mut decoded = decoded.map_err(|_| Error::Malformed)?;
+        let has_edits = |state: &PartitionState| {
+            HistoryRule::edit_window_s(state.history_rules().map(|it| it.0), &decoded.message.topic)
+                .is_some()
+        };
+        if decoded.message.has_unverified_amendment() && self.archive.group.with_state(has_edits) {
+            decoded.message = decoded.message.without_amendment().into();
+        }
+        Ok(Event {
+            id: MessageId::new(self.partition.0, entry.position, self.mark),
+            published_ms: decoded.published_ms,
+            qos: decoded.qos,
+            retain: decoded.retain,
+            client_id: Some(decoded.publisher.0).filter(|it| !it.is_empty()),
+            message: decoded.message,
+        })
+    }
+}
+
+/// The last log index of the window that begins behind `done`: the end of the next run with messages, so that its file can be deleted, or
+/// else the end of the backlog.
+fn window_end(view: &View, done: u64) -> u64 {
+    let ends = view
+        .runs()
+        .filter(|run| run.messages > 0)
+        .map(|run| run.span.upto);
+    let mut ends = ends
+        .chain([view.span().upto])
+        .map(|end| Position(end).index());
+    ends.find(|end| *end > done).unwrap_or(done)
+}

@@ -1,0 +1,471 @@
+//! Changes and reads topic memberships, which live in the partition of the user name.
+//!
+//! ```text
+//!   any node            partition of the user                   all partitions        all nodes
+//!     │── Change ──────────►│── outbox ────────────────────────────►│ stored sessions     │
+//!     │                     │   leader (confirm.rs): outbox sent? ── users ──────────────►│ connections
+//!     │◄── confirmed ───────│◄─ ConfirmMemberships ◄──────────────────────────────────────│
+//! ```
+//!
+//! The partition's leader completes a committed change, so it does not depend on the node that took the request.
+
+mod confirm;
+pub(crate) mod markers;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::future::{BoxFuture, try_join_all};
+use magpie_codec::{Text, TopicFilter};
+use magpie_control::{ControlGroup, ControlPlane, Health, Members};
+use magpie_delivery::sessions::Sessions;
+use magpie_delivery::sessions::outbox::OutboxProgress;
+use magpie_failpoint::wall_ms;
+use magpie_partitions::groups::Groups;
+use magpie_partitions::query::{here_or_leader, partition_id, replica, unavailable};
+use magpie_partitions::stream::Done;
+use magpie_partitions::{Error, Event, Exception, Partitions, proto};
+use magpie_rpc::Purpose;
+use magpie_state::control::{ControlCommand, Requirement};
+use magpie_state::{
+    ClientId, MembershipChange, MembershipStart, PartitionId, Position, Record, TopicMembership,
+    TopicMembershipRecord, Version, partition_of, partitions_of,
+};
+use tokio::sync::mpsc;
+use tonic::Status;
+
+/// The pause before a step is retried.
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+/// How long the local replica gets to catch up before the leader is asked.
+const LOCAL_WITHIN: Duration = Duration::from_millis(200);
+/// The timeout of one read from another node.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+/// The result of one change of a topic membership.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MembershipOutcome {
+    /// The membership was added, changed or removed.
+    Changed,
+    /// The membership was already as requested.
+    Unchanged,
+    /// Refused by `user_memberships_max`.
+    UserLimit,
+    /// Refused by `memberships_max`.
+    ClusterLimit,
+}
+
+/// Topic memberships, which subscribe all sessions of a user to a Topic Filter and permit them to read it, and their markers.
+pub struct TopicMemberships {
+    partitions: Partitions,
+    control: ControlGroup,
+    members: Members,
+    health: Health,
+    events: mpsc::Sender<Event>,
+    sent: OutboxProgress,
+    /// Whether this node has seen that every node reads memberships at CONNECT.
+    is_enabled_everywhere: AtomicBool,
+    notices: markers::Notices,
+}
+
+impl TopicMemberships {
+    /// Creates the handle; it starts no task.
+    pub fn new(
+        partitions: &Partitions,
+        plane: &ControlPlane,
+        sessions: &Sessions,
+        events: mpsc::Sender<Event>,
+    ) -> Self {
+        Self {
+            partitions: partitions.clone(),
+            control: plane.control.clone(),
+            members: plane.members.clone(),
+            health: plane.health.clone(),
+            events,
+            sent: sessions.sent.clone(),
+            is_enabled_everywhere: false.into(),
+            notices: Default::default(),
+        }
+    }
+
+    /// Starts the confirmation of changes, once the cluster has formed.
+    pub fn form(self: &Arc<Self>) {
+        let Partitions { groups, stop, .. } = &self.partitions;
+        groups.lead(stop, Arc::clone(self), Self::lead);
+    }
+
+    /// Whether any user may have a topic membership. It becomes true on all nodes before the first one is added, and stays true.
+    #[must_use]
+    pub fn are_used(&self) -> bool {
+        *self.control.uses_topic_memberships().borrow()
+    }
+
+    /// Adds, changes and removes topic memberships. When this returns, the changes are in effect on every stored session, and on the
+    /// connections of every node that is not down. The outcomes are in the order of the changes.
+    ///
+    /// # Errors
+    /// [`Error::TooNew`] below data format 4. After any other error, including the timeout `within`, some changes may still take effect;
+    /// retrying is safe.
+    pub fn change<'a>(
+        &'a self,
+        changes: &'a [MembershipChange],
+        within: Duration,
+    ) -> BoxFuture<'a, Result<Vec<MembershipOutcome>, Error>> {
+        Box::pin(async move {
+            if self.health.is_split_off() {
+                return Err(Error::NotProposed("a seed belongs to another cluster"));
+            }
+            let has_receipts = changes
+                .iter()
+                .any(|it| it.options.is_some_and(|it| it.receipts));
+            if has_receipts {
+                self.require_chats()?;
+            }
+            let changing = self.commit_changes(changes);
+            let too_late = Error::Unknown("a node or a partition has not confirmed the change yet");
+            tokio::time::timeout(within, changing)
+                .await
+                .map_err(|_| too_late)?
+        })
+    }
+
+    /// Whether `cluster.chats` is set on this node.
+    #[must_use]
+    pub fn has_chats(&self) -> bool {
+        self.partitions.config.chats
+    }
+
+    /// The filters whose push events name members.
+    #[must_use]
+    pub fn member_push_filters(&self) -> &[String] {
+        &self.partitions.config.member_push_filters
+    }
+
+    /// Checks that the data format has markers.
+    ///
+    /// # Errors
+    /// [`Error::TooNew`].
+    pub fn require_chats(&self) -> Result<(), Error> {
+        self.control
+            .allows(Requirement::CHATS.version)
+            .then_some(())
+            .ok_or(Error::TooNew(Requirement::CHATS))
+    }
+
+    /// Reads one membership linearizably. It needs data format 5.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if the user's partition does not answer; [`Error::Stopping`].
+    pub fn of_user_and_filter<'a>(
+        &'a self,
+        user: &'a Text,
+        filter: &'a str,
+    ) -> BoxFuture<'a, Result<Option<TopicMembership>, Error>> {
+        Box::pin(self.one(user, filter, None))
+    }
+
+    /// Commits a [`TopicMembershipRecord::Synchronize`]. Returns false if its memberships are out of date, and must be read again.
+    ///
+    /// # Errors
+    /// As `commit`; [`Error::Unknown`] if the client has a newer connection.
+    pub fn synchronize<'a>(
+        &'a self,
+        client: &'a ClientId,
+        record: TopicMembershipRecord,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            let record = [Record::TopicMembership(Box::new(record))];
+            let stream = self.partitions.stream(self.partitions.of_client(client));
+            match stream.commit(&record).await? {
+                Done::Taken { committed, .. } => match committed.place(0) {
+                    Ok(_) => Ok(true),
+                    Err(Exception::Conflicting) => Ok(false),
+                    Err(_) => Err(Error::Unknown("a newer connection of the client took over")),
+                },
+                Done::NotProposed => {
+                    Err(Error::NotProposed("the client's partition has no leader"))
+                }
+                Done::Unknown => Err(Error::Unknown("the client's partition did not answer")),
+            }
+        })
+    }
+
+    /// Commits the changes, and returns their outcomes in the same order once they are in effect everywhere. There is no timeout.
+    async fn commit_changes(
+        &self,
+        changes: &[MembershipChange],
+    ) -> Result<Vec<MembershipOutcome>, Error> {
+        self.enable().await?;
+        let since = self.start_positions(changes).await?;
+        let mut by_partition: BTreeMap<PartitionId, Vec<usize>> = BTreeMap::new();
+        for (at, change) in changes.iter().enumerate() {
+            let partition = partition_of(&change.user, self.partitions.count());
+            by_partition.entry(partition).or_default().push(at);
+        }
+        let changing = by_partition
+            .into_iter()
+            .map(|(partition, open)| self.change_in(partition, changes, open, &since));
+        let mut outcomes: Vec<_> = try_join_all(changing)
+            .await?
+            .into_iter()
+            .flatten()
+            .collect();
+        outcomes.sort_unstable_by_key(|(at, _)| *at);
+        Ok(outcomes.into_iter().map(|(_, outcome)| outcome).collect())
+    }
+
+    /// Makes every node read memberships at CONNECT. A node that is down learns it before it accepts clients again.
+    async fn enable(&self) -> Result<(), Error> {
+        if self.is_enabled_everywhere.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let (index, _) = self
+            .control
+            .propose(ControlCommand::UseTopicMemberships)
+            .await?;
+        self.control.wait_applied(index).await;
+        let applied = |node| async move {
+            let mut links = proto::links_client::LinksClient::new(
+                self.partitions.channels.to(node, Purpose::Waiting),
+            );
+            node == self.partitions.local.node
+                || links.applied(proto::AppliedRequest { index }).await.is_ok()
+        };
+        self.control.on_every_node(applied).await;
+        self.is_enabled_everywhere.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// The current end of each partition that a new membership can match.
+    async fn start_positions(
+        &self,
+        changes: &[MembershipChange],
+    ) -> Result<BTreeMap<PartitionId, Position>, Error> {
+        let joins = changes.iter().filter(|change| change.options.is_some());
+        let matched =
+            joins.flat_map(|change| partitions_of(&change.filter, self.partitions.count()));
+        let mut since: BTreeMap<_, _> = matched.map(|it| (it, Position::START)).collect();
+        let asked: Vec<_> = since
+            .keys()
+            .map(|it| self.partitions.read_index(*it))
+            .collect();
+        for (position, index) in since.values_mut().zip(try_join_all(asked).await?) {
+            *position = Position::end_of(index);
+        }
+        Ok(since)
+    }
+
+    /// Commits the changes with the indexes `open`, whose users are in `partition`, and waits for their confirmation.
+    async fn change_in(
+        &self,
+        partition: PartitionId,
+        changes: &[MembershipChange],
+        mut open: Vec<usize>,
+        since: &BTreeMap<PartitionId, Position>,
+    ) -> Result<Vec<(usize, MembershipOutcome)>, Error> {
+        let mut outcomes = Vec::with_capacity(open.len());
+        loop {
+            let based_on = self.partitions.read_index(partition).await?;
+            let records = open
+                .iter()
+                .map(|at| self.record(&changes[*at], since, based_on));
+            let records: Vec<_> = records.collect();
+            let done = self.partitions.stream(partition).commit(&records).await;
+            let committed = match done? {
+                Done::Taken { committed, .. } => committed,
+                Done::NotProposed => {
+                    return Err(Error::NotProposed("a user's partition has no leader"));
+                }
+                Done::Unknown => return Err(Error::Unknown("a user's partition did not answer")),
+            };
+            for (ordinal, at) in (0..).zip(std::mem::take(&mut open)) {
+                let exception = committed
+                    .exceptions
+                    .binary_search_by_key(&ordinal, |it| it.0);
+                let outcome = match exception.ok().map(|it| committed.exceptions[it].1) {
+                    None => MembershipOutcome::Changed,
+                    Some(Exception::Repeated(_)) => MembershipOutcome::Unchanged,
+                    Some(Exception::Refused | Exception::Rejected(_)) => {
+                        MembershipOutcome::UserLimit
+                    }
+                    Some(Exception::Full) => MembershipOutcome::ClusterLimit,
+                    Some(Exception::Conflicting) => {
+                        open.push(at);
+                        continue;
+                    }
+                };
+                outcomes.push((at, outcome));
+            }
+            if open.is_empty() {
+                let index = match committed.first {
+                    Some(first) => first.index(),
+                    None => self.partitions.read_index(partition).await?,
+                };
+                self.confirmed(partition, index).await;
+                return Ok(outcomes);
+            }
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+    }
+
+    fn record(
+        &self,
+        change: &MembershipChange,
+        since: &BTreeMap<PartitionId, Position>,
+        based_on: u64,
+    ) -> Record {
+        let matched = partitions_of(&change.filter, self.partitions.count());
+        let start = change.options.map(|_| MembershipStart {
+            at_ms: wall_ms(),
+            since: matched.map(|it| (it, since[&it])).collect(),
+        });
+        Record::TopicMembership(Box::new(TopicMembershipRecord::Change {
+            change: change.clone(),
+            start: start.unwrap_or_default(),
+            based_on,
+            limits: self
+                .partitions
+                .config
+                .membership_limits(self.partitions.count()),
+        }))
+    }
+
+    /// Waits until the changes up to the log entry `index` are in effect everywhere.
+    async fn confirmed(&self, partition: PartitionId, index: u64) {
+        let request = proto::TopicMembershipsRequest {
+            partition: u32::from(partition.0),
+            at_least: index,
+            confirmed: true,
+            ..Default::default()
+        };
+        let asking = self.partitions.asking();
+        while asking
+            .leader(partition, request.clone(), ANSWER_WITHIN)
+            .await
+            .is_none()
+        {
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+    }
+
+    /// Lists up to `limit` memberships of a user, ordered by filter, after the filter `after`. The list includes every change that was
+    /// committed before the call. Also returns its revision: of two lists of one user, the one with the higher revision is the newer.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if the user's partition does not answer; [`Error::Stopping`].
+    pub fn of_user<'a>(
+        &'a self,
+        user: &'a Text,
+        after: &'a str,
+        limit: u32,
+    ) -> BoxFuture<'a, Result<(Position, Vec<TopicMembership>), Error>> {
+        Box::pin(async move {
+            if !self.control.allows(Version::FOURTH) {
+                return Ok(Default::default());
+            }
+            let request = proto::TopicMembershipsRequest {
+                user: Some(user.to_string()),
+                after: after.to_owned(),
+                limit,
+                ..Default::default()
+            };
+            self.read(partition_of(user, self.partitions.count()), request)
+                .await
+        })
+    }
+
+    /// Lists up to `limit` memberships of exactly this filter, ordered by user, after the user `after`.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if a partition does not answer; [`Error::Stopping`].
+    pub fn of_filter<'a>(
+        &'a self,
+        filter: &'a TopicFilter,
+        after: &'a str,
+        limit: u32,
+    ) -> BoxFuture<'a, Result<Vec<TopicMembership>, Error>> {
+        Box::pin(async move {
+            if !self.control.allows(Version::FOURTH) {
+                return Ok(Vec::new());
+            }
+            let request = proto::TopicMembershipsRequest {
+                filter: Some(filter.to_string()),
+                after: after.to_owned(),
+                limit,
+                ..Default::default()
+            };
+            let reads =
+                (0..self.partitions.count()).map(|it| self.read(PartitionId(it), request.clone()));
+            let pages = try_join_all(reads).await?.into_iter();
+            let mut all: Vec<_> = pages.flat_map(|(_, page)| page).collect();
+            all.sort_unstable_by(|a, b| a.user.cmp(&b.user));
+            all.truncate(limit as usize);
+            Ok(all)
+        })
+    }
+
+    /// A request without an index is linearizable.
+    async fn read(
+        &self,
+        partition: PartitionId,
+        mut request: proto::TopicMembershipsRequest,
+    ) -> Result<(Position, Vec<TopicMembership>), Error> {
+        request.partition = u32::from(partition.0);
+        if request.at_least == 0 {
+            request.at_least = self.partitions.read_index(partition).await?;
+        }
+        let (asking, request) = (self.partitions.asking(), &request);
+        let here = || async move {
+            let served = serve(&self.partitions.groups, request.clone());
+            tokio::time::timeout(LOCAL_WITHIN, served).await.ok()?.ok()
+        };
+        let leader = || asking.leader(partition, request.clone(), ANSWER_WITHIN);
+        let too_late = Error::NotProposed("a user's partition does not answer");
+        let reply = here_or_leader(self.partitions.reading(), here, leader, too_late).await?;
+        let memberships = TopicMembership::decode_list(reply.memberships);
+        let memberships = memberships
+            .map_err(|_| Error::NotProposed("another node sent unreadable memberships"))?;
+        Ok((Position(reply.revision), memberships))
+    }
+}
+
+magpie_partitions::query!(TopicMembershipsRequest -> TopicMembershipsReply: topic_memberships, serve);
+
+/// Serves a read from the local replica. The caller bounds the wait.
+async fn serve(
+    groups: &Groups,
+    request: proto::TopicMembershipsRequest,
+) -> Result<proto::TopicMembershipsReply, Status> {
+    let group = replica(groups, partition_id(request.partition)?)?;
+    group
+        .wait_applied(request.at_least)
+        .await
+        .map_err(unavailable)?;
+    let mut applied = group.watch_applied();
+    // The changes of one log entry are confirmed together.
+    let revision = group.with_state(|state| state.membership_revision());
+    let revision = revision.min(Position::at(request.at_least, 0));
+    while request.confirmed
+        && group.with_state(|state| state.confirmed_membership_revision()) < revision
+    {
+        applied
+            .changed()
+            .await
+            .map_err(|_| Status::unavailable("the replica has stopped"))?;
+    }
+    let (after, limit) = (&request.after, request.limit as usize);
+    let (revision, found) = group.with_state(|state| {
+        let found = match (&request.user, &request.filter) {
+            (Some(user), Some(filter)) => Vec::from_iter(state.membership(user, filter)),
+            (Some(user), None) => state.memberships_of_user(user, after, limit),
+            (None, Some(filter)) => state.memberships_of_filter(filter, after, limit),
+            (None, None) => Vec::new(),
+        };
+        (state.membership_revision(), found)
+    });
+    Ok(proto::TopicMembershipsReply {
+        revision: revision.0,
+        memberships: TopicMembership::encode_list(&found),
+    })
+}

@@ -1,0 +1,137 @@
+//! Completes the changes of topic memberships. Runs on the leader of each partition.
+//!
+//! The stored sessions come first, and then the connections. So a connection that a node's update misses, because it begins later, loads a
+//! session that already has the change.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use magpie_codec::Text;
+use magpie_partitions::leader_gauges::LeaderGauges;
+use magpie_partitions::replica_task::{Partition, propose};
+use magpie_partitions::stream::OutboxBatchId;
+use magpie_partitions::{Event, proto};
+use magpie_rpc::Purpose;
+use magpie_state::partition::{PartitionCommand, PartitionState};
+use magpie_state::{NodeId, PartitionId};
+use tokio::sync::oneshot;
+use tonic::Status;
+
+use super::{RETRY_AFTER, TopicMemberships};
+
+/// The minimum interval between checks of a partition, so that a stream of messages wakes the task only so often.
+const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// How often a leader checks whether the cluster has started to use topic memberships.
+const UNUSED_LOOK_EVERY: Duration = Duration::from_secs(5);
+/// The most user names in one call.
+const USERS_MAX: usize = 2048;
+
+const GAUGES: [&str; 2] = ["magpie_memberships", "magpie_membership_users_unconfirmed"];
+
+impl TopicMemberships {
+    /// Confirms a partition's changes during one term.
+    pub async fn lead(self: Arc<Self>, partition: PartitionId, group: Partition) {
+        let gauges = LeaderGauges::new(partition, &GAUGES);
+        gauges.set([0, 0]);
+        self.until_used(&group).await;
+        let mut applied = group.watch_applied();
+        let mut reported = [0, 0];
+        loop {
+            applied.mark_unchanged();
+            let counts = group.with_state(|state| {
+                [
+                    state.topic_membership_count(),
+                    state.unconfirmed_users().len(),
+                ]
+                .map(|it| it as u64)
+            });
+            if std::mem::replace(&mut reported, counts) != counts {
+                gauges.set(counts);
+            }
+            let [_, unconfirmed] = counts;
+            if unconfirmed > 0 {
+                self.confirm(partition, &group).await;
+                continue;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+            if applied.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Waits until the cluster uses topic memberships.
+    async fn until_used(&self, group: &Partition) {
+        let mut is_used = self.control.uses_topic_memberships().subscribe();
+        while !*is_used.borrow_and_update() {
+            // The control group of a restored cluster may be older than its partitions.
+            if group.with_state(PartitionState::topic_membership_count) > 0 {
+                let _ = self.enable().await;
+            }
+            let _ = tokio::time::timeout(UNUSED_LOOK_EVERY, is_used.changed()).await;
+        }
+    }
+
+    /// Confirms all changes so far. After a failure, the next round repeats the work.
+    async fn confirm(&self, source: PartitionId, group: &Partition) {
+        let (upto, users, ends) = group.with_state(|state| {
+            let users: Vec<Text> = state.unconfirmed_users().cloned().collect();
+            (state.membership_revision(), users, state.outbox_ends())
+        });
+        let sent = ends.into_iter().map(|(target, seq)| {
+            let batch = OutboxBatchId {
+                source,
+                target,
+                seq,
+                index: upto.index(),
+            };
+            self.sent.wait(&self.partitions.groups, batch)
+        });
+        if join_all(sent).await.into_iter().all(|is_sent| is_sent) {
+            for users in users.chunks(USERS_MAX) {
+                self.control
+                    .on_every_node(|node| self.update_node(node, users))
+                    .await;
+            }
+            if propose(group, &PartitionCommand::ConfirmMemberships { upto })
+                .await
+                .is_some()
+            {
+                return;
+            }
+        }
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
+
+    /// Returns whether the node has updated the connections of these users.
+    async fn update_node(&self, node: NodeId, users: &[Text]) -> bool {
+        if node == self.partitions.local.node {
+            return self.update_connections(users.to_vec()).await;
+        }
+        let channel = self.partitions.channels.to(node, Purpose::Waiting);
+        let mut sessions = proto::sessions_client::SessionsClient::new(channel);
+        let users = users.iter().map(ToString::to_string).collect();
+        let request = proto::UpdateMembershipsRequest { users };
+        sessions.update_memberships(request).await.is_ok()
+    }
+
+    async fn update_connections(&self, users: Vec<Text>) -> bool {
+        let (updated, is_updated) = oneshot::channel();
+        let event = Event::MembershipsChanged { users, updated };
+        self.events.send(event).await.is_ok() && is_updated.await.is_ok()
+    }
+
+    /// Serves the leader of a partition in which memberships have changed.
+    pub async fn serve_update(
+        &self,
+        request: proto::UpdateMembershipsRequest,
+    ) -> Result<(), Status> {
+        let users: Result<_, _> = request.users.into_iter().map(Text::try_from).collect();
+        let users = users.map_err(|_| Status::invalid_argument("not a user name"))?;
+        match self.update_connections(users).await {
+            true => Ok(()),
+            false => Err(Status::unavailable("a connection is not updated yet")),
+        }
+    }
+}

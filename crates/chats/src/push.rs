@@ -1,0 +1,318 @@
+//! Publishes push events: the clients that have not acknowledged the newest message of a topic. Runs on the leader of the topic's partition.
+//!
+//! ```text
+//!   topic index ──► newest message and count ──► each session partition lists ──► ACL ──► Push: cursor + outbox ──► $events/push/N
+//!   (cursor, upto]   of each topic (round.rs)     its recipients (recipients.rs)           (event.rs)
+//! ```
+//!
+//! A round covers the messages that are older than `push_delay`, and begins `push_interval` after the previous one has ended. It names a
+//! client at most once per topic. A large round takes several commands, and the next leader resumes it from the replicated cursor.
+//!
+//! The cursor does not hold back the log. Rounds read the topic index, which keeps a trimmed message for as long as a session has not
+//! acknowledged it. For `member_push_filters`, the recipients are the members of a chat, who need no session; their trimmed messages come
+//! from history.
+
+mod event;
+mod pace;
+pub(crate) mod recipients;
+mod round;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use magpie_archive::history::History;
+use magpie_codec::{Text, TopicFilter};
+use magpie_control::{Access, ControlGroup};
+use magpie_failpoint::wall_ms;
+use magpie_partitions::index::PartitionIndex;
+use magpie_partitions::leader_gauges::LeaderGauges;
+use magpie_partitions::replica_task::{Partition, propose, rounds, uncancelled};
+use magpie_partitions::{Config, Partitions};
+use magpie_state::partition::{OpenRound, PartitionCommand, PartitionState, PushCursor, PushStep};
+use magpie_state::{ClientId, PartitionId, Position, Version};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use pace::Pace;
+use recipients::Place;
+use round::{Round, Summary};
+
+const LOG: &str = "magpie_cluster::sessions::push";
+
+/// The interval between checks for a due round, and between retries.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// A command ends with the event that reaches this size, or a quarter of the outbox.
+const STEP_BYTES_MAX: u64 = 512 << 10;
+/// A round waits for progress reports for `down_after` plus this time, which lets the partitions end a dead node's connections.
+const PROGRESS_SLACK: Duration = Duration::from_secs(10);
+/// A new cluster has its data format by then.
+const FORMAT_KNOWN_AFTER: Duration = Duration::from_secs(10);
+
+/// Publishes the push events of the partitions that this node leads, until the node stops. Call it once the cluster has formed.
+pub async fn run(partitions: Partitions, control: ControlGroup, access: Access, history: History) {
+    let (config, stop) = (Arc::clone(&partitions.config), partitions.stop.clone());
+    let parse = |texts: &[String]| {
+        Vec::from_iter(
+            texts
+                .iter()
+                .filter_map(|it| TopicFilter::try_from(it.as_str()).ok()),
+        )
+    };
+    let (filters, member_filters) = (
+        parse(&config.all_push_filters()),
+        parse(&config.member_push_filters),
+    );
+    if filters.is_empty() {
+        return;
+    }
+    let pace = |_| Pace::new(config.push_interval, config.push_delay, Instant::now());
+    let push = Arc::new(Push {
+        paces: partitions.all().map(pace).map(Mutex::new).collect(),
+        partitions,
+        control,
+        access,
+        history,
+        config,
+        filters,
+        member_filters,
+    });
+    push.partitions.groups.lead(&stop, Arc::clone(&push), lead);
+    let follow = futures::future::join(push.follow(), push.warn_of_old_format());
+    stop.run_until_cancelled(follow).await;
+}
+
+/// The settings and handles that all partitions share.
+struct Push {
+    partitions: Partitions,
+    control: ControlGroup,
+    access: Access,
+    history: History,
+    config: Arc<Config>,
+    /// Those of both settings.
+    filters: Vec<TopicFilter>,
+    member_filters: Vec<TopicFilter>,
+    /// Indexed by partition. A leader holds the lock for its whole term.
+    paces: Vec<Mutex<Pace>>,
+}
+
+impl Push {
+    fn is_allowed(&self) -> bool {
+        self.control.allows(Version::FOURTH)
+    }
+
+    /// Before data format 5, their topics have events by session.
+    fn member_filters(&self) -> &[TopicFilter] {
+        match self.control.allows(Version::FIFTH) {
+            true => &self.member_filters,
+            false => &[],
+        }
+    }
+
+    /// Keeps pace in the partitions that this node does not lead. Never returns.
+    async fn follow(&self) {
+        loop {
+            magpie_task::tick(LOOK_EVERY).await;
+            for (partition, group) in self.partitions.groups.partitions() {
+                if let Ok(mut pace) = self.paces[usize::from(partition.0)].try_lock() {
+                    observe(&group, &mut pace);
+                }
+            }
+        }
+    }
+
+    async fn warn_of_old_format(&self) {
+        tokio::time::sleep(FORMAT_KNOWN_AFTER).await;
+        if !self.is_allowed() {
+            tracing::warn!(
+                target: LOG,
+                "cluster.push_filters has no effect before data format 4: upgrade all nodes, then run `magpie ctl upgrade`"
+            );
+        }
+    }
+}
+
+/// Publishes a partition's push events during one term.
+async fn lead(push: Arc<Push>, partition: PartitionId, group: Partition) {
+    let mut pace = push.paces[usize::from(partition.0)].lock().await;
+    let mut leader = Leader {
+        push: &push,
+        partition,
+        group: &group,
+        searched: Position::START,
+        lag: LeaderGauges::new(partition, &["magpie_push_lag_seconds"]),
+    };
+    let mut next_round = rounds(LOOK_EVERY);
+    loop {
+        next_round().await;
+        let cursor = observe(&group, &mut pace);
+        if push.is_allowed() {
+            // After a failure, the next attempt or the next leader continues from the cursor.
+            let _ = leader.advance(cursor, &mut pace).await;
+        }
+    }
+}
+
+/// Records the replica's state in `pace`, and returns its cursor.
+fn observe(group: &Partition, pace: &mut Pace) -> Option<PushCursor> {
+    let cursor = group.with_state(|state| state.push_cursor().cloned());
+    pace.observe(cursor.as_ref(), group.applied(), Instant::now());
+    cursor
+}
+
+/// The push events of one partition, while this node leads it.
+struct Leader<'a> {
+    push: &'a Push,
+    partition: PartitionId,
+    group: &'a Partition,
+    /// No message between the cursor and this position matches a filter.
+    searched: Position,
+    lag: LeaderGauges,
+}
+
+impl Leader<'_> {
+    /// Runs a round if one is open or due.
+    async fn advance(&mut self, cursor: Option<PushCursor>, pace: &mut Pace) -> Option<()> {
+        let trimmed = Position::end_of(self.group.with_state(PartitionState::trimmed));
+        let Some(cursor) = cursor else {
+            // Messages that were queued long before push events were switched on cause none.
+            return self.skip(None, trimmed, pace).await;
+        };
+        let after = cursor.after.max(self.searched);
+        let upto = match &cursor.round {
+            Some(open) => open.upto,
+            None => pace.due(Instant::now())?.max(after),
+        };
+        let index = self.push.partitions.groups.index(self.partition)?;
+        let mut round = Round::new(self.push.config.push_payload_bytes, cursor.round.is_some());
+        (round.skips_quiet, round.member_filters) =
+            (self.push.config.chats, self.push.member_filters().to_vec());
+        let upto = self.read(&mut round, &index, after, upto).await?;
+        if round.is_empty() && cursor.round.is_none() {
+            self.searched = upto;
+            self.lag.set([0]);
+            // Keep the cursor recent, or a filter that is added later would cause events for old messages.
+            return match cursor.after < trimmed {
+                true => self.skip(Some(cursor), upto, pace).await,
+                false => Some(()),
+            };
+        }
+        let published = self.publish(cursor, upto, round).await;
+        pace.restart(Instant::now());
+        published
+    }
+
+    /// Fills a round, and returns its end.
+    async fn read(
+        &self,
+        round: &mut Round,
+        index: &PartitionIndex,
+        after: Position,
+        upto: Position,
+    ) -> Option<Position> {
+        let trimmed =
+            || Position::end_of(self.group.with_state(PartitionState::trimmed)).clamp(after, upto);
+        let (before, history) = (trimmed(), &self.push.history);
+        let reading = round.read_history(history, self.partition, after, before);
+        tokio::time::timeout(self.push.config.publish_deadline, reading)
+            .await
+            .ok()??;
+        let end = round.read(index, &self.push.filters, after, upto).await?;
+        // Otherwise the log was trimmed meanwhile, and both sources may have left out a message.
+        (round.member_filters.is_empty() || trimmed() == before).then_some(end)
+    }
+
+    /// Moves the cursor without events, so the interval does not restart.
+    async fn skip(&self, from: Option<PushCursor>, after: Position, pace: &mut Pace) -> Option<()> {
+        let to = PushCursor { after, round: None };
+        commit(self.group, from, &to, Vec::new()).await?;
+        pace.ignore(to);
+        Some(())
+    }
+
+    /// Publishes the remaining events of the round that ends at `upto`.
+    async fn publish(&self, mut cursor: PushCursor, upto: Position, round: Round) -> Option<()> {
+        let Push {
+            partitions, config, ..
+        } = self.push;
+        let oldest_ms = round.oldest_ms();
+        let (summaries, mut after) = round.remaining(cursor.round.as_ref());
+        let mut rest: &[Summary] = &summaries;
+        let wait_until = Instant::now() + config.down_after + PROGRESS_SLACK;
+        let bytes_max = STEP_BYTES_MAX.min(config.outbox_bytes_max / 4) as usize;
+        loop {
+            self.lag.set([wall_ms().saturating_sub(oldest_ms) / 1000]);
+            let (is_current, has_room) = self.group.with_state(|state| {
+                let is_current = state.push_cursor() == Some(&cursor);
+                (is_current, state.can_emit_events())
+            });
+            if !is_current {
+                return None;
+            }
+            let may_wait = Instant::now() < wait_until;
+            let page = match has_room {
+                true => recipients::ask(partitions, self.partition, rest, &after, may_wait).await,
+                false => None,
+            };
+            let Some(mut page) = page else {
+                tokio::time::sleep(LOOK_EVERY).await;
+                continue;
+            };
+            let policy = Arc::clone(&self.push.access.policy().borrow());
+            page.retain_permitted(&policy, wall_ms());
+            let mark = self.push.control.mark();
+            let events = event::compose(self.partition, mark, rest, page, bytes_max);
+            let Place { message, client } = events.next;
+            (rest, after) = (&rest[message..], client);
+            let to = match rest.first() {
+                None => PushCursor {
+                    after: upto,
+                    round: None,
+                },
+                Some(_) if events.payloads.is_empty() => continue,
+                Some(next) => PushCursor {
+                    after: cursor.after,
+                    round: Some(OpenRound {
+                        upto,
+                        topic: next.newest.topic.clone(),
+                        client: ClientId(Text::try_from(after.as_str()).ok()?),
+                    }),
+                },
+            };
+            let (group, next) = (self.group.clone(), to.clone());
+            uncancelled(async move {
+                let count = events.payloads.len() as u64;
+                commit(&group, Some(cursor), &next, events.payloads).await?;
+                metrics::counter!("magpie_push_events_total").increment(count);
+                metrics::counter!("magpie_push_notifications_total").increment(events.clients);
+                Some(())
+            })
+            .await?;
+            if rest.is_empty() {
+                self.lag.set([0]);
+                return Some(());
+            }
+            cursor = to;
+        }
+    }
+}
+
+/// Returns `None` unless the cursor has moved to `to`.
+async fn commit(
+    group: &Partition,
+    from: Option<PushCursor>,
+    to: &PushCursor,
+    events: Vec<Bytes>,
+) -> Option<()> {
+    let step = PushStep {
+        from,
+        to: Some(to.clone()),
+        events,
+    };
+    propose(group, &PartitionCommand::Push(Box::new(step))).await?;
+    let has_moved = group.with_state(|it| it.push_cursor() == Some(to));
+    has_moved.then_some(())
+}
+
+#[cfg(test)]
+mod tests;

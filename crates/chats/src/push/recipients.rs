@@ -1,0 +1,255 @@
+//! Queries the session partitions for the clients that a push event names, one page at a time.
+
+use std::time::Duration;
+
+use magpie_access::{Action, Modes, Policy, Subject};
+use magpie_codec::{Text, TopicName};
+use magpie_failpoint::{Size, wall_ms};
+use magpie_partitions::groups::Groups;
+use magpie_partitions::query::{partition_id, replica, unavailable};
+use magpie_partitions::{Partitions, proto};
+use magpie_state::partition::{NewestMessage, PartitionState, Recipient};
+use magpie_state::{Basis, ClientId, PartitionId, Position};
+use tonic::Status;
+
+use super::round::Summary;
+
+/// The most messages in one query, and the size of their names at which it ends.
+const MESSAGES_MAX: Size<usize> = Size::new(1024, "push step", 1);
+const QUERY_BYTES: usize = 256 << 10;
+/// The size of a page, which the session partitions share, and the least share of one partition.
+const PAGE_BYTES: u32 = 1 << 20;
+const REPLY_BYTES_MIN: u32 = 8 << 10;
+/// The size that a recipient counts for, without its names.
+const RECIPIENT_BYTES: usize = 32;
+/// The timeout of one query.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+/// A place in the order of recipients: after `client`, among those of the message with this index.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Place {
+    pub(super) message: usize,
+    pub(super) client: String,
+}
+
+impl Place {
+    pub(super) fn after(recipient: &proto::Recipient) -> Self {
+        Self {
+            message: recipient.message as usize,
+            client: recipient.client.clone(),
+        }
+    }
+}
+
+/// All recipients up to a place, ordered by message and then by client id.
+#[derive(Debug)]
+pub(super) struct Page {
+    pub(super) recipients: Vec<proto::Recipient>,
+    pub(super) next: Place,
+}
+
+impl Page {
+    /// Merges the replies to a query for so many `messages`. Returns `None` if a reply is pending or invalid.
+    pub(super) fn merge(replies: Vec<proto::RecipientsReply>, messages: usize) -> Option<Self> {
+        let mut next = Place {
+            message: messages,
+            client: String::new(),
+        };
+        let mut recipients = Vec::new();
+        for reply in replies {
+            let is_valid = |it: &proto::Recipient| (it.message as usize) < messages;
+            if reply.is_pending || !reply.recipients.iter().all(is_valid) {
+                return None;
+            }
+            if reply.is_truncated {
+                next = next.min(Place::after(reply.recipients.last()?));
+            }
+            recipients.extend(reply.recipients);
+        }
+        recipients.retain(|it| (it.message as usize, &it.client) <= (next.message, &next.client));
+        recipients.sort_unstable_by(|a, b| (a.message, &a.client).cmp(&(b.message, &b.client)));
+        Some(Self { recipients, next })
+    }
+
+    /// Removes the clients that would not receive the message if they connected now.
+    pub(super) fn retain_permitted(&mut self, policy: &Policy, now_ms: u64) {
+        self.recipients.retain(|it| may_read(policy, it, now_ms));
+    }
+}
+
+/// The rules in a client's token are unknown here. They allowed the subscription when it was made, so only the cluster's rules can forbid it.
+fn may_read(policy: &Policy, recipient: &proto::Recipient, now_ms: u64) -> bool {
+    let client = if recipient.is_member {
+        ""
+    } else {
+        &recipient.client
+    };
+    let user = recipient.user.as_deref();
+    let (Ok(client_id), Ok(username)) =
+        (Text::try_from(client), user.map(Text::try_from).transpose())
+    else {
+        return false;
+    };
+    let account = user.and_then(|name| policy.user(name));
+    let subject = Subject {
+        username,
+        is_superuser: account.is_some_and(|it| it.is_superuser),
+        ..Subject::anonymous(client_id)
+    };
+    let by_acl = |filter: &String| !policy.never_lets_subscribe(&subject, filter);
+    let by_membership =
+        |filter: &String| policy.undenied(&subject, Action::Subscribe, filter) != Modes::NONE;
+    policy.name_ban(client, user, now_ms).is_none()
+        && (recipient.filters.iter().any(by_acl)
+            || recipient.membership_filters.iter().any(by_membership))
+}
+
+/// Reads the next page for `summaries`, from the client after `after`. Returns `None` if the query must be repeated: a partition did not
+/// respond, or the caller `may_wait` and a partition expects a progress report.
+pub(super) async fn ask(
+    partitions: &Partitions,
+    partition: PartitionId,
+    summaries: &[Summary],
+    after: &str,
+    may_wait: bool,
+) -> Option<Page> {
+    let (mut messages, mut bytes) = (Vec::new(), 0);
+    for Summary {
+        newest,
+        by_membership,
+        sender,
+        ..
+    } in summaries.iter().take(MESSAGES_MAX.get())
+    {
+        messages.push(proto::NewestMessage {
+            topic: newest.topic.as_str().to_owned(),
+            position: newest.position.0,
+            publisher: match by_membership {
+                true => sender.as_deref().unwrap_or_default().to_owned(),
+                false => newest.publisher.to_string(),
+            },
+            by_membership: *by_membership,
+            by_others: newest.by_others.0,
+        });
+        bytes += newest.topic.as_str().len() + newest.publisher.0.len();
+        if bytes >= QUERY_BYTES {
+            break;
+        }
+    }
+    let asking = partitions.asking();
+    let replies = (0..partitions.count()).map(|sessions| {
+        let request = proto::RecipientsRequest {
+            sessions: u32::from(sessions),
+            partition: u32::from(partition.0),
+            messages: messages.clone(),
+            after: after.to_owned(),
+            bytes_max: (PAGE_BYTES / u32::from(partitions.count())).max(REPLY_BYTES_MIN),
+            may_wait,
+        };
+        asking.leader(PartitionId(sessions), request, ANSWER_WITHIN)
+    });
+    let replies = futures::future::join_all(replies).await;
+    Page::merge(replies.into_iter().collect::<Option<_>>()?, messages.len())
+}
+
+magpie_partitions::query!(RecipientsRequest -> RecipientsReply: recipients, serve);
+
+/// Serves the query for the sessions of a partition that this node leads. The read is linearizable, so a new leader does not overlook
+/// subscriptions or acknowledgements that it has yet to apply.
+async fn serve(
+    groups: &Groups,
+    request: proto::RecipientsRequest,
+) -> Result<proto::RecipientsReply, Status> {
+    let partition = partition_id(request.partition)?;
+    if request.messages.len() > MESSAGES_MAX.get() {
+        return Err(Status::invalid_argument("too many messages"));
+    }
+    let group = replica(groups, partition_id(request.sessions)?)?;
+    group.catch_up().await.map_err(unavailable)?;
+    let mut reply = proto::RecipientsReply::default();
+    let mut bytes_left = request.bytes_max.min(PAGE_BYTES) as usize;
+    let mut after = request.after.as_str();
+    for (message, newest) in (0..).zip(request.messages) {
+        let by_membership = newest.by_membership;
+        let newest = decode(newest).ok_or_else(|| Status::invalid_argument("invalid name"))?;
+        // This many recipients always fill the reply.
+        let limit = bytes_left / RECIPIENT_BYTES + 1;
+        // Releases the state lock between topics, because a topic with many sessions is slow to check.
+        let found = group.with_state(|state: &PartitionState| {
+            if by_membership {
+                return Some(members(state, message, &newest, after, limit));
+            }
+            let is_pending = request.may_wait
+                && state.awaits_progress(partition, &newest.topic, newest.position);
+            (!is_pending)
+                .then(|| sessions(state.recipients(partition, &newest, after, limit), message))
+        });
+        let Some(found) = found else {
+            return Ok(proto::RecipientsReply {
+                is_pending: true,
+                ..Default::default()
+            });
+        };
+        for recipient in found {
+            let bytes = RECIPIENT_BYTES + prost::Message::encoded_len(&recipient);
+            bytes_left = bytes_left.saturating_sub(bytes);
+            reply.recipients.push(recipient);
+            if bytes_left == 0 {
+                reply.is_truncated = true;
+                return Ok(reply);
+            }
+        }
+        after = "";
+        tokio::task::consume_budget().await;
+    }
+    Ok(reply)
+}
+
+fn sessions(found: Vec<Recipient>, message: u32) -> Vec<proto::Recipient> {
+    let encode = |recipient: Recipient| {
+        let filters = |is_own: bool| -> Vec<String> {
+            let all = recipient.filters.iter();
+            let some = all.filter(|(_, basis)| (*basis == Basis::Own) == is_own);
+            some.map(|(filter, _)| filter.as_str().to_owned()).collect()
+        };
+        proto::Recipient {
+            message,
+            client: recipient.client.to_string(),
+            user: recipient.user.as_deref().map(str::to_owned),
+            filters: filters(true),
+            membership_filters: filters(false),
+            is_member: false,
+        }
+    };
+    found.into_iter().map(encode).collect()
+}
+
+/// The sender of a message has read it.
+fn members(
+    state: &PartitionState,
+    message: u32,
+    newest: &NewestMessage,
+    after: &str,
+    limit: usize,
+) -> Vec<proto::Recipient> {
+    let unread = state.unread_members(newest.topic.as_str(), newest.position, wall_ms(), after);
+    let others = unread.filter(|user| *user != newest.publisher.0.as_str());
+    let encode = |user: &str| proto::Recipient {
+        message,
+        client: user.to_owned(),
+        user: Some(user.to_owned()),
+        filters: Vec::new(),
+        membership_filters: vec![newest.topic.to_string()],
+        is_member: true,
+    };
+    others.take(limit).map(encode).collect()
+}
+
+fn decode(newest: proto::NewestMessage) -> Option<NewestMessage> {
+    Some(NewestMessage {
+        topic: TopicName::try_from(newest.topic).ok()?,
+        position: Position(newest.position),
+        publisher: ClientId(Text::try_from(newest.publisher).ok()?),
+        by_others: Position(newest.by_others),
+    })
+}

@@ -1,0 +1,237 @@
+//! Summarizes a range of a partition's messages by topic, for one round of push events.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use magpie_archive::history::History;
+use magpie_archive::history::read::{HISTORY_LIMIT_MAX, HistorySelection};
+use magpie_codec::{Text, TopicFilter, TopicName};
+use magpie_failpoint::{Size, wall_ms};
+use magpie_partitions::index::PartitionIndex;
+use magpie_state::partition::{NewestMessage, OpenRound};
+use magpie_state::{ClientId, PartitionId, Position, Publish, Record};
+
+/// The size of one read from the topic index.
+const READ_BYTES: Size<usize> = Size::new(1 << 20, "push step", 300);
+/// A round ends early when its summaries take this much memory. The next round continues from there.
+const ROUND_BYTES_MAX: usize = 32 << 20;
+
+/// The new messages of one topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Summary {
+    pub(super) newest: NewestMessage,
+    /// The recipients are the members of a chat, and not sessions.
+    pub(super) by_membership: bool,
+    /// The number of messages in the round.
+    pub(super) count: u64,
+    /// The other fields describe the newest message.
+    pub(super) published_ms: u64,
+    pub(super) sender: Option<Text>,
+    pub(super) payload_bytes: usize,
+    /// The start of the payload; `None` if previews are off.
+    pub(super) preview: Option<Bytes>,
+}
+
+impl Summary {
+    fn memory(&self) -> usize {
+        let NewestMessage {
+            topic, publisher, ..
+        } = &self.newest;
+        let sender = self.sender.as_ref().map_or(0, |it| it.len());
+        let preview = self.preview.as_ref().map_or(0, Bytes::len);
+        2 * size_of::<Self>() + topic.as_str().len() + publisher.0.len() + sender + preview
+    }
+}
+
+pub(super) struct Round {
+    /// Whether quiet messages cause no events.
+    pub(super) skips_quiet: bool,
+    /// The topics whose recipients are members.
+    pub(super) member_filters: Vec<TopicFilter>,
+    /// The messages of those topics were read from history up to here.
+    history_upto: Position,
+    topics: BTreeMap<TopicName, Summary>,
+    preview_bytes: usize,
+    /// An earlier attempt has fixed the round's range, so it must not end early.
+    is_resumed: bool,
+    memory: usize,
+    oldest_ms: u64,
+}
+
+impl Round {
+    pub(super) const fn new(preview_bytes: usize, is_resumed: bool) -> Self {
+        Self {
+            skips_quiet: false,
+            member_filters: Vec::new(),
+            history_upto: Position::START,
+            topics: BTreeMap::new(),
+            preview_bytes,
+            is_resumed,
+            memory: 0,
+            oldest_ms: u64::MAX,
+        }
+    }
+
+    /// Adds the messages of the member filters in `(after, upto]`, which the log may no longer have.
+    pub(super) async fn read_history(
+        &mut self,
+        history: &History,
+        partition: PartitionId,
+        after: Position,
+        upto: Position,
+    ) -> Option<()> {
+        let filters = if after < upto {
+            self.member_filters.clone()
+        } else {
+            Vec::new()
+        };
+        for (at, filter) in filters.iter().enumerate() {
+            let mut selection = HistorySelection {
+                above: after,
+                ..HistorySelection::new(filter.clone(), HISTORY_LIMIT_MAX)
+            };
+            loop {
+                let pages = history
+                    .read_at(partition, upto.index(), std::slice::from_ref(&selection))
+                    .await;
+                let page = pages.ok()?.pop()?;
+                for stored in page.messages {
+                    if !filters[..at]
+                        .iter()
+                        .any(|it| it.matches(&stored.message.topic))
+                    {
+                        let publish = Publish {
+                            published_ms: stored.published_ms,
+                            ..Publish::from_broker(stored.message)
+                        };
+                        self.add(stored.position, &publish, wall_ms());
+                    }
+                }
+                selection.after = page.next;
+                if selection.after.is_none() {
+                    break;
+                }
+            }
+        }
+        self.history_upto = if filters.is_empty() {
+            Position::START
+        } else {
+            upto
+        };
+        Some(())
+    }
+
+    /// Adds the matching messages in `(after, upto]`, and returns the end of the round. Returns `None` if the log cannot be read.
+    pub(super) async fn read(
+        &mut self,
+        index: &PartitionIndex,
+        filters: &[TopicFilter],
+        mut after: Position,
+        upto: Position,
+    ) -> Option<Position> {
+        while after < upto {
+            let fetched = index.fetch(filters, after, READ_BYTES.get()).await.ok()?;
+            let (mut records, now_ms) = (fetched.records.bytes, wall_ms());
+            let positions = fetched.records.positions.into_iter();
+            for position in positions.take_while(|it| *it <= upto) {
+                if let Record::Publish(publish) = Record::decode(&mut records).ok()?
+                    && !self.has_from_history(position, &publish.message.topic)
+                {
+                    self.add(position, &publish, now_ms);
+                }
+                if self.is_full() && position >= self.history_upto {
+                    return Some(position);
+                }
+            }
+            if fetched.upto <= after {
+                return None;
+            }
+            after = fetched.upto;
+            tokio::task::yield_now().await;
+        }
+        Some(upto)
+    }
+
+    /// A chat without a history rule has only what the topic index keeps.
+    fn has_from_history(&self, position: Position, topic: &TopicName) -> bool {
+        let known = || {
+            self.topics
+                .get(topic)
+                .is_some_and(|it| it.by_membership && it.newest.position >= position)
+        };
+        position <= self.history_upto && known()
+    }
+
+    /// Adds the next message, unless it is quiet, an edit or a delete, or has expired. Copies what it keeps, so that the buffer of the read is freed.
+    pub(super) fn add(&mut self, position: Position, publish: &Publish, now_ms: u64) {
+        let is_quiet = self.skips_quiet
+            && publish
+                .message
+                .properties
+                .as_ref()
+                .is_some_and(|it| it.is_quiet());
+        if is_quiet
+            || publish.message.amendment().is_some()
+            || publish.expires_ms().is_some_and(|at| at <= now_ms)
+        {
+            return;
+        }
+        let (topic, payload) = (&publish.message.topic, &publish.message.payload);
+        let (topic, count, by_others) = match self.topics.remove(topic) {
+            None => (topic.compact(), 0, Position::START),
+            Some(before) => {
+                self.memory -= before.memory();
+                let by_others = match before.newest.publisher == publish.client {
+                    true => before.newest.by_others,
+                    false => before.newest.position,
+                };
+                (before.newest.topic, before.count, by_others)
+            }
+        };
+        let start = &payload[..payload.len().min(self.preview_bytes)];
+        let summary = Summary {
+            newest: NewestMessage {
+                topic: topic.clone(),
+                position,
+                publisher: ClientId(publish.client.0.compact()),
+                by_others,
+            },
+            by_membership: self.member_filters.iter().any(|it| it.matches(&topic)),
+            count: count + 1,
+            published_ms: publish.published_ms,
+            sender: publish.message.sender.as_ref().map(Text::compact),
+            payload_bytes: payload.len(),
+            preview: (self.preview_bytes > 0).then(|| Bytes::copy_from_slice(start)),
+        };
+        self.memory += summary.memory();
+        self.oldest_ms = self.oldest_ms.min(publish.published_ms);
+        self.topics.insert(topic, summary);
+    }
+
+    pub(super) const fn is_full(&self) -> bool {
+        !self.is_resumed && self.memory >= ROUND_BYTES_MAX
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.topics.is_empty()
+    }
+
+    /// When the round's oldest message was published, in Unix milliseconds.
+    pub(super) const fn oldest_ms(&self) -> u64 {
+        self.oldest_ms
+    }
+
+    /// The topics that still need events, in order, and the last client that is done for the first of them.
+    ///
+    /// A resumed round may lack messages that have expired or were acknowledged since. The order by name does not depend on those.
+    pub(super) fn remaining(mut self, open: Option<&OpenRound>) -> (Vec<Summary>, String) {
+        let mut after = String::new();
+        if let Some(open) = open {
+            self.topics = self.topics.split_off(&open.topic);
+            if self.topics.contains_key(&open.topic) {
+                after = open.client.to_string();
+            }
+        }
+        (self.topics.into_values().collect(), after)
+    }
+}

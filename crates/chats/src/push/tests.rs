@@ -1,0 +1,199 @@
+use magpie_codec::{ClusterMark, Message, MessageId, MessageProperties, QoS, TopicName};
+use magpie_partitions::proto;
+use magpie_state::{Epoch, Publish};
+use serde_json::{Value, json};
+
+use super::recipients::Page;
+use super::*;
+
+const MARK: ClusterMark = ClusterMark::new(7 << 108);
+const HERE: PartitionId = PartitionId(3);
+
+fn publish(topic: &str, publisher: &'static str, payload: &[u8], expiry_s: Option<u32>) -> Publish {
+    Publish {
+        client: ClientId(Text::from_static(publisher)),
+        epoch: Epoch(1),
+        qos: QoS::AtLeastOnce,
+        retain: false,
+        retain_only: false,
+        published_ms: 1000,
+        dedup: None,
+        key: None,
+        owner: None,
+        message: Arc::new(Message {
+            topic: TopicName::try_from(topic).expect("a topic"),
+            payload: Bytes::copy_from_slice(payload),
+            properties: Some(Box::new(MessageProperties {
+                expiry_interval_s: expiry_s,
+                ..MessageProperties::default()
+            })),
+            stamp: None,
+            sender: Some(Text::from_static("ann")),
+        }),
+        original: None,
+        condition: None,
+    }
+}
+
+/// The messages have the positions 1, 2, 3 and so on, and are two seconds old.
+fn round_of(preview_bytes: usize, messages: &[Publish]) -> Round {
+    let mut round = Round::new(preview_bytes, false);
+    for (position, message) in (1..).zip(messages) {
+        round.add(Position(position), message, 3000);
+    }
+    round
+}
+
+fn reply(recipients: &[(u32, &str)], is_truncated: bool) -> proto::RecipientsReply {
+    let recipients = recipients.iter().map(|(message, client)| proto::Recipient {
+        message: *message,
+        client: (*client).to_owned(),
+        ..Default::default()
+    });
+    proto::RecipientsReply {
+        recipients: recipients.collect(),
+        is_truncated,
+        is_pending: false,
+    }
+}
+
+fn event_of(round: Round) -> Value {
+    let page = Page::merge(vec![reply(&[(0, "a\"b")], false)], 1).expect("complete");
+    let events = event::compose(HERE, MARK, &round.remaining(None).0, page, usize::MAX);
+    serde_json::from_slice(&events.payloads[0]).expect("JSON")
+}
+
+#[test]
+fn an_event_describes_the_newest_message_that_has_not_expired() {
+    let messages = [
+        publish("chat/1", "tablet", b"one", None),
+        publish("chat/1", "phone", b"two", None),
+        publish("chat/1", "phone", b"three", Some(60)),
+        publish("chat/1", "phone", b"expired", Some(2)),
+    ];
+    let expected = json!({
+        "topic": "chat/1", "id": MessageId::new(3, 3, MARK).to_string(), "time_ms": 1000, "sender": "ann", "count": 3,
+        "payload_bytes": 5, "clients": {"a\"b": null},
+    });
+    assert_eq!(event_of(round_of(0, &messages)), expected);
+    let (summaries, _) = round_of(0, &messages).remaining(None);
+    assert_eq!(summaries[0].newest.by_others, Position(1));
+}
+
+#[test]
+fn a_preview_is_whole_characters_or_base64() {
+    let cases: [(&[u8], _, _, _); 5] = [
+        (b"", "payload", "", false),
+        (b"four", "payload", "four", false),
+        ("안녕".as_bytes(), "payload", "안", true),
+        (b"\xff\x00\x01\x02\x03", "payload_base64", "/wABAg==", true),
+        // The payload itself ends within a character.
+        (b"a\xec", "payload_base64", "Yew=", false),
+    ];
+    for (payload, field, preview, truncated) in cases {
+        let event = event_of(round_of(4, &[publish("a", "phone", payload, None)]));
+        assert_eq!(event[field], preview, "{event}");
+        assert_eq!(event["truncated"], truncated, "{event}");
+    }
+}
+
+#[test]
+fn a_page_ends_where_the_shortest_reply_does() {
+    let replies = vec![
+        reply(&[(0, "b"), (1, "c"), (1, "e")], true),
+        reply(&[(0, "a"), (1, "d")], true),
+        reply(&[(1, "a"), (2, "a")], false),
+    ];
+    let page = Page::merge(replies, 3).expect("complete");
+    let expected = reply(&[(0, "a"), (0, "b"), (1, "a"), (1, "c"), (1, "d")], false);
+    assert_eq!(page.recipients, expected.recipients);
+    assert_eq!((page.next.message, &*page.next.client), (1, "d"));
+    assert!(Page::merge(vec![reply(&[(3, "a")], false)], 3).is_none());
+    assert!(Page::merge(vec![reply(&[], true)], 3).is_none());
+}
+
+#[test]
+fn a_large_group_is_split_into_bounded_events_and_commands() {
+    let (summaries, _) = round_of(0, &[publish("a", "phone", b"", None)]).remaining(None);
+    let clients: Vec<String> = (0..20_000).map(|it| format!("phone-{it:05}")).collect();
+    let (mut named, mut after, mut commands) = (Vec::new(), String::new(), 0);
+    loop {
+        let rest = clients.iter().filter(|it| **it > after);
+        let rest: Vec<_> = rest.map(|it| (0, it.as_str())).collect();
+        let page = Page::merge(vec![reply(&rest, false)], 1).expect("complete");
+        let events = event::compose(HERE, MARK, &summaries, page, 100_000);
+        for payload in &events.payloads {
+            assert!(payload.len() < 33 << 10, "{}", payload.len());
+            let event: Value = serde_json::from_slice(payload).expect("JSON");
+            named.extend(event["clients"].as_object().expect("a map").keys().cloned());
+        }
+        commands += 1;
+        if events.next.message == 1 {
+            break;
+        }
+        after = events.next.client;
+    }
+    assert_eq!((named, commands), (clients, 4));
+}
+
+#[test]
+fn a_resumed_round_skips_what_is_published() {
+    let remaining = |topic| {
+        let messages = ["d", "a", "c"].map(|topic| publish(topic, "phone", b"", None));
+        let open = OpenRound {
+            upto: Position(3),
+            topic: TopicName::from_static(topic),
+            client: ClientId(Text::from_static("m")),
+        };
+        let (summaries, after) = round_of(0, &messages).remaining(Some(&open));
+        let topics = summaries.iter().map(|it| it.newest.topic.as_str());
+        (topics.collect::<String>(), after)
+    };
+    assert_eq!(remaining("c"), ("cd".to_owned(), "m".to_owned()));
+    // The messages of "b" have expired since.
+    assert_eq!(remaining("b"), ("cd".to_owned(), String::new()));
+}
+
+#[test]
+fn the_memory_of_a_round_follows_its_topics() {
+    let (mut round, payload) = (Round::new(4096, false), [0; 4096]);
+    let mut add = |topic: &str| {
+        round.add(Position(1), &publish(topic, "phone", &payload, None), 0);
+        round.is_full()
+    };
+    assert!(!(0..10_000).any(|_| add("a")));
+    assert!((0..10_000).any(|it| add(&it.to_string())));
+}
+
+#[test]
+fn a_round_waits_for_the_delay_and_for_the_interval_of_any_leader() {
+    let start = Instant::now();
+    let mut pace = Pace::new(Duration::from_secs(5), Duration::from_secs(3), start);
+    let due: Vec<_> = (0..14)
+        .map(|second| {
+            let now = start + Duration::from_secs(second);
+            // Another leader moves the cursor after seven seconds.
+            let moved = PushCursor {
+                after: Position(1),
+                round: None,
+            };
+            pace.observe((second >= 7).then_some(&moved), second, now);
+            pace.due(now).map(|upto| (second, upto.index()))
+        })
+        .collect();
+    let due: Vec<_> = due.into_iter().flatten().collect();
+    assert_eq!(due, [(5, 2), (6, 3), (12, 9), (13, 10)]);
+}
+
+#[test]
+fn filters_that_match_events_are_refused() {
+    let problems = |filter: &str| {
+        let config = Config {
+            push_filters: vec![filter.to_owned()],
+            ..Config::default()
+        };
+        config.problems().len()
+    };
+    let filters = ["#", "chat/+", "$events/#", "$share/g/chat", "chat/#/x", ""];
+    assert_eq!(filters.map(problems), [0, 0, 1, 1, 1, 1]);
+}

@@ -1,9 +1,0 @@
-//! The direct class: messages that go from node to node without being written to a log.
-//!
-//! [`routes`] announces this node's subscriptions, [`forwarder`] selects the target nodes of a message, and [`link`] sends it to them.
-//! Delivery to individual subscribers is left to the broker on each node.
-
-pub(crate) mod forwarder;
-pub(crate) mod link;
-pub(crate) mod rounds;
-pub(crate) mod routes;

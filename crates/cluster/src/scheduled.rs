@@ -1,0 +1,162 @@
+//! Publishes a partition's scheduled messages when they are due. Runs on its leader.
+//!
+//! Each publish record also removes its message from the schedule, or has no effect if that is gone. So a leader may repeat the work of
+//! an earlier one, and a cancellation either wins or fails.
+
+pub(crate) mod list;
+mod permission;
+mod requests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_chats::memberships::TopicMemberships;
+use magpie_control::{Access, ControlGroup, ControlPlane, Health};
+use magpie_delivery::sessions::Sessions;
+use magpie_failpoint::{Size, wall_ms};
+use magpie_partitions::Partitions;
+use magpie_partitions::leader_gauges::LeaderGauges;
+use magpie_partitions::replica_task::{Partition, uncancelled};
+use magpie_partitions::stream::Done;
+use magpie_state::partition::{PartitionState, Scheduled};
+use magpie_state::{Condition, PartitionId, Position, Publish, Record, ScheduleRecord};
+use magpie_storage::{Log, Space};
+
+use crate::Readiness;
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The most messages in one batch. It also ends with the message that reaches the size.
+const BATCH_MESSAGES: Size<usize> = Size::new(512, "sink page", 2);
+const BATCH_BYTES: usize = 256 << 10;
+
+const GAUGES: [&str; 2] = ["magpie_delayed_messages", "magpie_delayed_bytes"];
+
+/// Lists, cancels and publishes scheduled messages. Cheap to clone.
+#[derive(Clone)]
+pub struct Scheduler {
+    partitions: Partitions,
+    control: ControlGroup,
+    health: Health,
+    access: Access,
+    memberships: Arc<TopicMemberships>,
+    sessions: Sessions,
+    log: Log,
+}
+
+impl Scheduler {
+    /// Creates the handle; it starts no task.
+    pub(crate) fn new(
+        partitions: &Partitions,
+        plane: &ControlPlane,
+        memberships: Arc<TopicMemberships>,
+        sessions: Sessions,
+        log: Log,
+    ) -> Self {
+        Self {
+            partitions: partitions.clone(),
+            control: plane.control.clone(),
+            health: plane.health.clone(),
+            access: plane.access.clone(),
+            memberships,
+            sessions,
+            log,
+        }
+    }
+
+    /// Starts to publish due messages, once the cluster has formed.
+    pub(crate) fn form(&self) {
+        let Partitions { groups, stop, .. } = &self.partitions;
+        groups.lead(stop, Arc::new(self.clone()), Self::lead);
+    }
+
+    /// Publishes the due messages during one term.
+    async fn lead(self: Arc<Self>, partition: PartitionId, group: Partition) {
+        let readiness = self.health.readiness();
+        loop {
+            group
+                .until(|state| state.schedule_size().messages > 0)
+                .await;
+            let gauges = LeaderGauges::new(partition, &GAUGES);
+            while let Some(size) =
+                Some(group.with_state(PartitionState::schedule_size)).filter(|it| it.messages > 0)
+            {
+                gauges.set([size.messages, size.bytes]);
+                // A clock that is ahead makes the node unready. It is read before the sleep, so that the readiness check can notice a jump.
+                let now_ms = wall_ms();
+                magpie_task::tick(LOOK_EVERY).await;
+                while *readiness.borrow() == Readiness::Ready && self.log.space() == Space::Ok {
+                    let due = group.with_state(|state| due(state, now_ms));
+                    if due.is_empty() || self.publish(partition, due).await.is_none() {
+                        break;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Publishes the messages that are still allowed, and drops the others. Returns `None` if that may not have committed.
+    async fn publish(
+        self: &Arc<Self>,
+        partition: PartitionId,
+        due: Vec<(Position, Scheduled)>,
+    ) -> Option<()> {
+        let publishes = Vec::from_iter(due.iter().map(|(_, it)| (it.permit, it.publish())));
+        let allowed = permission::check(&self.access, &self.memberships, &publishes).await?;
+        let published_ms = wall_ms();
+        let records =
+            due.iter()
+                .zip(publishes)
+                .zip(allowed)
+                .map(|(((at, _), (_, publish)), is_allowed)| match is_allowed {
+                    true => Record::Publish(Publish {
+                        published_ms,
+                        condition: Some(Condition::Scheduled(*at)),
+                        ..publish
+                    }),
+                    false => ScheduleRecord::Cancel(*at).into(),
+                });
+        let (this, records) = (Arc::clone(self), Vec::from_iter(records));
+        uncancelled(async move {
+            let Done::Taken { committed, .. } = this
+                .partitions
+                .stream(partition)
+                .commit(&records)
+                .await
+                .ok()?
+            else {
+                return None;
+            };
+            let (mut published, mut denied) = (Vec::new(), 0);
+            for (_, record) in (0..)
+                .zip(records)
+                .filter(|(ordinal, _)| committed.exceptions.iter().all(|it| it.0 != *ordinal))
+            {
+                match record {
+                    Record::Publish(publish) => published.push(publish),
+                    _ => denied += 1,
+                }
+            }
+            for (result, count) in [("published", published.len() as u64), ("denied", denied)] {
+                metrics::counter!("magpie_delayed_due_total", "result" => result).increment(count);
+            }
+            this.sessions.hand_over(&published).await;
+            Some(())
+        })
+        .await
+    }
+}
+
+/// The next batch.
+fn due(state: &PartitionState, now_ms: u64) -> Vec<(Position, Scheduled)> {
+    let mut bytes = 0;
+    let due = state
+        .scheduled_after(Default::default())
+        .take_while(|(_, it)| {
+            let fits = bytes < BATCH_BYTES;
+            bytes += it.record.len();
+            fits && it.due_ms <= now_ms
+        });
+    due.take(BATCH_MESSAGES.get())
+        .map(|(at, it)| (at, it.clone()))
+        .collect()
+}

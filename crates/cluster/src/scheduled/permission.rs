@@ -1,0 +1,94 @@
+//! Checks whether the publishers of due messages may still publish them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use magpie_access::{Action, OwnRules, Policy, Subject};
+use magpie_chats::memberships::TopicMemberships;
+use magpie_codec::Text;
+use magpie_control::Access;
+use magpie_failpoint::wall_ms;
+use magpie_state::{Permit, Publish, TopicMembership, any_covering};
+
+/// The decision of the policy alone.
+enum Verdict<'a> {
+    Decided(bool),
+    /// The message is allowed if a membership of this user covers it.
+    ByMembership(&'a Text),
+}
+
+/// Decides by every change that was committed before the call. Returns `None` if a user's partition does not respond.
+pub(super) async fn check(
+    access: &Access,
+    memberships: &TopicMemberships,
+    due: &[(Permit, Publish)],
+) -> Option<Vec<bool>> {
+    access.confirm_policy(Duration::ZERO).await;
+    let policy = Arc::clone(&access.policy().borrow());
+    let verdicts = Vec::from_iter(
+        due.iter()
+            .map(|(permit, publish)| verdict(&policy, *permit, publish)),
+    );
+    let users = verdicts.iter().filter_map(|it| match it {
+        Verdict::ByMembership(user) => Some((user.as_str(), *user)),
+        Verdict::Decided(_) => None,
+    });
+    let reads = BTreeMap::from_iter(users).into_values().map(async |user| {
+        memberships
+            .of_user(user, "", u32::MAX)
+            .await
+            .map(|(_, all)| (user.as_str(), all))
+    });
+    let by_user = BTreeMap::from_iter(try_join_all(Vec::from_iter(reads)).await.ok()?);
+    let is_allowed = |(verdict, (_, publish)): (Verdict<'_>, &(_, Publish))| match verdict {
+        Verdict::Decided(is_allowed) => is_allowed,
+        Verdict::ByMembership(user) => any_covering(
+            &by_user[user.as_str()],
+            |it: &TopicMembership| it.filter.as_str(),
+            publish.message.topic.as_str(),
+            |it| it.options.may_publish,
+        ),
+    };
+    Some(verdicts.into_iter().zip(due).map(is_allowed).collect())
+}
+
+fn verdict<'a>(policy: &Policy, permit: Permit, publish: &'a Publish) -> Verdict<'a> {
+    let (user, topic) = (publish.user(), publish.message.topic.as_str());
+    if policy
+        .name_ban(&publish.client.0, user.map(Text::as_str), wall_ms())
+        .is_some()
+    {
+        return Verdict::Decided(false);
+    }
+    let mut subject = Subject {
+        username: user.cloned(),
+        ..Subject::anonymous(publish.client.0.clone())
+    };
+    match permit {
+        Permit::Unrestricted => return Verdict::Decided(true),
+        Permit::User => match user.and_then(|name| policy.user(name)) {
+            Some(user) => subject.is_superuser = user.is_superuser,
+            None => return Verdict::Decided(false),
+        },
+        Permit::Client => {}
+        Permit::RestrictedClient | Permit::Member | Permit::OwnRules => {
+            subject.own_rules = Some(Arc::new(OwnRules {
+                rules: Vec::new(),
+                is_exhaustive: permit == Permit::Member,
+            }));
+        }
+    }
+    let is_undenied = policy
+        .undenied(&subject, Action::Publish, topic)
+        .contains(publish.qos, publish.retain);
+    if permit == Permit::OwnRules {
+        return Verdict::Decided(is_undenied);
+    }
+    let by_acl = policy
+        .publish_modes(&subject, topic)
+        .contains(publish.qos, publish.retain);
+    user.filter(|_| is_undenied && !by_acl)
+        .map_or(Verdict::Decided(by_acl), Verdict::ByMembership)
+}

@@ -1,0 +1,126 @@
+//! The limits on scheduled messages, and the requests that list and cancel them.
+
+use std::time::Duration;
+
+use futures::future::{BoxFuture, try_join_all};
+use magpie_codec::{MessageId, Text};
+use magpie_partitions::interface::message_id::position_of;
+use magpie_partitions::stream::Done;
+use magpie_state::{PartitionId, ScheduleLimits, ScheduleRecord, ScheduleSize, Version};
+
+use super::Scheduler;
+use crate::scheduled::list;
+use crate::{Error, ScheduledPage, ScheduledQuery};
+
+impl Scheduler {
+    /// The longest delay of a scheduled message; `None` unless `cluster.delayed` is set on this node.
+    #[must_use]
+    pub fn delay_max(&self) -> Option<Duration> {
+        self.partitions
+            .config
+            .delayed
+            .then_some(self.partitions.config.delay_max)
+    }
+
+    /// The limits for a record that schedules a message.
+    #[must_use]
+    pub fn limits(&self) -> ScheduleLimits {
+        let (config, share) = (&self.partitions.config, |limit: u64| {
+            limit.div_ceil(self.partitions.count().into())
+        });
+        ScheduleLimits {
+            all: ScheduleSize {
+                messages: share(config.delayed_max),
+                bytes: share(config.delayed_bytes_max),
+            },
+            user: ScheduleSize {
+                messages: config.user_delayed_max,
+                bytes: config.user_delayed_bytes_max,
+            },
+        }
+    }
+
+    /// Lists scheduled messages.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if a partition does not respond.
+    pub fn list<'a>(
+        &'a self,
+        query: &'a ScheduledQuery,
+    ) -> BoxFuture<'a, Result<ScheduledPage, Error>> {
+        let mut partitions = self.scheduling_partitions();
+        partitions.retain(|it| {
+            query
+                .topic
+                .as_ref()
+                .is_none_or(|topic| self.partitions.of_topic(topic) == *it)
+        });
+        Box::pin(list::read(self.partitions.reading(), partitions, query))
+    }
+
+    /// Cancels a scheduled message. Returns false if it is not waiting.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`]; [`Error::Unknown`], after which it may be cancelled.
+    pub fn cancel(&self, id: MessageId) -> BoxFuture<'_, Result<bool, Error>> {
+        // After a restore to more partitions, several accept the id.
+        let places = self.scheduling_partitions().into_iter().filter_map(|it| {
+            position_of(id, Some(it), (self.control.mark(), self.partitions.count())).ok()
+        });
+        Box::pin(
+            self.change_schedules(
+                places
+                    .map(|(partition, at)| (partition, ScheduleRecord::Cancel(at)))
+                    .collect(),
+            ),
+        )
+    }
+
+    /// Cancels all scheduled messages of a user.
+    ///
+    /// # Errors
+    /// As [`cancel`](Self::cancel).
+    pub fn cancel_all_of(&self, user: &Text) -> BoxFuture<'_, Result<(), Error>> {
+        let records = self
+            .scheduling_partitions()
+            .into_iter()
+            .map(|it| (it, ScheduleRecord::CancelUser(user.clone())))
+            .collect();
+        Box::pin(async move { self.change_schedules(records).await.map(drop) })
+    }
+
+    /// No partition has a schedule before data format 5.
+    fn scheduling_partitions(&self) -> Vec<PartitionId> {
+        if self.control.allows(Version::FIFTH) {
+            Vec::from_iter(self.partitions.all())
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Returns whether a partition has accepted its record.
+    async fn change_schedules(
+        &self,
+        records: Vec<(PartitionId, ScheduleRecord)>,
+    ) -> Result<bool, Error> {
+        let commit = async |(partition, record): (_, ScheduleRecord)| match self
+            .partitions
+            .stream(partition)
+            .commit(&[record.into()])
+            .await?
+        {
+            Done::Taken { committed, .. } => Ok(committed.is_whole()),
+            Done::NotProposed => Err(Error::NotProposed(
+                "a partition has no leader; repeat the request",
+            )),
+            Done::Unknown => Err(Error::Unknown(
+                "a partition did not confirm the cancellation; repeat the request",
+            )),
+        };
+        Ok(
+            try_join_all(Vec::from_iter(records.into_iter().map(commit)))
+                .await?
+                .contains(&true),
+        )
+    }
+}

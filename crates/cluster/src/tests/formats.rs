@@ -1,0 +1,99 @@
+//! Nothing that is newer than the cluster's data format reaches a log.
+
+use bytes::Bytes;
+use magpie_access::{Action, Change, Effect, Rule, Who};
+use magpie_codec::Text;
+use magpie_partitions::groups::Groups;
+use magpie_partitions::stream::{Done, Records};
+use magpie_raft::{ProposeError, RaftGroup};
+use magpie_state::control::ControlCommand;
+use magpie_state::partition::PartitionCommand;
+use magpie_state::{EncodedRecords, Epoch, PartitionId, Record, StateMachine, Version};
+
+use crate::Error;
+use crate::node::{client, head, message, nodes_with};
+
+/// Commits the no-op `barrier`, and returns the whole log up to it.
+async fn log_of(
+    groups: &Groups,
+    group: &RaftGroup<impl StateMachine>,
+    barrier: Bytes,
+) -> Vec<Bytes> {
+    let access = groups.index(PartitionId(0)).unwrap().access();
+    let (last, _) = group.propose(barrier).await.unwrap();
+    group.wait_applied(last).await.unwrap();
+    let log = group
+        .read_log(access, 0..last + 1, usize::MAX)
+        .await
+        .unwrap();
+    assert!(log.first <= 1 && log.next > last);
+    log.commands.into_iter().map(|(_, it)| it).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn control_commands_that_are_too_new_are_refused() {
+    let nodes = nodes_with(1, |config| config.newest = Version::FOURTH).await;
+    let control = &nodes[0].cluster.control;
+    let add = |who| {
+        let (effect, action, pattern) = (Effect::Allow, Action::History, "a".try_into().unwrap());
+        let rule = Rule {
+            effect,
+            action,
+            who,
+            pattern,
+        };
+        ControlCommand::Access(Change::AddRule { rule })
+    };
+    let (old, new) = (add(Who::Everybody), add(Who::UserPrefix("a".into())));
+    control.propose(old.clone()).await.unwrap();
+    let Err(Error::TooNew(unmet)) = control.propose(new.clone()).await else {
+        panic!("the command was not refused");
+    };
+    let why = "a rule for a prefix needs data format 5: run `magpie ctl upgrade` once all nodes have this release";
+    assert_eq!((&*unmet.to_string(), unmet.field), (why, Some("prefix")));
+    // The leader may only lag behind the node that has forwarded it, so it gives no answer, and that node retries.
+    assert!(control.propose_here(new.encode()).await.answer.is_empty());
+    let groups = &nodes[0].cluster.partitions.groups;
+    let log = log_of(groups, groups.control().unwrap(), old.encode()).await;
+    assert!(log.contains(&old.encode()) && !log.contains(&new.encode()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn partition_commands_and_records_that_are_too_new_are_refused() {
+    let nodes = nodes_with(1, |config| config.newest = Version::THIRD).await;
+    let cluster = &nodes[0].cluster;
+    let stream = cluster.partitions.stream(PartitionId(0));
+    let group = cluster.partitions.groups.partition(PartitionId(0)).unwrap();
+    let raise = |to| PartitionCommand::RaiseVersion { to }.encode();
+    let expire = PartitionCommand::ExpireRetained { now_ms: 1 }.encode();
+    for command in [expire, raise(Version::FOURTH)] {
+        let refusal = group.propose(command).await.unwrap_err();
+        assert!(matches!(refusal, ProposeError::TooNew(Version::FOURTH)));
+    }
+    let alive = stream.commit(&[Record::NodeAlive { at_ms: 1 }]).await;
+    assert_eq!(alive, Ok(Done::NotProposed));
+    for sender in [Some(Text::from_static("ann")), None] {
+        let (mut records, mut message) = (EncodedRecords::default(), message("a", "b"));
+        message.sender.clone_from(&sender);
+        records.push_publish(&head(&client("phone"), Epoch(1)), &message);
+        let done = stream.commit_records(Records::new(records, None)).await;
+        assert_eq!(done == Ok(Done::NotProposed), sender.is_some());
+    }
+    let mut records = Vec::new();
+    for entry in log_of(&cluster.partitions.groups, &group, raise(Version::THIRD)).await {
+        match PartitionCommand::decode(&entry).unwrap() {
+            PartitionCommand::Append(batch) => {
+                records.extend(batch.records().map(|it| it.version()))
+            }
+            command => assert!(command.version() <= Version::THIRD, "{command:?}"),
+        }
+    }
+    assert_eq!(records, [Version::FIRST]);
+
+    // A leader whose control state lags still accepts what its partition has. Any control command ends the lag, and the attempt with it.
+    let format = cluster.control.format();
+    while format.get() != Version::FIRST {
+        format.set(Version::FIRST);
+        group.propose(raise(Version::THIRD)).await.unwrap();
+    }
+}

@@ -1,0 +1,123 @@
+//! Replicates changes to users, ACL rules and bans, and compiles them into the policy that this node enforces.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use magpie_access::{Change, Changed, Policy};
+use magpie_partitions::Error;
+use magpie_state::control::{ControlAnswer, ControlCommand};
+use magpie_task::OpaqueArc;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::group::ControlGroup;
+use crate::this_node::ThisNode;
+
+/// How recently the local policy was known to be current.
+#[derive(Default)]
+pub(crate) struct Confirmation {
+    /// The policy has every change that was committed before this time.
+    as_of: Mutex<Option<Instant>>,
+    /// Held while a read index is requested and applied, so that concurrent callers share the result.
+    round: tokio::sync::Mutex<()>,
+}
+
+/// Users, ACL rules and bans. Cheap to clone.
+#[derive(Clone)]
+pub struct Access {
+    pub(crate) node: OpaqueArc<ThisNode>,
+    pub(crate) control: ControlGroup,
+    /// The policy compiled from the locally applied tables.
+    pub(crate) policy: watch::Sender<Arc<Policy>>,
+    pub(crate) policy_confirmation: Arc<Confirmation>,
+    /// Whether the locally applied state contains this incarnation, so that the policy is no older than this start.
+    pub(crate) is_policy_current: Arc<AtomicBool>,
+}
+
+impl Access {
+    /// Resolves when [`policy`](Self::policy) has every change that was committed more than `age_max` before this call. It asks the control group at
+    /// most once per `age_max`, and does not resolve without a quorum.
+    pub fn confirm_policy(&self, age_max: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Confirmation { as_of, round } = &*self.policy_confirmation;
+            let called = Instant::now();
+            let is_confirmed = || as_of.lock().is_some_and(|at| at + age_max >= called);
+            if is_confirmed() {
+                return;
+            }
+            let _round = round.lock().await;
+            if !is_confirmed() {
+                let began = Instant::now();
+                self.control
+                    .wait_applied(self.control.read_index().await)
+                    .await;
+                *as_of.lock() = Some(began);
+            }
+        })
+    }
+
+    /// Watches the newest locally applied policy.
+    pub fn policy(&self) -> watch::Receiver<Arc<Policy>> {
+        self.policy.subscribe()
+    }
+
+    /// Changes users, ACL rules or bans in the whole cluster. When this returns, the change is committed and, unless the local replica lags
+    /// far behind, in effect on this node. Other nodes follow within a heartbeat.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with the reason; [`Error::TooNew`], [`Error::NotProposed`], [`Error::Unknown`] (safe to retry), [`Error::Stopping`].
+    pub fn change(&self, change: Change) -> BoxFuture<'_, Result<Changed, Error>> {
+        Box::pin(async move {
+            let (index, answer) = self.control.propose(ControlCommand::Access(change)).await?;
+            // The change is committed, so a slow local apply is not an error.
+            let within = self.node.config.publish_deadline;
+            let _ = tokio::time::timeout(within, self.control.wait_applied(index)).await;
+            match answer {
+                ControlAnswer::Access(changed) => Ok(changed),
+                ControlAnswer::Refused(why) => Err(Error::Refused(why)),
+                answer => Err(Error::Refused(format!("{answer:?}"))),
+            }
+        })
+    }
+
+    /// Recompiles the policy if the tables have changed. This runs on a blocking thread, so only callers that wait for the change are
+    /// delayed.
+    pub(crate) async fn follow_policy(&self) {
+        let known = Arc::clone(&self.policy.borrow());
+        let here = self.node.local();
+        let (is_recorded, tables) = self.control.state(|state| {
+            let tables = state.access();
+            let recorded = state.members().get(&here.node);
+            (
+                recorded.is_some_and(|member| member.incarnation == here.incarnation),
+                (tables.revision() != known.revision()).then(|| tables.snapshot()),
+            )
+        });
+        if let Some(tables) = tables {
+            let compiled = magpie_task::spawn_blocking(move || known.followed_by(tables));
+            // It fails only when the runtime is going down.
+            let Ok(policy) = compiled.await else { return };
+            self.policy.send_replace(Arc::new(policy));
+        }
+        if is_recorded {
+            self.is_policy_current.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether the policy includes everything committed before this start. Until then no client may connect, because a node without the ACL
+    /// rules would allow everything.
+    pub(crate) fn is_policy_current(&self) -> bool {
+        self.is_policy_current.load(Ordering::Relaxed)
+    }
+
+    /// Checks the data format of a change as [`change`](Self::change) does, without proposing it.
+    ///
+    /// # Errors
+    /// [`Error::TooNew`].
+    pub fn check_format(&self, change: Change) -> Result<(), Error> {
+        self.control.check_format(&ControlCommand::Access(change))
+    }
+}

@@ -1,0 +1,232 @@
+//! Announces this incarnation to the control group. The node accepts no clients until the announcement is committed.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_raft::Registry;
+use magpie_rpc::{PeerChannel, Purpose};
+use magpie_state::NodeId;
+use magpie_state::control::{ControlAnswer, ControlCommand};
+use magpie_task::OpaqueArc;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use crate::group::ControlGroup;
+use crate::members::Members;
+use crate::proto::formation_client::FormationClient;
+use crate::proto::{self, to_json};
+use crate::this_node::ThisNode;
+use crate::throttled_log::ThrottledLog;
+
+/// The initial and maximum pause between rounds of attempts.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The timeout of a call to one member, after which the next is tried.
+const CALL_WITHIN: Duration = Duration::from_secs(3);
+/// The timeout of a request that needs no commit.
+const JUDGE_WITHIN: Duration = Duration::from_secs(1);
+
+/// Registers this incarnation with the cluster.
+#[derive(Clone)]
+pub(crate) struct Announcer {
+    pub(crate) node: OpaqueArc<ThisNode>,
+    pub(crate) control: ControlGroup,
+    pub(crate) members: Members,
+    pub(crate) registry: Registry,
+    /// Logs what the node is waiting for.
+    pub(crate) waiting: Arc<ThrottledLog>,
+    /// When the announcement was committed.
+    pub(crate) announced: watch::Sender<Option<Instant>>,
+    /// Notified when another node rejects this incarnation.
+    pub(crate) incarnation_rejected: Arc<Notify>,
+}
+
+impl Announcer {
+    /// Announces this incarnation, and again whenever another node rejects it.
+    pub(crate) async fn announce(self) {
+        let mut channels = HashMap::new();
+        let mut pause = PAUSE_MIN;
+        loop {
+            tokio::select! {
+                () = self.node.stop.cancelled() => return,
+                () = tokio::time::sleep(pause) => {}
+            }
+            pause = (pause * 2).min(PAUSE_MAX);
+            if self.node.groups.control().is_none() {
+                pause = PAUSE_MIN;
+                continue;
+            }
+            match self.announce_once(&mut channels).await {
+                Some(ControlAnswer::Done) => {
+                    self.announced.send_modify(|since| {
+                        since.get_or_insert_with(Instant::now);
+                    });
+                    channels.clear();
+                    tokio::select! {
+                        () = self.node.stop.cancelled() => return,
+                        () = self.incarnation_rejected.notified() => pause = PAUSE_MIN,
+                    }
+                }
+                Some(ControlAnswer::Fenced { newest }) => return self.node.fenced(newest),
+                Some(ControlAnswer::Down) => return self.node.declared_down(),
+                Some(ControlAnswer::Left) => return self.node.left(),
+                // Not a member yet: a founder can get here before the cluster's first command is committed.
+                Some(ControlAnswer::Refused(why)) => {
+                    self.waiting.say(&format!("not announced: {why}"));
+                    pause = pause.min(PAUSE_MIN * 4);
+                }
+                Some(
+                    ControlAnswer::RoutesRefused { .. }
+                    | ControlAnswer::Access(_)
+                    | ControlAnswer::Unreadable(_),
+                )
+                | None => {}
+            }
+        }
+    }
+
+    /// After a restart, keeps this node out of all Raft groups until its data directory is known not to be a stale copy.
+    ///
+    /// A committed announcement proves that. While there is no leader to commit one, as when all nodes start at once, the node queries
+    /// every member, and a majority must have no objection to this incarnation.
+    pub(crate) async fn clear(self) {
+        let mut announced = self.announced.subscribe();
+        let others = self.members.addresses().into_iter();
+        let others: BTreeMap<NodeId, PeerChannel> = others
+            .filter(|(node, _)| *node != self.node.id())
+            .map(|(node, _)| (node, self.node.channels.to(node, Purpose::Control)))
+            .collect();
+        if others.is_empty() {
+            // The cluster may have grown since a copy was made, and then only the seeds know.
+            let seeds = self.node.seeds();
+            let requests = seeds
+                .iter()
+                .map(|seed| self.is_cleared_at(self.node.channels.stranger(seed)));
+            futures::future::join_all(requests).await;
+        }
+        let started = Instant::now();
+        while !others.is_empty() && !self.node.fatal.is_tripped() {
+            if self.is_cleared_by(&others, started).await {
+                break;
+            }
+            tokio::select! {
+                () = self.node.stop.cancelled() => return,
+                _ = announced.wait_for(Option::is_some) => break,
+                () = tokio::time::sleep(PAUSE_MIN) => {}
+            }
+        }
+        if !self.node.fatal.is_tripped() {
+            self.registry.open();
+        }
+    }
+
+    /// Runs one round of queries. A majority is enough once the remaining members have had half an election timeout to respond.
+    async fn is_cleared_by(
+        &self,
+        others: &BTreeMap<NodeId, PeerChannel>,
+        started: Instant,
+    ) -> bool {
+        let calls = others.iter().map(async |(node, channel)| {
+            self.is_cleared_at(channel.clone()).await.then_some(*node)
+        });
+        let answers = futures::future::join_all(calls).await.into_iter().flatten();
+        let clearing: BTreeSet<NodeId> = answers.chain([self.node.id()]).collect();
+        if self.node.fatal.is_tripped() {
+            return false;
+        }
+        let voters = self
+            .node
+            .groups
+            .control()
+            .map(|group| group.members().voters);
+        let voters = voters
+            .filter(|voters| !voters.is_empty())
+            .unwrap_or_else(|| {
+                let all = others.keys().copied();
+                all.chain([self.node.id()]).collect()
+            });
+        let is_majority = voters.intersection(&clearing).count() * 2 > voters.len();
+        let is_complete = clearing.len() > others.len();
+        is_majority && (is_complete || started.elapsed() > self.node.config.election_timeout / 2)
+    }
+
+    /// Whether the node at `channel` responds, and has no objection to this incarnation. An objection fences this node.
+    async fn is_cleared_at(&self, channel: PeerChannel) -> bool {
+        let mut client = FormationClient::new(channel);
+        let call = tokio::time::timeout(JUDGE_WITHIN, client.judge(self.announcement()));
+        let Ok(Ok(reply)) = call.await else {
+            return false;
+        };
+        match serde_json::from_slice(&reply.into_inner().answer) {
+            Ok(ControlAnswer::Fenced { newest }) => self.node.fenced(newest),
+            Ok(ControlAnswer::Left) => self.node.left(),
+            // These responses are no evidence of a stale copy.
+            Ok(
+                ControlAnswer::Done
+                | ControlAnswer::Down
+                | ControlAnswer::Refused(_)
+                | ControlAnswer::RoutesRefused { .. }
+                | ControlAnswer::Access(_)
+                | ControlAnswer::Unreadable(_),
+            ) => return true,
+            Err(_) => {}
+        }
+        false
+    }
+
+    fn announcement(&self) -> proto::AnnounceRequest {
+        let previous = self.node.file.previous();
+        proto::AnnounceRequest {
+            member: to_json(&self.node.member()).into(),
+            previous_counter: previous.counter,
+            previous_nonce: previous.nonce,
+        }
+    }
+
+    /// Makes one attempt: locally if this node leads, otherwise through the first member or seed that forwards it.
+    async fn announce_once(
+        &self,
+        channels: &mut HashMap<String, PeerChannel>,
+    ) -> Option<ControlAnswer> {
+        let control = self.node.groups.control()?;
+        if control.is_leader() {
+            let (member, previous) = (self.node.member(), self.node.file.previous());
+            let command = ControlCommand::Announce { member, previous };
+            return self
+                .control
+                .propose(command)
+                .await
+                .ok()
+                .map(|(_, answer)| answer);
+        }
+        // The only member is about to lead. A seed with its cluster id runs on a copy of its data, where this incarnation could supersede
+        // the one that serves there.
+        if control.members().all().eq([self.node.id()]) {
+            return None;
+        }
+        let request = self.announcement();
+        let others = self.members.addresses().into_iter();
+        let others = others.filter(|(node, _)| *node != self.node.id());
+        let mut addresses: Vec<String> = others.map(|(_, address)| address).collect();
+        for seed in self.node.seeds() {
+            if !addresses.contains(&seed) && seed != self.node.config.cluster_advertise {
+                addresses.push(seed);
+            }
+        }
+        for address in addresses {
+            let channel = channels
+                .entry(address)
+                .or_insert_with_key(|address| self.node.channels.stranger(address));
+            let mut client = FormationClient::new(channel.clone());
+            let call = client.announce(request.clone());
+            let reply = tokio::time::timeout(CALL_WITHIN, call).await;
+            if let Ok(Ok(reply)) = reply
+                && let Ok(answer) = serde_json::from_slice(&reply.into_inner().answer)
+            {
+                return Some(answer);
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,298 @@
+//! The gRPC service for nodes that form a cluster, join it or announce themselves. Its guard checks only the cluster secret.
+
+use magpie_partitions::Readiness;
+use magpie_rpc::Peer;
+use magpie_state::control::{ControlAnswer, ControlCommand, Member, MemberState};
+use magpie_state::{Incarnation, NodeId, Version};
+use magpie_task::OpaqueArc;
+use tonic::{Request, Response, Status};
+
+use super::Formation;
+use super::announce::Announcer;
+use super::foreign_seeds::SeedCheck;
+use crate::group::ControlGroup;
+use crate::group::proposals::reply_of;
+use crate::health::Health;
+use crate::identity_file::Founding;
+use crate::members::Members;
+use crate::placement::removal::Removal;
+use crate::proto::formation_server::Formation as Calls;
+use crate::proto::{self, from_json, to_json};
+use crate::this_node::ThisNode;
+
+/// Serves nodes that may not be members yet.
+#[derive(Clone)]
+pub(crate) struct FormationService {
+    pub(crate) node: OpaqueArc<ThisNode>,
+    pub(crate) control: ControlGroup,
+    pub(crate) members: Members,
+    pub(crate) formation: Formation,
+    pub(crate) announcer: Announcer,
+    pub(crate) seed_check: SeedCheck,
+    pub(crate) removal: Removal,
+    pub(crate) health: Health,
+}
+
+impl FormationService {
+    /// Rejects a caller from another cluster, or from none.
+    fn same_cluster<T>(&self, request: &Request<T>) -> Result<Peer, Status> {
+        let peer = Peer::of(request)?;
+        if peer.cluster.is_none() || peer.cluster != self.node.identity.cluster() {
+            return Err(Status::failed_precondition("not the same cluster"));
+        }
+        Ok(peer)
+    }
+
+    /// Decodes the caller's member record, and checks that it matches the caller's identity.
+    fn caller_member<T>(&self, request: &Request<T>, member: &[u8]) -> Result<Member, Status> {
+        let peer = Peer::of(request)?;
+        let member: Member = from_json(member)?;
+        match (peer.node, peer.incarnation) == (member.id, member.incarnation) {
+            true => Ok(member),
+            false => Err(Status::invalid_argument(
+                "the member record does not match the caller",
+            )),
+        }
+    }
+
+    /// Validates an announcement, and returns the member with its previous incarnation.
+    fn announced_by(
+        &self,
+        request: Request<proto::AnnounceRequest>,
+    ) -> Result<(Member, Incarnation), Status> {
+        let peer = self.same_cluster(&request)?;
+        // Two copies of one directory may each lead a cluster, and neither may fence or supersede the other.
+        if peer.node == self.node.id() && peer.incarnation != self.node.local().incarnation {
+            return Err(Status::failed_precondition("this node has the caller's id"));
+        }
+        let version = self.control.state(|state| state.version());
+        if peer.newest < version {
+            return Err(Status::failed_precondition(version.refuses(peer.newest)));
+        }
+        let member = self.caller_member(&request, &request.get_ref().member)?;
+        self.members.meet(&member);
+        let request = request.into_inner();
+        let previous = Incarnation {
+            counter: request.previous_counter,
+            nonce: request.previous_nonce,
+        };
+        Ok((member, previous))
+    }
+
+    /// The member that a joining node replaces: one that had the same address and is gone. The address alone does not prove that, because
+    /// the member may have moved and not announced it yet. The error says why the joining node must wait.
+    async fn replaced_by(&self, newcomer: &Member) -> Result<Option<NodeId>, String> {
+        let Some(holder) = self.holder_of(newcomer) else {
+            return Ok(None);
+        };
+        let (id, name, address) = (holder.id, &holder.name, &holder.cluster_addr);
+        if holder.state == MemberState::Up {
+            return Err(format!(
+                "member {id} has the same address, {address}, and is not declared down yet"
+            ));
+        }
+        let grace = self.node.config.down_after;
+        let announced = *self.announcer.announced.borrow();
+        // When all nodes restart at once, the last one may take a while.
+        if announced.is_none_or(|since| since.elapsed() < grace) {
+            return Err(format!(
+                "member {id} ({name}) had the same address, {address}, and is given time to come back under another one"
+            ));
+        }
+        if let Some(now) = self.members.find(id).await {
+            return Err(format!(
+                "member {id} ({name}) had the same address, {address}; it is at {now} now, and has not told the cluster yet"
+            ));
+        }
+        // A replacement is final. An empty data directory may only mean that the member's volume is not mounted.
+        if let Some(partition) = self.removal.leaderless_partition_on(id) {
+            return Err(format!(
+                "member {id} ({name}) had the same address, {address}, and partition {partition} has no leader and may need its replica: start this \
+                 node with the data directory of that member, or start the other nodes of that partition"
+            ));
+        }
+        if let Some(partition) = self.removal.unreplicated_history_on(id).await {
+            return Err(format!(
+                "member {id} ({name}) had the same address, {address}, and may have the only copy of some history or sink backlog of partition {partition}: start \
+                 this node with the data directory of that member, or give it up with `magpie ctl remove {id} --force`"
+            ));
+        }
+        match self.holder_of(newcomer) == Some(holder) {
+            true => Ok(Some(id)),
+            false => Err(format!("member {id} has just come back")),
+        }
+    }
+
+    /// Another member with this address.
+    fn holder_of(&self, newcomer: &Member) -> Option<Member> {
+        self.control.state(|state| {
+            let mut members = state.members().values();
+            members
+                .find(|member| {
+                    member.cluster_addr == newcomer.cluster_addr && member.id != newcomer.id
+                })
+                .cloned()
+        })
+    }
+}
+
+#[tonic::async_trait]
+impl Calls for FormationService {
+    async fn hello(
+        &self,
+        request: Request<proto::HelloRequest>,
+    ) -> Result<Response<proto::HelloReply>, Status> {
+        let cluster = self.node.file.cluster();
+        let peer = Peer::of(&request)?;
+        self.seed_check.handle_caller(&peer);
+        let is_member = self.same_cluster(&request).is_ok();
+        if is_member && !request.get_ref().member.is_empty() {
+            self.members
+                .meet(&self.caller_member(&request, &request.get_ref().member)?);
+        }
+        let founding = self.node.file.founding();
+        Ok(Response::new(proto::HelloReply {
+            member: to_json(&self.node.member()).into(),
+            seeds: self.node.seeds(),
+            cluster: cluster
+                .map(|cluster| cluster.to_string())
+                .unwrap_or_default(),
+            founding: founding
+                .map(|founding| founding.to_bytes())
+                .unwrap_or_default()
+                .into(),
+            newest: self.node.newest().0,
+            replaced: self
+                .control
+                .state(|it| it.replaced().iter().map(ToString::to_string).collect()),
+            places: match is_member {
+                true => self.members.places(),
+                false => Vec::new(),
+            },
+            is_ready: Some(*self.health.readiness.borrow() == Readiness::Ready),
+            required_cluster: self.node.config.cluster_id.clone().unwrap_or_default(),
+            is_caller_unknown: self.node.has_control()
+                && self
+                    .control
+                    .state(|state| !state.members().contains_key(&peer.node)),
+        }))
+    }
+
+    async fn found(
+        &self,
+        request: Request<proto::FoundRequest>,
+    ) -> Result<Response<proto::FoundReply>, Status> {
+        let request = request.into_inner();
+        let founding = Founding::from_bytes(&request.founding)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if request.seeds != self.node.seeds() {
+            return Err(Status::failed_precondition("another list of seeds"));
+        }
+        self.formation
+            .take_on_founding(founding)
+            .await
+            .map_err(Status::failed_precondition)?;
+        Ok(Response::new(proto::FoundReply {}))
+    }
+
+    async fn join(
+        &self,
+        request: Request<proto::JoinRequest>,
+    ) -> Result<Response<proto::JoinReply>, Status> {
+        let member: Member = from_json(&request.get_ref().member)?;
+        let peer = request.extensions().get::<Peer>().copied();
+        if peer.map(|peer| peer.node) != Some(member.id) {
+            return Err(Status::invalid_argument(
+                "the joining member does not match the caller",
+            ));
+        }
+        let Some(cluster) = self.node.identity.cluster() else {
+            return Err(Status::failed_precondition(
+                "this node belongs to no cluster yet",
+            ));
+        };
+        let refused = |refused: String| {
+            let reply = proto::JoinReply {
+                refused,
+                ..Default::default()
+            };
+            Ok(Response::new(reply))
+        };
+        let (version, raise) = self.control.state(|state| (state.version(), state.raise()));
+        let newest = peer.map_or(Version::FIRST, |peer| peer.newest);
+        // A new member that cannot read the target format would block the upgrade forever.
+        let wanted = raise.map_or(version, |raise| raise.to);
+        if newest < wanted {
+            return refused(wanted.refuses(newest));
+        }
+        let replaces = match self.replaced_by(&member).await {
+            Ok(replaces) => replaces,
+            Err(why) => return refused(why),
+        };
+        if let Some(why) = self
+            .control
+            .state(|state| state.join_refusal(&member, replaces))
+        {
+            return refused(why);
+        }
+        let join = ControlCommand::Join {
+            member,
+            replaces,
+            // Data format 1 has no such field.
+            newest: match version.is_first() {
+                true => Version::FIRST,
+                false => newest,
+            },
+        };
+        match self.control.propose(join).await {
+            // Down: the reply to its first request was lost, so it is a member. Its announcement then makes it restart.
+            Ok((index, ControlAnswer::Done | ControlAnswer::Down)) => {
+                self.control.wait_applied(index).await;
+                let addresses = self.members.addresses().into_iter();
+                Ok(Response::new(proto::JoinReply {
+                    cluster: cluster.to_string(),
+                    refused: String::new(),
+                    version: self.control.state(|state| state.version()).0,
+                    addresses: addresses
+                        .map(|(node, address)| proto::Address {
+                            node: node.0,
+                            address,
+                        })
+                        .collect(),
+                }))
+            }
+            Ok((_, ControlAnswer::Refused(why))) => refused(why),
+            Ok((_, ControlAnswer::Left)) => refused(String::from(
+                "this node was removed from the cluster; start it with an empty data directory",
+            )),
+            Ok((_, answer)) => refused(format!("{answer:?}")),
+            Err(error) => Err(Status::unavailable(error.to_string())),
+        }
+    }
+
+    async fn announce(
+        &self,
+        request: Request<proto::AnnounceRequest>,
+    ) -> Result<Response<proto::ProposeReply>, Status> {
+        let (member, previous) = self.announced_by(request)?;
+        let command = ControlCommand::Announce { member, previous };
+        match self.control.propose(command).await {
+            Ok((index, answer)) => Ok(Response::new(reply_of(index, &answer))),
+            Err(error) => Err(Status::unavailable(error.to_string())),
+        }
+    }
+
+    async fn judge(
+        &self,
+        request: Request<proto::AnnounceRequest>,
+    ) -> Result<Response<proto::ProposeReply>, Status> {
+        let (member, previous) = self.announced_by(request)?;
+        let id = member.node_incarnation();
+        let answer = self.control.state(|state| match state.cluster() {
+            Some(_) => state.check_announce(id, previous),
+            // This node has no control state yet, and so no objection.
+            None => ControlAnswer::Done,
+        });
+        Ok(Response::new(reply_of(0, &answer)))
+    }
+}

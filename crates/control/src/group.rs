@@ -1,0 +1,266 @@
+//! The control group as this node sees it: the applied state, and copies of the facts that are read for every call or message.
+//!
+//! [`forward`](proposals) proposes commands to it.
+
+pub(crate) mod every_node;
+pub(crate) mod proposals;
+pub(crate) mod stale_routes;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use magpie_codec::ClusterMark;
+use magpie_partitions::Error;
+use magpie_raft::{ClusterFormat, Observer};
+use magpie_state::control::{ControlAnswer, ControlCommand, ControlState, MemberState, Settings};
+use magpie_state::{Incarnation, NodeId, NodeIncarnation, Version};
+use magpie_task::OpaqueArc;
+use tokio::sync::watch;
+
+use crate::this_node::ThisNode;
+
+/// Reads and changes the replicated control state. Cheap to clone.
+#[derive(Clone)]
+pub struct ControlGroup {
+    pub(crate) node: OpaqueArc<ThisNode>,
+    view: OpaqueArc<View>,
+}
+
+/// The incarnation and state of each member.
+pub(crate) type Incarnations = BTreeMap<NodeId, (Incarnation, MemberState)>;
+
+/// Copies of the applied state, which can be read without locking it.
+struct View {
+    /// The empty state that readers see until the control group runs.
+    blank: ControlState,
+    mark: OnceLock<ClusterMark>,
+    applied: watch::Sender<u64>,
+    settings: watch::Sender<Option<Settings>>,
+    format: ClusterFormat,
+    uses_topic_memberships: watch::Sender<bool>,
+    has_history_rules: AtomicBool,
+    changes: Arc<Changes>,
+    incarnations: Arc<ArcSwap<Incarnations>>,
+}
+
+/// Counts the changes of the control state.
+#[derive(Default)]
+struct Changes(AtomicU64);
+
+impl Observer<ControlState> for Changes {
+    fn applied(&self, _: u64, _: &Bytes, _: &ControlAnswer) {
+        self.0.fetch_add(1, Ordering::Release);
+    }
+
+    fn jumped(&self, _: u64) {
+        self.0.fetch_add(1, Ordering::Release);
+    }
+}
+
+impl ControlGroup {
+    /// Also installs the check of callers, which depends on the state.
+    pub fn new(node: OpaqueArc<ThisNode>) -> Self {
+        let view = OpaqueArc::new(View {
+            blank: ControlState::default(),
+            mark: OnceLock::new(),
+            applied: watch::Sender::new(0),
+            settings: watch::Sender::new(None),
+            format: ClusterFormat::new(Version::FIRST),
+            uses_topic_memberships: watch::Sender::new(false),
+            has_history_rules: AtomicBool::new(false),
+            changes: Arc::default(),
+            incarnations: Arc::default(),
+        });
+        let this = Self { node, view };
+        this.set_doorkeeper();
+        this
+    }
+
+    /// Reads the locally applied control state, which is empty until the group runs.
+    pub fn state<R>(&self, read: impl FnOnce(&ControlState) -> R) -> R {
+        match self.node.groups.control() {
+            Some(control) => control.with_state(read),
+            None => read(&self.view.blank),
+        }
+    }
+
+    /// Watches the locally applied index of the control log. It only increases.
+    pub fn applied(&self) -> watch::Receiver<u64> {
+        self.view.applied.subscribe()
+    }
+
+    /// Resolves when `index` of the control log is applied locally. Never resolves if the node stops first.
+    pub async fn wait_applied(&self, index: u64) {
+        let mut applied = self.applied();
+        if applied.wait_for(|applied| *applied >= index).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// The cluster's settings, once they are known.
+    pub fn settings(&self) -> watch::Receiver<Option<Settings>> {
+        self.view.settings.subscribe()
+    }
+
+    /// Whether an incarnation is known to be declared down or superseded. Cheap enough to call for every batch.
+    pub fn has_ended(&self, id: NodeIncarnation) -> bool {
+        let incarnations = self.view.incarnations.load();
+        incarnations
+            .get(&id.node)
+            .is_some_and(|(known, state)| match id.incarnation == *known {
+                true => *state == MemberState::Down,
+                false => id.incarnation.counter <= known.counter,
+            })
+    }
+
+    /// A number that increases after each change of the state, and before its index counts as applied. Reading it takes no lock.
+    #[inline]
+    pub fn changes(&self) -> u64 {
+        self.view.changes.0.load(Ordering::Acquire)
+    }
+
+    /// Whether the applied control state makes every CONNECT read its user's topic memberships.
+    pub fn uses_topic_memberships(&self) -> &watch::Sender<bool> {
+        &self.view.uses_topic_memberships
+    }
+
+    /// Whether the applied control state has a history rule.
+    pub fn has_history_rules(&self) -> bool {
+        self.view.has_history_rules.load(Ordering::Relaxed)
+    }
+
+    /// The part of a message id that identifies this cluster.
+    pub fn mark(&self) -> ClusterMark {
+        if let Some(mark) = self.view.mark.get() {
+            return *mark;
+        }
+        let mark = ClusterMark::new(self.node.file.cluster().unwrap_or_default().0);
+        let Some(splits) = self.state(|state| state.cluster().map(|_| state.splits())) else {
+            return mark;
+        };
+        // The few splits never change while a cluster runs. Leaking them once keeps the mark `Copy`.
+        *self
+            .view
+            .mark
+            .get_or_init(|| mark.with_splits(splits.leak()))
+    }
+
+    /// Whether the cluster has reached a data format, so that this node may write its features. Costs one atomic load.
+    pub fn allows(&self, version: Version) -> bool {
+        self.format().get() >= version
+    }
+
+    /// Fails with [`Error::TooNew`] if the cluster's data format lacks something that `command` uses.
+    pub fn check_format(&self, command: &ControlCommand) -> Result<(), Error> {
+        let mut requirements = command.requirements().into_iter();
+        let unmet = requirements.find(|it| !self.allows(it.version));
+        unmet.map_or(Ok(()), |it| Err(Error::TooNew(it)))
+    }
+
+    /// The cluster's data format, against which this node's Raft groups and streams check what they write.
+    pub fn format(&self) -> &ClusterFormat {
+        &self.view.format
+    }
+
+    /// A member's name, or its id if it is not a member.
+    pub fn name_of(&self, node: NodeId) -> String {
+        self.state(|state| {
+            let member = state.members().get(&node);
+            member.map_or_else(|| node.to_string(), |member| member.name.clone())
+        })
+    }
+
+    pub(crate) fn is_only_member(&self) -> bool {
+        self.view.incarnations.load().len() == 1
+    }
+
+    /// A hash that changes whenever a member's incarnation or state does.
+    pub(crate) fn incarnations_hash(&self) -> u64 {
+        use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
+        let mut hasher = foldhash::fast::FixedState::default().build_hasher();
+        for (node, (incarnation, state)) in self.view.incarnations.load().iter() {
+            (node, incarnation, *state == MemberState::Up).hash(&mut hasher);
+        }
+        hasher.finish()
+    }
+
+    /// The observer that the group must be started with.
+    pub(crate) fn observer(&self) -> Arc<dyn Observer<ControlState>> {
+        self.view.changes.clone()
+    }
+
+    /// Copies the settings, and returns the members if the cluster is formed.
+    pub(crate) fn copy_settings(&self) -> Option<Incarnations> {
+        let (incarnations, settings) = self.state(|state| {
+            let members = state.members().values();
+            let members = members.map(|member| (member.id, (member.incarnation, member.state)));
+            (
+                Incarnations::from_iter(members),
+                state.cluster().map(|_| state.settings().clone()),
+            )
+        });
+        self.view.settings.send_if_modified(|known| {
+            let changed = *known != settings;
+            *known = settings;
+            changed
+        });
+        (!incarnations.is_empty()).then_some(incarnations)
+    }
+
+    /// Copies the other facts. `members_changed` runs before readers see different incarnations.
+    pub(crate) fn copy_facts(
+        &self,
+        incarnations: Incarnations,
+        members_changed: impl FnOnce(&Incarnations),
+    ) {
+        let view = &*self.view;
+        if **view.incarnations.load() != incarnations {
+            members_changed(&incarnations);
+            view.incarnations.store(Arc::new(incarnations));
+        }
+        view.format.set(self.state(ControlState::version));
+        let is_used = self.state(ControlState::uses_topic_memberships);
+        let flag = &view.uses_topic_memberships;
+        flag.send_if_modified(|known| std::mem::replace(known, is_used) != is_used);
+        let has_rules = self.state(|state| !state.history().rules.is_empty());
+        view.has_history_rules.store(has_rules, Ordering::Relaxed);
+    }
+
+    /// Wakes the callers that wait for this index.
+    pub(crate) fn set_applied(&self, index: u64) {
+        self.view.applied.send_replace(index);
+    }
+
+    /// Installs the check that rejects calls from ended incarnations, and from nodes that cannot read the cluster's data format.
+    fn set_doorkeeper(&self) {
+        let incarnations = Arc::clone(&self.view.incarnations);
+        let format = self.format().clone();
+        self.node.guard.set_doorkeeper(move |peer| {
+            let version = format.get();
+            if peer.newest < version {
+                return Err(version.refuses(peer.newest));
+            }
+            let incarnations = incarnations.load();
+            let Some((known, state)) = incarnations.get(&peer.node) else {
+                // The caller may be a new member whose join is not applied here yet.
+                return Ok(());
+            };
+            let theirs = peer.incarnation;
+            if theirs.counter < known.counter
+                || (theirs.counter == known.counter && theirs != *known)
+            {
+                return Err(format!("node {} has a newer incarnation", peer.node));
+            }
+            if theirs == *known && *state == MemberState::Down {
+                return Err(format!(
+                    "this incarnation of node {} was declared down",
+                    peer.node
+                ));
+            }
+            Ok(())
+        });
+    }
+}

@@ -1,0 +1,181 @@
+//! Proposes commands to the control group and gets its read index from any node, by forwarding to the leader.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use magpie_partitions::Error;
+use magpie_partitions::interface::group_ids::CONTROL;
+use magpie_raft::ProposeError;
+use magpie_rpc::{MESSAGE_BYTES_MAX, Purpose};
+use magpie_state::NodeId;
+use magpie_state::control::{ControlAnswer, ControlCommand};
+
+use super::ControlGroup;
+use crate::proto;
+use crate::proto::membership_client::MembershipClient;
+
+/// The pause before a retry.
+const PAUSE: Duration = Duration::from_millis(30);
+
+impl ControlGroup {
+    /// Proposes a command, and retries until it is committed or the publish deadline passes. Every control command is idempotent. The
+    /// caller must ensure that no newer command overtakes one whose outcome is unknown.
+    ///
+    /// # Errors
+    /// [`Error::TooNew`] if the cluster's data format lacks the command, [`Error::NotProposed`] if no leader was found,
+    /// [`Error::Unknown`] if the leader did not respond, [`Error::Stopping`].
+    pub async fn propose(&self, command: ControlCommand) -> Result<(u64, ControlAnswer), Error> {
+        // The leader checks too, but an older release does not. A leader that refuses after this check only lags, so that is retried.
+        self.check_format(&command)?;
+        let deadline = self.node.config.publish_deadline;
+        let was_sent = AtomicBool::new(false);
+        let attempts = async {
+            let command = command.encode();
+            loop {
+                if let Some(answer) = self.attempt(command.clone(), &was_sent).await {
+                    return answer;
+                }
+                tokio::time::sleep(PAUSE).await;
+            }
+        };
+        tokio::select! {
+            () = self.node.stop.cancelled() => Err(Error::Stopping),
+            outcome = tokio::time::timeout(deadline, attempts) => outcome.map_err(|_| {
+                if was_sent.load(Ordering::Relaxed) {
+                    Error::Unknown("the control group does not answer")
+                } else {
+                    Error::NotProposed("the control group has no leader")
+                }
+            }),
+        }
+    }
+
+    async fn attempt(&self, command: Bytes, was_sent: &AtomicBool) -> Option<(u64, ControlAnswer)> {
+        if let Some(control) = self.node.groups.control().filter(|group| group.is_leader()) {
+            was_sent.store(true, Ordering::Relaxed);
+            let proposal = tokio::time::timeout(self.attempt_within(), control.propose(command));
+            return proposal.await.ok()?.ok();
+        }
+        let leader = self
+            .control_leader()
+            .filter(|leader| *leader != self.node.id())?;
+        was_sent.store(true, Ordering::Relaxed);
+        let channel = self.node.channels.to(leader, Purpose::Forwarding);
+        let mut client =
+            MembershipClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let call = client.propose(proto::ProposeRequest { command });
+        let reply = tokio::time::timeout(self.attempt_within(), call).await;
+        let reply = reply.ok()?.ok()?.into_inner();
+        if reply.answer.is_empty() {
+            if reply.leader != 0 {
+                self.node.leaders.hint(CONTROL, NodeId(reply.leader));
+            }
+            return None;
+        }
+        let answer = serde_json::from_slice(&reply.answer).ok()?;
+        Some((reply.index, answer))
+    }
+
+    /// Proposes a command that another member forwarded. It is never forwarded again.
+    pub async fn propose_here(&self, command: Bytes) -> proto::ProposeReply {
+        if let Err(error) = ControlCommand::decode(&command) {
+            // An undecodable command in the log would stop every node.
+            return reply_of(0, &ControlAnswer::Refused(error.to_string()));
+        }
+        let leader = |leader: Option<NodeId>| proto::ProposeReply {
+            leader: leader.map_or(0, |leader| leader.0),
+            ..Default::default()
+        };
+        let Some(control) = self.node.groups.control().filter(|group| group.is_leader()) else {
+            return leader(
+                self.control_leader()
+                    .filter(|leader| *leader != self.node.id()),
+            );
+        };
+        match tokio::time::timeout(self.attempt_within(), control.propose(command)).await {
+            Ok(Ok((index, answer))) => reply_of(index, &answer),
+            Ok(Err(ProposeError::NotLeader { leader: other })) => leader(other),
+            Ok(Err(_)) | Err(_) => leader(None),
+        }
+    }
+
+    /// Proposes a command, and returns its index unless it is refused.
+    pub async fn commit(&self, command: ControlCommand) -> Result<u64, Error> {
+        match self.propose(command).await? {
+            (_, ControlAnswer::Refused(why)) => Err(Error::Refused(why)),
+            (index, _) => Ok(index),
+        }
+    }
+
+    /// Proposes a command whose answer must be `Done`, and waits so that the next query to this node sees its effect.
+    pub(crate) async fn execute(&self, command: ControlCommand) -> Result<(), Error> {
+        match self.propose(command).await? {
+            (index, ControlAnswer::Done) => {
+                // The command is committed, so a timeout is not an error.
+                let within = self.node.config.publish_deadline;
+                let _ = tokio::time::timeout(within, self.wait_applied(index)).await;
+                Ok(())
+            }
+            (_, ControlAnswer::Refused(why)) => Err(Error::Refused(why)),
+            (_, answer) => Err(Error::Refused(format!("{answer:?}"))),
+        }
+    }
+
+    /// Waits until the local control state has everything that was committed before this call.
+    pub async fn catch_up(&self) -> Result<(), Error> {
+        let applied = async { self.wait_applied(self.read_index().await).await };
+        let done = tokio::time::timeout(self.node.config.publish_deadline, applied).await;
+        done.map_err(|_| Error::NotProposed("the control group has no leader"))
+    }
+
+    /// Returns an index of the control log that covers everything committed before this call. Retries until a leader with a quorum responds.
+    pub async fn read_index(&self) -> u64 {
+        loop {
+            let attempt = tokio::time::timeout(self.attempt_within(), self.attempt_read_index());
+            if let Ok(Some(index)) = attempt.await {
+                return index;
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    async fn attempt_read_index(&self) -> Option<u64> {
+        let leader = self.control_leader()?;
+        if leader == self.node.id() {
+            return self.read_index_here().await;
+        }
+        let mut client = MembershipClient::new(self.node.channels.to(leader, Purpose::Forwarding));
+        match client.control_index(proto::ControlIndexRequest {}).await {
+            Ok(reply) => Some(reply.into_inner().index).filter(|index| *index > 0),
+            // The leader runs release 0.2.0, so there are no API keys yet, and only they need a current policy.
+            Err(status) => (status.code() == tonic::Code::Unimplemented).then_some(0),
+        }
+    }
+
+    /// `None` unless this node leads the control group with a quorum.
+    pub(crate) async fn read_index_here(&self) -> Option<u64> {
+        self.node.groups.control()?.read_index().await.ok()
+    }
+
+    /// The best known leader of the control group.
+    fn control_leader(&self) -> Option<NodeId> {
+        let control = self.node.groups.control();
+        control
+            .and_then(|group| group.leader())
+            .or_else(|| self.node.leaders.leader(CONTROL))
+    }
+
+    fn attempt_within(&self) -> Duration {
+        self.node.config.election_timeout * 2
+    }
+}
+
+pub(crate) fn reply_of(index: u64, answer: &ControlAnswer) -> proto::ProposeReply {
+    let answer = serde_json::to_vec(answer).expect("plain data always has a JSON form");
+    proto::ProposeReply {
+        index,
+        answer: answer.into(),
+        leader: 0,
+    }
+}

@@ -1,0 +1,301 @@
+//! Decides whether this node may accept clients. Only recently confirmed leaders count.
+
+pub(crate) mod drain;
+pub(crate) mod restart_safety;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use magpie_partitions::interface::group_ids::{CONTROL, group_of};
+use magpie_partitions::{Event, Readiness};
+use magpie_raft::GroupId;
+use magpie_state::PartitionId;
+use magpie_storage::Space;
+use magpie_task::OpaqueArc;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+
+use crate::access::Access;
+use crate::disk::Disk;
+use crate::formation::announce::Announcer;
+use crate::formation::foreign_seeds::SeedCheck;
+use crate::group::ControlGroup;
+use crate::members::Members;
+use crate::members::peers::CLOCK_DIFFERENCE_MAX;
+use crate::this_node::ThisNode;
+use crate::throttled_log::ThrottledLog;
+
+const LOG: &str = "magpie_cluster::control::readiness";
+
+/// A node that resumes after a stall briefly looks isolated, so isolation must last this long to count.
+const ALONE_FOR: Duration = Duration::from_millis(300);
+
+const READY_LOOK_EVERY: Duration = Duration::from_millis(200);
+
+pub(crate) const DRAINING: &str = "the node is draining";
+/// The beginning of every reason that a lost majority can cause.
+const NO_QUORUM: &str = "no quorum";
+/// After so many times `down_after` without a quorum, the reason names the runbook.
+const ADVISE_AFTER: u32 = 3;
+const ADVICE: &str =
+    "Start the missing nodes; if their data is lost, follow docs/guides/recovery.md";
+
+/// The inputs of the readiness decision.
+pub(crate) struct Facts<'a> {
+    /// Why the node has no cluster yet, if it has none.
+    pub(crate) waiting: Option<String>,
+    /// The cluster's number of partitions, once it is formed.
+    pub(crate) partitions: Option<u16>,
+    /// Whether this incarnation is committed to the control state and applied locally.
+    pub(crate) is_announced: bool,
+    pub(crate) is_draining: bool,
+    /// Why the seeds keep a cluster of one from being ready.
+    pub(crate) seeds_objection: Option<String>,
+    /// By how much this node's clock is off, and what is allowed.
+    pub(crate) clock_off: Duration,
+    pub(crate) clock_off_max: Duration,
+    /// Whether even the reserve of the disk is nearly used up.
+    pub(crate) is_disk_full: bool,
+    /// The unreachable members, by name and address.
+    pub(crate) missing: &'a dyn Fn() -> String,
+    /// Whether the leader of a group was confirmed recently.
+    pub(crate) is_confirmed: &'a dyn Fn(GroupId) -> bool,
+}
+
+/// Ready, or the first reason why not.
+fn readiness(facts: &Facts<'_>) -> Readiness {
+    let not = |why: String| Readiness::NotReady(why);
+    if facts.is_draining {
+        return not(String::from(DRAINING));
+    }
+    if let Some(why) = &facts.waiting {
+        return not(why.clone());
+    }
+    if let Some(why) = &facts.seeds_objection {
+        return not(why.clone());
+    }
+    if facts.is_disk_full {
+        return not(String::from(
+            "the disk is full: free up space on the file system of the data directory",
+        ));
+    }
+    if !(facts.is_confirmed)(CONTROL) {
+        let why = format!("{NO_QUORUM}: no leader of the control group answered lately");
+        return not(match (facts.missing)() {
+            missing if missing.is_empty() => why,
+            missing => format!("{why}, nor did {missing}"),
+        });
+    }
+    let Some(partitions) = facts.partitions else {
+        return not(String::from("the cluster is being formed"));
+    };
+    if !facts.is_announced {
+        return not(String::from(
+            "the control group has not registered this start yet",
+        ));
+    }
+    let mut partitions = (0..partitions).map(PartitionId);
+    if let Some(partition) = partitions.find(|number| !(facts.is_confirmed)(group_of(*number))) {
+        return not(format!(
+            "{NO_QUORUM}: no leader of partition {partition} answered lately"
+        ));
+    }
+    if facts.clock_off > facts.clock_off_max {
+        return not(format!(
+            "the clock differs from that of the other nodes by {} s",
+            facts.clock_off.as_secs()
+        ));
+    }
+    Readiness::Ready
+}
+
+/// Whether this node may accept clients, and whether it may stop. Cheap to clone.
+#[derive(Clone)]
+pub struct Health {
+    pub(crate) node: OpaqueArc<ThisNode>,
+    pub(crate) control: ControlGroup,
+    pub(crate) members: Members,
+    pub(crate) access: Access,
+    pub(crate) disk: Disk,
+    pub(crate) announcer: Announcer,
+    pub(crate) seed_check: SeedCheck,
+    pub(crate) events: mpsc::Sender<Event>,
+    pub(crate) readiness: watch::Sender<Readiness>,
+    pub(crate) is_draining: Arc<AtomicBool>,
+    /// Whether this incarnation has been seen to count towards all its majorities.
+    pub(crate) has_synced: Arc<AtomicBool>,
+}
+
+impl Health {
+    /// Keeps [`readiness`](Self::readiness) up to date, and disconnects all clients when another node would serve them better. That happens
+    /// at once if this node reaches no other node or is split off from its seeds, and otherwise before the cluster can declare it down.
+    pub(crate) async fn watch_readiness(self) {
+        let mut is_closed = false;
+        let mut alone_since = None;
+        let mut quorum_lost_at = None;
+        let advised = ThrottledLog::default();
+        loop {
+            let has_quorum =
+                |group| self.node.is_confirmed(group) || self.members.is_electing(group);
+            let mut now = readiness(&self.facts(&|| self.members.missing_names(), &has_quorum));
+            match &mut now {
+                Readiness::NotReady(why) if why.starts_with(NO_QUORUM) => {
+                    let since = quorum_lost_at.get_or_insert_with(Instant::now);
+                    if since.elapsed() > self.node.config.down_after * ADVISE_AFTER {
+                        *why = format!("{why}. {ADVICE}");
+                        advised.warn(why);
+                    }
+                }
+                _ => quorum_lost_at = None,
+            }
+            let pause = match now {
+                Readiness::Ready => READY_LOOK_EVERY.min(self.node.config.heartbeat),
+                Readiness::NotReady(_) => self.look_every(),
+            };
+            self.set_readiness(now);
+            let cut_off = self.node.cut_off_for();
+            let limit = self.node.config.down_after / 2;
+            let now = Instant::now();
+            alone_since = self.members.is_alone().then(|| alone_since.unwrap_or(now));
+            let is_alone = alone_since.is_some_and(|since| now - since > ALONE_FOR);
+            let has_lost_majority = is_alone || cut_off.is_some_and(|time| time > limit);
+            let why = match self.seed_check.is_split_off() {
+                true => Some("a seed of this node belongs to another cluster"),
+                false => {
+                    has_lost_majority.then_some("this node has lost the majority of the cluster")
+                }
+            };
+            if let Some(why) = why.filter(|_| !is_closed) {
+                is_closed = true;
+                tracing::warn!(target: LOG, why, "closing all clients");
+                let sent = self.events.send(Event::CloseAll { why });
+                tokio::select! {
+                    () = self.node.stop.cancelled() => return,
+                    // Sending fails only if the broker has stopped, and then there are no clients.
+                    _ = sent => {}
+                }
+            } else if why.is_none()
+                && alone_since.is_none()
+                && cut_off.is_some_and(|time| time <= limit)
+            {
+                is_closed = false;
+            }
+            tokio::select! {
+                () = self.node.stop.cancelled() => return,
+                () = magpie_task::tick(pause) => {}
+            }
+        }
+    }
+
+    /// Whether this node may accept clients.
+    pub fn readiness(&self) -> watch::Receiver<Readiness> {
+        self.readiness.subscribe()
+    }
+
+    /// Collects the current inputs of the readiness decision.
+    fn facts<'a>(
+        &self,
+        missing: &'a dyn Fn() -> String,
+        is_confirmed: &'a dyn Fn(GroupId) -> bool,
+    ) -> Facts<'a> {
+        let age = self.node.config.quorum_lost_after;
+        let has_cluster = self.node.groups.control().is_some();
+        let waiting = (!has_cluster).then(|| {
+            let waiting = self.announcer.waiting.last();
+            waiting.unwrap_or_else(|| String::from("the node belongs to no cluster yet"))
+        });
+        Facts {
+            waiting,
+            partitions: self
+                .control
+                .settings()
+                .borrow()
+                .as_ref()
+                .map(|settings| settings.partitions),
+            is_announced: self.announcer.announced.borrow().is_some()
+                && self.access.is_policy_current(),
+            is_draining: self.is_draining(),
+            seeds_objection: self.seed_check.seeds_objection(),
+            clock_off: self.members.peers.clock_off(age),
+            clock_off_max: CLOCK_DIFFERENCE_MAX,
+            is_disk_full: self.disk.log.space() == Space::Hard,
+            missing,
+            is_confirmed,
+        }
+    }
+
+    pub(crate) fn set_readiness(&self, now: Readiness) {
+        self.readiness.send_if_modified(|then| {
+            // A drain may have begun since the caller looked.
+            let changed = *then != now && !(now == Readiness::Ready && self.is_draining());
+            if changed {
+                match &now {
+                    Readiness::Ready => tracing::debug!(target: "magpie_cluster::control::operations", "ready"),
+                    Readiness::NotReady(why) => tracing::debug!(target: "magpie_cluster::control::operations", why, "not ready"),
+                }
+                *then = now;
+            }
+            changed
+        });
+    }
+
+    /// The interval between readiness checks while the node is not ready.
+    fn look_every(&self) -> Duration {
+        (self.node.config.heartbeat / 2).min(Duration::from_millis(50))
+    }
+
+    /// Whether this node is a cluster of one with a seed in another cluster. It must then refuse all clients and messages.
+    pub fn is_split_off(&self) -> bool {
+        self.seed_check.is_split_off()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn facts(is_confirmed: &dyn Fn(GroupId) -> bool) -> Facts<'_> {
+        Facts {
+            waiting: None,
+            partitions: Some(4),
+            is_announced: true,
+            is_draining: false,
+            seeds_objection: None,
+            clock_off: Duration::from_millis(40),
+            clock_off_max: Duration::from_secs(5),
+            is_disk_full: false,
+            missing: &|| String::from("node2 (host2:7883)"),
+            is_confirmed,
+        }
+    }
+
+    fn why(facts: &Facts<'_>) -> String {
+        match readiness(facts) {
+            Readiness::Ready => String::new(),
+            Readiness::NotReady(why) => why,
+        }
+    }
+
+    #[test]
+    fn every_group_has_to_be_confirmed() {
+        assert_eq!(why(&facts(&|_| true)), "");
+        assert!(
+            why(&facts(&|group| group != CONTROL))
+                .contains("control group answered lately, nor did node2 (host2:7883)")
+        );
+        let third = group_of(PartitionId(3));
+        assert!(why(&facts(&|group| group != third)).contains("partition 3"));
+    }
+
+    #[test]
+    fn a_wrong_clock_and_a_missing_announcement_are_reasons() {
+        let confirmed = |_| true;
+        let mut wrong = facts(&confirmed);
+        wrong.clock_off = Duration::from_secs(86_400);
+        assert!(why(&wrong).contains("86400 s"));
+        let mut early = facts(&confirmed);
+        early.is_announced = false;
+        assert!(!why(&early).is_empty());
+    }
+}

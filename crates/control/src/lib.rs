@@ -1,0 +1,48 @@
+//! The control plane: which nodes belong to the cluster, in which incarnation, and where replicas run.
+//!
+//! The control group's state records what is agreed; this crate acts on it. It knows no message and no client. Each start of a node is a
+//! new incarnation. [`ControlPlane`] builds the parts, each of which owns its state and uses only those above it in this table:
+//!
+//! | module | part | subject |
+//! |---|---|---|
+//! | `group` | [`ControlGroup`] | the applied state, proposals and read indexes |
+//! | `members` | [`Members`], [`Loads`] | addresses, ping replies, secrets, zones and relays |
+//! | `access`, `disk`, `formats` | [`Access`], [`Disk`], [`Formats`] | the access policy; this node's disk; upgrades of the data format |
+//! | `placement` | [`Removal`] | local replicas, the leaders' periodic tasks, failover and consistency checks |
+//! | `follow` | | passes each change of the state on to the parts above |
+//! | `formation` | | forms or joins a cluster, announces each incarnation, and detects foreign seeds |
+//! | `health` | [`Health`] | readiness, draining, and whether the node may stop |
+//! | `ping`, `membership_service`, `status` | | the reports of all parts, for other nodes and for operators |
+
+mod access;
+mod disk;
+mod follow;
+mod formation;
+mod formats;
+mod group;
+mod health;
+pub mod identity_file;
+mod members;
+mod membership_service;
+mod ping;
+mod placement;
+mod plane;
+mod proto;
+mod status;
+mod this_node;
+mod throttled_log;
+
+pub use access::Access;
+pub use disk::Disk;
+pub use formats::Formats;
+pub use group::ControlGroup;
+pub use health::Health;
+pub use identity_file::StoredIdentity;
+pub use members::Members;
+pub use members::load::{Load, Loads, NodeLoad};
+pub use placement::removal::Removal;
+pub use placement::replicas::FeedOf;
+pub use plane::{ControlParts, ControlPlane};
+
+#[cfg(test)]
+mod tests;

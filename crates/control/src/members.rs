@@ -1,0 +1,158 @@
+//! The other members as this node sees them: where they are, and whether they respond.
+//!
+//! [`peers`](peers) has their latest ping replies, and [`reports`](reports) the groups that they lead.
+//! [`addresses`](addresses) finds members that have moved, and [`relay`](relay) routes around a partial network partition.
+//! [`secrets`](secrets), [`zones`](zones) and [`load`](load) track what else they report.
+
+pub(crate) mod addresses;
+pub(crate) mod hello;
+pub(crate) mod load;
+pub(crate) mod peers;
+pub(crate) mod relay;
+pub(crate) mod reports;
+pub(crate) mod secrets;
+pub(crate) mod tunnel;
+pub(crate) mod zones;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use addresses::AddressBook;
+use magpie_partitions::interface::group_ids::group_of;
+use magpie_raft::{GroupId, Metrics};
+use magpie_state::control::Member;
+use magpie_state::{NodeId, NodeIncarnation, PartitionId};
+use magpie_task::OpaqueArc;
+use peers::{CLOCK_DIFFERENCE_MAX, Peers};
+use secrets::SecretCheck;
+
+use crate::group::ControlGroup;
+use crate::this_node::ThisNode;
+
+/// This node's knowledge of the other members. Unlike the control state, it needs no quorum to change. Cheap to clone.
+#[derive(Clone)]
+pub struct Members {
+    pub(crate) node: OpaqueArc<ThisNode>,
+    pub(crate) control: ControlGroup,
+    pub(crate) peers: Peers,
+    pub(crate) address_book: Arc<AddressBook>,
+    pub(crate) secret_check: Arc<SecretCheck>,
+}
+
+impl Members {
+    pub(crate) fn new(control: &ControlGroup) -> Self {
+        Self {
+            node: control.node.clone(),
+            control: control.clone(),
+            peers: Peers::default(),
+            address_book: Arc::default(),
+            secret_check: Arc::default(),
+        }
+    }
+
+    /// Whether this incarnation of a node answered a recent ping.
+    pub fn is_reachable(&self, id: NodeIncarnation) -> bool {
+        let age = self.node.config.quorum_lost_after;
+        id == self.node.local() || self.peers.is_reachable(id, age)
+    }
+
+    /// The other members that answered a recent ping.
+    pub fn reachable_others(&self) -> Vec<NodeId> {
+        let this_node = self.node.local().node;
+        self.control.state(|state| {
+            let incarnations = state.members().values().map(Member::node_incarnation);
+            let others = incarnations.filter(|id| id.node != this_node && self.is_reachable(*id));
+            others.map(|id| id.node).collect()
+        })
+    }
+
+    /// Whether a node may lead a partition: the placement gives it a replica or, while replicas move, it reports that it still has one.
+    pub fn may_lead(&self, partition: PartitionId, node: NodeId) -> bool {
+        let is_placed = self.control.state(|state| {
+            let replicas = state.placement().get(&partition);
+            replicas.is_some_and(|replicas| replicas.contains(&node))
+        });
+        is_placed || self.peers.hosts(node, group_of(partition))
+    }
+
+    pub(crate) fn hears(&self, node: NodeId) -> bool {
+        let age = self.node.config.quorum_lost_after;
+        self.peers.hears(node, age)
+    }
+
+    /// Whether `node` could lead a group with these metrics at once.
+    pub(crate) fn can_take(&self, metrics: &Metrics, node: NodeId) -> bool {
+        let age = self.node.config.quorum_lost_after;
+        metrics.has_caught_up(node) && self.peers.can_lead(node, age)
+    }
+
+    /// Whether this node's wall clock is so far from the others' that the node is not ready.
+    pub fn has_wrong_clock(&self) -> bool {
+        self.peers.clock_off(self.node.config.quorum_lost_after) > CLOCK_DIFFERENCE_MAX
+    }
+
+    /// Whether neither a control group leader nor any other node has responded for `quorum_lost_after`.
+    pub(crate) fn is_alone(&self) -> bool {
+        let age = self.node.config.quorum_lost_after;
+        self.node.cut_off_for().is_some_and(|time| time > age) && !self.peers.hears_somebody(age)
+    }
+
+    /// Whether the group has lost its leader just now, and this node reaches a majority. Replacing a silent leader takes longer than
+    /// `quorum_lost_after`, and no other node would serve the clients better meanwhile.
+    pub(crate) fn is_electing(&self, group: GroupId) -> bool {
+        let age = 2 * self.node.config.quorum_lost_after;
+        self.node.leaders.confirmed_within(group, age)
+            && 2 * (1 + self.reachable_others().len())
+                > self.control.state(|state| state.members().len())
+    }
+
+    /// Every member with its best known address.
+    pub(crate) fn addresses(&self) -> Vec<(NodeId, String)> {
+        let recorded = self.recorded().into_iter();
+        let directory = self.node.channels.directory();
+        let now = |(node, _, address)| (node, directory.address(node).unwrap_or(address));
+        recorded.map(now).collect()
+    }
+
+    /// Every member with the address that it announced, and the counter of the incarnation that announced it.
+    pub(crate) fn recorded(&self) -> Vec<(NodeId, u64, String)> {
+        let place = |member: &Member| {
+            let counter = member.incarnation.counter;
+            (member.id, counter, member.cluster_addr.clone())
+        };
+        let members: Vec<_> = self
+            .control
+            .state(|state| state.members().values().map(place).collect());
+        if !members.is_empty() {
+            return members;
+        }
+        match self.node.file.founding() {
+            Some(founding) => founding.members.iter().map(place).collect(),
+            None => {
+                let addresses = self.node.file.addresses().into_iter();
+                addresses
+                    .map(|(node, address)| (node, 0, address))
+                    .collect()
+            }
+        }
+    }
+
+    /// Uses the recorded addresses, unless newer ones are known.
+    pub(crate) fn place_recorded(&self) {
+        for (node, counter, address) in self.recorded() {
+            self.place(node, counter, &address);
+        }
+    }
+
+    /// Forgets nodes that are not members.
+    pub fn retain(&self, members: &BTreeSet<NodeId>) {
+        let channels = &self.node.channels;
+        let before = channels.directory().watch().borrow().clone();
+        for gone in before.keys().filter(|node| !members.contains(node)) {
+            channels.directory().remove(*gone);
+            channels.forget(*gone);
+        }
+        self.peers.retain(members);
+        self.address_book.retain(members);
+    }
+}

@@ -1,0 +1,353 @@
+//! The latest ping replies of the other members. Failure detection, placement and readiness read them.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_raft::{GroupId, Members};
+use magpie_state::{NodeId, NodeIncarnation, Version};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::load::Load;
+
+/// Clocks that differ by more make messages expire too early or too late.
+pub(crate) const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(5);
+
+/// The other members' latest replies. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct Peers {
+    known: Arc<Mutex<Known>>,
+}
+
+#[derive(Default)]
+struct Known {
+    /// The first and the latest ping round since this node last stalled.
+    rounds: Option<(Instant, Instant)>,
+    asking: HashSet<NodeId>,
+    answers: HashMap<NodeId, Answer>,
+    reports: HashMap<GroupId, Report>,
+}
+
+/// A member's latest ping reply.
+#[derive(Debug, Clone)]
+pub(crate) struct Answer {
+    /// When the ping was sent.
+    pub(crate) asked: Instant,
+    /// When the reply arrived.
+    pub(crate) received: Instant,
+    /// The incarnation that replied.
+    pub(crate) id: NodeIncarnation,
+    /// How far its clock is ahead of ours, in milliseconds.
+    pub(crate) clock_ahead_ms: i64,
+    /// The groups that it has a replica of.
+    pub(crate) hosted: HashSet<GroupId>,
+    /// Whether it is draining or shutting down, and declines leadership.
+    pub(crate) is_draining: bool,
+    /// Its reported load.
+    pub(crate) load: Load,
+    /// The data formats that it supports.
+    pub(crate) supported_versions: SupportedVersions,
+    /// The index and digest of each of its replicas at the last consistency check.
+    pub(crate) digests: HashMap<GroupId, (u64, u64)>,
+    /// Its build; empty if it does not report one.
+    pub(crate) build: String,
+    /// Its configured zone.
+    pub(crate) zone: Option<String>,
+    /// The previous incarnation, and the time of its last reply. Set by [`Peers::answered`].
+    pub(crate) former: Option<(NodeIncarnation, Instant)>,
+}
+
+/// The versions that a member reported.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct SupportedVersions {
+    /// The newest data format that it can read.
+    pub(crate) newest: Version,
+    /// The upgrade attempt that it has confirmed.
+    pub(crate) confirmed: u64,
+    /// The release that it runs.
+    pub(crate) release: String,
+}
+
+impl SupportedVersions {
+    /// Reads the fields of a ping reply. Release 0.1.0 leaves them empty.
+    pub(crate) fn of(newest: u32, confirmed: u64, release: &str) -> Self {
+        Self {
+            newest: Version(newest).max(Version::FIRST),
+            confirmed,
+            release: match release {
+                "" => String::from("0.1.0"),
+                release => release.to_owned(),
+            },
+        }
+    }
+}
+
+/// A leader's report of its group's members.
+#[derive(Debug, Clone)]
+pub(crate) struct Report {
+    pub(crate) leader: NodeId,
+    pub(crate) term: u64,
+    /// When the ping was sent.
+    pub(crate) asked: Instant,
+    pub(crate) members: Members,
+    /// The members that have not caught up with the leader's log.
+    pub(crate) lagging: BTreeSet<NodeId>,
+}
+
+impl Peers {
+    /// Records the start of a ping round.
+    pub(crate) fn begin_round(&self, pause_max: Duration) {
+        let first = self.asks_since(pause_max);
+        self.known.lock().rounds = Some((first, Instant::now()));
+    }
+
+    /// Since when this node has pinged without a gap longer than `pause_max`. A longer gap means that it stalled.
+    pub(crate) fn asks_since(&self, pause_max: Duration) -> Instant {
+        let (now, rounds) = (Instant::now(), self.known.lock().rounds);
+        let first = rounds.filter(|(_, last)| now - *last <= pause_max);
+        first.map_or(now, |(first, _)| first)
+    }
+
+    /// Begins a ping to `node`, or returns false if one is outstanding. [`answered`](Self::answered) ends it.
+    pub(crate) fn begin(&self, node: NodeId) -> bool {
+        self.known.lock().asking.insert(node)
+    }
+
+    /// Ends the outstanding ping to `node`, with or without a reply.
+    pub(crate) fn answered(&self, node: NodeId, answer: Option<Answer>) {
+        let mut known = self.known.lock();
+        known.asking.remove(&node);
+        if let Some(mut answer) = answer {
+            let before = known.answers.remove(&node);
+            answer.former = before.and_then(|before| match before.id == answer.id {
+                true => before.former,
+                false => Some((before.id, before.asked)),
+            });
+            known.answers.insert(node, answer);
+        }
+    }
+
+    /// Records the member list from a leader with a live quorum, unless a newer one is known.
+    pub(crate) fn report(&self, group: GroupId, report: Report) {
+        let mut known = self.known.lock();
+        let newer = known
+            .reports
+            .get(&group)
+            .is_none_or(|before| (before.term, before.asked) <= (report.term, report.asked));
+        if newer {
+            known.reports.insert(group, report);
+        }
+    }
+
+    /// The last report about a group.
+    pub(crate) fn report_of(&self, group: GroupId) -> Option<Report> {
+        self.known.lock().reports.get(&group).cloned()
+    }
+
+    /// Groups that a leader reported on within the last `age`.
+    pub(crate) fn led_within(&self, age: Duration) -> HashSet<GroupId> {
+        let known = self.known.lock();
+        let fresh = known
+            .reports
+            .iter()
+            .filter(|(_, report)| report.asked.elapsed() <= age);
+        fresh.map(|(group, _)| *group).collect()
+    }
+
+    /// Reads a node's latest answer, if its ping was sent within the last `age`.
+    fn recent<T>(&self, node: NodeId, age: Duration, read: impl FnOnce(&Answer) -> T) -> Option<T> {
+        let known = self.known.lock();
+        let answer = known.answers.get(&node)?;
+        (answer.asked.elapsed() <= age).then(|| read(answer))
+    }
+
+    /// Whether this incarnation of a node answered a ping sent within the last `age`.
+    pub(crate) fn is_reachable(&self, id: NodeIncarnation, age: Duration) -> bool {
+        self.recent(id.node, age, |answer| answer.id) == Some(id)
+    }
+
+    /// Whether `node` answered a ping sent within the last `age`.
+    pub(crate) fn hears(&self, node: NodeId, age: Duration) -> bool {
+        self.recent(node, age, |_| ()).is_some()
+    }
+
+    /// Whether the latest reply of `node` took no longer than `within`.
+    pub(crate) fn was_prompt(&self, node: NodeId, within: Duration) -> bool {
+        self.recent(node, Duration::MAX, |answer| {
+            answer.received - answer.asked <= within
+        }) == Some(true)
+    }
+
+    /// Whether a reply of `node` has arrived since `time`.
+    pub(crate) fn answered_since(&self, node: NodeId, time: Instant) -> bool {
+        self.recent(node, Duration::MAX, |answer| answer.received >= time) == Some(true)
+    }
+
+    /// Whether any node answered within the last `age`.
+    pub(crate) fn hears_somebody(&self, age: Duration) -> bool {
+        let known = self.known.lock();
+        let mut answers = known.answers.values();
+        answers.any(|answer| answer.asked.elapsed() <= age)
+    }
+
+    /// Whether `node` answered within the last `age` and accepts leadership.
+    pub(crate) fn can_lead(&self, node: NodeId, age: Duration) -> bool {
+        self.recent(node, age, |answer| answer.is_draining) == Some(false)
+    }
+
+    /// Whether `node` answered within the last `age` that it is draining.
+    pub(crate) fn is_draining(&self, node: NodeId, age: Duration) -> bool {
+        self.recent(node, age, |answer| answer.is_draining) == Some(true)
+    }
+
+    /// Whether `node` said that it has a replica of `group`.
+    pub(crate) fn hosts(&self, node: NodeId, group: GroupId) -> bool {
+        let known = self.known.lock();
+        let answer = known.answers.get(&node);
+        answer.is_some_and(|answer| answer.hosted.contains(&group))
+    }
+
+    /// The send time of the last ping that this incarnation answered.
+    pub(crate) fn heard(&self, id: NodeIncarnation) -> Option<Instant> {
+        let known = self.known.lock();
+        let answer = known.answers.get(&id.node)?;
+        if answer.id == id {
+            return Some(answer.asked);
+        }
+        let former = answer.former.filter(|(former, _)| *former == id);
+        former.map(|(_, asked)| asked)
+    }
+
+    /// The load of this incarnation, if it answered within the last `age`.
+    pub(crate) fn load_of(&self, id: NodeIncarnation, age: Duration) -> Option<Load> {
+        self.recent(id.node, age, |it| (it.id == id).then_some(it.load))?
+    }
+
+    /// The zone that `node` last reported, or `assumed` if it has never answered.
+    pub(crate) fn zone_of(&self, node: NodeId, assumed: Option<&str>) -> Option<String> {
+        let known = self.known.lock();
+        let answer = known.answers.get(&node);
+        let zone = answer.map_or(assumed, |answer| answer.zone.as_deref());
+        zone.map(str::to_owned)
+    }
+
+    /// The data formats that `node` last reported.
+    pub(crate) fn supported_versions(&self, node: NodeId) -> Option<SupportedVersions> {
+        self.supported_versions_within(node, Duration::MAX)
+    }
+
+    /// The data formats that `node` supports, if it answered within the last `age`.
+    pub(crate) fn supported_versions_within(
+        &self,
+        node: NodeId,
+        age: Duration,
+    ) -> Option<SupportedVersions> {
+        self.recent(node, age, |answer| answer.supported_versions.clone())
+    }
+
+    /// The digests of a group at `index` from nodes on the same build. Other builds may encode rows differently.
+    pub(crate) fn digests(&self, group: GroupId, index: u64, build: &str) -> BTreeMap<NodeId, u64> {
+        let known = self.known.lock();
+        let alike = known.answers.iter();
+        let alike = alike.filter(|(_, answer)| answer.build == build);
+        let digests = alike.filter_map(|(node, answer)| Some((*node, answer.digests.get(&group)?)));
+        let digests = digests.filter(|(_, (of, _))| *of == index);
+        digests.map(|(node, (_, value))| (node, *value)).collect()
+    }
+
+    /// For how long `node` has run, if it answered within the last `age`.
+    pub(crate) fn uptime_s(&self, node: NodeId, age: Duration) -> Option<u64> {
+        self.recent(node, age, |answer| answer.load.uptime_s)
+    }
+
+    /// How far this node's clock is off, as the nodes that answered within the last `age` see it.
+    pub(crate) fn clock_off(&self, age: Duration) -> Duration {
+        let known = self.known.lock();
+        let answers = known.answers.values();
+        let ahead = answers
+            .filter(|answer| answer.asked.elapsed() <= age)
+            .map(|answer| answer.clock_ahead_ms.unsigned_abs());
+        Duration::from_millis(majority_difference(ahead.collect()))
+    }
+
+    /// Forgets nodes that are not members.
+    pub(crate) fn retain(&self, members: &BTreeSet<NodeId>) {
+        self.known
+            .lock()
+            .answers
+            .retain(|node, _| members.contains(node));
+    }
+}
+
+/// The clock difference that at least half of all nodes reach, counting this node as 0. It is large on a node with a wrong clock, and small
+/// on the others, which see only that node as off. With two nodes, it is large on both.
+fn majority_difference(mut others_ms: Vec<u64>) -> u64 {
+    others_ms.push(0);
+    others_ms.sort_unstable();
+    others_ms[others_ms.len() / 2]
+}
+
+#[cfg(test)]
+mod tests {
+    use magpie_state::Incarnation;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_stood_still_asks_anew() {
+        let (peers, pause_max) = (Peers::default(), Duration::from_secs(2));
+        let start = Instant::now();
+        for _ in 0..3 {
+            peers.begin_round(pause_max);
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        assert_eq!(peers.asks_since(pause_max), start);
+        tokio::time::advance(Duration::from_secs(5)).await;
+        assert_eq!(peers.asks_since(pause_max), Instant::now());
+        peers.begin_round(pause_max);
+        assert_eq!(peers.asks_since(pause_max), Instant::now());
+    }
+
+    /// A node that was restarted answers before it has announced itself. Its former life has been silent since its own last answer, and not for ever.
+    #[tokio::test(start_paused = true)]
+    async fn the_last_answer_of_a_former_life_is_remembered() {
+        let id = |counter| NodeIncarnation {
+            node: NodeId(7),
+            incarnation: Incarnation { counter, nonce: 0 },
+        };
+        let peers = Peers::default();
+        let answer = |counter| Answer {
+            asked: Instant::now(),
+            received: Instant::now(),
+            id: id(counter),
+            clock_ahead_ms: 0,
+            hosted: HashSet::new(),
+            is_draining: false,
+            load: Load::default(),
+            supported_versions: SupportedVersions::default(),
+            digests: HashMap::new(),
+            build: String::new(),
+            zone: None,
+            former: None,
+        };
+        let start = Instant::now();
+        for counter in [1, 2, 2] {
+            peers.answered(NodeId(7), Some(answer(counter)));
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        let heard = [1, 2, 3].map(|counter| peers.heard(id(counter)));
+        let last = start + Duration::from_secs(2);
+        assert_eq!(heard, [Some(start), Some(last), None]);
+    }
+
+    #[test]
+    fn only_the_node_whose_clock_is_wrong_finds_it_so() {
+        let day = 86_400_000;
+        assert_eq!(majority_difference(vec![day, 3]), 3);
+        assert_eq!(majority_difference(vec![day, day]), day);
+        assert_eq!(majority_difference(vec![day]), day);
+        assert_eq!(majority_difference(vec![]), 0);
+        assert_eq!(majority_difference(vec![day, 1, 2]), 2);
+    }
+}

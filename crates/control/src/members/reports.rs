@@ -1,0 +1,97 @@
+//! The leaders' reports of their Raft groups, which ping replies carry. They confirm that a group has a leader with a quorum.
+
+use std::time::Duration;
+
+use magpie_raft::{GroupId, RaftGroup};
+use magpie_state::NodeId;
+use tokio::time::Instant;
+
+use super::Members;
+use super::peers::Report;
+use crate::proto;
+
+impl Members {
+    /// Confirms the groups that `node` leads, from its reply to a ping.
+    pub(crate) fn learn_leaders(&self, node: NodeId, asked: Instant, reply: &proto::PingReply) {
+        for led in &reply.led {
+            self.led(node, asked, led);
+        }
+    }
+
+    /// Confirms the groups that this node leads, which needs no ping.
+    pub(crate) fn confirm_own(&self) {
+        let now = Instant::now();
+        for led in self.led_here() {
+            self.led(self.node.id(), now, &led);
+        }
+    }
+
+    /// Records a leader's report of one group.
+    fn led(&self, leader: NodeId, asked: Instant, led: &proto::Led) {
+        let (group, term) = (GroupId(led.group), led.term);
+        let proven = asked
+            .checked_sub(Duration::from_millis(led.since_quorum_ms))
+            .unwrap_or(asked);
+        self.node.leaders.confirm(group, leader, term, proven);
+        let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
+        let report = Report {
+            leader,
+            term,
+            asked,
+            members: magpie_raft::Members {
+                voters: nodes(&led.voters),
+                learners: nodes(&led.learners),
+                is_joint: led.is_joint,
+                index: 0,
+            },
+            lagging: nodes(&led.lagging),
+        };
+        self.peers.report(group, report);
+    }
+
+    /// Groups that this node leads with a live quorum.
+    pub(crate) fn led_here(&self) -> Vec<proto::Led> {
+        let groups = &self.node.groups;
+        let within = self.node.config.quorum_lost_after;
+        let control = groups
+            .control()
+            .and_then(|group| led_here(group, self.node.id(), within));
+        let partitions = groups.partitions();
+        let partitions = partitions
+            .iter()
+            // A new partition cannot route Will Messages until it is configured, so it is not reported before that.
+            .filter(|(_, group)| group.with_state(|state| state.configured().is_some()))
+            .filter_map(|(_, group)| led_here(group, self.node.id(), within));
+        control.into_iter().chain(partitions).collect()
+    }
+}
+
+fn led_here<M: magpie_state::StateMachine>(
+    group: &RaftGroup<M>,
+    this: NodeId,
+    within: Duration,
+) -> Option<proto::Led> {
+    if !group.is_leader() {
+        return None;
+    }
+    let members = group.members();
+    let metrics = group.metrics();
+    let is_alone = members.voters.len() == 1 && members.voters.contains(&this);
+    let since_quorum = if is_alone {
+        Duration::ZERO
+    } else {
+        metrics.since_quorum.filter(|since| *since <= within)?
+    };
+    let ids = |nodes: &std::collections::BTreeSet<NodeId>| nodes.iter().map(|id| id.0).collect();
+    let lagging = members.all();
+    let lagging = lagging.filter(|node| *node != this && !metrics.has_caught_up(*node));
+    Some(proto::Led {
+        group: group.group().0,
+        term: metrics.term,
+        since_quorum_ms: since_quorum.as_millis() as u64 + 1,
+        voters: ids(&members.voters),
+        learners: ids(&members.learners),
+        is_joint: members.is_joint,
+        lagging: lagging.map(|node| node.0).collect(),
+    })
+}

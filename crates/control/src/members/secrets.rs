@@ -1,0 +1,108 @@
+//! Replaces the cluster secrets, and tracks whether the other nodes have the same ones.
+//!
+//! Every call presents the caller's secrets, and every member pings every other. So this node compares the secrets of incoming pings with
+//! its own, and keeps only whether they are equal. No fingerprint exists, and members of any release are covered.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use magpie_partitions::{SecretMatch, SecretRefusals};
+use magpie_rpc::{PeerSecrets, Secret};
+use magpie_state::NodeId;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tonic::Request;
+
+use super::Members;
+use crate::proto;
+use crate::proto::membership_client::MembershipClient;
+
+/// The latest evidence about the secrets of other nodes.
+#[derive(Default)]
+pub(crate) struct SecretCheck {
+    /// The last comparison with each member, and its time. `None` means that the member refused a ping.
+    members: Mutex<BTreeMap<NodeId, (Option<PeerSecrets>, Instant)>>,
+    /// The seeds that refused their last request.
+    refusing_seeds: Mutex<BTreeSet<String>>,
+}
+
+impl SecretCheck {
+    fn record(&self, node: NodeId, compare: impl FnOnce() -> Option<PeerSecrets>) {
+        // Compares under the lock, so that no result for earlier secrets survives `set_secrets`.
+        let mut members = self.members.lock();
+        members.insert(node, (compare(), Instant::now()));
+    }
+
+    /// Records that a member has refused this node's secrets.
+    pub(crate) fn refused_by(&self, node: NodeId) {
+        self.record(node, || None);
+    }
+
+    /// Records whether a seed has refused this node's secrets.
+    pub(crate) fn seed_answered(&self, seed: &str, has_refused: bool) {
+        let mut seeds = self.refusing_seeds.lock();
+        match has_refused {
+            true => seeds.insert(seed.to_owned()),
+            false => seeds.remove(seed),
+        };
+    }
+}
+
+impl Members {
+    /// Replaces the cluster secrets, and presents them with a ping on every connection. A peer that drops the old secret closes the
+    /// connections on which it has seen no other, and some carry only streams that began long ago.
+    pub fn set_secrets(&self, first: Secret, second: Option<Secret>) {
+        self.node.guard.set_secrets(first, second);
+        self.secret_check.members.lock().clear();
+        let within = self.node.config.down_after;
+        for channel in self.node.channels.all() {
+            magpie_task::spawn(async move {
+                let mut client = MembershipClient::new(channel);
+                // If this fails, the connection is broken, and the next one begins with the new secrets.
+                let _ = tokio::time::timeout(within, client.ping(proto::PingRequest {})).await;
+            });
+        }
+    }
+
+    /// Compares the secrets of a member's ping with this node's.
+    pub(crate) fn compare_secrets<T>(&self, node: NodeId, ping: &Request<T>) {
+        let (check, age) = (&self.secret_check, self.node.config.down_after);
+        check
+            .members
+            .lock()
+            .retain(|_, (_, at)| at.elapsed() <= age);
+        check.record(node, || Some(self.node.guard.compare_secrets(ping)));
+    }
+
+    /// How a member's secrets compare with this node's, and whether it has a second one, as far as that is known from the last seconds.
+    pub(crate) fn secrets_of(&self, node: NodeId) -> (Option<SecretMatch>, Option<bool>) {
+        if node == self.node.id() {
+            let has_second = self.node.guard.has_second_secret();
+            return (Some(SecretMatch::Same), Some(has_second));
+        }
+        let last = self.secret_check.members.lock().get(&node).copied();
+        let age = self.node.config.quorum_lost_after * 2;
+        match last.filter(|(_, at)| at.elapsed() <= age) {
+            Some((Some(secrets), _)) => match secrets.is_first_equal {
+                true => (Some(SecretMatch::Same), Some(secrets.has_second)),
+                false => (Some(SecretMatch::Different), Some(secrets.has_second)),
+            },
+            Some((None, _)) => (Some(SecretMatch::Refused), None),
+            None => (None, None),
+        }
+    }
+
+    /// The nodes, other than members, that have no secret in common with this node.
+    pub(crate) fn secret_refusals(&self) -> SecretRefusals {
+        let members: BTreeMap<NodeId, String> = self.addresses().into_iter().collect();
+        let mut seeds = self.secret_check.refusing_seeds.lock().clone();
+        seeds.retain(|seed| members.values().all(|address| address != seed));
+        let mut callers = self.node.guard.refused_callers();
+        // A member counts here only if it cannot be pinged, as when it has moved.
+        callers.retain(|node, _| self.secrets_of(*node).0.is_none() && !self.hears(*node));
+        let callers: BTreeSet<_> = callers.values().map(ToString::to_string).collect();
+        SecretRefusals {
+            seeds: seeds.into_iter().collect(),
+            callers: callers.into_iter().collect(),
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Pings every member periodically, to learn whether it is alive and which groups it leads.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use magpie_failpoint::wall_ms;
+use magpie_partitions::Readiness;
+use magpie_partitions::interface::group_ids::{CONTROL, group_of};
+use magpie_raft::GroupId;
+use magpie_rpc::Purpose;
+use magpie_state::control::Zones;
+use magpie_state::{Incarnation, NodeId, NodeIncarnation};
+use magpie_task::OpaqueArc;
+use tokio::time::{Instant, timeout};
+use tonic::Code;
+
+use crate::formation::announce::Announcer;
+use crate::formats::Formats;
+use crate::group::ControlGroup;
+use crate::health::Health;
+use crate::members::Members;
+use crate::members::load::{Load, Loads};
+use crate::members::peers::{Answer, SupportedVersions};
+use crate::members::relay::Relays;
+use crate::placement::consistency_check::ConsistencyChecker;
+use crate::proto;
+use crate::proto::membership_client::MembershipClient;
+use crate::this_node::ThisNode;
+
+/// The longest ping interval while the node is not ready.
+const NOT_READY_PING_EVERY: Duration = Duration::from_millis(100);
+
+/// Sends and answers pings, which carry what each part reports to the other nodes.
+#[derive(Clone)]
+pub(crate) struct Pinger {
+    pub(crate) node: OpaqueArc<ThisNode>,
+    pub(crate) control: ControlGroup,
+    pub(crate) members: Members,
+    pub(crate) relays: Relays,
+    pub(crate) loads: Loads,
+    pub(crate) formats: Formats,
+    pub(crate) checker: ConsistencyChecker,
+    pub(crate) announcer: Announcer,
+    pub(crate) health: Health,
+}
+
+impl Pinger {
+    /// Pings all members until the node stops.
+    pub(crate) async fn ping_all(self) {
+        loop {
+            self.members.confirm_own();
+            self.members
+                .peers
+                .begin_round(self.node.config.quorum_lost_after);
+            for (node, _) in self.members.addresses() {
+                if node != self.node.id() && self.members.peers.begin(node) {
+                    magpie_task::spawn(self.clone().ping(node));
+                }
+            }
+            let usual = self.node.config.heartbeat * 2;
+            let is_ready = *self.health.readiness.borrow() == Readiness::Ready;
+            let pause = if is_ready {
+                usual
+            } else {
+                usual.min(NOT_READY_PING_EVERY)
+            };
+            tokio::select! {
+                () = self.node.stop.cancelled() => return,
+                () = magpie_task::tick(pause) => {}
+            }
+        }
+    }
+
+    /// Sends one ping. The reply counts as evidence only for the time at which the ping was sent.
+    async fn ping(self, node: NodeId) {
+        let asked = Instant::now();
+        let channel = self.node.channels.to(node, Purpose::Control);
+        let mut client = MembershipClient::new(channel);
+        let call = client.ping(proto::PingRequest {});
+        let mut call = pin!(timeout(self.node.config.quorum_lost_after, call));
+        let outcome = match timeout(self.relays.ping_late_after(), &mut call).await {
+            Ok(outcome) => outcome,
+            Err(_) => {
+                // A member that was already slow is busy, and probes would add to its load.
+                if self
+                    .members
+                    .peers
+                    .was_prompt(node, self.relays.ping_late_after())
+                {
+                    self.relays.doubt_route(node);
+                }
+                call.await
+            }
+        };
+        let answer = match outcome {
+            Ok(Ok(reply)) => Some(self.learn(node, asked, &reply.into_inner())),
+            Ok(Err(status)) if status.code() == Code::PermissionDenied => {
+                // The peer considers this incarnation ended. A new announcement lets the control group decide.
+                self.announcer.incarnation_rejected.notify_one();
+                None
+            }
+            Ok(Err(status)) if status.code() == Code::Unauthenticated => {
+                self.members.secret_check.refused_by(node);
+                None
+            }
+            Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
+                // During formation, this may be the right node, which has not learned of the cluster yet.
+                if self.control.state(|state| state.cluster().is_some()) {
+                    self.node.channels.mistaken(node);
+                }
+                None
+            }
+            Ok(Err(_)) | Err(_) => {
+                self.relays.doubt_route(node);
+                None
+            }
+        };
+        self.members.peers.answered(node, answer);
+    }
+
+    fn learn(&self, node: NodeId, asked: Instant, reply: &proto::PingReply) -> Answer {
+        self.members.learn_leaders(node, asked, reply);
+        let here_ms = wall_ms() as i64 - (asked.elapsed().as_millis() / 2) as i64;
+        Answer {
+            asked,
+            received: Instant::now(),
+            id: NodeIncarnation {
+                node,
+                incarnation: Incarnation {
+                    counter: reply.counter,
+                    nonce: reply.nonce,
+                },
+            },
+            clock_ahead_ms: reply.wall_ms as i64 - here_ms,
+            hosted: reply.hosted.iter().copied().map(GroupId).collect(),
+            is_draining: reply.is_draining,
+            load: reply.load.map_or_else(Load::default, Load::from),
+            supported_versions: SupportedVersions::of(
+                reply.newest,
+                reply.confirmed,
+                &reply.release,
+            ),
+            digests: reply.digests.iter().map(read_digest).collect(),
+            build: reply.build.clone(),
+            zone: Zones::is_name(&reply.zone).then(|| reply.zone.clone()),
+            former: None,
+        }
+    }
+
+    /// Builds the reply to another member's ping.
+    pub(crate) fn answer_ping(&self) -> proto::PingReply {
+        let incarnation = self.node.identity.incarnation;
+        let groups = &self.node.groups;
+        let partitions = groups.partitions();
+        let digests = self.checker.compared.digests().into_iter();
+        let digests = digests.map(|(partition, digest)| proto::Digest {
+            group: group_of(partition).0,
+            index: digest.index,
+            value: digest.value,
+        });
+        let control = groups.control().map(|_| CONTROL.0);
+        let partitions = partitions
+            .iter()
+            .map(|(partition, _)| group_of(*partition).0);
+        let supported_versions = self.formats.supported_versions();
+        proto::PingReply {
+            counter: incarnation.counter,
+            nonce: incarnation.nonce,
+            wall_ms: wall_ms(),
+            led: self.members.led_here(),
+            hosted: control.into_iter().chain(partitions).collect(),
+            is_draining: self.health.is_draining(),
+            load: Some(self.loads.own_load().into()),
+            newest: supported_versions.newest.0,
+            confirmed: supported_versions.confirmed,
+            release: supported_versions.release,
+            digests: digests.collect(),
+            build: self.node.config.build.clone(),
+            zone: self.node.config.zone.clone().unwrap_or_default(),
+        }
+    }
+}
+
+fn read_digest(told: &proto::Digest) -> (GroupId, (u64, u64)) {
+    (GroupId(told.group), (told.index, told.value))
+}

@@ -1,0 +1,363 @@
+//! The periodic tasks of a partition's leader: it configures the state, keeps the Raft members in step with the placement, transfers
+//! leadership to the preferred node, and ends the streams of ended incarnations.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_partitions::Partitions;
+use magpie_partitions::replica_task::{Partition, propose, uncancelled};
+use magpie_partitions::stream::{Done, Stopping};
+use magpie_state::control::MemberState;
+use magpie_state::partition::{PartitionCommand, PartitionState, PushStep};
+use magpie_state::{NodeId, NodeIncarnation, PartitionId, Record, Version};
+use magpie_task::OpaqueArc;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::consistency_check::{self, ConsistencyChecker};
+use crate::group::ControlGroup;
+use crate::members::Members;
+use crate::this_node::ThisNode;
+
+const LOG: &str = "magpie_cluster::control::partition_leader";
+
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// The timeout of a membership change or a proposal. The next round checks its outcome.
+const CHANGE_WITHIN: Duration = Duration::from_secs(5);
+/// The timeout of a leadership transfer.
+const TRANSFER_WITHIN: Duration = Duration::from_secs(2);
+/// Streams are checked at this interval, and whenever a member's incarnation or state changes.
+const END_EVERY: Duration = Duration::from_secs(10);
+/// Ending a stream pauses after this time, so that the round's other tasks run, such as publishing its events.
+const END_FOR: Duration = Duration::from_millis(500);
+/// The most incarnations remembered as refused by all partitions. A forgotten one is just refused again.
+const REFUSED_MAX: usize = 256;
+
+/// The state that a leader carries between rounds.
+#[derive(Default)]
+struct Term {
+    /// Since when the preferred leader has been able to take over.
+    preferable: Option<Instant>,
+    /// The hash of the members' incarnations at the last check of the streams, and the time of that check.
+    ended: Option<(u64, Instant)>,
+    compared: Option<consistency_check::Last>,
+}
+
+/// Acts in each partition that this node leads.
+#[derive(Clone)]
+pub(crate) struct PartitionLeader {
+    pub(crate) node: OpaqueArc<ThisNode>,
+    pub(crate) control: ControlGroup,
+    pub(crate) members: Members,
+    pub(crate) checker: ConsistencyChecker,
+    pub(crate) partitions: Partitions,
+    /// Incarnations that every partition is known to refuse.
+    pub(crate) refused: Arc<Mutex<BTreeSet<NodeIncarnation>>>,
+}
+
+impl PartitionLeader {
+    /// Runs the leader's periodic tasks during one term.
+    pub(crate) async fn lead_partition(self, partition: PartitionId, group: Partition) {
+        let mut term = Term::default();
+        loop {
+            self.checker.check_replica(partition, &group);
+            if self.node.has_control() {
+                self.lead_round(partition, &group, &mut term).await;
+            }
+            magpie_task::tick(LOOK_EVERY).await;
+        }
+    }
+
+    async fn lead_round(&self, partition: PartitionId, group: &Partition, term: &mut Term) {
+        // This comes first, so that a new partition has the cluster's data format by the time it serves clients.
+        self.raise_partition(group).await;
+        self.configure(partition, group).await;
+        self.limit(group).await;
+        self.publish_events(group).await;
+        self.remove_push_cursor(group).await;
+        self.end_streams(group, term).await;
+        self.checker.compare(group, &mut term.compared).await;
+        let placed = self
+            .control
+            .state(|state| state.placement().get(&partition).cloned());
+        let Some(placed) = placed.filter(|placed| !placed.is_empty()) else {
+            return;
+        };
+        if !self.match_placement(partition, group, &placed).await {
+            return;
+        }
+        self.hand_to_preferred(partition, group, &placed, term)
+            .await;
+    }
+
+    /// Records the partition's number and the partition count in its state, once.
+    async fn configure(&self, partition: PartitionId, group: &Partition) {
+        let is_configured = group.with_state(|state| state.configured().is_some());
+        let partitions = self.control.state(|state| state.settings().partitions);
+        if is_configured || partitions == 0 {
+            return;
+        }
+        let command = PartitionCommand::Configure {
+            partition,
+            partitions,
+        };
+        // Each round retries until it is applied; duplicates have no effect.
+        let _ = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.encode())).await;
+    }
+
+    /// Proposes this node's configured limits if the state has different ones.
+    async fn limit(&self, group: &Partition) {
+        let Some((_, partitions)) = group.with_state(PartitionState::configured) else {
+            return;
+        };
+        let mut limits = self.node.config.limits(partitions);
+        if !self.control.allows(Version::SECOND) {
+            limits.keys_max = u64::MAX;
+        }
+        if group.with_state(PartitionState::limits) != limits {
+            let command = PartitionCommand::SetLimits(limits).encode();
+            // The next round retries on failure.
+            let _ = tokio::time::timeout(CHANGE_WITHIN, group.propose(command)).await;
+        }
+    }
+
+    /// Switches session events on or off as this node is configured, and publishes the pending ones in one batch per round.
+    async fn publish_events(&self, group: &Partition) {
+        let is_on = self.node.config.events && self.control.allows(Version::SECOND);
+        let (is_so, has_untold) =
+            group.with_state(|state| (state.emits_events() == is_on, state.has_pending_events()));
+        let command = match (is_so, has_untold) {
+            (false, _) => PartitionCommand::SetEvents { is_on },
+            (true, true) => PartitionCommand::EmitEvents,
+            (true, false) => return,
+        };
+        // The next round retries on failure.
+        let _ = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.encode())).await;
+    }
+
+    /// Removes the cursor of push events once no filter is listed. Otherwise a later filter would cause events for all messages since.
+    async fn remove_push_cursor(&self, group: &Partition) {
+        if self.node.config.all_push_filters().is_empty()
+            && let Some(cursor) = group.with_state(|state| state.push_cursor().cloned())
+        {
+            let command = PartitionCommand::Push(Box::new(PushStep {
+                from: Some(cursor),
+                to: None,
+                events: Vec::new(),
+            }));
+            // The next round retries on failure.
+            let _ = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.encode())).await;
+        }
+    }
+
+    /// Makes one change towards the members that the placement names. Returns true if the group already matches.
+    async fn match_placement(
+        &self,
+        partition: PartitionId,
+        group: &Partition,
+        placed: &[NodeId],
+    ) -> bool {
+        let wanted: BTreeSet<NodeId> = placed.iter().copied().collect();
+        let now = group.members();
+        if now.voters == wanted && now.learners.is_empty() && !now.is_joint {
+            return true;
+        }
+        let is_missing = wanted
+            .iter()
+            .any(|node| now.all().all(|member| member != *node));
+        let metrics = group.metrics();
+        let is_behind = wanted.iter().any(|node| {
+            !now.voters.contains(node) && *node != self.node.id() && !metrics.has_caught_up(*node)
+        });
+        let mut voters = wanted.clone();
+        let mut learners = BTreeSet::new();
+        if is_missing || is_behind {
+            if !is_missing {
+                return false;
+            }
+            voters = now.voters.clone();
+            learners = wanted.difference(&now.voters).copied().collect();
+        } else if let Some(donors) = self.history_donors(partition, group, &wanted).await {
+            voters.extend(donors);
+            if voters == now.voters && !now.is_joint {
+                return false;
+            }
+        } else if !wanted.contains(&self.node.id()) {
+            // The leader itself must leave. It adds the new voters first and then transfers leadership; the next leader removes it.
+            if wanted.is_subset(&now.voters) {
+                let heir = wanted
+                    .iter()
+                    .copied()
+                    .find(|node| self.members.can_take(&metrics, *node));
+                if let Some(heir) = heir {
+                    tracing::debug!(target: LOG, %partition, %heir, "handing leadership over");
+                    // The next round or the next leader finds the outcome.
+                    let _ = group.transfer_leader(heir, TRANSFER_WITHIN).await;
+                }
+                return false;
+            }
+            voters.insert(self.node.id());
+        }
+        tracing::info!(target: LOG, %partition, ?voters, ?learners, "changing the members of a partition");
+        let change = group.change_members(&voters, &learners);
+        match tokio::time::timeout(CHANGE_WITHIN, change).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => {
+                tracing::info!(target: LOG, %partition, %error, "membership change failed")
+            }
+            Err(_) => tracing::info!(target: LOG, %partition, "membership change timed out"),
+        }
+        false
+    }
+
+    /// The voters that must leave, while a wanted replica still lacks history. They stay until it is copied; otherwise a few moves in a
+    /// row would drop every copy. An unreachable one stays unless the leader is known to have all history, since it may have the only copy.
+    async fn history_donors(
+        &self,
+        partition: PartitionId,
+        group: &Partition,
+        wanted: &BTreeSet<NodeId>,
+    ) -> Option<Vec<NodeId>> {
+        let archive = self.node.groups.archive(partition);
+        let mut donors = if archive.is_none_or(|archive| archive.has_holes()) {
+            self.control
+                .state(|state| state.members().keys().copied().collect())
+        } else {
+            [self.members.reachable_others(), vec![self.node.id()]].concat()
+        };
+        let voters = group.members().voters;
+        donors.retain(|node| voters.contains(node) && !wanted.contains(node));
+        if donors.is_empty() || group.with_state(|state| !state.has_series()) {
+            return None;
+        }
+        let request = magpie_partitions::proto::HistoryStatusRequest {
+            partition: partition.0.into(),
+        };
+        for node in wanted {
+            let status = self
+                .partitions
+                .asking()
+                .node(*node, request, TRANSFER_WITHIN)
+                .await;
+            if status.is_none_or(|status| status.usage.iter().any(|rule| rule.holes > 0)) {
+                return Some(donors);
+            }
+        }
+        None
+    }
+
+    /// Transfers leadership to the preferred node once that has been able to lead for three election timeouts.
+    async fn hand_to_preferred(
+        &self,
+        partition: PartitionId,
+        group: &Partition,
+        placed: &[NodeId],
+        term: &mut Term,
+    ) {
+        let preferred = placed[0];
+        let is_up = self.control.state(|state| {
+            let member = state.members().get(&preferred);
+            member.is_some_and(|member| member.state == MemberState::Up)
+        });
+        if preferred == self.node.id()
+            || !is_up
+            || !self.members.can_take(&group.metrics(), preferred)
+        {
+            term.preferable = None;
+            return;
+        }
+        let since = *term.preferable.get_or_insert_with(Instant::now);
+        if since.elapsed() < self.node.config.election_timeout * 3 {
+            return;
+        }
+        term.preferable = None;
+        let group = group.clone();
+        uncancelled(async move {
+            let outcome = group.transfer_leader(preferred, TRANSFER_WITHIN).await;
+            tracing::info!(target: LOG, %partition, to = %preferred, ?outcome, "leadership transfer to the preferred node");
+            outcome.ok()
+        })
+        .await;
+    }
+
+    /// Ends the streams of ended incarnations, which releases everything that they hold. One with many connections takes many commands.
+    async fn end_streams(&self, group: &Partition, term: &mut Term) {
+        let incarnations = self.control.incarnations_hash();
+        let is_done = term
+            .ended
+            .is_some_and(|(then, at)| then == incarnations && at.elapsed() < END_EVERY);
+        if is_done {
+            return;
+        }
+        let holders = group.with_state(PartitionState::holders);
+        let over: Vec<NodeIncarnation> = self.control.state(|state| {
+            let holders = holders.into_iter();
+            holders.filter(|stream| state.has_ended(*stream)).collect()
+        });
+        for stream in over {
+            self.refuse_everywhere(stream).await;
+            tracing::debug!(target: LOG, group = %group.group(), node = %stream.node, life = %stream.incarnation, "ending a stream");
+            let (command, began) = (PartitionCommand::EndStream { stream }, Instant::now());
+            let step = async || {
+                let proposal = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.encode()));
+                proposal.await.is_ok_and(|outcome| outcome.is_ok())
+            };
+            let paced_step = async || {
+                let is_applied = step().await;
+                // Publishing the wills is most of the work.
+                let sent = group.until(|state| state.outbox_targets().is_empty());
+                let _ = tokio::time::timeout(LOOK_EVERY / 2, sent).await;
+                is_applied
+            };
+            loop {
+                let is_applied = match group.with_state(|state| state.ends_at_once(stream)) {
+                    true => step().await,
+                    false => self.partitions.bulk.run(paced_step()).await,
+                };
+                if !is_applied {
+                    return;
+                }
+                if !group.with_state(|state| state.holds_connections(stream)) {
+                    break;
+                }
+                if began.elapsed() > END_FOR {
+                    return;
+                }
+            }
+        }
+        term.ended = Some((incarnations, Instant::now()));
+    }
+
+    /// Makes every partition refuse batches from an incarnation before its sessions are released. Otherwise a late batch could commit after
+    /// the writes of their new holders. A partition that does not respond in time has no leader that could accept one.
+    async fn refuse_everywhere(&self, stream: NodeIncarnation) {
+        if !self.partitions.is_formed() || self.refused.lock().contains(&stream) {
+            return;
+        }
+        let record = [Record::FenceStream { stream }];
+        let refusals = self
+            .partitions
+            .all()
+            .map(|it| self.partitions.stream(it).commit(&record));
+        let refused =
+            tokio::time::timeout(CHANGE_WITHIN, futures::future::join_all(refusals)).await;
+        let is_taken = |done: Result<Done, Stopping>| matches!(done, Ok(Done::Taken { .. }));
+        if refused.is_ok_and(|done| done.into_iter().all(is_taken)) {
+            let mut refused = self.refused.lock();
+            if refused.len() == REFUSED_MAX {
+                refused.pop_first();
+            }
+            refused.insert(stream);
+        }
+    }
+
+    /// Propagates the cluster's data format to the partition's state.
+    async fn raise_partition(&self, group: &Partition) {
+        let to = self.control.format().get();
+        if group.with_state(PartitionState::version) < to {
+            // The next round retries on failure.
+            let _ = propose(group, &PartitionCommand::RaiseVersion { to }).await;
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Removes members, unless that could lose data which only they have.
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use magpie_partitions::interface::group_ids::group_of;
+use magpie_partitions::{Error, Partitions};
+use magpie_state::control::ControlCommand;
+use magpie_state::{NodeId, PartitionId};
+use magpie_task::OpaqueArc;
+
+use crate::group::ControlGroup;
+use crate::members::Members;
+use crate::this_node::ThisNode;
+
+/// The timeout of a leader's report on its history.
+const HISTORY_STATUS_WITHIN: Duration = Duration::from_secs(2);
+
+/// Removes members from the cluster. Cheap to clone.
+#[derive(Clone)]
+pub struct Removal {
+    pub(crate) node: OpaqueArc<ThisNode>,
+    pub(crate) control: ControlGroup,
+    pub(crate) members: Members,
+    pub(crate) partitions: Partitions,
+}
+
+impl Removal {
+    /// Permanently removes a member that is down. With `force`, history that only this member has is given up.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with the reason.
+    pub fn remove_member(&self, node: NodeId, force: bool) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            if self.control.state(|state| state.is_former(node)) {
+                return Ok(());
+            }
+            let name = self
+                .control
+                .state(|state| Some(state.members().get(&node)?.name.clone()));
+            let name = name.ok_or_else(|| Error::Refused(format!("{node} is not a member")))?;
+            if let Some(partition) = self.leaderless_partition_on(node) {
+                return Err(Error::Refused(format!(
+                    "partition {partition} has no leader now and may need the copy on {name}: start {name} again, or the other nodes of that partition"
+                )));
+            }
+            if !force && let Some(partition) = self.unreplicated_history_on(node).await {
+                return Err(Error::Refused(format!(
+                    "{name} may have the only copy of some history or sink backlog of partition {partition}: start {name} again until the other replicas have copied it, or \
+                 give it up with --force (API: force=true)"
+                )));
+            }
+            self.control.execute(ControlCommand::Remove { node }).await
+        })
+    }
+
+    /// A leaderless partition that has a replica on `node`. Its quorum may need that replica, so removing the node could lose the data for
+    /// good.
+    pub(crate) fn leaderless_partition_on(&self, node: NodeId) -> Option<PartitionId> {
+        let mut partitions = self.partitions_on(node).into_iter();
+        partitions.find(|partition| !self.node.is_confirmed(group_of(*partition)))
+    }
+
+    /// A partition that has a replica on `node`, and whose leader does not confirm that it has all history and sink backlogs. The leader fills
+    /// its holes from any replica that responds, so what it still lacks may exist only on `node`.
+    pub(crate) async fn unreplicated_history_on(&self, node: NodeId) -> Option<PartitionId> {
+        if self
+            .control
+            .state(|state| state.history().rules.is_empty() && state.sinks().sinks.is_empty())
+        {
+            return None;
+        }
+        let is_at_risk = |partition: PartitionId| async move {
+            let request = magpie_partitions::proto::HistoryStatusRequest {
+                partition: partition.0.into(),
+            };
+            let asking = self.partitions.asking();
+            let status = asking
+                .leader(partition, request, HISTORY_STATUS_WITHIN)
+                .await;
+            let is_complete = status.is_some_and(|it| it.usage.iter().all(|rule| rule.holes == 0));
+            (!is_complete).then_some(partition)
+        };
+        let partitions = self.partitions_on(node).into_iter();
+        let at_risk = futures::future::join_all(partitions.map(is_at_risk)).await;
+        at_risk.into_iter().flatten().next()
+    }
+
+    /// The partitions that are placed on `node`, or still count it as a member.
+    fn partitions_on(&self, node: NodeId) -> Vec<PartitionId> {
+        let is_voter = |partition| {
+            let report = self.members.peers.report_of(group_of(partition));
+            report.is_some_and(|report| report.members.all().any(|member| member == node))
+        };
+        self.control.state(|state| {
+            let placement = state.placement().iter();
+            let found = placement
+                .filter(|(partition, placed)| placed.contains(&node) || is_voter(**partition));
+            found.map(|(partition, _)| *partition).collect()
+        })
+    }
+}

@@ -1,0 +1,141 @@
+//! Assembles the status report for operators from all parts of the control plane.
+
+use std::collections::HashMap;
+
+use magpie_partitions::interface::group_ids::group_of;
+use magpie_partitions::{
+    GroupStatus, LogStatus, MemberStatus, PartitionContents, Readiness, Status,
+};
+use magpie_raft::RaftGroup;
+use magpie_state::control::MemberState;
+use magpie_state::{NodeId, PartitionId, StateMachine};
+
+use crate::members::peers::SupportedVersions;
+use crate::plane::ControlPlane;
+use crate::this_node::ThisNode;
+
+impl ControlPlane {
+    /// This node's status, without the tail positions, which the caller adds.
+    pub fn status(&self) -> Status {
+        let control = self.node.groups.control();
+        let voters = control
+            .map(|group| group.members().voters)
+            .unwrap_or_default();
+        let member_versions: HashMap<NodeId, SupportedVersions> = self
+            .formats
+            .member_versions()
+            .into_iter()
+            .filter_map(|(node, supported_versions)| Some((node, supported_versions?)))
+            .collect();
+        let zones = self.members.reported_zones();
+        let (members, routes) = self.control.state(|state| {
+            let members = state.members().values().map(|member| MemberStatus {
+                cluster_secret: self.members.secrets_of(member.id).0,
+                has_second_secret: self.members.secrets_of(member.id).1,
+                version: member_versions.get(&member.id).map(|it| it.release.clone()),
+                newest_format: member_versions.get(&member.id).map(|it| it.newest.0),
+                id: member.id.to_string(),
+                name: member.name.clone(),
+                state: String::from(match member.state {
+                    MemberState::Up => "up",
+                    MemberState::Down => "down",
+                }),
+                reachable: member.id == self.node.id() || self.members.hears(member.id),
+                relay: self
+                    .relays
+                    .of(member.id)
+                    .and_then(|relay| Some(state.members().get(&relay)?.name.clone())),
+                draining: match member.id == self.node.id() {
+                    true => self.health.is_draining(),
+                    false => self
+                        .members
+                        .peers
+                        .is_draining(member.id, self.node.config.quorum_lost_after),
+                },
+                incarnation: member.incarnation.to_string(),
+                cluster_addr: member.cluster_addr.clone(),
+                mqtt_addr: member.mqtt_addr.clone(),
+                http_addr: member.http_addr.clone(),
+                zone: zones.of(member.id).map(str::to_owned),
+                voter: voters.contains(&member.id),
+                this: member.id == self.node.id(),
+            });
+            (members.collect(), state.routes().len())
+        });
+        let mut partitions = self.node.groups.partitions();
+        partitions.sort_by_key(|(partition, _)| *partition);
+        let partitions = partitions.iter().map(|(partition, group)| GroupStatus {
+            holds: Some(group.with_state(PartitionContents::of)),
+            compared: self.checker.compared.of(*partition),
+            ..group_status(&self.node, partition.to_string(), group)
+        });
+        let control = control.map(|group| group_status(&self.node, String::from("control"), group));
+        Status {
+            cluster_id: self.node.file.cluster().map(|cluster| cluster.to_string()),
+            node_id: self.node.id().to_string(),
+            node_name: self.node.config.node_name.clone(),
+            not_ready: match &*self.health.readiness.borrow() {
+                Readiness::Ready => String::new(),
+                Readiness::NotReady(why) => why.clone(),
+            },
+            members,
+            groups: control.into_iter().chain(partitions).collect(),
+            routes,
+            foreign_seeds: self.seed_check.foreign_seeds(),
+            secret_refusals: self.members.secret_refusals(),
+            under_replicated: self.under_replicated(),
+            zones: self.members.zone_status(&zones),
+            log: LogStatus::of(&self.disk.log),
+        }
+    }
+
+    /// The partitions with fewer voting replicas than the replication factor and the members allow, by their leaders' last reports. A
+    /// replica on a member that is down counts; one on a removed member, or one that is still being copied, does not. Nor does this node's
+    /// while it lacks history, which it copies only after it has become a voter.
+    fn under_replicated(&self) -> Vec<u16> {
+        let groups = &self.node.groups;
+        let mut incomplete: Vec<_> = groups.partitions().into_iter().map(|it| it.0).collect();
+        incomplete.retain(|it| groups.archive(*it).is_some_and(|it| it.has_holes()));
+        self.control.state(|state| {
+            let (members, settings) = (state.members(), state.settings());
+            let wanted = members.len().min(settings.replication_factor.into());
+            let is_short = |partition: &PartitionId| {
+                let report = self.members.peers.report_of(group_of(*partition));
+                incomplete.contains(partition)
+                    || report.is_some_and(|report| {
+                        let voters = report.members.voters.iter();
+                        voters.filter(|node| members.contains_key(node)).count() < wanted
+                    })
+            };
+            let partitions = state.placement().keys().copied();
+            partitions.filter(is_short).map(|it| it.0).collect()
+        })
+    }
+}
+
+fn group_status<M: StateMachine>(
+    here: &ThisNode,
+    name: String,
+    group: &RaftGroup<M>,
+) -> GroupStatus {
+    let metrics = group.metrics();
+    GroupStatus {
+        group: name,
+        term: metrics.term,
+        leader: metrics.leader.map(|leader| leader.to_string()),
+        has_quorum: here.is_confirmed(group.group()),
+        leading: group.is_leader(),
+        voters: group
+            .members()
+            .voters
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        last_log: metrics.last_log,
+        committed: metrics.committed,
+        applied: metrics.applied,
+        tail: None,
+        holds: None,
+        compared: None,
+    }
+}

@@ -1,0 +1,484 @@
+//! Announces the routes of the direct class: the filters for which this node has online subscribers.
+//!
+//! Routes are committed to the control group, where each node's [`forwarder`](super::forwarder) reads them; they name no clients. Only a
+//! filter's first and last subscriber on this node cause a change, except that share groups also announce their member count. Changes are
+//! batched into one control command. Removing a non-shared route is delayed (it *lingers*), because mobile clients often reconnect.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_codec::TopicFilter;
+use magpie_control::ControlGroup;
+use magpie_partitions::proto;
+use magpie_rpc::{Channels, Purpose};
+use magpie_state::control::{
+    ControlAnswer, ControlCommand, ControlState, MemberState, RouteChange,
+};
+use magpie_state::{NodeId, NodeIncarnation};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+const LOG: &str = "magpie_cluster::direct::routes";
+
+/// Maximum number of changes in one command.
+const CHANGES_MAX: usize = 1000;
+/// Approximate limit on the filter bytes in one command: a filter may have 64 KiB, and a command 16 MiB.
+const CHANGES_BYTES: usize = 1 << 20;
+/// Timeout for other nodes to apply a route. The direct class guarantees no more than this wait.
+const VISIBLE_WITHIN: Duration = Duration::from_millis(200);
+/// The pause between pages of a previous incarnation's routes.
+const LEFTOVERS_EVERY: Duration = Duration::from_millis(50);
+/// Delay before a command is retried.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// This node's subscribed filters, and the routes announced for them. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Routes {
+    inner: Arc<RouteAnnouncer>,
+}
+
+struct RouteAnnouncer {
+    local: NodeIncarnation,
+    control: ControlGroup,
+    channels: Channels,
+    linger: Duration,
+    table: Mutex<Table>,
+    more: Notify,
+    /// The latest announcement: its index in the control log, and the ticket that it completes.
+    announced: watch::Sender<(u64, u64)>,
+    /// Tickets up to this one are applied on every live node, or have timed out.
+    visible: watch::Sender<u64>,
+}
+
+#[derive(Default)]
+struct Table {
+    /// The current and the announced subscriber count of each filter. A hash table of a million would block for a long time whenever it grows.
+    filters: BTreeMap<TopicFilter, Route>,
+    /// Filters whose count has to be announced.
+    dirty: BTreeSet<TopicFilter>,
+    /// Filters that lost their last subscriber, oldest first, with the time at which to announce that.
+    lingering: VecDeque<(Instant, TopicFilter)>,
+    /// The last ticket issued.
+    ticket: u64,
+    /// Whether a refusal was logged.
+    has_refusals: bool,
+}
+
+#[derive(Default)]
+struct Route {
+    subscribers: u32,
+    announced: u32,
+    /// The ticket of the last change.
+    ticket: u64,
+    is_lingering: bool,
+    /// The cluster's route table was full. The route is retried when the subscriber count changes.
+    is_refused: bool,
+}
+
+impl Routes {
+    pub(crate) fn start(
+        local: NodeIncarnation,
+        control: ControlGroup,
+        channels: Channels,
+        linger: Duration,
+        stop: CancellationToken,
+    ) -> Self {
+        let inner = RouteAnnouncer {
+            local,
+            control,
+            channels,
+            linger,
+            table: Mutex::default(),
+            more: Notify::new(),
+            announced: watch::Sender::default(),
+            visible: watch::Sender::new(0),
+        };
+        let routes = Self {
+            inner: Arc::new(inner),
+        };
+        let task = routes.clone();
+        magpie_task::spawn(async move {
+            tokio::select! {
+                () = stop.cancelled() => {}
+                _ = async { tokio::join!(task.run(), task.withdraw_leftovers()) } => {}
+                () = task.track_visibility() => {}
+            }
+        });
+        routes
+    }
+
+    /// Adds a subscriber, and returns a ticket for [`visible`](Self::visible).
+    pub(crate) fn add(&self, filter: &TopicFilter) -> u64 {
+        let mut guard = self.inner.table.lock();
+        let table = &mut *guard;
+        let route = table.filters.entry(filter.clone()).or_default();
+        route.subscribers += 1;
+        let must_announce = route.has_changed(filter);
+        if !must_announce {
+            // The first subscriber's change may still be in flight.
+            return route.ticket;
+        }
+        let ticket = table.ticket + 1;
+        table.ticket = ticket;
+        route.ticket = ticket;
+        table.dirty.insert(filter.clone());
+        drop(guard);
+        self.inner.more.notify_one();
+        ticket
+    }
+
+    /// Removes a subscriber.
+    pub(crate) fn remove(&self, filter: &TopicFilter) {
+        self.inner.table.lock().remove(filter, self.inner.linger);
+        self.inner.more.notify_one();
+    }
+
+    /// Whether the route of `filter` was refused because the cluster's route table is full.
+    pub(crate) fn is_refused(&self, filter: &TopicFilter) -> bool {
+        let table = self.inner.table.lock();
+        let route = table.filters.get(filter);
+        route.is_some_and(|route| route.is_refused)
+    }
+
+    /// Resolves when a ticket's route is applied on every live node, or after a timeout.
+    pub(crate) async fn visible(&self, ticket: u64) {
+        let mut visible = self.inner.visible.subscribe();
+        let reached = visible.wait_for(|upto| *upto >= ticket);
+        // After a timeout, the route is still announced.
+        let _ = tokio::time::timeout(2 * VISIBLE_WITHIN, reached).await;
+    }
+
+    async fn run(&self) {
+        loop {
+            let due = self.take_due();
+            let (changes, ticket) = self.take_changes();
+            if changes.is_empty() {
+                // Complete the tickets of subscribers that left before they were announced.
+                self.note_announced(0, ticket);
+                tokio::select! {
+                    () = self.inner.more.notified() => {}
+                    () = sleep_until(due) => {}
+                }
+                continue;
+            }
+            match self.announce(&changes).await {
+                Some((index, refused)) => {
+                    self.mark_refused(&changes, &refused);
+                    self.forget_unused(changes);
+                    self.note_announced(index, ticket);
+                }
+                None => {
+                    self.mark_dirty(changes);
+                    tokio::time::sleep(RETRY_AFTER).await;
+                }
+            }
+        }
+    }
+
+    /// Withdraws the routes of this node's previous incarnation, unless this one needs them too.
+    async fn withdraw_leftovers(&self) {
+        let (control, local) = (&self.inner.control, self.inner.local);
+        let is_announced = |state: &ControlState| {
+            let member = state.members().get(&local.node);
+            member.is_some_and(|it| it.incarnation == local.incarnation)
+        };
+        let mut applied = control.applied();
+        while !control.state(is_announced) && applied.changed().await.is_ok() {}
+        // A snapshot renumbers the filters, so the scan is repeated until it finds nothing.
+        let mut has_found = true;
+        while std::mem::take(&mut has_found) {
+            let mut from = Some(0);
+            while from.is_some() {
+                let filters = control.next_routes(local.node, &mut from).await;
+                has_found |= self.inner.table.lock().adopt(filters);
+                self.inner.more.notify_one();
+                tokio::time::sleep(LEFTOVERS_EVERY).await;
+            }
+        }
+    }
+
+    fn note_announced(&self, index: u64, ticket: u64) {
+        self.inner.announced.send_if_modified(|announced| {
+            let newest = (index.max(announced.0), ticket.max(announced.1));
+            std::mem::replace(announced, newest) != newest
+        });
+    }
+
+    /// Marks announcements as visible once the other nodes have applied them. Runs concurrently with further announcements.
+    async fn track_visibility(&self) {
+        let mut announced = self.inner.announced.subscribe();
+        // The sender is in `self`.
+        while announced.changed().await.is_ok() {
+            let (index, ticket) = *announced.borrow_and_update();
+            let _ = tokio::time::timeout(VISIBLE_WITHIN, self.applied_everywhere(index)).await;
+            self.inner.visible.send_replace(ticket);
+        }
+    }
+
+    /// Marks the filters whose linger time has elapsed as dirty, and returns when the next one is due. They fill at most half of a command, so
+    /// that a mass of them does not delay new subscriptions.
+    fn take_due(&self) -> Option<Instant> {
+        let mut table = self.inner.table.lock();
+        let now = Instant::now();
+        while let Some((due, filter)) = table.lingering.front() {
+            if *due > now || table.dirty.len() >= CHANGES_MAX / 2 {
+                return Some(*due);
+            }
+            let filter = filter.clone();
+            table.lingering.pop_front();
+            if let Some(route) = table.filters.get_mut(&filter) {
+                route.is_lingering = false;
+                if route.subscribers == 0 {
+                    table.dirty.insert(filter);
+                }
+            }
+        }
+        None
+    }
+
+    /// Takes the next batch of changes to announce, with the ticket that it completes.
+    fn take_changes(&self) -> (Vec<RouteChange>, u64) {
+        let mut guard = self.inner.table.lock();
+        let table = &mut *guard;
+        let mut bytes = 0;
+        let few = table.dirty.iter().take(CHANGES_MAX).take_while(|filter| {
+            let has_room = bytes < CHANGES_BYTES;
+            bytes += filter.as_str().len();
+            has_room
+        });
+        let taken: Vec<TopicFilter> = few.cloned().collect();
+        let mut changes = Vec::with_capacity(taken.len());
+        for filter in taken {
+            table.dirty.remove(&filter);
+            if let Some(route) = table.filters.get_mut(&filter) {
+                // Count it as announced now, so that a change during the proposal is detected.
+                route.announced = route.count_to_announce(&filter);
+                route.is_refused = false;
+                changes.push(RouteChange {
+                    members: route.announced,
+                    filter,
+                });
+            }
+        }
+        // If changes remain, the last ticket has to wait for a later command.
+        let ticket = if table.dirty.is_empty() {
+            table.ticket
+        } else {
+            0
+        };
+        (changes, ticket)
+    }
+
+    /// Proposes the changes. Returns the index in the control log and the ordinals of the refused changes, or `None` on failure.
+    async fn announce(&self, changes: &[RouteChange]) -> Option<(u64, Vec<u32>)> {
+        let NodeIncarnation { node, incarnation } = self.inner.local;
+        let command = ControlCommand::Routes {
+            node,
+            incarnation,
+            changes: changes.to_vec(),
+        };
+        match self.inner.control.propose(command).await {
+            Ok((index, ControlAnswer::Done)) => Some((index, Vec::new())),
+            Ok((index, ControlAnswer::RoutesRefused { ordinals })) => Some((index, ordinals)),
+            Ok((_, answer)) => {
+                tracing::warn!(target: LOG, ?answer, "the control group refused this node's routes");
+                None
+            }
+            Err(error) => {
+                tracing::debug!(target: LOG, %error, "route announcement failed, retrying");
+                None
+            }
+        }
+    }
+
+    /// Marks the routes that the control group refused.
+    fn mark_refused(&self, changes: &[RouteChange], ordinals: &[u32]) {
+        let mut table = self.inner.table.lock();
+        for change in ordinals.iter().filter_map(|at| changes.get(*at as usize)) {
+            metrics::counter!("magpie_routes_refused_total").increment(1);
+            table.refuse(&change.filter);
+        }
+    }
+
+    /// Forgets the filters that have neither subscribers nor an announced route.
+    fn forget_unused(&self, changes: Vec<RouteChange>) {
+        let mut table = self.inner.table.lock();
+        for RouteChange { filter, members } in changes {
+            let route = table.filters.get(&filter);
+            if members == 0
+                && route.is_some_and(|route| route.subscribers == 0 && route.announced == 0)
+            {
+                table.filters.remove(&filter);
+            }
+        }
+    }
+
+    fn mark_dirty(&self, changes: Vec<RouteChange>) {
+        self.inner
+            .table
+            .lock()
+            .dirty
+            .extend(changes.into_iter().map(|change| change.filter));
+    }
+
+    /// Resolves when every other live member has applied an index of the control log.
+    async fn applied_everywhere(&self, index: u64) {
+        let ours = self.inner.local.node;
+        let others: Vec<NodeId> = self.inner.control.state(|state| {
+            let live = state
+                .members()
+                .values()
+                .filter(|member| member.state == MemberState::Up);
+            live.map(|member| member.id)
+                .filter(|node| *node != ours)
+                .collect()
+        });
+        let asked = others.into_iter().map(async |node| {
+            let channel = self.inner.channels.to(node, Purpose::Control);
+            let mut client = proto::links_client::LinksClient::new(channel);
+            // The caller's timeout bounds the wait for an unresponsive node.
+            let _ = client.applied(proto::AppliedRequest { index }).await;
+        });
+        futures::future::join_all(asked).await;
+        self.inner.control.wait_applied(index).await;
+    }
+}
+
+impl Table {
+    /// Schedules the withdrawal of those `filters` that are unknown here. Returns whether there were any.
+    fn adopt(&mut self, filters: Vec<TopicFilter>) -> bool {
+        let (now, before) = (Instant::now(), self.filters.len());
+        for filter in filters {
+            self.filters.entry(filter).or_insert_with_key(|filter| {
+                self.lingering.push_front((now, filter.clone()));
+                Route {
+                    is_lingering: true,
+                    ..Route::default()
+                }
+            });
+        }
+        self.filters.len() > before
+    }
+
+    fn remove(&mut self, filter: &TopicFilter, linger: Duration) {
+        let Some(route) = self.filters.get_mut(filter) else {
+            return;
+        };
+        route.subscribers = route.subscribers.saturating_sub(1);
+        if route.subscribers == 0 && !filter.is_shared() {
+            if !std::mem::replace(&mut route.is_lingering, true) {
+                let due = Instant::now() + linger;
+                self.lingering.push_back((due, filter.clone()));
+            }
+        } else if route.has_changed(filter) {
+            // No linger for share groups: nodes are chosen by member count, so a decrease must be announced promptly.
+            self.dirty.insert(filter.clone());
+        } else if route.subscribers == 0 && route.is_refused {
+            // The route was refused, so there is nothing to withdraw.
+            self.filters.remove(filter);
+        }
+    }
+
+    fn refuse(&mut self, filter: &TopicFilter) {
+        if let Some(route) = self.filters.get_mut(filter) {
+            route.announced = 0;
+            route.is_refused = true;
+        }
+        if !std::mem::replace(&mut self.has_refusals, true) {
+            // Log only once: there may be a refusal for every client.
+            tracing::warn!(
+                target: LOG,
+                // `?` escapes control characters, so a filter cannot inject terminal commands.
+                ?filter,
+                "the cluster's route table is full, subscription refused; further refusals are not logged"
+            );
+        }
+    }
+}
+
+impl Route {
+    /// The count to announce: the members of a share group, otherwise 1 if there is any subscriber.
+    fn count_to_announce(&self, filter: &TopicFilter) -> u32 {
+        if filter.is_shared() {
+            self.subscribers
+        } else {
+            self.subscribers.min(1)
+        }
+    }
+
+    fn has_changed(&self, filter: &TopicFilter) -> bool {
+        self.count_to_announce(filter) != self.announced
+    }
+}
+
+async fn sleep_until(due: Option<Instant>) {
+    match due {
+        Some(due) => tokio::time::sleep_until(due).await,
+        None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    /// `tracing` caches for all threads whether a log statement is enabled. A test without a subscriber must not decide that for the other.
+    static REFUSING: Mutex<()> = Mutex::new(());
+
+    /// A table that has told the others of one subscriber, and that they have no room for it.
+    fn refused(filter: &TopicFilter) -> Table {
+        let mut table = Table::default();
+        let route = Route {
+            subscribers: 1,
+            announced: 1,
+            ..Route::default()
+        };
+        table.filters.insert(filter.clone(), route);
+        table.refuse(filter);
+        table
+    }
+
+    #[test]
+    fn nothing_is_left_of_a_share_group_that_was_refused() {
+        let _alone = REFUSING.lock();
+        let filter = TopicFilter::from_static("$share/workers/jobs");
+        let mut table = refused(&filter);
+        table.remove(&filter, Duration::ZERO);
+        assert!(table.filters.is_empty() && table.dirty.is_empty());
+    }
+
+    #[derive(Clone, Default)]
+    struct Written(Arc<Mutex<Vec<u8>>>);
+
+    impl io::Write for Written {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.lock().write(bytes)
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_filter_in_the_log_cannot_begin_a_line_or_command_a_terminal() {
+        let _alone = REFUSING.lock();
+        let written = Written::default();
+        let writer = written.clone();
+        let log = tracing_subscriber::fmt()
+            .with_ansi(false)
+            .with_writer(move || writer.clone())
+            .finish();
+        tracing::subscriber::with_default(log, || {
+            refused(&TopicFilter::from_static("a\n\u{1b}[2Jb"));
+        });
+        let mut written = written.0.lock().clone();
+        assert_eq!(written.pop(), Some(b'\n'));
+        assert!(!written.is_empty() && !written.iter().any(u8::is_ascii_control));
+    }
+}

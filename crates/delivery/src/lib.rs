@@ -1,0 +1,42 @@
+//! How messages reach the nodes that have subscribers, and how sessions move between nodes. It knows no connection and no MQTT packet.
+//!
+//! Each module uses only those above it in this table:
+//!
+//! | module | handle | subject |
+//! |---|---|---|
+//! | `tail` | [`Tail`] | committed messages on their way out of a partition |
+//! | `direct` | [`Forwarder`] | messages that go from node to node without a log |
+//! | `subscriptions` | [`Subscriptions`] | the filters that tails and routes cover |
+//! | `queued` | [`Queued`] | the messages of offline and slow sessions, and their deletion |
+//! | `retained` | [`Retained`] | retained messages |
+//! | `share` | [`Shares`] | shared subscriptions |
+//! | `sessions` | [`Sessions`] | takeovers, wills, and records that travel between partitions |
+
+pub mod direct;
+pub mod queued;
+pub mod retained;
+pub mod sessions;
+pub mod share;
+pub mod subscriptions;
+pub mod tail;
+
+pub use direct::forwarder::Forwarder;
+pub use queued::Queued;
+pub use queued::fetch::{Fetch, Fetched};
+pub use retained::Retained;
+pub use retained::read::{RetainedItem, RetainedPage};
+pub use retained::write_behind::{RetainedCapacity, RetainedSlot, RetainedWrite};
+pub use sessions::Sessions;
+pub use sessions::first_attempt::Retry;
+pub use share::{AssignedMessage, AssignmentTail, Shares};
+pub use subscriptions::Subscriptions;
+pub use tail::{Tail, TailBatch, TailLost, Tailed};
+
+#[cfg(test)]
+#[allow(
+    dead_code,
+    clippy::unwrap_used,
+    reason = "tests, of which each crate uses a part"
+)]
+#[path = "../../partitions/tests/kit/mod.rs"]
+mod kit;

@@ -1,0 +1,139 @@
+//! Queued messages of offline and slow sessions: how they are read, and when they are deleted.
+//!
+//! [`fetch`] reads them, and [`repair`] replaces damaged ones. [`retention`] and [`sweep`] delete those that no session needs, which they
+//! learn from [`undelivered`]. [`retention_rules`] and
+//! [`session_limit`] enforce the limits on age and size; [`eviction`] deletes messages for a limit and counts the loss.
+
+mod eviction;
+pub(crate) mod fetch;
+pub(crate) mod repair;
+pub mod retention;
+mod retention_rules;
+mod session_limit;
+pub(crate) mod session_size;
+pub mod sweep;
+pub mod undelivered;
+
+use futures::future::BoxFuture;
+use magpie_control::{ControlGroup, ControlPlane, Members};
+use magpie_partitions::{Error, Partitions};
+use magpie_state::partition::PartitionState;
+use magpie_state::{LogMessage, PartitionId, Position};
+
+use crate::queued::fetch::Reader;
+use crate::{Fetch, Fetched};
+
+/// Reads queued messages, for subscribers that have to catch up from the log. Cheap to clone.
+#[derive(Clone)]
+pub struct Queued {
+    partitions: Partitions,
+    control: ControlGroup,
+    members: Members,
+}
+
+impl Queued {
+    /// Creates the handle; it starts no task.
+    pub fn new(partitions: &Partitions, plane: &ControlPlane) -> Self {
+        Self {
+            partitions: partitions.clone(),
+            control: plane.control.clone(),
+            members: plane.members.clone(),
+        }
+    }
+
+    /// Starts the tasks that trim the logs, enforce the limits and repair damage.
+    pub fn start(&self) {
+        let Self {
+            partitions,
+            control,
+            members,
+        } = self.clone();
+        let (stop, trims) = (partitions.stop.clone(), Default::default());
+        magpie_task::spawn(
+            retention::Retention {
+                partitions,
+                control,
+                members,
+                trims,
+            }
+            .run(stop),
+        );
+    }
+
+    /// Reads the queued messages of a partition that match `fetch`. Messages that were trimmed and not kept are missing.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if no replica responds within the publish deadline.
+    pub fn fetch<'a>(
+        &'a self,
+        partition: PartitionId,
+        fetch: &'a Fetch,
+    ) -> BoxFuture<'a, Result<Fetched, Error>> {
+        Box::pin(self.reader(partition).matching(fetch))
+    }
+
+    /// Like [`fetch`](Self::fetch), for a caller that has other partitions to read meanwhile.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`], without waiting, if no replica is reachable.
+    pub fn try_fetch<'a>(
+        &'a self,
+        partition: PartitionId,
+        fetch: &'a Fetch,
+    ) -> BoxFuture<'a, Result<Fetched, Error>> {
+        Box::pin(self.reader(partition).matching_once(fetch))
+    }
+
+    /// Whether the local replica has trimmed its log beyond `after`, so that messages which no session needs may be gone. False without a
+    /// local replica.
+    #[must_use]
+    pub fn has_trimmed(&self, partition: PartitionId, after: Position) -> bool {
+        let group = self.partitions.groups.partition(partition);
+        let trimmed = group.map_or(0, |group| group.with_state(PartitionState::trimmed));
+        trimmed > 0 && Position::end_of(trimmed) > after
+    }
+
+    /// Reads the messages at `positions` (ascending), skipping those that are no longer stored.
+    ///
+    /// # Errors
+    /// As [`fetch`](Self::fetch).
+    pub fn fetch_at(
+        &self,
+        partition: PartitionId,
+        positions: Vec<Position>,
+    ) -> BoxFuture<'_, Result<Vec<LogMessage>, Error>> {
+        Box::pin(async move {
+            let mut items = Vec::new();
+            let mut rest = &positions[..];
+            while !rest.is_empty() {
+                let fetched = self.fetch_some_at(partition, rest).await?;
+                items.extend(fetched.items);
+                let read = rest.partition_point(|position| *position <= fetched.upto);
+                // Advance by at least one position, so that the loop ends.
+                rest = &rest[read.max(1)..];
+            }
+            Ok(items)
+        })
+    }
+
+    /// Like [`fetch_at`](Self::fetch_at), but returns only about the first 1 MiB.
+    ///
+    /// # Errors
+    /// As [`fetch`](Self::fetch).
+    pub fn fetch_some_at<'a>(
+        &'a self,
+        partition: PartitionId,
+        positions: &'a [Position],
+    ) -> BoxFuture<'a, Result<Fetched, Error>> {
+        self.reader(partition).at(positions)
+    }
+
+    pub(crate) fn reader(&self, partition: PartitionId) -> Reader<'_> {
+        Reader {
+            context: self.partitions.reading(),
+            control: &self.control,
+            members: &self.members,
+            partition,
+        }
+    }
+}

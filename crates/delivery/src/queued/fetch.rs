@@ -1,0 +1,243 @@
+//! Reads queued messages from the local replica, or else from the partition's leader or another replica.
+//!
+//! The broker uses this when a session resumes or falls behind. The caller supplies filters and positions; this module knows no session.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use magpie_codec::TopicFilter;
+use magpie_control::{ControlGroup, Members};
+use magpie_failpoint::Size;
+use magpie_partitions::groups::Groups;
+use magpie_partitions::index::{self, PartitionIndex, Records};
+use magpie_partitions::interface::group_ids::group_of;
+use magpie_partitions::query::{
+    ReadContext, here_or_leader, no_replica, partition_id, topic_filters, unavailable,
+};
+use magpie_partitions::{Error, proto};
+use magpie_state::{LogMessage, NodeId, PartitionId, Position, Record};
+use tonic::Status;
+
+const LOG: &str = "magpie_cluster::queued::fetch";
+
+/// The most bytes of records in one response, unless a single record is larger.
+const ANSWER_BYTES_MAX: Size<usize> = Size::new(1 << 20, "queue page", 300);
+/// The most positions in one request.
+const POSITIONS_MAX: Size<usize> = Size::new(8192, "queue page", 2);
+/// How often a read checks that the node which it waits for is still reachable.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+const UNAVAILABLE: Error =
+    Error::NotProposed("queued messages cannot be read: no replica of the partition answers");
+
+/// Selects queued messages of a partition.
+#[derive(Debug, Clone)]
+pub struct Fetch {
+    /// A message must match one of these filters. Share names are ignored.
+    pub filters: Vec<TopicFilter>,
+    /// A message must be above this position.
+    pub after: Position,
+    /// The approximate page size in bytes of records, capped at 1 MiB. A page holds at least one message if any matches.
+    pub bytes_max: usize,
+}
+
+/// One page of a partition's queued messages.
+#[derive(Default)]
+pub struct Fetched {
+    /// QoS 1 and 2 messages, in log order.
+    pub items: Vec<LogMessage>,
+    /// `items` holds every selected message up to this position. Unless the page is full, this is the position of the replica that
+    /// responded, which is not below what a local replica has passed to its tail.
+    pub upto: Position,
+    /// How many selected messages a limit dropped before they were read; 0 if unknown.
+    pub lost: u64,
+    /// Whether the range is untrimmed, so that `items` also holds the messages that no session needs.
+    pub is_whole: bool,
+}
+
+/// Which messages to read: by filters, or by ascending positions.
+#[derive(Clone, Copy)]
+enum Selection<'a> {
+    Matching(&'a Fetch),
+    At(&'a [Position]),
+}
+
+impl Selection<'_> {
+    async fn read(self, index: &PartitionIndex) -> std::io::Result<index::Fetched> {
+        match self {
+            Self::Matching(fetch) => {
+                let bytes_max = fetch.bytes_max.min(ANSWER_BYTES_MAX.get());
+                index.fetch(&fetch.filters, fetch.after, bytes_max).await
+            }
+            Self::At(positions) => index.fetch_at(positions).await,
+        }
+    }
+
+    fn request(self, partition: PartitionId) -> proto::FetchRequest {
+        let partition = u32::from(partition.0);
+        match self {
+            Self::Matching(fetch) => proto::FetchRequest {
+                partition,
+                filters: fetch
+                    .filters
+                    .iter()
+                    .map(|f| f.filter().to_owned())
+                    .collect(),
+                after: fetch.after.0,
+                bytes_max: u32::try_from(fetch.bytes_max).unwrap_or(u32::MAX),
+                positions: Vec::new(),
+            },
+            Self::At(positions) => proto::FetchRequest {
+                partition,
+                positions: positions.iter().map(|position| position.0).collect(),
+                ..Default::default()
+            },
+        }
+    }
+}
+
+/// Reads the queued messages of one partition.
+#[derive(Clone, Copy)]
+pub(crate) struct Reader<'a> {
+    pub(crate) context: ReadContext<'a>,
+    pub(crate) control: &'a ControlGroup,
+    pub(crate) members: &'a Members,
+    pub(crate) partition: PartitionId,
+}
+
+impl<'a> Reader<'a> {
+    /// Reads one page of the queued messages that match, and retries until the deadline.
+    pub(crate) async fn matching(self, fetch: &Fetch) -> Result<Fetched, Error> {
+        self.retrying(Selection::Matching(fetch)).await
+    }
+
+    /// Like [`matching`](Self::matching), but asks each reachable replica only once.
+    pub(crate) async fn matching_once(self, fetch: &Fetch) -> Result<Fetched, Error> {
+        let wanted = Selection::Matching(fetch);
+        match self.here(wanted).await {
+            Some(fetched) => Ok(fetched),
+            None => self.elsewhere(wanted).await.ok_or(UNAVAILABLE),
+        }
+    }
+
+    /// Reads the messages at a prefix of these ascending positions, about 1 MiB.
+    // Boxed, or each crate that awaits a caller of this would compile the read again.
+    pub(crate) fn at(self, positions: &'a [Position]) -> BoxFuture<'a, Result<Fetched, Error>> {
+        let some = &positions[..positions.len().min(POSITIONS_MAX.get())];
+        Box::pin(self.retrying(Selection::At(some)))
+    }
+
+    async fn retrying(self, wanted: Selection<'_>) -> Result<Fetched, Error> {
+        let (here, elsewhere) = (|| self.here(wanted), || self.elsewhere(wanted));
+        here_or_leader(self.context, here, elsewhere, UNAVAILABLE).await
+    }
+
+    async fn here(self, wanted: Selection<'_>) -> Option<Fetched> {
+        let partition = self.partition;
+        let index = self.context.asking.groups.index(partition)?;
+        match wanted.read(&index).await {
+            Ok(fetched) => Some(Fetched::new(partition, &fetched)),
+            Err(error) => {
+                tracing::debug!(target: LOG, %partition, %error, "cannot read queued messages from the local replica");
+                None
+            }
+        }
+    }
+
+    /// Asks the leader, and then the other replicas. A replica serves only committed messages and reports how far it is, so it needs no leader.
+    async fn elsewhere(self, wanted: Selection<'_>) -> Option<Fetched> {
+        let (partition, asking) = (self.partition, self.context.asking);
+        let leader = asking.leaders.leader(group_of(partition));
+        let placed = self
+            .control
+            .state(|state| state.placement().get(&partition).cloned());
+        let mut nodes = placed.unwrap_or_default();
+        nodes.retain(|node| Some(*node) != leader);
+        for node in leader.into_iter().chain(nodes) {
+            let reply = tokio::select! {
+                biased;
+                () = self.until_unreachable(node) => None,
+                reply = asking.node(node, wanted.request(partition), self.context.deadline) => reply,
+            };
+            if let Some(reply) = reply {
+                return Some(Fetched::of_reply(partition, reply));
+            }
+        }
+        None
+    }
+
+    async fn until_unreachable(self, node: NodeId) {
+        while self.members.reachable_others().contains(&node) {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+}
+
+magpie_partitions::query!(FetchRequest -> FetchReply: fetch, serve);
+
+/// Serves the request of a node that has no replica.
+async fn serve(groups: &Groups, request: proto::FetchRequest) -> Result<proto::FetchReply, Status> {
+    let partition = partition_id(request.partition)?;
+    let index = groups.index(partition).ok_or_else(no_replica)?;
+    let fetched = if request.positions.is_empty() {
+        let filters = topic_filters(request.filters)?;
+        let bytes_max = (request.bytes_max as usize).min(ANSWER_BYTES_MAX.get());
+        index
+            .fetch(&filters, Position(request.after), bytes_max)
+            .await
+    } else {
+        let positions: Vec<Position> = request.positions.into_iter().map(Position).collect();
+        if positions.len() > POSITIONS_MAX.get() || !positions.is_sorted() {
+            return Err(Status::invalid_argument(
+                "positions are too many or not sorted",
+            ));
+        }
+        index.fetch_at(&positions).await
+    };
+    let fetched = fetched.map_err(unavailable)?;
+    Ok(proto::FetchReply {
+        positions: fetched.records.positions.iter().map(|p| p.0).collect(),
+        records: fetched.records.bytes,
+        upto: fetched.upto.0,
+        lost: fetched.lost,
+        is_whole: fetched.is_whole,
+    })
+}
+
+impl Fetched {
+    fn of_reply(partition: PartitionId, reply: proto::FetchReply) -> Self {
+        let records = Records {
+            positions: reply.positions.into_iter().map(Position).collect(),
+            bytes: reply.records,
+        };
+        Self {
+            items: items(partition, &records),
+            upto: Position(reply.upto),
+            lost: reply.lost,
+            is_whole: reply.is_whole,
+        }
+    }
+
+    pub fn new(partition: PartitionId, fetched: &index::Fetched) -> Self {
+        Self {
+            items: items(partition, &fetched.records),
+            upto: fetched.upto,
+            lost: fetched.lost,
+            is_whole: fetched.is_whole,
+        }
+    }
+}
+
+fn items(partition: PartitionId, records: &Records) -> Vec<LogMessage> {
+    let mut rest: Bytes = records.bytes.clone();
+    let mut items = Vec::with_capacity(records.positions.len());
+    for position in &records.positions {
+        // The writer validated the record. After an undecodable one, the start of the next is unknown.
+        let Ok(Record::Publish(publish)) = Record::decode(&mut rest) else {
+            break;
+        };
+        items.push(LogMessage::new(partition, *position, publish));
+    }
+    items
+}

@@ -1,0 +1,190 @@
+//! Replaces queued messages that a replica cannot read with copies from other replicas. Meanwhile, those serve the reads.
+//!
+//! The leader gives a message up only when every voter has answered that it has no intact copy. That counts as a loss, like an eviction.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use magpie_partitions::groups::Groups;
+use magpie_partitions::index::PartitionIndex;
+use magpie_partitions::leader_gauges::LeaderGauges;
+use magpie_partitions::proto;
+use magpie_partitions::query::{no_replica, partition_id, unavailable};
+use magpie_partitions::replica_task::Partition;
+use magpie_state::partition::PartitionCommand;
+use magpie_state::{PartitionId, Position};
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::eviction::{Eviction, Limit, by_topic};
+use super::retention::Retention;
+use super::sweep::sweep;
+use super::undelivered::UndeliveredQuery;
+
+const LOG: &str = "magpie_cluster::queued::repair";
+
+const ROUND_EVERY: Duration = Duration::from_secs(1);
+/// The most messages in one round.
+const MESSAGES_MAX: usize = 32_768;
+/// The limits of one request. A longer message is requested alone.
+const REQUEST_MESSAGES_MAX: usize = 1024;
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+const GAUGES: [&str; 2] = ["magpie_payload_file_bytes", "magpie_payload_files_damaged"];
+
+impl Retention {
+    /// Repairs one replica until it stops.
+    pub(super) async fn repair(self, partition: PartitionId, group: Partition) {
+        let gauges = LeaderGauges::new(partition, &GAUGES);
+        let repaired = metrics::counter!("magpie_messages_repaired_total");
+        repaired.increment(0);
+        loop {
+            magpie_task::tick(ROUND_EVERY).await;
+            let (file_bytes, damaged_files) = group.payload_usage();
+            gauges.set([file_bytes, damaged_files as u64]);
+            let Some(index) = self.partitions.groups.any_index(partition) else {
+                continue;
+            };
+            let (mut count, mut lost) = (0, Vec::new());
+            for mut wanted in requests(index.unreadable(MESSAGES_MAX)) {
+                let (copies, have_all_answered) = self.copies(partition, &group, &mut wanted).await;
+                lost.extend(wanted.into_iter().filter(|_| have_all_answered));
+                if copies.is_empty() {
+                    continue;
+                }
+                match index.repair(copies).await {
+                    Ok(stored) => count += stored,
+                    Err(error) => {
+                        tracing::warn!(target: LOG, %partition, %error, "cannot store the copies of damaged queued messages")
+                    }
+                }
+            }
+            if count > 0 {
+                repaired.increment(count as u64);
+                tracing::info!(target: LOG, %partition, messages = count, "damaged queued messages repaired");
+            }
+            if !lost.is_empty() && group.is_leader() {
+                // A later round, or the next leader, completes unfinished work.
+                let _ = self.give_up(partition, &group, &index, &lost).await;
+            }
+        }
+    }
+
+    /// Asks the members for copies, and leaves in `wanted` what none had. Also returns whether all voters have answered.
+    async fn copies(
+        &self,
+        partition: PartitionId,
+        group: &Partition,
+        wanted: &mut Vec<Position>,
+    ) -> (Vec<(Position, Bytes)>, bool) {
+        let (members, asking) = (group.members(), self.partitions.asking());
+        let reachable = self.members.reachable_others();
+        let (mut copies, mut have_all_answered) = (Vec::new(), true);
+        // This node is asked too, since its log may still have them.
+        for node in members.all() {
+            if wanted.is_empty() {
+                break;
+            }
+            let request = proto::QueuedCopiesRequest {
+                partition: partition.0.into(),
+                positions: wanted.iter().map(|position| position.0).collect(),
+            };
+            let reply = match node == asking.node || reachable.contains(&node) {
+                true => asking.node(node, request, ANSWER_WITHIN).await,
+                false => None,
+            };
+            let Some(reply) = reply.filter(|it| it.records.len() == wanted.len()) else {
+                have_all_answered &= !members.voters.contains(&node);
+                continue;
+            };
+            for (position, record) in std::mem::take(wanted).into_iter().zip(reply.records) {
+                match record.is_empty() {
+                    true => wanted.push(position),
+                    false => copies.push((position, record)),
+                }
+            }
+        }
+        (copies, have_all_answered)
+    }
+
+    async fn give_up(
+        &self,
+        partition: PartitionId,
+        group: &Partition,
+        index: &PartitionIndex,
+        lost: &[Position],
+    ) -> Option<()> {
+        let partitions = self.control.settings().borrow().as_ref()?.partitions;
+        // A voter lacks a message also if it has applied its deletion. And one that no session needs is no loss.
+        group.catch_up().await.ok()?;
+        let query = UndeliveredQuery {
+            asking: self.partitions.asking(),
+            partitions,
+            awaits_reports: false,
+        };
+        sweep(partition, group, index, &query, &mut None, usize::MAX).await?;
+        let lost = index.kept_at(lost).await.ok()?;
+        let positions: Vec<_> = lost.messages.iter().map(|it| it.position).collect();
+        if positions.is_empty() {
+            return Some(());
+        }
+        let evictor = Eviction {
+            partition,
+            partitions,
+            group: group.clone(),
+            config: self.partitions.config.clone(),
+            began: Instant::now(),
+        };
+        let removal = |lost| PartitionCommand::Evict { positions, lost };
+        let log = move |lost| tracing::error!(target: LOG, %partition, lost, "queued messages are lost: no replica has an intact copy");
+        evictor
+            .remove(Limit::Damage, by_topic(&lost), removal, log)
+            .await
+    }
+}
+
+/// Splits messages with their lengths into the positions of each request.
+fn requests(messages: Vec<(Position, u32)>) -> Vec<Vec<Position>> {
+    let (mut requests, mut total) = (Vec::<Vec<Position>>::new(), 0);
+    for (position, bytes) in messages {
+        total += bytes as usize;
+        match requests.last_mut() {
+            Some(last) if last.len() < REQUEST_MESSAGES_MAX && total <= REQUEST_BYTES_MAX => {
+                last.push(position)
+            }
+            _ => {
+                requests.push(vec![position]);
+                total = bytes as usize;
+            }
+        }
+    }
+    requests
+}
+
+magpie_partitions::query!(QueuedCopiesRequest -> QueuedCopiesReply: queued_copies, serve);
+
+/// Serves the request of a damaged replica. A replica that lags answers too, because it may have the only intact copy.
+async fn serve(
+    groups: &Groups,
+    request: proto::QueuedCopiesRequest,
+) -> Result<proto::QueuedCopiesReply, Status> {
+    let index = groups
+        .any_index(partition_id(request.partition)?)
+        .ok_or_else(no_replica)?;
+    let (mut records, mut bytes) = (Vec::new(), 0);
+    for position in request.positions {
+        if records.len() == REQUEST_MESSAGES_MAX || bytes > REQUEST_BYTES_MAX {
+            return Err(Status::invalid_argument("too many messages"));
+        }
+        let copy = index
+            .intact_copy(Position(position))
+            .await
+            .map_err(unavailable)?;
+        // A slice would keep its whole log entry in memory.
+        let copy = Bytes::copy_from_slice(&copy.unwrap_or_default());
+        bytes += copy.len();
+        records.push(copy);
+    }
+    Ok(proto::QueuedCopiesReply { records })
+}

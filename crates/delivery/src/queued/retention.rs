@@ -1,0 +1,342 @@
+//! Trims a partition's log, and keeps each message for as long as a session needs it. Runs on the partition leader.
+//!
+//! ```text
+//!   log:      … purged │ kept rows only │ trimmed ─────── young: everything ─────── applied
+//!                      ▲                ▲
+//!        the checkpoint has the rows    Trim: the messages that sessions still need become rows
+//! ```
+//! When the young part exceeds its size or age, the leader queries which of its oldest messages are still needed
+//! ([`crate::queued::undelivered`]), once for all replicas, and proposes a `Trim` that lists them. Each replica copies them from its own
+//! log at its next checkpoint, and purges its log only when that checkpoint is on disk. A continuous [sweep](super::sweep) queries the kept messages again
+//! and deletes those that are no longer needed.
+//!
+//! A partition that does not respond is assumed to need everything. Nothing is trimmed then, and the log grows up to `message_hold_bytes`.
+//! Above that, the oldest messages are dropped and counted as lost.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_codec::TopicName;
+use magpie_control::{ControlGroup, Members};
+use magpie_failpoint::Size;
+use magpie_partitions::Partitions;
+use magpie_partitions::index::{PartitionIndex, Waiting};
+use magpie_partitions::leader_gauges::LeaderGauges;
+use magpie_partitions::replica_task::{Partition, propose};
+use magpie_state::partition::{PartitionCommand, PartitionState};
+use magpie_state::{PartitionId, Position};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::eviction::{self, Eviction, Limit, by_topic, excess};
+use super::retention_rules::{self, Ages};
+use super::sweep::sweep;
+use crate::queued::undelivered::UndeliveredQuery;
+
+const LOG: &str = "magpie_cluster::queued::retention";
+
+/// The number of rounds per `log_retain`.
+const ROUNDS_PER_RETENTION: u32 = 8;
+/// Bounds on the interval between rounds.
+const ROUND_MIN: Duration = Duration::from_millis(100);
+const ROUND_MAX: Duration = Duration::from_secs(10);
+/// The most messages and topics in one batch.
+const MESSAGES_MAX: Size<usize> = Size::new(32_768, "trim", 10);
+const TOPICS_MAX: usize = 8192;
+/// Bytes of records that one trim keeps. Replicas copy them at their next checkpoint, and the next trim waits for the leader's checkpoint.
+const KEEP_BYTES_MAX: Size<u64> = Size::new(4 << 20, "trim", 2000);
+/// The longest wait for a checkpoint.
+const CHECKPOINT_WITHIN: Duration = Duration::from_secs(30);
+/// How long the positions of skipped records are remembered after a trim, for tails that lag.
+const SKIPPED_KEPT_FOR: Duration = Duration::from_secs(600);
+
+/// The gauges in which the leader reports the partition's messages.
+const SIZES: [&str; 4] = [
+    "magpie_messages_young",
+    "magpie_messages_kept",
+    "magpie_messages_kept_bytes",
+    "magpie_messages_index_bytes",
+];
+
+/// Deletes queued messages in the partitions that this node leads. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Retention {
+    pub(crate) partitions: Partitions,
+    pub(crate) control: ControlGroup,
+    pub(crate) members: Members,
+    pub(crate) trims: Arc<Mutex<HashMap<PartitionId, Trims>>>,
+}
+
+/// The state that a leader carries between rounds.
+struct Round {
+    /// The current sweep has checked the topics up to this one.
+    swept: Option<TopicName>,
+    ages: Ages,
+    sizes: LeaderGauges,
+}
+
+/// The history of trims. Followers record it too, so that a change of leader does not restart [`SKIPPED_KEPT_FOR`].
+#[derive(Default)]
+pub(crate) struct Trims {
+    /// Trimmed indexes, each with the time when this replica first saw it.
+    recent: VecDeque<(u64, Instant)>,
+    /// The highest index that has been trimmed for [`SKIPPED_KEPT_FOR`].
+    old: Option<u64>,
+}
+
+impl Trims {
+    fn note(&mut self, trimmed: u64, now: Instant) {
+        let newest = self.recent.back().map(|(upto, _)| *upto).or(self.old);
+        if trimmed > newest.unwrap_or(0) {
+            self.recent.push_back((trimmed, now));
+        }
+        while let Some((upto, at)) = self.recent.front()
+            && now - *at >= SKIPPED_KEPT_FOR
+        {
+            self.old = Some(*upto);
+            self.recent.pop_front();
+        }
+    }
+
+    /// The index below which skipped records may be forgotten, if the log begins at `first`.
+    fn forgettable_below(&self, first: u64) -> u64 {
+        self.old.map_or(0, |old| first.min(old + 1))
+    }
+}
+
+impl Retention {
+    /// Trims the log and enforces the limits on queued messages for each replica on this node, until `stop`.
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        let groups = &self.partitions.groups;
+        groups.lead(&stop, self.clone(), Self::lead);
+        groups.lead(&stop, self.clone(), Self::limit_session_bytes);
+        let (this, until) = (self.clone(), stop.clone());
+        magpie_task::spawn(async move {
+            let repair = |partition, group| this.clone().repair(partition, group);
+            this.partitions.groups.tend(&until, repair).await;
+        });
+        while !stop.is_cancelled() {
+            for (partition, group) in groups.partitions() {
+                let trimmed = group.with_state(PartitionState::trimmed);
+                let mut trims = self.trims.lock();
+                let trims = trims.entry(partition).or_default();
+                trims.note(trimmed, Instant::now());
+            }
+            stop.run_until_cancelled(magpie_task::tick(self.round_every()))
+                .await;
+        }
+    }
+
+    /// The interval between rounds of retention and of the per-session limit.
+    pub(super) fn round_every(&self) -> Duration {
+        let every = self.partitions.config.log_retain / ROUNDS_PER_RETENTION;
+        every.clamp(ROUND_MIN, ROUND_MAX)
+    }
+
+    /// Runs the retention rounds of one term.
+    async fn lead(self, partition: PartitionId, group: Partition) {
+        eviction::begin_to_count(partition);
+        let mut round = Round {
+            swept: None,
+            ages: Ages::default(),
+            sizes: LeaderGauges::new(partition, &SIZES),
+        };
+        magpie_task::tick_after(Instant::now(), self.round_every()).await;
+        loop {
+            // A later round, or the next leader, completes unfinished work.
+            let _ = self.run_round(partition, &group, &mut round).await;
+            let _ = self.forget_skipped(partition, &group).await;
+            tokio::time::sleep(self.round_every()).await;
+        }
+    }
+
+    /// Discards old positions of skipped records, to bound their memory. A tail that is still that far behind gets a gap.
+    async fn forget_skipped(&self, partition: PartitionId, group: &Partition) -> Option<()> {
+        let first = group.log_range().start;
+        let below = self.trims.lock().get(&partition)?.forgettable_below(first);
+        if below > group.with_state(PartitionState::readable_from) {
+            propose(group, &PartitionCommand::ForgetSkipped { below }).await?;
+        }
+        Some(())
+    }
+
+    async fn run_round(
+        &self,
+        partition: PartitionId,
+        group: &Partition,
+        round: &mut Round,
+    ) -> Option<()> {
+        let index = self.partitions.groups.index(partition)?;
+        let partitions = self.control.settings().borrow().as_ref()?.partitions;
+        let undelivered_query = UndeliveredQuery {
+            asking: self.partitions.asking(),
+            partitions,
+            awaits_reports: false,
+        };
+        let settled = group.settled(
+            self.partitions.config.log_retain_bytes,
+            self.partitions.config.log_retain,
+        );
+        let settled = settled.unwrap_or(0).min(group.applied());
+        let mut batches = 0;
+        let trimmed = trim(
+            partition,
+            group,
+            &index,
+            &undelivered_query,
+            settled,
+            &mut batches,
+        )
+        .await;
+        // A round sweeps more batches than it has trimmed. Otherwise, under a steady load, the sweep would never reach the end and start over.
+        let mut batches = 2 * (1 + batches);
+        // Delivered messages must not count towards a limit.
+        if retention_rules::exceeds_bytes(&self.partitions.config, &index, partition, partitions)
+            .await?
+        {
+            (round.swept, batches) = (None, usize::MAX);
+        }
+        let swept = sweep(
+            partition,
+            group,
+            &index,
+            &undelivered_query,
+            &mut round.swept,
+            batches,
+        )
+        .await;
+        let evictor = Eviction {
+            partition,
+            partitions,
+            group: group.clone(),
+            config: Arc::clone(&self.partitions.config),
+            began: Instant::now(),
+        };
+        // After a failed sweep, the excess may consist of delivered messages.
+        let is_swept = swept.is_some();
+        let held = enforce_hold_bytes(&evictor, &index, trimmed.is_none(), is_swept).await;
+        let enforced = retention_rules::enforce(&evictor, &index, &mut round.ages, is_swept).await;
+        let size = index.size();
+        let sizes = [size.young, size.kept, size.kept_bytes, size.memory];
+        round.sizes.set(sizes);
+        trimmed.and(swept).and(held).and(enforced)
+    }
+}
+
+/// Trims the log up to the applied index `settled`, keeping the messages that are still needed. Counts the batches of young messages.
+pub async fn trim(
+    partition: PartitionId,
+    group: &Partition,
+    index: &PartitionIndex,
+    undelivered_query: &UndeliveredQuery<'_>,
+    settled: u64,
+    batches: &mut usize,
+) -> Option<()> {
+    while group.with_state(PartitionState::trimmed) < settled {
+        let young = index.oldest_young(settled, MESSAGES_MAX.get(), TOPICS_MAX);
+        let young = young.await.ok()?;
+        let last = young.messages.last().map(|it| it.position);
+        let mut needed = undelivered_query
+            .ask(partition, &young.topics, last)
+            .await?;
+        if group.with_state(PartitionState::share_generation) > 0 {
+            needed.add_shares(&young.topics, group);
+        }
+        let is_needed = |topic, position| needed.is_needed(topic, position);
+        for (upto, keep) in in_steps(&young, is_needed) {
+            let copies = !keep.is_empty();
+            let trim = PartitionCommand::Trim { upto, keep };
+            let at = propose(group, &trim).await?;
+            if copies {
+                checkpointed(group, at).await;
+            }
+        }
+        *batches += 1;
+    }
+    Some(())
+}
+
+/// Drops the oldest messages above `message_hold_bytes`. The log counts only while it cannot be trimmed (`is_stuck`), because no session
+/// needs most of it.
+async fn enforce_hold_bytes(
+    evictor: &Eviction,
+    index: &PartitionIndex,
+    is_stuck: bool,
+    is_swept: bool,
+) -> Option<()> {
+    let limit = evictor.config.message_hold_bytes;
+    let kept_bytes = index.kept_bytes_of(None).await.ok()?;
+    let held = evictor.group.settled(limit, Duration::MAX).unwrap_or(0);
+    let (upto, topics) = if is_stuck && held > evictor.group.with_state(PartitionState::trimmed) {
+        // Trimming has failed for so long that the log itself exceeds the limit.
+        let young = index.oldest_young(held, usize::MAX, usize::MAX);
+        let young = young.await.ok()?;
+        let kept = index.kept_after(Position::START, usize::MAX, usize::MAX, u64::MAX);
+        let mut topics = by_topic(&kept.await.ok()?);
+        topics.extend(by_topic(&young));
+        (Position::end_of(held), topics)
+    } else if let Some(excess) = excess(kept_bytes, limit).filter(|_| is_swept) {
+        let oldest = index.kept_after(Position::START, usize::MAX, usize::MAX, excess);
+        let oldest = oldest.await.ok()?;
+        (oldest.messages.last()?.position, by_topic(&oldest))
+    } else {
+        return Some(());
+    };
+    let removal = move |lost| PartitionCommand::EvictUpTo { upto, lost };
+    let partition = evictor.partition;
+    let log = move |lost| tracing::warn!(target: LOG, %partition, %upto, lost, limit, "queued messages exceed cluster.message_hold_bytes, oldest dropped");
+    evictor.remove(Limit::Room, topics, removal, log).await
+}
+
+/// Splits a range into trims that each keep a bounded number of bytes. Splits only between log entries.
+fn in_steps(
+    young: &Waiting,
+    is_needed: impl Fn(u32, Position) -> bool,
+) -> Vec<(u64, Vec<Position>)> {
+    let mut steps = Vec::new();
+    let (mut keep, mut bytes) = (Vec::new(), 0);
+    for message in &young.messages {
+        if !is_needed(message.topic, message.position) {
+            continue;
+        }
+        let index = message.position.index();
+        let last: Option<&Position> = keep.last();
+        if bytes >= KEEP_BYTES_MAX.get() && last.is_some_and(|last| last.index() < index) {
+            steps.push((index - 1, std::mem::take(&mut keep)));
+            bytes = 0;
+        }
+        bytes += u64::from(message.bytes);
+        keep.push(message.position);
+    }
+    steps.push((young.upto, keep));
+    steps
+}
+
+/// Waits until this replica's checkpoint covers `index`, for at most [`CHECKPOINT_WITHIN`].
+async fn checkpointed(group: &Partition, index: u64) {
+    let deadline = Instant::now() + CHECKPOINT_WITHIN;
+    while group.checkpointed() < index && Instant::now() < deadline {
+        tokio::time::sleep(ROUND_MIN / 4).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skipped_records_are_forgotten_without_a_later_trim() {
+        let (mut trims, start) = (Trims::default(), Instant::now());
+        trims.note(40, start);
+        trims.note(70, start + SKIPPED_KEPT_FOR / 2);
+        assert_eq!(trims.forgettable_below(100), 0);
+        trims.note(70, start + SKIPPED_KEPT_FOR);
+        assert_eq!(trims.forgettable_below(100), 41);
+        assert_eq!(trims.forgettable_below(30), 30, "the log still has them");
+        trims.note(70, start + SKIPPED_KEPT_FOR * 2);
+        assert_eq!(trims.forgettable_below(100), 71);
+        assert!(trims.recent.is_empty());
+    }
+}

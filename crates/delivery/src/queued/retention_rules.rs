@@ -1,0 +1,159 @@
+//! Enforces the age and size limits on queued messages: `message_hold_age` and the `retention` rules.
+//!
+//! The partition leader runs this in each retention round. It covers only messages that have been trimmed from the log; the log's own
+//! limits bound the newer ones.
+
+use std::time::Duration;
+
+use magpie_codec::TopicFilter;
+use magpie_failpoint::wall_ms;
+use magpie_partitions::Config;
+use magpie_partitions::index::{PartitionIndex, Waiting};
+use magpie_state::partition::PartitionCommand;
+use magpie_state::{PartitionId, Position};
+use tokio::time::Instant;
+
+use super::eviction::{Eviction, Limit, by_topic, excess};
+
+const LOG: &str = "magpie_cluster::queued::retention_rules";
+
+/// The most messages and topics that one command removes.
+const MESSAGES_MAX: usize = 32_768;
+const TOPICS_MAX: usize = 1024;
+
+/// The clock for message age. Messages carry the timestamp of the node that accepted them. This clock never exceeds the newest timestamp
+/// plus the time elapsed since it was seen, so a leader whose wall clock is a day ahead does not remove messages early.
+#[derive(Debug, Default)]
+pub(super) struct Ages {
+    newest: Option<(u64, Instant)>,
+}
+
+struct Rule {
+    filter: Option<TopicFilter>,
+    age: Option<Duration>,
+    bytes: Option<u64>,
+}
+
+impl Ages {
+    fn now_ms(&mut self, newest_ms: u64, wall_ms: u64, now: Instant) -> u64 {
+        let (known_ms, since) = *self.newest.get_or_insert((newest_ms, now));
+        if newest_ms > known_ms {
+            self.newest = Some((newest_ms, now));
+        }
+        let (known_ms, since) = match newest_ms > known_ms {
+            true => (newest_ms, now),
+            false => (known_ms, since),
+        };
+        let passed = now.saturating_duration_since(since).as_millis();
+        wall_ms.min(known_ms.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX)))
+    }
+}
+
+/// Removes at most one batch of messages for each exceeded limit, and for a size limit only if the delivered ones are swept.
+/// Returns `None` if a read or a proposal fails.
+pub(super) async fn enforce(
+    evictor: &Eviction,
+    index: &PartitionIndex,
+    ages: &mut Ages,
+    is_swept: bool,
+) -> Option<()> {
+    let now_ms = ages.now_ms(index.newest_ms(), wall_ms(), Instant::now());
+    for rule in rules(&evictor.config, evictor.partition, evictor.partitions) {
+        let filter = rule.filter.as_ref();
+        if let Some(age) = rule.age {
+            let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+            let upto = index.published_by(now_ms.saturating_sub(age_ms));
+            let old = index.oldest_kept_of(filter, upto, u64::MAX, MESSAGES_MAX, TOPICS_MAX);
+            evict(evictor, &old.await.ok()?, Limit::Age).await?;
+        }
+        if let Some(limit) = rule.bytes.filter(|_| is_swept) {
+            let kept = index.kept_bytes_of(filter).await.ok()?;
+            if let Some(excess) = excess(kept, limit) {
+                let all = Position(u64::MAX);
+                let old = index.oldest_kept_of(filter, all, excess, MESSAGES_MAX, TOPICS_MAX);
+                evict(evictor, &old.await.ok()?, Limit::Bytes).await?;
+            }
+        }
+    }
+    Some(())
+}
+
+/// Whether the kept messages exceed `message_hold_bytes`, or the size limit of a rule.
+pub(super) async fn exceeds_bytes(
+    config: &Config,
+    index: &PartitionIndex,
+    partition: PartitionId,
+    partitions: u16,
+) -> Option<bool> {
+    let rules = rules(config, partition, partitions).into_iter();
+    let limits = rules.filter_map(|rule| Some((rule.filter, rule.bytes?)));
+    for (filter, limit) in limits.chain([(None, config.message_hold_bytes)]) {
+        if index.kept_bytes_of(filter.as_ref()).await.ok()? > limit {
+            return Some(true);
+        }
+    }
+    Some(false)
+}
+
+/// The rules that apply to a partition, with its share of each size limit.
+fn rules(config: &Config, partition: PartitionId, partitions: u16) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    if !config.message_hold_age.is_zero() {
+        rules.push(Rule {
+            filter: None,
+            age: Some(config.message_hold_age),
+            bytes: None,
+        });
+    }
+    for rule in &config.retention {
+        // The filters were validated at startup.
+        let Ok(filter) = TopicFilter::try_from(rule.filter.as_str()) else {
+            continue;
+        };
+        let of = filter
+            .is_exact()
+            .then(|| magpie_state::partition_of(filter.filter(), partitions));
+        if of.is_some_and(|of| of != partition) {
+            continue;
+        }
+        let share = if of.is_some() {
+            1
+        } else {
+            u64::from(partitions.max(1))
+        };
+        rules.push(Rule {
+            filter: Some(filter),
+            age: rule.age,
+            bytes: rule.bytes.map(|bytes| bytes.div_ceil(share)),
+        });
+    }
+    rules
+}
+
+async fn evict(evictor: &Eviction, old: &Waiting, limit: Limit) -> Option<()> {
+    if old.messages.is_empty() {
+        return Some(());
+    }
+    let positions = old.messages.iter().map(|it| it.position).collect();
+    let removal = |lost| PartitionCommand::Evict { positions, lost };
+    let partition = evictor.partition;
+    let log = move |lost| tracing::info!(target: LOG, %partition, limit = limit.name(), lost, "queued messages exceed a retention limit, oldest dropped");
+    evictor.remove(limit, by_topic(old), removal, log).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_is_ahead_makes_no_message_old() {
+        let (mut ages, start) = (Ages::default(), Instant::now());
+        let day = 86_400_000;
+        assert_eq!(ages.now_ms(5000, 5000 + day, start), 5000);
+        let later = start + Duration::from_secs(3);
+        assert_eq!(ages.now_ms(5000, 8000 + day, later), 8000);
+        assert_eq!(ages.now_ms(7000, 8000 + day, later), 7000);
+        // One that is behind makes them live longer.
+        assert_eq!(ages.now_ms(7000, 100, later), 100);
+    }
+}

@@ -1,0 +1,96 @@
+//! Enforces `session_bytes_max`, on the leader of the partition that holds the session.
+//!
+//! Nothing is counted on publish, so a message queued for 100,000 sessions costs one write. Instead, the leader periodically measures the
+//! offline sessions, using the partitions' topic indexes. Two cheap checks usually avoid that: no session exceeds the limit while
+//! all partitions together hold less, or while its topics together hold less.
+
+use magpie_partitions::replica_task::{Partition, propose, rounds, uncancelled};
+use magpie_state::PartitionId;
+use magpie_state::partition::{Loss, PartitionCommand};
+use tokio::time::Instant;
+
+use super::retention::Retention;
+use crate::queued::session_size::SessionSizeQuery;
+
+const LOG: &str = "magpie_cluster::queued::session_limit";
+
+/// Sessions read per acquisition of the state lock.
+const PAGE: usize = 128;
+/// After each page, the task sleeps this many times as long as the page took, which bounds its CPU use.
+const PAUSE_FACTOR: u32 = 3;
+
+impl Retention {
+    /// Enforces the limit on one partition's sessions during one term.
+    pub(super) async fn limit_session_bytes(self, partition: PartitionId, group: Partition) {
+        let mut next_round = rounds(self.round_every());
+        loop {
+            next_round().await;
+            // A later round, or the next leader, completes unfinished work.
+            let _ = self.limit_offline_sessions(partition, &group).await;
+        }
+    }
+
+    /// Measures every offline session that can have queued messages, and drops its excess.
+    async fn limit_offline_sessions(
+        &self,
+        partition: PartitionId,
+        group: &Partition,
+    ) -> Option<()> {
+        let limit = self.partitions.config.session_bytes_max;
+        let partitions = self.control.settings().borrow().as_ref()?.partitions;
+        if self
+            .bytes_held(partitions)
+            .is_some_and(|held| held <= limit)
+        {
+            return Some(());
+        }
+        let size_query = SessionSizeQuery {
+            asking: self.partitions.asking(),
+            partitions,
+        };
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let (sessions, more) = group.with_state(|state| state.offline_sessions(from, PAGE));
+            next = more;
+            let began = Instant::now();
+            let mut losses = Vec::new();
+            for (client, session) in sessions {
+                let Some(excess) = size_query.excess(&session, limit).await else {
+                    continue;
+                };
+                tracing::warn!(target: LOG, %partition, client = ?client.0, lost = excess.weight.messages, bytes = excess.weight.bytes, limit, "session exceeds cluster.session_bytes_max, oldest queued messages dropped");
+                losses.push(Loss {
+                    client,
+                    session: session.session,
+                    epoch: session.attached.map(|(epoch, _)| epoch),
+                    upto: excess.upto,
+                    messages: excess.weight.messages,
+                });
+            }
+            if !losses.is_empty() {
+                uncancelled(drop_excess(group.clone(), losses)).await?;
+            }
+            tokio::time::sleep(began.elapsed() * PAUSE_FACTOR).await;
+        }
+        Some(())
+    }
+
+    /// Bytes of messages in all partitions; `None` unless each has a current replica on this node.
+    fn bytes_held(&self, partitions: u16) -> Option<u64> {
+        let mut held = 0;
+        for partition in (0..partitions).map(PartitionId) {
+            let size = self.partitions.groups.index(partition)?.size();
+            held += size.kept_bytes + size.young_bytes;
+        }
+        Some(held)
+    }
+}
+
+async fn drop_excess(group: Partition, losses: Vec<Loss>) -> Option<()> {
+    let (sessions, messages) = (losses.len(), losses.iter().map(|loss| loss.messages));
+    let messages = messages.sum();
+    propose(&group, &PartitionCommand::DropQueued { losses }).await?;
+    metrics::counter!("magpie_sessions_cut_total").increment(sessions as u64);
+    metrics::counter!("magpie_session_messages_lost_total").increment(messages);
+    Some(())
+}

@@ -1,0 +1,188 @@
+//! Determines which messages are still needed, by querying the partitions that hold the sessions.
+//!
+//! Retention calls this before it trims the log or deletes kept messages. This module changes no state.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use magpie_codec::TopicName;
+use magpie_partitions::groups::Groups;
+use magpie_partitions::proto;
+use magpie_partitions::query::{QueryContext, partition_id, replica, unavailable};
+use magpie_raft::RaftGroup;
+use magpie_state::partition::PartitionState;
+use magpie_state::{PartitionId, Position};
+use tonic::Status;
+
+/// The most bytes of Topic Names in one query.
+const TOPIC_BYTES_MAX: usize = 1 << 20;
+/// The most topics in one query.
+const TOPICS_MAX: usize = 16_384;
+/// The timeout of one query.
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+/// In a reply: no session needs messages of the topic.
+const NOBODY: u64 = u64::MAX;
+
+/// Queries all partitions for the messages that their sessions need.
+#[derive(Clone, Copy)]
+pub struct UndeliveredQuery<'a> {
+    pub asking: QueryContext<'a>,
+    /// The cluster's partition count.
+    pub partitions: u16,
+    /// Whether the query fails while a node has yet to report how far its clients have acknowledged the messages.
+    pub awaits_reports: bool,
+}
+
+/// The messages of some topics that are still needed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Undelivered {
+    /// For each topic, in query order: the position above which its messages are needed, or `None` if none is.
+    above: Vec<Option<Position>>,
+    /// In-flight messages, which are needed regardless of subscriptions. In ascending order.
+    inflight: Vec<Position>,
+}
+
+impl Undelivered {
+    /// Whether the message at `position` is needed. `topic` is its topic's index in the query.
+    pub(crate) fn is_needed(&self, topic: u32, position: Position) -> bool {
+        self.above(topic).is_some_and(|above| position > above) || self.is_inflight(position)
+    }
+
+    /// The position above which a topic's messages are needed; `None` if none is, unless it is in flight.
+    pub fn above(&self, topic: u32) -> Option<Position> {
+        self.above[topic as usize]
+    }
+
+    pub(crate) fn is_inflight(&self, position: Position) -> bool {
+        self.inflight.binary_search(&position).is_ok()
+    }
+
+    /// Adds the messages that the share groups of the topics' own partition have not dispatched yet, or have in flight.
+    pub(crate) fn add_shares(&mut self, topics: &[TopicName], group: &RaftGroup<PartitionState>) {
+        for (known, topic) in self.above.iter_mut().zip(topics) {
+            let above = group.with_state(|state| state.share_groups_need_above(topic));
+            if let Some(above) = above {
+                *known = Some(known.map_or(above, |known| known.min(above)));
+            }
+        }
+        let numbers = topics.iter().zip(0..);
+        let numbers: HashMap<&TopicName, usize> = numbers.collect();
+        // Reads both under one lock. Otherwise a message that a member releases in between could be missed: it is no longer held, and its
+        // topic has been rewound to before it.
+        group.with_state(|state| {
+            self.inflight.extend(state.share_groups_hold());
+            for (topic, after) in state.share_groups_behind() {
+                if let Some(known) = numbers.get(topic).map(|number| &mut self.above[*number]) {
+                    *known = Some(known.map_or(after, |known| known.min(after)));
+                }
+            }
+        });
+        self.inflight.sort_unstable();
+    }
+
+    fn nobody(topics: usize) -> Self {
+        Self {
+            above: vec![None; topics],
+            inflight: Vec::new(),
+        }
+    }
+
+    /// Merges one partition's reply: a message is needed if any partition needs it.
+    fn add(&mut self, from: usize, reply: &proto::NeededReply) {
+        for (known, above) in self.above[from..].iter_mut().zip(&reply.above) {
+            if *above != NOBODY {
+                let above = Position(*above);
+                *known = Some(known.map_or(above, |known| known.min(above)));
+            }
+        }
+        self.inflight
+            .extend(reply.inflight.iter().copied().map(Position));
+    }
+}
+
+impl UndeliveredQuery<'_> {
+    /// Queries all partition leaders about the messages of some topics in `partition`, up to the position `last`. Returns `None` if one
+    /// did not respond; the caller must then assume that every message is needed.
+    pub async fn ask(
+        &self,
+        partition: PartitionId,
+        topics: &[TopicName],
+        last: Option<Position>,
+    ) -> Option<Undelivered> {
+        let last = last.filter(|_| self.awaits_reports);
+        let mut needed = Undelivered::nobody(topics.len());
+        let mut from = 0;
+        while from < topics.len() {
+            let mut bytes = 0;
+            let some = topics[from..].iter().take(TOPICS_MAX).take_while(|topic| {
+                bytes += topic.as_str().len() + 4;
+                bytes <= TOPIC_BYTES_MAX
+            });
+            let some = &topics[from..from + some.count().max(1)];
+            let asked = (0..self.partitions).map(|sessions| {
+                let request = proto::NeededRequest {
+                    sessions: u32::from(sessions),
+                    partition: u32::from(partition.0),
+                    topics: some.iter().map(|topic| topic.as_str().to_owned()).collect(),
+                    reported_upto: last.map(|it| it.0),
+                };
+                self.asking
+                    .leader(PartitionId(sessions), request, ANSWER_WITHIN)
+            });
+            for reply in futures::future::join_all(asked).await {
+                let reply = reply?;
+                if reply.is_pending || reply.above.len() != some.len() {
+                    return None;
+                }
+                needed.add(from, &reply);
+            }
+            from += some.len();
+        }
+        needed.inflight.sort_unstable();
+        Some(needed)
+    }
+}
+
+magpie_partitions::query!(NeededRequest -> NeededReply: needed, serve);
+
+/// Serves the query for the sessions of a partition that this node leads.
+///
+/// The read is linearizable: it takes a read index after the query arrives, and waits until that is applied. A subscription that the reply
+/// misses therefore commits after the query, its SUBACK is sent later still, and it is owed no message committed before the query. Known
+/// subscriptions can only need fewer of these messages over time: floors and a subscription's `since` never decrease, even when a session
+/// is taken over or a node stops. The caller may therefore act on the reply at any later time.
+async fn serve(
+    groups: &Groups,
+    request: proto::NeededRequest,
+) -> Result<proto::NeededReply, Status> {
+    let sessions = partition_id(request.sessions)?;
+    let partition = partition_id(request.partition)?;
+    if request.topics.len() > TOPICS_MAX {
+        return Err(Status::invalid_argument("too many topics"));
+    }
+    let group = replica(groups, sessions)?;
+    group.catch_up().await.map_err(unavailable)?;
+    let mut above = Vec::with_capacity(request.topics.len());
+    for topic in request.topics {
+        let topic =
+            TopicName::try_from(topic).map_err(|_| Status::invalid_argument("not a topic name"))?;
+        if let Some(upto) = request.reported_upto
+            && group.with_state(|state| state.awaits_progress(partition, &topic, Position(upto)))
+        {
+            return Ok(proto::NeededReply {
+                is_pending: true,
+                ..Default::default()
+            });
+        }
+        // Releases the state lock between topics, because a topic with many sessions is slow to check.
+        let needed = group.with_state(|state| state.needed_above(partition, &topic));
+        above.push(needed.map_or(NOBODY, |above| above.0));
+        tokio::task::consume_budget().await;
+    }
+    let inflight = group.with_state(|state: &PartitionState| state.inflight_in(partition));
+    Ok(proto::NeededReply {
+        above,
+        inflight: inflight.into_iter().map(|position| position.0).collect(),
+        is_pending: false,
+    })
+}

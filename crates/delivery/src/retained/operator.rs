@@ -1,0 +1,130 @@
+//! Lists and removes retained messages for operators. Removals take the same replicated path as the messages of clients.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
+use magpie_partitions::Error;
+use magpie_partitions::stream::Done;
+use magpie_state::{LogMessage, PartitionId, Publish, Record, Version};
+
+use super::Retained;
+
+/// The most messages in one list.
+const ROWS_MAX: usize = 1000;
+
+impl Retained {
+    /// Lists up to `limit` (at most 1000) retained messages whose topics match `filter` and sort after `after`, ordered by topic, and
+    /// returns whether there may be more. The result includes messages published before this call, at any QoS.
+    ///
+    /// # Errors
+    /// As [`page`](Self::page).
+    pub fn list<'a>(
+        &'a self,
+        filter: &'a TopicFilter,
+        after: Option<&'a TopicName>,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<(Vec<LogMessage>, bool), Error>> {
+        Box::pin(async move {
+            let limit = limit.clamp(1, ROWS_MAX);
+            let settled = self.settle(std::slice::from_ref(filter)).await;
+            let asked = settled
+                .into_iter()
+                .map(|(partition, index)| self.retained_of(partition, index, filter, after, limit));
+            let mut all = Vec::new();
+            let mut more = false;
+            for (items, has_more) in futures::future::try_join_all(asked).await? {
+                all.extend(items);
+                more |= has_more;
+            }
+            all.sort_unstable_by(|a, b| a.message.topic.cmp(&b.message.topic));
+            more |= all.len() > limit;
+            all.truncate(limit);
+            Ok((all, more))
+        })
+    }
+
+    async fn retained_of(
+        &self,
+        partition: PartitionId,
+        at_least: u64,
+        filter: &TopicFilter,
+        after: Option<&TopicName>,
+        limit: usize,
+    ) -> Result<(Vec<LogMessage>, bool), Error> {
+        let (mut items, mut after) = (Vec::new(), after.cloned());
+        let at_least = self.partitions.index_now(partition).await.max(at_least);
+        loop {
+            let page = self
+                .page(partition, filter, at_least, after.as_ref())
+                .await?;
+            items.extend(page.items.into_iter().map(|it| it.item));
+            after = page.next;
+            if after.is_none() || items.len() >= limit {
+                return Ok((items, after.is_some()));
+            }
+        }
+    }
+
+    /// Removes the retained message of a topic.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`], [`Error::Unknown`], [`Error::Stopping`].
+    pub fn clear<'a>(&'a self, topic: &'a TopicName) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            // [MQTT-3.3.1-6]: an empty payload removes the retained message.
+            let message = Arc::new(Message {
+                topic: topic.clone(),
+                payload: Bytes::new(),
+                properties: None,
+                stamp: None,
+                sender: None,
+            });
+            let publish = Publish {
+                qos: QoS::AtMostOnce,
+                retain: true,
+                retain_only: true,
+                ..Publish::from_broker(message)
+            };
+            if let Ok(filter) = TopicFilter::try_from(topic.as_str().to_owned()) {
+                // Commits pending retained writes first, so that none of them restores the message.
+                self.settle(&[filter]).await;
+            }
+            self.commit_removal(topic, Record::Publish(publish)).await?;
+            Ok(())
+        })
+    }
+
+    /// Removes the retained message of a topic if `owner` published it, and returns whether it did. Before data format 4, the partition cannot
+    /// check the owner, and removes whichever message it has.
+    ///
+    /// # Errors
+    /// As [`clear`](Self::clear).
+    pub fn erase<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        owner: &'a Text,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            if !self.control.allows(Version::FOURTH) {
+                return self.clear(topic).await.map(|()| true);
+            }
+            let record = Record::EraseRetained {
+                topic: topic.clone(),
+                owner: owner.clone(),
+            };
+            self.commit_removal(topic, record).await
+        })
+    }
+
+    /// Returns false if the partition refused the record.
+    async fn commit_removal(&self, topic: &TopicName, record: Record) -> Result<bool, Error> {
+        let stream = self.partitions.stream(self.partitions.of_topic(topic));
+        match stream.commit(&[record]).await? {
+            Done::Taken { committed, .. } => Ok(committed.is_whole()),
+            Done::NotProposed => Err(Error::NotProposed("the topic's partition has no leader")),
+            Done::Unknown => Err(Error::Unknown("the topic's partition did not answer")),
+        }
+    }
+}

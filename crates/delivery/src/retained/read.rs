@@ -1,0 +1,280 @@
+//! Reads the retained messages of a partition in pages, as of at least a given log index.
+//!
+//! A SUBSCRIBE reads from the local replica if it has caught up, and otherwise from the leader. The reading node filters out expired
+//! messages.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+use magpie_codec::{TopicFilter, TopicName};
+use magpie_failpoint::Size;
+use magpie_partitions::groups::Groups;
+use magpie_partitions::query::{ReadContext, here_or_leader, partition_id};
+use magpie_partitions::{Error, proto};
+use magpie_state::partition::{PartitionState, Retained};
+use magpie_state::{LogMessage, PartitionId, Position, Publish, Record};
+use tonic::Status;
+
+/// Maximum number of messages in a page.
+const PAGE_MESSAGES: Size<usize> = Size::new(256, "retained page", 1);
+/// A page also ends with the message that reaches this size.
+const PAGE_BYTES: usize = 1 << 20;
+/// How long the local replica gets to apply the index before the leader is asked.
+const LOCAL_WITHIN: Duration = Duration::from_millis(200);
+/// How long the leader gets to apply the index and respond.
+const APPLIED_WITHIN: Duration = Duration::from_secs(2);
+
+/// A retained message.
+pub struct RetainedItem {
+    /// The message, with `retain` set.
+    pub item: LogMessage,
+    /// Whether it was delivered in the direct class, so that no tail offers it.
+    pub is_direct: bool,
+}
+
+/// Retained messages, ordered by topic.
+pub struct RetainedPage {
+    /// One for each topic.
+    pub items: Vec<RetainedItem>,
+    /// Whether some were left out because they have expired.
+    pub has_expired: bool,
+    /// The `after` argument for the next page; `None` if this is the last.
+    pub next: Option<TopicName>,
+}
+
+/// Reads a page from the replica on this node, or from the leader if that replica lags or there is none.
+pub(crate) async fn read_page(
+    context: ReadContext<'_>,
+    partition: PartitionId,
+    filter: &TopicFilter,
+    at_least: u64,
+    after: Option<&TopicName>,
+) -> Result<RetainedPage, Error> {
+    let asking = context.asking;
+    let here = || {
+        read(
+            asking.groups,
+            partition,
+            filter,
+            at_least,
+            after,
+            LOCAL_WITHIN,
+        )
+    };
+    let leader = || async {
+        let question = proto::RetainedRequest {
+            partition: u32::from(partition.0),
+            filter: filter.as_str().to_owned(),
+            at_least,
+            after: after.map(|topic| topic.as_str().to_owned()),
+        };
+        Page::from_reply(asking.leader(partition, question, APPLIED_WITHIN).await?)
+    };
+    let late = Error::NotProposed("reading a partition's retained messages timed out");
+    let page = here_or_leader(context, here, leader, late);
+    Ok(page.await?.into_items(partition))
+}
+
+magpie_partitions::query!(RetainedRequest -> RetainedReply: retained, serve);
+
+/// Serves another node's request from the local replica.
+async fn serve(
+    groups: &Groups,
+    request: proto::RetainedRequest,
+) -> Result<proto::RetainedReply, Status> {
+    let partition = partition_id(request.partition)?;
+    let filter = TopicFilter::try_from(request.filter)
+        .map_err(|_| Status::invalid_argument("not a topic filter"))?;
+    let after = request.after.map(TopicName::try_from).transpose();
+    let after = after.map_err(|_| Status::invalid_argument("not a topic name"))?;
+    read(
+        groups,
+        partition,
+        &filter,
+        request.at_least,
+        after.as_ref(),
+        APPLIED_WITHIN,
+    )
+    .await
+    .map(Page::into_reply)
+    .ok_or_else(|| Status::unavailable("the local replica is missing or lags"))
+}
+
+/// Reads from the local replica once it has applied `at_least`. Returns `None` if there is no replica, or it lags.
+async fn read(
+    groups: &Groups,
+    partition: PartitionId,
+    filter: &TopicFilter,
+    at_least: u64,
+    after: Option<&TopicName>,
+    within: Duration,
+) -> Option<Page> {
+    let group = groups.partition(partition)?;
+    let applied = group.wait_applied(at_least);
+    tokio::time::timeout(within, applied).await.ok()?.ok()?;
+    let found = group.with_state(|state: &PartitionState| {
+        state.retained_matching(filter, after, PAGE_MESSAGES.get())
+    });
+    Some(Page::cut(found))
+}
+
+/// A page before expired messages are filtered out, so that its end depends only on the replicated state.
+struct Page {
+    messages: Vec<(Position, Publish)>,
+    next: Option<TopicName>,
+}
+
+impl Page {
+    fn cut(found: Vec<Retained>) -> Self {
+        let is_full = found.len() == PAGE_MESSAGES.get();
+        let mut page = Self {
+            messages: Vec::with_capacity(found.len()),
+            next: None,
+        };
+        let (mut bytes, mut found) = (0, found.into_iter().peekable());
+        while let Some(Retained {
+            topic,
+            position,
+            publish,
+        }) = found.next()
+        {
+            bytes += publish.message.bytes();
+            page.messages.push((position, publish));
+            if bytes >= PAGE_BYTES || (is_full && found.peek().is_none()) {
+                page.next = Some(topic);
+                break;
+            }
+        }
+        page
+    }
+
+    fn into_items(self, partition: PartitionId) -> RetainedPage {
+        let now_ms = magpie_failpoint::wall_ms();
+        let found = self.messages.len();
+        let messages = self.messages.into_iter();
+        let alive = messages.filter(|(_, publish)| !has_expired(publish, now_ms));
+        let items: Vec<RetainedItem> = alive
+            .map(|(position, publish)| RetainedItem {
+                is_direct: publish.retain_only,
+                item: LogMessage::new(partition, position, publish),
+            })
+            .collect();
+        RetainedPage {
+            has_expired: items.len() < found,
+            items,
+            next: self.next,
+        }
+    }
+
+    fn into_reply(self) -> proto::RetainedReply {
+        let mut records = BytesMut::new();
+        let positions = self.messages.iter().map(|(position, publish)| {
+            publish.encode(&mut records);
+            position.0
+        });
+        proto::RetainedReply {
+            positions: positions.collect(),
+            records: records.freeze(),
+            next: self.next.map(|topic| topic.as_str().to_owned()),
+        }
+    }
+
+    fn from_reply(reply: proto::RetainedReply) -> Option<Self> {
+        let mut records = reply.records;
+        let messages = reply.positions.into_iter().map(|position| {
+            match Record::decode(&mut records).ok()? {
+                Record::Publish(publish) => Some((Position(position), publish)),
+                _ => None,
+            }
+        });
+        Some(Self {
+            messages: messages.collect::<Option<_>>()?,
+            next: match reply.next {
+                None => None,
+                Some(topic) => Some(TopicName::try_from(topic).ok()?),
+            },
+        })
+    }
+}
+
+/// Whether the Message Expiry Interval has passed [MQTT-3.3.2-5].
+fn has_expired(publish: &Publish, now_ms: u64) -> bool {
+    publish.expires_ms().is_some_and(|at| at <= now_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use std::sync::Arc;
+
+    use magpie_codec::{Message, MessageProperties, QoS};
+    use magpie_state::{ClientId, Epoch};
+
+    use super::*;
+
+    fn retained(number: usize, payload_bytes: usize, expiry_s: Option<u32>) -> Retained {
+        let topic = TopicName::try_from(format!("t/{number:04}")).unwrap();
+        let properties = MessageProperties {
+            expiry_interval_s: expiry_s,
+            ..MessageProperties::default()
+        };
+        let publish = Publish {
+            client: ClientId("c".try_into().unwrap()),
+            epoch: Epoch(1),
+            qos: QoS::AtLeastOnce,
+            retain: true,
+            published_ms: 1,
+            dedup: None,
+            key: None,
+            owner: None,
+            retain_only: false,
+            message: Arc::new(Message {
+                topic: topic.clone(),
+                payload: vec![0; payload_bytes].into(),
+                properties: Some(Box::new(properties)),
+                stamp: None,
+                sender: None,
+            }),
+            original: None,
+            condition: None,
+        };
+        Retained {
+            topic,
+            position: Position::at(number as u64, 0),
+            publish,
+        }
+    }
+
+    #[test]
+    fn a_page_ends_by_count_or_bytes_and_says_where_it_goes_on() {
+        let few = Page::cut((0..3).map(|number| retained(number, 1, None)).collect());
+        assert_eq!((few.messages.len(), few.next), (3, None));
+        let many = (0..PAGE_MESSAGES.get()).map(|number| retained(number, 1, None));
+        let many = Page::cut(many.collect());
+        assert_eq!(many.messages.len(), PAGE_MESSAGES.get());
+        assert_eq!(many.next.unwrap().as_str(), "t/0255");
+        let large = (0..9).map(|number| retained(number, 300_000, None));
+        let large = Page::cut(large.collect());
+        assert_eq!(large.messages.len(), 4);
+        assert_eq!(large.next.unwrap().as_str(), "t/0003");
+    }
+
+    #[test]
+    fn a_page_survives_the_way_between_nodes_and_leaves_out_what_has_expired() {
+        let found = vec![
+            retained(1, 1, None),
+            retained(2, 1, Some(1)),
+            retained(3, 1, Some(u32::MAX)),
+        ];
+        let page = Page::from_reply(Page::cut(found).into_reply()).unwrap();
+        let page = page.into_items(PartitionId(0));
+        let items = page.items.iter().map(|it| &it.item);
+        let topics: Vec<_> = items.map(|item| item.message.topic.as_str()).collect();
+        // The second was published in 1970.
+        assert_eq!(topics[0], "t/0001");
+        assert!(!topics.contains(&"t/0002"));
+        assert!(page.items.iter().all(|it| it.item.retain));
+        assert_eq!(page.items[0].item.position, Position::at(1, 0));
+    }
+}

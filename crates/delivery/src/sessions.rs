@@ -1,0 +1,399 @@
+//! The parts of session handling that involve several nodes or partitions. The session state itself is in `magpie_state`.
+//!
+//! [`takeover`] attaches a connection to its session and closes the previous one. [`outbox`] sends wills, events and session ends to other
+//! partitions. [`queued_events`] finds the sessions for which a message was queued, and [`push`] publishes push events.
+//! [`topic_memberships`] subscribes users to groups, and [`denied`] suspends the subscriptions of offline sessions. [`unreleased`] finds a
+//! client's QoS 2 Packet Identifiers.
+
+pub(crate) mod denied;
+pub(crate) mod first_attempt;
+pub mod outbox;
+pub(crate) mod queued_events;
+pub mod takeover;
+pub(crate) mod unreleased;
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use magpie_codec::{PacketId, TopicFilter};
+use magpie_control::{Access, ControlGroup, ControlPlane, Health};
+use magpie_failpoint::wall_ms;
+use magpie_partitions::stream::{Done, Records, answer_with};
+use magpie_partitions::{Attach, Attached, Detach, Error, Event, Partitions, Submitted};
+use magpie_state::{
+    ClientId, EncodedRecords, Epoch, PartitionId, Position, Publish, Record, StoredSubscription,
+};
+use tokio::sync::mpsc;
+
+use crate::direct::forwarder::Forwarder;
+use crate::subscriptions::Subscriptions;
+use crate::tail::Feeds;
+use outbox::{OutboxParts, OutboxPause, OutboxProgress};
+use takeover::Takeover;
+
+/// A Packet Identifier, and a partition that holds it. `None` stands for any identifier: the partition's leader runs a release that cannot
+/// list them.
+type HeldId = (Option<PacketId>, PartitionId);
+
+/// Approximate size of each part of a record that has to be split.
+const PART_BYTES: usize = 4 << 20;
+
+/// Attaches connections to their sessions, commits their changes, and detaches them. Cheap to clone.
+///
+/// A session lives in the partition of its Client Identifier. A connection changes it through this node's stream to that partition, under
+/// the epoch of its attachment, so a connection that was taken over can no longer change anything.
+#[derive(Clone)]
+pub struct Sessions {
+    partitions: Partitions,
+    control: ControlGroup,
+    health: Health,
+    /// Serves the calls of other nodes.
+    pub takeover: Takeover,
+    /// Lets a backup pause this node's outboxes.
+    pub pause: OutboxPause,
+    /// The progress of this node's outboxes.
+    pub sent: OutboxProgress,
+    forwarder: Forwarder,
+    events: mpsc::Sender<Event>,
+}
+
+impl Sessions {
+    /// Creates the handle; it starts no task.
+    pub fn new(
+        partitions: &Partitions,
+        plane: &ControlPlane,
+        forwarder: Forwarder,
+        events: mpsc::Sender<Event>,
+    ) -> Self {
+        let sent = OutboxProgress::default();
+        Self {
+            partitions: partitions.clone(),
+            control: plane.control.clone(),
+            health: plane.health.clone(),
+            takeover: Takeover::new(partitions, plane, events.clone(), sent.clone()),
+            pause: OutboxPause::default(),
+            sent,
+            forwarder,
+            events,
+        }
+    }
+
+    /// Starts the tasks of the partitions' leaders, once the cluster has formed.
+    pub fn form(&self, access: &Access, feeds: &Feeds, subscriptions: &Subscriptions) {
+        let Partitions {
+            local,
+            groups,
+            leaders,
+            channels,
+            stop,
+            ..
+        } = &self.partitions;
+        groups.lead(
+            stop,
+            (self.partitions.clone(), feeds.clone()),
+            queued_events::lead,
+        );
+        groups.lead(
+            stop,
+            (
+                self.partitions.clone(),
+                self.control.clone(),
+                access.clone(),
+            ),
+            denied::lead,
+        );
+        self.takeover.form();
+        let outbox = OutboxParts {
+            node: local.node,
+            groups: groups.clone(),
+            leaders: leaders.clone(),
+            channels: channels.clone(),
+            sent: self.sent.clone(),
+            pause: self.pause.clone(),
+            forwarder: self.forwarder.clone(),
+            barrier: subscriptions.barrier().clone(),
+            events: self.events.clone(),
+            stop: stop.clone(),
+        };
+        groups.lead(stop, Arc::new(outbox), outbox::lead);
+    }
+
+    /// Sends each QoS 0 message among `messages`, which a partition has just committed, to one member of each matching share group.
+    pub async fn hand_over(&self, messages: &[Publish]) {
+        outbox::at_most_once::hand_over(&self.forwarder, &self.events, messages).await;
+    }
+
+    /// The most sessions that a [progress report](Self::report_progress) should name. Full reports are committed one at a time.
+    pub const PROGRESS_SESSIONS_MAX: usize = 512;
+    /// The position of the message that a publish would repeat, if its partition has one.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if the partition does not answer; [`Error::Stopping`].
+    pub fn first_attempt<'a>(
+        &'a self,
+        retry: &'a crate::Retry,
+    ) -> BoxFuture<'a, Result<Option<Position>, Error>> {
+        let indexes = self.partitions.read_indexes(retry.partition);
+        Box::pin(first_attempt::find(
+            self.partitions.reading(),
+            indexes,
+            retry,
+        ))
+    }
+
+    /// Makes a connection the client's only one, cluster-wide. When this returns, any previous connection is closed or fenced, and the
+    /// progress that it handed over is merged into the session.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`], [`Error::Unknown`] (close the connection), [`Error::Full`], [`Error::Foreign`], [`Error::Stopping`]. The
+    /// connection is then not attached.
+    pub fn attach(&self, attach: Attach) -> BoxFuture<'_, Result<Attached, Error>> {
+        let seen = (attach.session_expiry_s > 0).then(|| Record::ClientSeen {
+            client: attach.client.clone(),
+            at_ms: wall_ms(),
+        });
+        self.attach_with(attach, seen)
+    }
+
+    /// Attaches, and commits `note` right after the attach if the cluster's data format allows it.
+    pub fn attach_with(
+        &self,
+        attach: Attach,
+        note: Option<Record>,
+    ) -> BoxFuture<'_, Result<Attached, Error>> {
+        Box::pin(async move {
+            if self.health.is_split_off() {
+                return Err(Error::NotProposed("a seed belongs to another cluster"));
+            }
+            let note = note.filter(|it| self.control.allows(it.version()));
+            self.takeover.attach(attach, note).await
+        })
+    }
+
+    /// The filters of a client's session in the local replica, if there is one. They may be stale, but are usually those that an attach
+    /// will find.
+    #[must_use]
+    pub fn filters_known(&self, client: &ClientId) -> Vec<TopicFilter> {
+        let group = self
+            .partitions
+            .groups
+            .partition(self.partitions.of_client(client));
+        let session = group.and_then(|group| group.with_state(|state| state.session(client)));
+        let subscriptions = session.map(|session| session.subscriptions);
+        let filters = subscriptions.into_iter().flatten();
+        filters.map(|subscription| subscription.filter).collect()
+    }
+
+    /// Detaches a closed connection whose submissions have all completed. The detach runs in the background, and is retried until it
+    /// commits or the node stops. It first waits for the client's submissions that ended as [`Submitted::Unknown`]; until then, a newer
+    /// connection finds the attachment and fences it.
+    ///
+    /// Once this returns, a node that takes the session over gets `last` from this node. So call it before the connection leaves the
+    /// registry that handles [`Event::Supersede`](magpie_partitions::Event::Supersede).
+    pub fn detach(&self, detach: Detach) {
+        self.takeover.detach(detach);
+    }
+
+    /// Returns when every [`detach`](Self::detach) so far is committed, so that a stopping node leaves its clients' sessions intact,
+    /// including their Packet Identifiers. There is no timeout.
+    pub fn detached(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.takeover.detached())
+    }
+
+    /// Commits a [`Record::Subscribe`] or [`Record::Unsubscribe`] of a session. Returns false if it was refused because the client has a
+    /// newer connection; this connection must then close.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`]; [`Error::Unknown`], after which the connection must close; [`Error::Stopping`].
+    pub fn commit<'a>(
+        &'a self,
+        client: &'a ClientId,
+        record: Record,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            for (at, part) in parts_of(record).into_iter().enumerate() {
+                match self.commit_part(client, part).await {
+                    Ok(true) => {}
+                    Err(Error::NotProposed(_)) if at > 0 => {
+                        return Err(Error::Unknown("only some of the subscriptions are stored"));
+                    }
+                    other => return other,
+                }
+            }
+            Ok(true)
+        })
+    }
+
+    async fn commit_part(&self, client: &ClientId, record: Record) -> Result<bool, Error> {
+        let stream = self.partitions.stream(self.partitions.of_client(client));
+        match stream.commit(&[record]).await? {
+            Done::Taken { committed, .. } => Ok(committed.is_whole()),
+            Done::NotProposed => Err(Error::NotProposed("the client's partition has no leader")),
+            Done::Unknown => Err(Error::Unknown("the client's partition did not answer")),
+        }
+    }
+
+    /// Queues a step of a session's QoS 2 deliveries ([`Record::Bind`], [`Record::Received`]) for its partition. Like
+    /// a publish, but accepted even when disk space is low, because completing deliveries frees space.
+    ///
+    /// # Errors
+    /// [`Error::Stopping`]; `done` is then not called.
+    pub async fn submit(
+        &self,
+        client: &ClientId,
+        record: Record,
+        done: Box<dyn FnOnce(Submitted) + Send>,
+    ) -> Result<(), Error> {
+        // No need to track a timeout: if the record commits after a takeover, its epoch is refused.
+        let records = Records::new(EncodedRecords::of(&[record]), None);
+        let stream = self.partitions.stream(self.partitions.of_client(client));
+        Ok(stream.submit(records, answer_with(done)).await?)
+    }
+
+    /// Commits a [`Record::Progress`] of this node's sessions in `partition`. Idempotent.
+    ///
+    /// # Errors
+    /// As [`commit`](Self::commit), but no connection has to close.
+    pub fn report_progress(
+        &self,
+        partition: PartitionId,
+        progress: Record,
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            metrics::counter!("magpie_session_progress_total").increment(1);
+            let alive = Some(Record::NodeAlive { at_ms: wall_ms() });
+            let is_bulk = matches!(&progress, Record::Progress { laggards, joined, .. } if laggards.len() + joined.len() >= Self::PROGRESS_SESSIONS_MAX);
+            let mut records = vec![progress];
+            records.extend(alive.filter(|it| self.control.allows(it.version())));
+            let commit = self.partitions.stream(partition).commit(&records);
+            let done = match is_bulk {
+                true => self.partitions.bulk.run(commit).await,
+                false => commit.await,
+            };
+            match done? {
+                Done::Taken { .. } => Ok(()),
+                Done::NotProposed => Err(Error::NotProposed("the partition has no leader")),
+                Done::Unknown => Err(Error::Unknown("the partition did not answer")),
+            }
+        })
+    }
+
+    /// The Packet Identifiers of the client's unreleased QoS 2 publishes, including all that were committed before the call.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if a partition has no leader; [`Error::Stopping`].
+    pub fn unreleased<'a>(
+        &'a self,
+        client: &'a ClientId,
+    ) -> BoxFuture<'a, Result<Vec<HeldId>, Error>> {
+        Box::pin(unreleased::read(&self.partitions, client))
+    }
+
+    /// Releases the Packet Identifier of a QoS 2 publish for reuse; `None` releases all those of `session` and older sessions. The release
+    /// is committed in `partition`, or in all partitions if that is `None`.
+    ///
+    /// # Errors
+    /// As [`commit`](Self::commit).
+    pub fn release<'a>(
+        &'a self,
+        client: &'a ClientId,
+        session: Epoch,
+        packet_id: Option<PacketId>,
+        partition: Option<PartitionId>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let record = [Record::Release {
+                client: client.clone(),
+                session,
+                packet_id,
+            }];
+            let partitions = match partition {
+                Some(partition) => partition.0..partition.0 + 1,
+                None => 0..self.partitions.count(),
+            };
+            let released = partitions.map(|partition| {
+                self.partitions
+                    .stream(PartitionId(partition))
+                    .commit(&record)
+            });
+            let mut outcome = Ok(());
+            for done in futures::future::join_all(released).await {
+                match done? {
+                    Done::Taken { .. } => {}
+                    Done::NotProposed if outcome.is_ok() && partition.is_some() => {
+                        outcome = Err(Error::NotProposed("the partition has no leader"));
+                    }
+                    Done::NotProposed | Done::Unknown => {
+                        outcome = Err(Error::Unknown("a partition did not answer a release"));
+                    }
+                }
+            }
+            outcome
+        })
+    }
+}
+
+/// Splits a Subscribe record that might not fit into a log entry: each subscription carries a position for every partition that it covers.
+fn parts_of(record: Record) -> Vec<Record> {
+    let Record::Subscribe {
+        client,
+        epoch,
+        subscriptions,
+    } = record
+    else {
+        return vec![record];
+    };
+    let bytes_of = |it: &StoredSubscription| {
+        it.filter.as_str().len() + it.since.len() * size_of::<(PartitionId, Position)>()
+    };
+    let (mut parts, mut bytes) = (vec![Vec::new()], 0);
+    for subscription in subscriptions {
+        if bytes > PART_BYTES {
+            parts.push(Vec::new());
+            bytes = 0;
+        }
+        bytes += bytes_of(&subscription);
+        parts.last_mut().expect("there is one").push(subscription);
+    }
+    let part = |subscriptions| Record::Subscribe {
+        client: client.clone(),
+        epoch,
+        subscriptions,
+    };
+    parts.into_iter().map(part).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use magpie_codec::{SubscriptionOptions, Text};
+
+    use super::*;
+
+    #[test]
+    fn a_long_subscribe_is_committed_in_parts() {
+        const SUBSCRIPTIONS: usize = 3000;
+        let subscription = |number: usize| StoredSubscription {
+            filter: TopicFilter::try_from(format!("chat/{number}/#")).expect("a filter"),
+            options: SubscriptionOptions::default(),
+            id: None,
+            since: (0..1024).map(|it| (PartitionId(it), Position(1))).collect(),
+            basis: magpie_state::Basis::Own,
+        };
+        let parts = parts_of(Record::Subscribe {
+            client: ClientId(Text::from_static("phone")),
+            epoch: Epoch(1),
+            subscriptions: (0..SUBSCRIPTIONS).map(subscription).collect(),
+        });
+        let mut count = 0;
+        for part in parts {
+            let mut bytes = BytesMut::new();
+            part.encode(&mut bytes);
+            assert!(bytes.len() < 2 * PART_BYTES, "{}", bytes.len());
+            if let Record::Subscribe { subscriptions, .. } = part {
+                count += subscriptions.len();
+            }
+        }
+        assert_eq!(count, SUBSCRIPTIONS);
+    }
+}

@@ -1,0 +1,102 @@
+//! Commits an attach, after the node of the client's current connection has been [asked](super::disconnect).
+
+use magpie_partitions::stream::{Done, PendingWill};
+use magpie_partitions::{Attach, Error, Exception};
+use magpie_state::partition::Attached;
+use magpie_state::{Epoch, Position, Record, Version};
+use tokio::time::Instant;
+
+use super::Takeover;
+use super::pending::Attaching;
+
+/// After this many conflicts, an attach that is too young to be abandoned takes over any connection. Otherwise each round of many
+/// simultaneous CONNECTs of one client would admit only one.
+const CONFLICTS_MAX: usize = 2;
+
+/// The partition's response to an attach.
+enum Response {
+    Attached(Attached, Vec<PendingWill>),
+    /// At this log index, the client had another connection than the expected one.
+    Conflict(u64),
+}
+
+impl Takeover {
+    /// Commits the attach, which `began` at that time. `note` follows it in the same batch.
+    pub(super) async fn commit_attach(
+        &self,
+        attach: Attach,
+        note: Option<Record>,
+        began: Instant,
+    ) -> Result<(Attaching, Attached, Vec<PendingWill>), Error> {
+        let (client, parts) = (&attach.client, &self.inner);
+        let (mut index, mut conflicts) = (0, 0);
+        loop {
+            let known = self.wait_for_closing(client, began, index).await?;
+            let is_conditional = parts.control.allows(Version::FIFTH)
+                && (conflicts < CONFLICTS_MAX || began.elapsed() >= Attach::GIVES_UP_AFTER);
+            let attaching = self.inner.pending.begin(client, began);
+            let replaces = is_conditional.then_some(known);
+            match self.propose(attach.clone(), replaces, note.clone()).await? {
+                Response::Attached(answer, wills) => {
+                    attaching.set_epoch(answer.epoch);
+                    return Ok((attaching, answer, wills));
+                }
+                Response::Conflict(_)
+                    if began.elapsed() >= parts.partitions.config.publish_deadline =>
+                {
+                    return Err(Error::NotProposed("the client has another connection"));
+                }
+                Response::Conflict(at) => (index, conflicts) = (at, conflicts + 1),
+            }
+        }
+    }
+
+    async fn propose(
+        &self,
+        attach: Attach,
+        replaces: Option<Epoch>,
+        note: Option<Record>,
+    ) -> Result<Response, Error> {
+        let Attach {
+            client,
+            clean_start,
+            session_expiry_s,
+            will,
+            owner,
+            user_sessions_max: _,
+        } = attach;
+        let stream = self.stream_of(&client);
+        let record = Record::Attach {
+            client,
+            clean_start,
+            session_expiry_s,
+            will,
+            owner,
+            replaces,
+        };
+        let records: Vec<_> = std::iter::once(record).chain(note).collect();
+        match stream.commit_for_certain(&records).await? {
+            Done::Taken {
+                attached,
+                committed,
+                foreign,
+                last_words,
+            } => match attached.into_iter().next() {
+                Some(attached) => Ok(Response::Attached(attached, last_words)),
+                None if !foreign.is_empty() => Err(Error::Foreign),
+                None => match committed.place(0) {
+                    Err(Exception::Conflicting) => Ok(Response::Conflict(
+                        committed.first.map_or(0, Position::index),
+                    )),
+                    Err(_) => {
+                        metrics::counter!("magpie_sessions_refused_total").increment(1);
+                        Err(Error::Full("sessions_max, or outbox_bytes_max"))
+                    }
+                    Ok(_) => Err(Error::Unknown("the partition returned no attach result")),
+                },
+            },
+            Done::NotProposed => Err(Error::NotProposed("the client's partition has no leader")),
+            Done::Unknown => Err(Error::Unknown("the client's partition did not answer")),
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Detaches closed connections, and keeps their last progress for a moment.
+//!
+//! A newer attach may commit before the detach does. The partition then ignores the detach and the progress in it, so the new node has to
+//! get that progress from here.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_partitions::stream::Done;
+use magpie_partitions::{Detach, Handover};
+use magpie_state::{ClientId, Epoch};
+use parking_lot::Mutex;
+use tokio::sync::{oneshot, watch};
+
+use super::Takeover;
+
+/// How long a handover is kept after its detach has committed. An attach that committed first may still ask for it.
+const KEPT_FOR: Duration = Duration::from_secs(2);
+/// Delay before an uncommitted detach is retried.
+const REPEAT_AFTER: Duration = Duration::from_millis(50);
+/// Maximum number of clients whose handovers are kept. The others resume from the progress that their partition has recorded.
+const KEPT_MAX: usize = 1 << 16;
+
+/// The handovers and uncommitted detaches of this node, by client. Cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct Detaching {
+    by_client: Arc<Mutex<HashMap<ClientId, Vec<Handover>>>>,
+    /// The number of uncommitted detaches of each client.
+    under_way: Arc<watch::Sender<HashMap<ClientId, usize>>>,
+}
+
+/// Counts one uncommitted detach until it is dropped.
+struct UnderWay {
+    all: Arc<watch::Sender<HashMap<ClientId, usize>>>,
+    client: ClientId,
+}
+
+/// Keeps a handover available until it is dropped.
+struct HandoverGuard {
+    detaching: Detaching,
+    client: ClientId,
+    epoch: Epoch,
+}
+
+impl Detaching {
+    /// The handover of the newest connection of `client` below `epoch`.
+    pub(super) fn left(&self, client: &ClientId, epoch: Epoch) -> Option<Handover> {
+        let by_client = self.by_client.lock();
+        let left = by_client.get(client)?.iter();
+        left.filter(|left| left.epoch < epoch)
+            .max_by_key(|left| left.epoch)
+            .cloned()
+    }
+
+    fn keep(&self, client: &ClientId, left: Handover) -> Option<HandoverGuard> {
+        let mut by_client = self.by_client.lock();
+        if by_client.len() >= KEPT_MAX && !by_client.contains_key(client) {
+            return None;
+        }
+        let epoch = left.epoch;
+        by_client.entry(client.clone()).or_default().push(left);
+        Some(HandoverGuard {
+            detaching: self.clone(),
+            client: client.clone(),
+            epoch,
+        })
+    }
+
+    /// Keeps the handover that an attach has received. If yet another connection takes over before this one begins, it gets the handover.
+    pub(super) fn pass_on(&self, client: &ClientId, left: Handover) {
+        if let Some(kept) = self.keep(client, left) {
+            magpie_task::spawn(async move {
+                tokio::time::sleep(KEPT_FOR).await;
+                drop(kept);
+            });
+        }
+    }
+
+    fn begin(&self, client: &ClientId) -> UnderWay {
+        // Nobody waits for a detach to begin.
+        self.under_way.send_if_modified(|all| {
+            *all.entry(client.clone()).or_default() += 1;
+            false
+        });
+        UnderWay {
+            all: Arc::clone(&self.under_way),
+            client: client.clone(),
+        }
+    }
+
+    /// Returns when no detach of `client` is in progress.
+    pub(super) async fn settled(&self, client: &ClientId) {
+        let mut under_way = self.under_way.subscribe();
+        // The sender lives in `self`.
+        let _ = under_way.wait_for(|all| !all.contains_key(client)).await;
+    }
+}
+
+impl Drop for UnderWay {
+    fn drop(&mut self) {
+        self.all.send_if_modified(|all| {
+            if let Some(count) = all.get_mut(&self.client) {
+                *count -= 1;
+                if *count == 0 {
+                    all.remove(&self.client);
+                }
+            }
+            // A receiver that subscribes later waits for this lock, and sees the change.
+            self.all.receiver_count() > 0
+        });
+    }
+}
+
+impl Drop for HandoverGuard {
+    fn drop(&mut self) {
+        let mut by_client = self.detaching.by_client.lock();
+        if let Some(left) = by_client.get_mut(&self.client) {
+            // If two have the same epoch, remove the older.
+            if let Some(at) = left.iter().position(|left| left.epoch == self.epoch) {
+                left.remove(at);
+            }
+            if left.is_empty() {
+                by_client.remove(&self.client);
+            }
+        }
+    }
+}
+
+impl Takeover {
+    /// Returns when every detach so far is committed.
+    pub(crate) async fn detached(&self) {
+        let mut under_way = self.inner.detaching.under_way.subscribe();
+        // The sender lives in `self`.
+        let _ = under_way.wait_for(HashMap::is_empty).await;
+    }
+
+    /// Detaches a closed connection, in the background.
+    pub(crate) fn detach(&self, detach: Detach) {
+        drop(self.begin_detach(detach));
+    }
+
+    /// Like [`detach`](Self::detach); the receiver resolves when the detach is committed.
+    pub fn begin_detach(&self, detach: Detach) -> oneshot::Receiver<()> {
+        let (notify, committed) = oneshot::channel();
+        let left = detach.last.clone().map(|progress| Handover {
+            epoch: detach.epoch,
+            progress,
+        });
+        let detaching = &self.inner.detaching;
+        let kept = left.and_then(|left| detaching.keep(&detach.client, left));
+        let under_way = self.inner.detaching.begin(&detach.client);
+        let takeover = self.clone();
+        magpie_task::spawn(async move {
+            // Stay attached while a submission may still commit: a newer connection must find this one, and raise a fence.
+            for stream in takeover.streams() {
+                if stream.is_overdue(&detach.client)
+                    && stream.settled(&detach.client).await.is_err()
+                {
+                    return;
+                }
+            }
+            let client = detach.client.clone();
+            let records = detach.into_records();
+            loop {
+                match takeover.stream_of(&client).commit(&records).await {
+                    Ok(Done::Taken { .. }) | Err(_) => break,
+                    // Retrying is harmless: a detach never removes a newer attachment.
+                    Ok(Done::NotProposed | Done::Unknown) => {
+                        tokio::time::sleep(REPEAT_AFTER).await;
+                    }
+                }
+            }
+            drop(under_way);
+            // Most callers have dropped the receiver.
+            let _ = notify.send(());
+            if let Some(kept) = kept {
+                tokio::time::sleep(KEPT_FOR).await;
+                drop(kept);
+            }
+        });
+        committed
+    }
+}

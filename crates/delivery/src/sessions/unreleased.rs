@@ -1,0 +1,84 @@
+//! Finds the Packet Identifiers of a client's QoS 2 publishes that await PUBREL. Each is stored in the partition of its message's topic, so
+//! all partitions are read.
+
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use magpie_codec::{PacketId, Text};
+use magpie_partitions::groups::Groups;
+use magpie_partitions::query::{Query, here_or_leader, partition_id, replica, unavailable};
+use magpie_partitions::{Error, Partitions, proto};
+use magpie_rpc::PeerChannel;
+use magpie_state::{ClientId, PartitionId};
+use tonic::{Code, Request, Response, Status};
+
+/// How long the local replica gets to catch up before the leader is asked.
+const LOCAL_WITHIN: Duration = Duration::from_millis(200);
+
+/// Reads all partitions linearizably.
+pub(crate) async fn read(
+    partitions: &Partitions,
+    client: &ClientId,
+) -> Result<Vec<(Option<PacketId>, PartitionId)>, Error> {
+    let reads = Vec::from_iter(partitions.all().map(|it| read_one(partitions, it, client)));
+    let mut unreleased = Vec::new();
+    for (partition, reply) in (0..).map(PartitionId).zip(try_join_all(reads).await?) {
+        let numbers = reply.packet_ids.into_iter();
+        let ids = numbers.filter_map(|it| PacketId::new(u16::try_from(it).ok()?));
+        unreleased.extend(ids.map(|id| (Some(id), partition)));
+        unreleased.extend((!reply.is_listed).then_some((None, partition)));
+    }
+    Ok(unreleased)
+}
+
+async fn read_one(
+    partitions: &Partitions,
+    partition: PartitionId,
+    client: &ClientId,
+) -> Result<proto::UnreleasedReply, Error> {
+    let (context, asking) = (partitions.reading(), partitions.asking());
+    let too_late = Error::NotProposed("a partition has no leader with a quorum");
+    let Some(at_least) = partitions.read_indexes(partition).ask().await else {
+        return Err(too_late);
+    };
+    let request = proto::UnreleasedRequest {
+        partition: u32::from(partition.0),
+        at_least,
+        client: client.to_string(),
+    };
+    let here = || asking.node(asking.node, request.clone(), LOCAL_WITHIN);
+    let leader = || asking.leader(partition, request.clone(), context.deadline);
+    here_or_leader(context, here, leader, too_late).await
+}
+
+impl Query<super::Sessions> for proto::UnreleasedRequest {
+    type Answer = proto::UnreleasedReply;
+
+    async fn send(
+        request: Request<Self>,
+        to: PeerChannel,
+    ) -> Result<Response<Self::Answer>, Status> {
+        let mut partitions = proto::partitions_client::PartitionsClient::new(to);
+        match partitions.unreleased(request).await {
+            // Release 0.3.0 lacks the call.
+            Err(status) if status.code() == Code::Unimplemented => {
+                Ok(Response::new(proto::UnreleasedReply::default()))
+            }
+            result => result,
+        }
+    }
+
+    /// The caller bounds the wait.
+    async fn answer(self, groups: &Groups) -> Result<Self::Answer, Status> {
+        let client =
+            Text::try_from(self.client).map_err(|_| Status::invalid_argument("not a client id"))?;
+        let group = replica(groups, partition_id(self.partition)?)?;
+        let applied = group.wait_applied(self.at_least).await;
+        applied.map_err(unavailable)?;
+        let ids = group.with_state(|state| state.unreleased(&ClientId(client)));
+        Ok(proto::UnreleasedReply {
+            packet_ids: ids.iter().map(|id| u32::from(id.number())).collect(),
+            is_listed: true,
+        })
+    }
+}

@@ -1,0 +1,135 @@
+//! Shared subscriptions in the replicated class: a partition's leader assigns each message to a member of the share group, and each node reads
+//! the assignments for its connections. The replicated state and the wire format call an assignment a *deal*.
+//!
+//! ```text
+//!  log ──► dispatcher (leader) ──► Deal ──► state of every replica ──► assignment tail (each node) ──► connections
+//!              ▲                             │        ▲                                                    │
+//!              └─ capacity, returned messages┘        └────────── JoinShare, ShareDone, PartShare ─────────┘
+//! ```
+//!
+//! Nodes read assignments from the state, not from the log. A reader asks for the unfinished assignments above the last index that it has seen,
+//! which also works after an outage or a snapshot. This module knows no connection; `broker/delivery/share_groups.rs` delivers the messages.
+
+mod assignments;
+mod dispatcher;
+mod group_index;
+mod ordered;
+mod pending;
+mod sweep;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use magpie_codec::{QoS, TopicFilter};
+use magpie_control::{ControlGroup, ControlPlane, Members};
+use magpie_partitions::stream::Done;
+use magpie_partitions::{Committed, Error, Partitions, ShareMember};
+use magpie_state::{PartitionId, Record, ShareSession, Version};
+
+use crate::queued::Queued;
+use crate::tail::Feeds;
+
+pub use assignments::serve_assignments;
+pub use assignments::{AssignedMessage, AssignmentTail};
+
+/// The pause before a failed commit is retried.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// Joins share groups, and reads and acknowledges what they assign to this node's connections. Cheap to clone.
+#[derive(Clone)]
+pub struct Shares {
+    partitions: Partitions,
+    control: ControlGroup,
+    members: Members,
+    queued: Queued,
+    feeds: Feeds,
+}
+
+impl Shares {
+    /// Creates the handle; it starts no task.
+    pub fn new(partitions: &Partitions, plane: &ControlPlane, feeds: Feeds) -> Self {
+        Self {
+            partitions: partitions.clone(),
+            control: plane.control.clone(),
+            members: plane.members.clone(),
+            queued: Queued::new(partitions, plane),
+            feeds,
+        }
+    }
+
+    /// Starts the dispatchers, once the cluster has formed.
+    pub fn form(&self) {
+        let Partitions { groups, stop, .. } = &self.partitions;
+        groups.lead(stop, Arc::new(self.clone()), dispatcher::lead);
+    }
+
+    /// Returns a reader of the messages that a partition's share groups assign to this node's connections. Use one per partition.
+    #[must_use]
+    pub fn assignments(&self, partition: PartitionId) -> AssignmentTail {
+        AssignmentTail::new(partition, self.clone())
+    }
+
+    /// Adds the local connection `member` to the share group of `filter`, in every partition that the filter can match. The group receives every
+    /// message that commits afterwards. Joining again replaces the QoS. With `in_order`, the group keeps each topic in order from now on, provided
+    /// that the cluster writes data format 3.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] or [`Error::Stopping`]. The join may still have been committed, so the caller must leave the group.
+    pub fn join<'a>(
+        &'a self,
+        filter: &'a TopicFilter,
+        member: ShareMember,
+        qos: QoS,
+        session: Option<ShareSession>,
+        in_order: bool,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let record = [Record::JoinShare {
+                filter: filter.clone(),
+                member: member.0,
+                qos,
+                session,
+                in_order: in_order && self.control.allows(Version::THIRD),
+            }];
+            let partitions = self.partitions.of_filter(filter).into_iter();
+            let joined =
+                partitions.map(|partition| self.partitions.stream(partition).commit(&record));
+            for done in futures::future::join_all(joined).await {
+                match done? {
+                    Done::Taken { .. } => {}
+                    Done::NotProposed | Done::Unknown => {
+                        return Err(Error::NotProposed(
+                            "a partition has no leader with a quorum",
+                        ));
+                    }
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Commits share group records in `partition` other than joins, and retries until that succeeds; the records are idempotent. Each exception
+    /// in the result is a message that was discarded because it is too large for every member.
+    ///
+    /// # Errors
+    /// [`Error::Stopping`].
+    pub fn commit<'a>(
+        &'a self,
+        partition: PartitionId,
+        records: &'a [Record],
+    ) -> BoxFuture<'a, Result<Committed, Error>> {
+        Box::pin(async move {
+            loop {
+                let done = self.partitions.stream(partition).commit(records).await;
+                if let Done::Taken { committed, .. } = done? {
+                    return Ok(committed);
+                }
+                tokio::select! {
+                    () = self.partitions.stop.cancelled() => return Err(Error::Stopping),
+                    () = tokio::time::sleep(RETRY_AFTER) => {}
+                }
+            }
+        })
+    }
+}

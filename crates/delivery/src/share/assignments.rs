@@ -1,0 +1,298 @@
+//! Reads the messages that a partition's share groups assign to this node's connections.
+//!
+//! A node with a current replica reads its own state. Any other node streams the assignments from the partition's leader, whose side is
+//! [`serve_assignments`]. Assignments name positions only; the messages come from the node's cache of the log, or are fetched.
+
+use std::time::Duration;
+
+use magpie_codec::{QoS, TopicFilter};
+use magpie_failpoint::Size;
+use magpie_partitions::interface::group_ids::group_of;
+use magpie_partitions::proto;
+use magpie_partitions::replica_task::Partition;
+use magpie_rpc::MESSAGE_BYTES_MAX;
+use magpie_state::partition::{Assigned, PartitionState};
+use magpie_state::{JoinId, LogMessage, NodeId, NodeIncarnation, PartitionId, Position};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tonic::{Status, Streaming};
+
+use super::Shares;
+
+const LOG: &str = "magpie_cluster::share::assignments";
+
+/// The approximate number of assignments per read. The assignments of one log entry are never split.
+const ASSIGNMENTS_PER_READ: Size<usize> = Size::new(1024, "queue page", 2);
+/// A chunk for another node ends when it reaches this size.
+const CHUNK_BYTES: usize = 1 << 20;
+/// The most bytes of an encoded assignment, without its filter.
+const ASSIGNMENT_BYTES: usize = 56;
+/// The most chunks that are buffered for a remote reader.
+const CHUNKS_MAX: usize = 4;
+/// The pause before a failed request is retried.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// The pause after a response that could not be decoded.
+const UNREADABLE_RETRY_AFTER: Duration = Duration::from_secs(5);
+/// The timeout for opening a stream to the leader.
+const OPEN_WITHIN: Duration = Duration::from_secs(2);
+
+/// Reads the assignments of one partition for this node's connections.
+pub struct AssignmentTail {
+    shares: Shares,
+    partition: PartitionId,
+    /// The assignments up to this log index have been returned.
+    after: u64,
+    /// The open stream from a remote leader, and that leader.
+    remote: Option<(Streaming<proto::DealtChunk>, NodeId)>,
+}
+
+/// A message that is assigned to a member of a share group.
+pub struct AssignedMessage {
+    /// The member, and the QoS at which it receives the message.
+    pub assigned: Assigned,
+    /// `None` if a limit has deleted the message, or if it did not fit into this read.
+    pub message: Option<LogMessage>,
+}
+
+impl AssignmentTail {
+    pub(super) fn new(partition: PartitionId, shares: Shares) -> Self {
+        Self {
+            shares,
+            partition,
+            after: 0,
+            remote: None,
+        }
+    }
+
+    /// Waits for new assignments, and returns them in the order in which they were made. Returns `None` when the node stops.
+    pub async fn next(&mut self) -> Option<Vec<AssignedMessage>> {
+        let stop = self.shares.partitions.stop.clone();
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return None,
+                assigned = self.read() => {
+                    let (assigned, upto) = assigned?;
+                    let messages = tokio::select! {
+                        () = stop.cancelled() => return None,
+                        messages = self.with_messages(assigned) => messages,
+                    };
+                    self.after = self.after.max(upto);
+                    if !messages.is_empty() {
+                        return Some(messages);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the next assignments, and the log index up to which they are complete.
+    async fn read(&mut self) -> Option<(Vec<Assigned>, u64)> {
+        let (groups, local) = (
+            self.shares.partitions.groups.clone(),
+            self.shares.partitions.local,
+        );
+        let partition = self.partition;
+        let mut replicas_changed = groups.changed();
+        loop {
+            replicas_changed.mark_unchanged();
+            if let Some(group) = groups.current(partition) {
+                self.remote = None;
+                tokio::select! {
+                    assigned = next_assignments(&group, local, self.after) => return Some(assigned),
+                    () = group.stopped() => {}
+                    _ = replicas_changed.changed() => {}
+                }
+                continue;
+            }
+            let chunk = tokio::select! {
+                chunk = self.read_remote() => chunk,
+                () = groups.has_current(partition) => None,
+            };
+            match chunk {
+                Some(chunk) => return Some(chunk),
+                None => {
+                    self.remote = None;
+                    tokio::time::sleep(RETRY_AFTER).await;
+                }
+            }
+        }
+    }
+
+    async fn read_remote(&mut self) -> Option<(Vec<Assigned>, u64)> {
+        let asking = self.shares.partitions.asking();
+        let group = group_of(self.partition);
+        if self.remote.is_none() {
+            let leader = asking.leaders.leader(group);
+            let leader = leader.filter(|leader| *leader != asking.node)?;
+            let channel = asking.channels.forwarding(leader);
+            let mut client = proto::partitions_client::PartitionsClient::new(channel)
+                .max_decoding_message_size(MESSAGE_BYTES_MAX);
+            let request = proto::DealtRequest {
+                partition: u32::from(self.partition.0),
+                after: self.after,
+            };
+            let opening = tokio::time::timeout(OPEN_WITHIN, client.dealt(request));
+            let opened = asking.leaders.while_led_by(group, leader, opening).await?;
+            self.remote = Some((opened.ok()?.ok()?.into_inner(), leader));
+        }
+        let (chunks, leader) = self.remote.as_mut()?;
+        tokio::select! {
+            chunk = chunks.message() => {
+                let read = from_chunk(chunk.ok()??);
+                if read.is_none() {
+                    tracing::warn!(target: LOG, partition = %self.partition, %leader, "invalid share group assignment from the leader, retrying");
+                    tokio::time::sleep(UNREADABLE_RETRY_AFTER).await;
+                }
+                read
+            }
+            () = asking.leaders.is_another(group, *leader) => None,
+        }
+    }
+
+    async fn with_messages(&self, assigned: Vec<Assigned>) -> Vec<AssignedMessage> {
+        let mut wanted: Vec<Position> = assigned.iter().map(|assigned| assigned.position).collect();
+        wanted.sort_unstable();
+        wanted.dedup();
+        let replica = self.shares.partitions.groups.current(self.partition);
+        let feed = self.shares.feeds.of(self.partition);
+        let mut items = replica.map_or_else(Vec::new, |it| {
+            feed.messages_at(self.partition, &it, &wanted)
+        });
+        if items.len() < wanted.len() {
+            let found: Vec<Position> = items.iter().map(|item| item.position).collect();
+            wanted.retain(|position| found.binary_search(position).is_err());
+            items.extend(self.fetch(&wanted).await);
+            items.sort_unstable_by_key(|item| item.position);
+        }
+        let with_message = |assigned: Assigned| {
+            let at = items.binary_search_by_key(&assigned.position, |item| item.position);
+            AssignedMessage {
+                message: at.ok().map(|at| items[at].clone()),
+                assigned,
+            }
+        };
+        assigned.into_iter().map(with_message).collect()
+    }
+
+    /// Fetches as many of these messages as fit into one response, to bound memory. Connections fetch the rest when they have capacity.
+    async fn fetch(&self, positions: &[Position]) -> Vec<LogMessage> {
+        let reader = self.shares.queued.reader(self.partition);
+        loop {
+            match reader.at(positions).await {
+                Ok(fetched) => return fetched.items,
+                Err(error) => {
+                    tracing::debug!(target: LOG, partition = %self.partition, %error, "fetching assigned messages failed, retrying");
+                    tokio::time::sleep(RETRY_AFTER).await;
+                }
+            }
+        }
+    }
+}
+
+/// Waits until a node has assignments above the log index `after`, and returns them with the index up to which they are complete.
+async fn next_assignments(
+    group: &Partition,
+    holder: NodeIncarnation,
+    after: u64,
+) -> (Vec<Assigned>, u64) {
+    let mut applied = group.watch_applied();
+    loop {
+        applied.mark_unchanged();
+        let (assigned, upto, _) = group.with_state(|state: &PartitionState| {
+            state.assigned_to(holder, after, ASSIGNMENTS_PER_READ.get())
+        });
+        if !assigned.is_empty() {
+            return (assigned, upto);
+        }
+        if applied.changed().await.is_err() {
+            // The Raft group has stopped; the caller watches for that.
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// Streams assignments to a node without a replica, until either side ends the stream.
+pub fn serve_assignments(
+    group: Partition,
+    reader: NodeIncarnation,
+    mut after: u64,
+    stop: CancellationToken,
+) -> mpsc::Receiver<Result<proto::DealtChunk, Status>> {
+    let (chunks, sent) = mpsc::channel(CHUNKS_MAX);
+    magpie_task::spawn(async move {
+        loop {
+            let (assigned, upto) = tokio::select! {
+                () = stop.cancelled() => return,
+                () = group.stopped() => return,
+                () = chunks.closed() => return,
+                assigned = next_assignments(&group, reader, after) => assigned,
+            };
+            let mut deals: Vec<_> = assigned.into_iter().map(to_proto).collect();
+            while !deals.is_empty() {
+                let mut bytes = 0;
+                let fitting = deals.iter().take_while(|it| {
+                    let fits = bytes < CHUNK_BYTES;
+                    bytes += it.filter.len() + ASSIGNMENT_BYTES;
+                    fits
+                });
+                let count = fitting.count();
+                let rest = deals.split_off(count);
+                // Only the last chunk advances the index, so a reader that loses the stream requests all of them again.
+                let upto = if rest.is_empty() { upto } else { after };
+                let chunk = proto::DealtChunk { upto, deals };
+                if chunks.send(Ok(chunk)).await.is_err() {
+                    return;
+                }
+                deals = rest;
+            }
+            after = upto;
+        }
+    });
+    sent
+}
+
+fn to_proto(assigned: Assigned) -> proto::Dealt {
+    proto::Dealt {
+        member: assigned.member,
+        membership: assigned.join_id.0.0,
+        filter: assigned.filter.to_string(),
+        position: assigned.position.0,
+        qos: assigned.qos as u32,
+        index: assigned.index,
+    }
+}
+
+/// Returns `None` if any assignment is invalid. Skipping it would leave its message with a member that never receives it.
+fn from_chunk(chunk: proto::DealtChunk) -> Option<(Vec<Assigned>, u64)> {
+    let deals: Option<_> = chunk.deals.into_iter().map(from_proto).collect();
+    Some((deals?, chunk.upto))
+}
+
+fn from_proto(assigned: proto::Dealt) -> Option<Assigned> {
+    Some(Assigned {
+        member: assigned.member,
+        join_id: JoinId(Position(assigned.membership)),
+        filter: TopicFilter::try_from(assigned.filter).ok()?,
+        position: Position(assigned.position),
+        qos: QoS::from_u8(u8::try_from(assigned.qos).ok()?)?,
+        index: assigned.index,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_assignment_is_not_skipped() {
+        let with_qos = |qos| proto::Dealt {
+            filter: "$share/g/a".to_owned(),
+            qos,
+            ..proto::Dealt::default()
+        };
+        let count =
+            |deals| from_chunk(proto::DealtChunk { upto: 9, deals }).map(|(deals, _)| deals.len());
+        assert_eq!(count(vec![with_qos(1), with_qos(2)]), Some(2));
+        assert_eq!(count(vec![with_qos(1), with_qos(3)]), None);
+    }
+}

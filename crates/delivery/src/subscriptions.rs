@@ -1,0 +1,228 @@
+//! This node's subscriptions as the cluster sees them: the filters that its tails and routes cover, and the barriers of a SUBSCRIBE.
+
+use std::sync::{Arc, OnceLock};
+
+use futures::future::BoxFuture;
+use magpie_codec::TopicFilter;
+use magpie_control::ControlPlane;
+use magpie_partitions::{Error, Partitions, Watch, proto};
+use magpie_state::{PartitionId, Position, partitions_of};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tonic::Status;
+
+use crate::Tail;
+use crate::direct::routes::Routes;
+use crate::tail::barrier::{AdaptiveTimeout, TailBarrier};
+use crate::tail::{Feeds, Interest, TailParts};
+
+/// The tails of all partitions, indexed by partition.
+struct Tails {
+    /// Each tail's consumer takes the sender of its progress.
+    untaken: Mutex<Vec<Option<watch::Sender<u64>>>>,
+    barrier: TailBarrier,
+}
+
+/// Registers the filters of this node's subscribers, and hands out the tails that bring their messages. Cheap to clone.
+#[derive(Clone)]
+pub struct Subscriptions {
+    partitions: Partitions,
+    routes: Routes,
+    interest: Interest,
+    feeds: Feeds,
+    tails: Arc<OnceLock<Tails>>,
+}
+
+impl Subscriptions {
+    /// Starts to announce routes.
+    pub fn new(partitions: &Partitions, plane: &ControlPlane, feeds: Feeds) -> Self {
+        Self {
+            partitions: partitions.clone(),
+            routes: Routes::start(
+                partitions.local,
+                plane.control.clone(),
+                partitions.channels.clone(),
+                partitions.config.route_linger,
+                partitions.stop.clone(),
+            ),
+            interest: Interest::default(),
+            feeds,
+            tails: Arc::default(),
+        }
+    }
+
+    /// Creates the tails, once the number of partitions is known.
+    pub fn form(&self, plane: &ControlPlane) {
+        let senders = Vec::from_iter(self.partitions.all().map(|_| watch::Sender::new(0)));
+        self.tails.get_or_init(|| Tails {
+            barrier: TailBarrier {
+                partitions: self.partitions.clone(),
+                control: plane.control.clone(),
+                members: plane.members.clone(),
+                passed: senders.iter().map(watch::Sender::subscribe).collect(),
+                timeout: AdaptiveTimeout::default(),
+            },
+            untaken: Mutex::new(senders.into_iter().map(Some).collect()),
+        });
+    }
+
+    /// The tail of one partition. There is one consumer per partition and node.
+    ///
+    /// # Panics
+    /// If it was taken before, or before the cluster has formed.
+    #[must_use]
+    pub fn take_tail(&self, partition: PartitionId) -> Tail {
+        let passed = self.tails().untaken.lock()[usize::from(partition.0)].take();
+        let Partitions {
+            local,
+            groups,
+            leaders,
+            channels,
+            stop,
+            ..
+        } = self.partitions.clone();
+        let (feeds, interest) = (self.feeds.clone(), self.interest.clone());
+        let parts = TailParts {
+            partition,
+            local,
+            groups,
+            leaders,
+            channels,
+            feeds,
+            interest,
+            stop,
+        };
+        Tail::new(parts, passed.expect("a tail has one consumer"))
+    }
+
+    /// Registers this node's interest in `filters`: with the leaders that serve its remote tails and, for the direct class, with every
+    /// node. Registrations are counted, so each needs one [`unwatch`](Self::unwatch). This includes shared filters (`$share/...`).
+    #[must_use]
+    pub fn watch<'a>(&self, filters: impl IntoIterator<Item = &'a TopicFilter>) -> Watch {
+        let mut watch = Watch::default();
+        for filter in filters {
+            watch.route = self.routes.add(filter).max(watch.route);
+            // Members of share groups receive their messages by assignment, not from the tail.
+            if !filter.is_shared() {
+                watch.interest = self.interest.add(filter).max(watch.interest);
+            }
+        }
+        watch
+    }
+
+    /// Waits until the filters of `watch` are in effect, and this node's tails have passed everything that was committed in `partitions`
+    /// before the call. Returns an index per partition; every later commit has a higher one.
+    ///
+    /// The index is `None` if the leader does not answer, or its log does not reach this node, within four fifths of the publish deadline.
+    /// So a node without quorum acknowledges no SUBSCRIBE.
+    pub fn passed<'a>(
+        &'a self,
+        partitions: &'a [PartitionId],
+        watch: Watch,
+    ) -> BoxFuture<'a, Vec<Option<u64>>> {
+        Box::pin(async move {
+            let passed = partitions.iter().map(async |partition| {
+                let passing = async {
+                    let interest = &self.interest;
+                    // Filters first: a leader does not send messages that were committed before it knew the filters.
+                    interest.in_force(*partition, watch.interest).await;
+                    let index = self.partitions.read_indexes(*partition).ask().await?;
+                    let mut passed = self.progress(*partition).clone();
+                    passed.wait_for(|passed| *passed >= index).await.ok()?;
+                    Some(index)
+                };
+                // The session gives up at the publish deadline, so the refusal has to come earlier.
+                let within = self.partitions.config.publish_deadline * 4 / 5;
+                let passed = tokio::time::timeout(within, passing).await;
+                passed.ok().flatten()
+            });
+            futures::future::join_all(passed).await
+        })
+    }
+
+    /// Resolves when every live node has applied the routes of `watch`, or after a short timeout.
+    pub fn routed(&self, watch: Watch) -> BoxFuture<'_, ()> {
+        Box::pin(self.routes.visible(watch.route))
+    }
+
+    /// Whether the route of `filter` was refused because the cluster's route table is full.
+    #[must_use]
+    pub fn is_refused(&self, filter: &TopicFilter) -> bool {
+        self.routes.is_refused(filter)
+    }
+
+    /// Undoes one [`watch`](Self::watch). The route of a non-shared filter is removed some seconds after its last `unwatch`, in a batch
+    /// with others.
+    pub fn unwatch(&self, filter: &TopicFilter) {
+        self.routes.remove(filter);
+        if !filter.is_shared() {
+            self.interest.remove(filter);
+        }
+    }
+
+    /// Whether this node's tails offer all replicated messages. Otherwise some offer only those of the filters whose
+    /// [`watch`](Self::watch) is in effect.
+    #[must_use]
+    pub fn has_unfiltered_tails(&self) -> bool {
+        self.interest.are_all_local(self.partitions.count())
+    }
+
+    /// How far this node's tails have come in the partitions that `filter` can match, including the messages that they have filtered out.
+    #[must_use]
+    pub fn tail_positions(&self, filter: &TopicFilter) -> Vec<(PartitionId, Position)> {
+        let position = |partition: PartitionId| {
+            let index = *self.progress(partition).borrow();
+            (partition, Position::end_of(index))
+        };
+        partitions_of(filter, self.partitions.count())
+            .map(position)
+            .collect()
+    }
+
+    /// Whether a partition has committed its log up to a position.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if the partition has no leader.
+    pub fn has_committed(
+        &self,
+        partition: PartitionId,
+        position: Position,
+    ) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async move {
+            let passed = *self.progress(partition).borrow();
+            Ok(position.index() <= passed
+                || position.index() <= self.partitions.read_index(partition).await?)
+        })
+    }
+
+    /// The index that the tail of a partition has passed; `None` before the cluster has formed.
+    pub fn passed_index(&self, partition: usize) -> Option<u64> {
+        Some(*self.tails.get()?.barrier.passed.get(partition)?.borrow())
+    }
+
+    /// Serves another node's `Passed` call.
+    pub async fn serve_passed(
+        &self,
+        request: &proto::PassedRequest,
+    ) -> Result<proto::PassedReply, Status> {
+        match self.tails.get() {
+            Some(tails) => tails.barrier.serve_passed(request).await,
+            // A node that is starting has no subscribers to wait for.
+            None => Ok(proto::PassedReply {}),
+        }
+    }
+
+    pub(crate) fn barrier(&self) -> &TailBarrier {
+        &self.tails().barrier
+    }
+
+    fn progress(&self, partition: PartitionId) -> &watch::Receiver<u64> {
+        &self.barrier().passed[usize::from(partition.0)]
+    }
+
+    fn tails(&self) -> &Tails {
+        self.tails
+            .get()
+            .expect("the tails are used after the cluster has formed")
+    }
+}

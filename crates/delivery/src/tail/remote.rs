@@ -1,0 +1,116 @@
+//! The client of a remote tail: reads a partition from its leader, when there is no current local replica or its log has a gap.
+//!
+//! It keeps the leader up to date with this node's interest. The parent module reopens it after a failure.
+
+use magpie_partitions::proto;
+use magpie_rpc::{MESSAGE_BYTES_MAX, PeerChannel};
+use magpie_state::PartitionId;
+use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
+
+use super::entry::{Entry, Refused};
+use super::interest::Interest;
+
+/// Timeout for opening the call, after which it is retried.
+const OPEN_WITHIN: std::time::Duration = std::time::Duration::from_secs(2);
+
+/// Upper bound on the encoding overhead of a filter in a request.
+const CHANGE_BYTES: usize = 16;
+
+/// An open `Tail` call to a leader.
+pub(super) struct RemoteTail {
+    partition: PartitionId,
+    requests: mpsc::Sender<proto::TailRequest>,
+    chunks: Streaming<proto::TailChunk>,
+    interest: Interest,
+    changed: watch::Receiver<u64>,
+    /// The last version of the interest that was sent; `None` if the tail is unfiltered.
+    sent: Option<u64>,
+}
+
+/// One response of the leader to a remote tail.
+pub(super) struct Chunk {
+    pub(super) entries: Vec<Entry>,
+    pub(super) upto: u64,
+    pub(super) lost: bool,
+}
+
+impl RemoteTail {
+    /// Opens a tail at index `from`; 0 starts after the leader's last applied entry.
+    pub(super) async fn open(
+        channel: PeerChannel,
+        partition: PartitionId,
+        from: u64,
+        everything: bool,
+        interest: Interest,
+    ) -> Option<Self> {
+        let (requests, sent_requests) = mpsc::channel(16);
+        let mut changed = interest.watch();
+        changed.mark_unchanged();
+        let (mut changes, _, version) = if everything {
+            (Vec::new(), true, 0)
+        } else {
+            interest.since(None)
+        };
+        let bytes = changes.iter().map(|it| it.filter.len() + CHANGE_BYTES);
+        // If the filters do not fit into a request, ask for everything. The broker drops messages without a subscriber anyway.
+        let are_too_many = bytes.sum::<usize>() > MESSAGE_BYTES_MAX / 2;
+        if are_too_many {
+            changes.clear();
+        }
+        let first = proto::TailRequest {
+            partition: u32::from(partition.0),
+            from,
+            everything: everything || are_too_many,
+            changes,
+            ticket: version,
+        };
+        requests.send(first).await.ok()?;
+        let mut client = proto::partitions_client::PartitionsClient::new(channel)
+            .max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let call = client.tail(ReceiverStream::new(sent_requests));
+        let response = tokio::time::timeout(OPEN_WITHIN, call).await.ok()?.ok()?;
+        let sent = (!everything).then_some(version);
+        Some(Self {
+            partition,
+            requests,
+            chunks: response.into_inner(),
+            interest,
+            changed,
+            sent,
+        })
+    }
+
+    /// The next chunk; `None` if the tail must be reopened.
+    pub(super) async fn next(&mut self) -> Option<Chunk> {
+        loop {
+            tokio::select! {
+                changed = self.changed.changed(), if self.sent.is_some() => {
+                    changed.ok()?;
+                    let (changes, whole, version) = self.interest.since(self.sent);
+                    if whole {
+                        return None;
+                    }
+                    let request = proto::TailRequest { changes, ticket: version, ..Default::default() };
+                    self.requests.send(request).await.ok()?;
+                    self.sent = Some(version);
+                }
+                chunk = self.chunks.message() => {
+                    let proto::TailChunk { upto, entries, ticket, lost } = chunk.ok()??;
+                    if ticket > 0 {
+                        self.interest.set_remote(self.partition, Some(ticket));
+                    }
+                    let entries = entries.into_iter();
+                    let entries = entries.map(|proto::TailEntry { index, command, ordinals }| Entry {
+                        index,
+                        command,
+                        refused: Refused::default(),
+                        ordinals: Some(ordinals),
+                    });
+                    return Some(Chunk { entries: entries.collect(), upto, lost });
+                }
+            }
+        }
+    }
+}

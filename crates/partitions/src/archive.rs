@@ -1,0 +1,345 @@
+//! Copies the messages that history rules and sinks match from a replica's log into its [history files](magpie_history).
+//!
+//! Each replica does so on its own, in the background and whenever a reader needs the newest messages. The log is the journal: it is not
+//! purged beyond the last flush, so a restart reads the rest again. What the log no longer has becomes a hole, which
+//! `history` fills from another replica.
+
+pub mod completeness;
+mod erasure;
+mod rule_start;
+pub mod serve;
+pub mod window;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use magpie_failpoint::Size;
+use magpie_history::{Entry, Error, Series, Span, Store, StoreFiles};
+use magpie_raft::{LogRange, RawAccess};
+use magpie_state::partition::{
+    HistoryExtent, PartitionCommand, PartitionState, SeriesSpec, Skip, queueable,
+};
+use magpie_state::{Archived, HistoryRule, PartitionId, Position, Version};
+
+use crate::replica_task::Partition;
+use crate::sink_notes::SinkNotes;
+
+const LOG: &str = "magpie_cluster::partitions::archive";
+
+/// Bytes of the log that are read at once.
+const READ_BYTES: Size<usize> = Size::new(1 << 20, "log read", 300);
+/// Entries that are applied within this time are archived together.
+const LINGER: Duration = Duration::from_millis(200);
+/// The pause while a snapshot takes the log's place.
+const RETRY_AFTER: Duration = Duration::from_millis(10);
+/// The memory for unflushed messages on one node, shared by its partitions.
+const BUFFER_BYTES: Size<usize> = Size::new(32 << 20, "history file", 500);
+/// The least share of one partition.
+const BUFFER_BYTES_MIN: Size<usize> = Size::new(512 << 10, "history file", 200);
+
+/// The history of one replica.
+pub struct Archive {
+    pub group: Partition,
+    /// The archive copies the log as it is, because `store` filters all reads and writes of its files.
+    access: RawAccess,
+    pub store: Arc<Store>,
+    /// By the id of the sink.
+    pub sink_notes: parking_lot::Mutex<BTreeMap<u64, SinkNotes>>,
+    /// Held while appending or flushing. A guard moves into the blocking task, so that a cancelled caller does not release it early.
+    following: Arc<tokio::sync::Mutex<()>>,
+    /// By the id of a new rule: the latest time of a matching message that precedes it in the log.
+    missed_ms: tokio::sync::Mutex<BTreeMap<u64, u64>>,
+}
+
+/// A history rule as it applies to this replica.
+pub struct RuleSeries {
+    pub rule: HistoryRule,
+    pub extent: HistoryExtent,
+    pub series: Arc<Series>,
+}
+
+/// The series of a history rule, or the backlog of a sink.
+pub struct AnySeries {
+    pub spec: SeriesSpec,
+    pub series: Arc<Series>,
+}
+
+/// An entry of the log, with the ordinals of the records that readers skip.
+type Applied = (u64, Bytes, Vec<u32>);
+
+impl Archive {
+    /// Starts archiving, until the replica stops.
+    pub fn start(group: Partition, access: RawAccess, files: StoreFiles) -> Arc<Self> {
+        let replica = group.clone();
+        let store = files.filtered_by(move || replica.with_state(erasure_filter));
+        let archive = Arc::new(Self {
+            group,
+            access,
+            store: Arc::new(store),
+            sink_notes: parking_lot::Mutex::default(),
+            following: Arc::default(),
+            missed_ms: tokio::sync::Mutex::default(),
+        });
+        magpie_task::spawn(Arc::clone(&archive).run());
+        archive
+    }
+
+    /// Whether this replica lacks a part of any series.
+    pub fn has_holes(&self) -> bool {
+        let has_holes = |it: &AnySeries| !it.series.view().holes(Span::ALL).is_empty();
+        self.all().iter().any(has_holes)
+    }
+
+    /// The rules that are in force, each with its series.
+    pub fn rules(&self) -> Vec<RuleSeries> {
+        let with_series = |(rule, extent): (&HistoryRule, &HistoryExtent)| RuleSeries {
+            rule: rule.clone(),
+            extent: extent.clone(),
+            series: self.store.series(rule.id),
+        };
+        self.group
+            .with_state(|state| state.history_rules().map(with_series).collect())
+    }
+
+    /// The series of all history rules and sinks that are in force.
+    pub fn all(&self) -> Vec<AnySeries> {
+        let with_series = |spec: SeriesSpec| AnySeries {
+            series: self.store.series(spec.id),
+            spec,
+        };
+        self.group
+            .with_state(|state| state.series().into_iter().map(with_series).collect())
+    }
+
+    async fn run(self: Arc<Self>) {
+        let mut applied = self.group.watch_applied();
+        let mut has_failed = false;
+        loop {
+            let upto = *applied.borrow_and_update();
+            let failure = self
+                .follow(upto)
+                .await
+                .err()
+                .filter(|_| !self.group.is_stopped());
+            if let (Some(error), false) = (&failure, has_failed) {
+                tracing::error!(target: LOG, group = %self.group.group(), %error, "cannot write history; the log keeps the messages until it can");
+            }
+            has_failed = failure.is_some();
+            if has_failed {
+                metrics::counter!("magpie_history_write_errors_total").increment(1);
+            }
+            let more = async {
+                if !has_failed {
+                    // Fails only if the replica has stopped.
+                    let _ = applied.changed().await;
+                }
+                magpie_task::tick(LINGER).await;
+            };
+            tokio::select! {
+                biased;
+                () = self.group.stopped() => return self.store.close(),
+                () = more => {}
+            }
+        }
+    }
+
+    /// Archives the log up to an index that is applied.
+    pub async fn follow(&self, upto: u64) -> Result<(), Error> {
+        loop {
+            let guard = Arc::clone(&self.following).lock_owned().await;
+            let guard = self.discard_if_stale(guard).await?;
+            if self.group.with_state(PartitionState::version) >= Version::FIFTH {
+                self.store.use_fifth_format(expiry_of);
+            }
+            let rules = self.all();
+            for AnySeries { spec, series } in &rules {
+                series.raise_floor(Position::end_of(spec.floor).0);
+            }
+            let Some(buffered) = rules.iter().map(|it| it.series.buffered()).reduce(earliest)
+            else {
+                return Ok(());
+            };
+            let (flushed, archived) = (
+                Position(buffered.above).index(),
+                Position(buffered.upto).index(),
+            );
+            self.group.set_archived(flushed);
+            let work: Box<dyn FnOnce() -> Result<(), Error> + Send> =
+                if self.is_flush_due(&rules, flushed, archived) {
+                    Box::new(move || rules.iter().try_for_each(|it| it.series.flush()))
+                } else if archived >= upto {
+                    return Ok(());
+                } else {
+                    self.read(rules, archived + 1, upto).await?
+                };
+            let done = magpie_task::spawn_blocking(move || (work(), guard).0);
+            done.await.map_err(|_| Error::Closed)??;
+        }
+    }
+
+    /// Whether the buffers are full, or keep the log from being purged.
+    fn is_flush_due(&self, rules: &[AnySeries], flushed: u64, archived: u64) -> bool {
+        let (trimmed, configured) = self
+            .group
+            .with_state(|state| (state.trimmed(), state.configured()));
+        let partitions = configured.map_or(1, |(_, partitions)| usize::from(partitions));
+        let bytes: usize = rules.iter().map(|it| it.series.buffered_bytes()).sum();
+        (flushed < trimmed && trimmed <= archived)
+            || bytes >= BUFFER_BYTES_MIN.get().max(BUFFER_BYTES.get() / partitions)
+    }
+
+    async fn read_log(&self, range: Range<u64>) -> Result<LogRange, Error> {
+        let read = self
+            .group
+            .read_log(self.access, range, READ_BYTES.get())
+            .await;
+        read.map_err(|source| Error::Io {
+            path: "log".into(),
+            source,
+        })
+    }
+
+    /// Reads the log from `next` on, and returns the work of archiving it.
+    async fn read(
+        &self,
+        rules: Vec<AnySeries>,
+        next: u64,
+        upto: u64,
+    ) -> Result<Box<dyn FnOnce() -> Result<(), Error> + Send>, Error> {
+        if self.group.is_stopped() {
+            return Err(Error::Closed);
+        }
+        let range = self.read_log(next..upto + 1).await?;
+        let (first, entries) = self.group.with_state(|state| {
+            let counted =
+                range
+                    .commands
+                    .into_iter()
+                    .filter_map(|(index, command)| match state.skip(index) {
+                        Skip::Nothing => Some((index, command, Vec::new())),
+                        Skip::Records(ordinals) => Some((index, command, ordinals.to_vec())),
+                        Skip::Whole => None,
+                    });
+            // A replica that has missed an erasure may still have its messages in the log, and nothing names them any more.
+            let forgotten = state.erasure_progress().forgotten.index();
+            let first = range.first.max(state.readable_from()).max(forgotten + 1);
+            (first, Vec::from_iter(counted))
+        });
+        if first > next {
+            let gone = Position::end_of(first - 1).0;
+            return Ok(Box::new(move || {
+                rules.iter().try_for_each(|it| it.series.skip_to(gone))
+            }));
+        }
+        if range.next == next {
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+        Ok(Box::new(move || {
+            append(&rules, &entries, Position::end_of(range.next - 1));
+            Ok(())
+        }))
+    }
+}
+
+/// Refuses files that an incomplete copy or a missing volume may have left. Any other replica repairs itself from the rest of its group, but
+/// the only one would give its history up.
+pub fn check_only_copy(group: &Partition, files: &StoreFiles) -> Result<(), &'static str> {
+    let first = group.log_range().start;
+    group.with_state(|state| {
+        if files.is_missing() && state.series().iter().any(|it| it.floor + 1 < first) {
+            return Err("missing, although it has the only copy of history or of a sink's backlog: put it back. If it is lost, create it empty");
+        }
+        if files.has_runs_without_mark() && state.erasure_progress().forgotten.0 > 0 {
+            return Err(
+                "its empty file erased-* is missing, so it may have erased messages: put that file back. If it is lost, restore from a \
+                 backup, or empty the directory to give up its history",
+            );
+        }
+        Ok(())
+    })
+}
+
+/// The directory of a partition's history files.
+#[must_use]
+pub fn history_dir(data_dir: &Path, partition: PartitionId) -> PathBuf {
+    data_dir.join("history").join(partition.to_string())
+}
+
+/// Tests whether one of the erasures that are pending now hides an entry.
+pub fn erasure_filter(state: &PartitionState) -> impl Fn(&Entry<'_>) -> bool + Clone + use<> {
+    let erasures = state.erasures().clone();
+    move |entry| erasures.hides(&archived_of(entry), Position(entry.position))
+}
+
+/// When an entry of history expires, in Unix milliseconds.
+#[must_use]
+pub fn expiry_of(entry: &Entry<'_>) -> Option<u64> {
+    archived_of(entry).expires_ms()
+}
+
+fn earliest(a: Span, b: Span) -> Span {
+    Span {
+        above: a.above.min(b.above),
+        upto: a.upto.min(b.upto),
+    }
+}
+
+/// Appends the QoS 1 and 2 messages of log entries to the series whose rules match them.
+fn append(rules: &[AnySeries], entries: &[Applied], upto: Position) {
+    let mut matched = vec![Vec::new(); rules.len()];
+    for (index, command, skipped) in entries {
+        let Ok(PartitionCommand::Append(batch)) = PartitionCommand::decode(command) else {
+            continue;
+        };
+        for message in queueable(command, &batch, Skip::Records(skipped)) {
+            let record = &command[message.offset as usize..][..message.bytes as usize];
+            let position = Position::at(*index, message.ordinal);
+            for (AnySeries { spec, .. }, matched) in rules.iter().zip(&mut matched) {
+                if spec.takes(*index, &message.topic) {
+                    matched.push((record, position));
+                }
+            }
+        }
+    }
+    for (AnySeries { spec, series }, matched) in rules.iter().zip(matched) {
+        let mut bodies = vec![Vec::new(); if spec.has_clients { matched.len() } else { 0 }];
+        let mut bodies = bodies.iter_mut();
+        let entries = matched.into_iter().filter_map(|(record, position)| {
+            let archived = match bodies.next() {
+                Some(body) => Archived::with_client(record, body),
+                None => Archived::of_record(record),
+            };
+            Some(entry_of(archived?, position))
+        });
+        series.append(Vec::from_iter(entries), upto.0);
+    }
+}
+
+/// A message of the log as history stores it.
+#[must_use]
+pub const fn entry_of(archived: Archived<'_>, position: Position) -> Entry<'_> {
+    Entry {
+        topic: archived.topic,
+        position: position.0,
+        time_ms: archived.published_ms,
+        sender: archived.sender,
+        flags: archived.flags,
+        body: archived.body,
+    }
+}
+
+/// An entry of history as the parts of a message.
+#[must_use]
+pub const fn archived_of<'a>(entry: &Entry<'a>) -> Archived<'a> {
+    Archived {
+        topic: entry.topic,
+        published_ms: entry.time_ms,
+        sender: entry.sender,
+        flags: entry.flags,
+        body: entry.body,
+    }
+}

@@ -1,0 +1,126 @@
+//! When the disk work for erasures begins.
+//!
+//! Wall clock time is cut into periods of half of `erase_within`, and the erasures of one period form a batch. So all partitions begin at
+//! the same time, and each node scrubs its disk once for all of them. A batch begins `log_retain` after its period, when the log has been
+//! trimmed past it anyway; that spares slow readers. Expired messages join the batch at the end of an expiry period, which is a multiple of that.
+
+use std::time::Duration;
+
+use magpie_failpoint::wall_ms;
+use magpie_history::Rewrites;
+use magpie_state::partition::{ERASURE_BYTES_MAX, PartitionState, PendingErasure};
+use magpie_state::{Erasure, Position};
+
+use crate::Config;
+
+impl Config {
+    /// The start of the period that contains a time, in Unix milliseconds.
+    pub fn erasure_period_at(&self, time_ms: u64) -> u64 {
+        time_ms - time_ms % self.erasure_period_ms()
+    }
+
+    /// The start of the expiry period that contains a time.
+    pub fn expiry_period_at(&self, time_ms: u64) -> u64 {
+        time_ms - time_ms % self.expiry_period_ms()
+    }
+
+    /// The time within which erased and deleted messages leave the disks.
+    pub fn erasure_deadline(&self) -> Duration {
+        self.erase_within.min(self.expire_within)
+    }
+
+    /// When the batches rewrite the files of a series whose messages can be deleted for `edit_within_s`.
+    pub fn rewrites(&self, edit_within_s: u64) -> Rewrites {
+        Rewrites {
+            now_ms: wall_ms(),
+            expire_every_ms: self.expiry_period_ms(),
+            erase_every_ms: self.erasure_period_ms(),
+            deletable_ms: edit_within_s * 1000,
+            end_mask: Position::end_of(0).0,
+        }
+    }
+
+    /// The last erasure of the batch that a partition's leader should release now.
+    pub fn due_erasures(&self, state: &PartitionState) -> Option<Position> {
+        self.due_erasures_at(state, wall_ms())
+    }
+
+    /// How long the deadline of an erasure has passed, in milliseconds; 0 if it has not.
+    pub fn erasure_overdue_ms(&self, at_ms: u64) -> u64 {
+        let age_ms = wall_ms().saturating_sub(at_ms);
+        age_ms.saturating_sub(2 * self.erasure_period_ms())
+    }
+
+    fn due_erasures_at(&self, state: &PartitionState, now_ms: u64) -> Option<Position> {
+        let (progress, period_ms) = (state.erasure_progress(), self.erasure_period_ms());
+        let delay_ms = self.log_retain.as_millis().min(u128::from(period_ms / 2)) as u64;
+        let end_ms = self.erasure_period_at(now_ms.saturating_sub(delay_ms));
+        // Waiting would fill the list. While a batch is open, for example because a node is down, another one would free nothing.
+        let is_crowded = state.erasure_bytes() > ERASURE_BYTES_MAX / 4
+            && progress.released == progress.forgotten;
+        let is_due = |it: &PendingErasure| {
+            // A time far in the future comes from a wrong clock.
+            let is_current = (end_ms..now_ms.saturating_add(period_ms)).contains(&it.at_ms);
+            is_crowded || !is_current || it.erasure == Erasure::Leftovers { is_urgent: true }
+        };
+        let mut waiting = state.erasures_above(progress.released);
+        waiting.rfind(|(_, it)| is_due(it)).map(|(at, _)| at)
+    }
+
+    fn erasure_period_ms(&self) -> u64 {
+        half_ms(self.erasure_deadline())
+    }
+
+    fn expiry_period_ms(&self) -> u64 {
+        let half_ms = half_ms(self.expire_within);
+        half_ms - half_ms % self.erasure_period_ms()
+    }
+}
+
+fn half_ms(deadline: Duration) -> u64 {
+    u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX) / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use magpie_codec::TopicName;
+    use magpie_state::partition::{Append, PartitionCommand};
+    use magpie_state::{NodeIncarnation, Record, StateMachine as _};
+
+    use super::*;
+
+    const MINUTE: u64 = 60_000;
+
+    /// The log index of the last due erasure. They are given with their minutes, and stand at the indexes 1, 2 and so on.
+    fn due(erasures: &[(&Erasure, u64)], now_minute: u64) -> Option<u64> {
+        let mut state = PartitionState::default();
+        for (index, (erasure, minute)) in (1..).zip(erasures) {
+            let (erasure, at_ms, mut records) =
+                ((*erasure).clone(), minute * MINUTE, BytesMut::new());
+            Record::Erase { erasure, at_ms }.encode(&mut records);
+            let append = Append {
+                stream: NodeIncarnation::default(),
+                seq: index,
+                has_control: true,
+                count: 1,
+                records: records.freeze(),
+            };
+            state.apply(index, &PartitionCommand::Append(append).encode());
+        }
+        let due = Config::default().due_erasures_at(&state, now_minute * MINUTE);
+        due.map(Position::index)
+    }
+
+    #[test]
+    fn erasures_wait_for_the_end_of_their_period_unless_they_are_forced() {
+        let topic = &Erasure::Topic(TopicName::from_static("a"));
+        let three = [(topic, 31), (topic, 59), (topic, 60)];
+        assert_eq!(due(&three, 60), None);
+        assert_eq!(due(&three, 61), Some(2));
+        assert_eq!(due(&three, 91), Some(3));
+        let flush = &Erasure::Leftovers { is_urgent: true };
+        assert_eq!(due(&[(topic, 31), (flush, 32), (topic, 33)], 33), Some(2));
+        assert_eq!(due(&[(topic, 9000)], 33), Some(1), "from a wrong clock");
+    }
+}

@@ -1,0 +1,241 @@
+//! The registry of the Raft groups that have a replica on this node.
+//!
+//! The control plane adds and removes replicas according to the placement. The data path looks them up here.
+
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use magpie_raft::{RaftGroup, RawAccess};
+use magpie_state::PartitionId;
+use magpie_state::control::ControlState;
+use magpie_task::OpaqueArc;
+use parking_lot::RwLock;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use crate::archive::Archive;
+use crate::index::PartitionIndex;
+use crate::interface::group_ids::group_of;
+use crate::leaders::Leaders;
+use crate::replica_task::{self, Partition};
+use crate::sink_skips::SinkSkips;
+
+/// The longest interval between checks for replicas without a task. The task of a replica's predecessor may take a while to end.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// A partition counts as leaderless when no leader has been confirmed for this long.
+pub const LED_WITHIN: Duration = Duration::from_secs(3);
+
+/// The local replicas, which change with the placement. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Groups {
+    inner: OpaqueArc<LocalReplicas>,
+}
+
+#[derive(Default)]
+struct LocalReplicas {
+    control: OnceLock<RaftGroup<ControlState>>,
+    partitions: RwLock<HashMap<PartitionId, Replica>>,
+    generation: watch::Sender<u64>,
+    sink_skips: SinkSkips,
+}
+
+/// A replica of a partition on this node.
+struct Replica {
+    group: Partition,
+    index: Arc<PartitionIndex>,
+    archive: Arc<Archive>,
+    /// Whether it has applied everything committed before it started. Until then it may be empty, as it is while it receives a snapshot.
+    has_caught_up: bool,
+}
+
+impl Replica {
+    fn is_current(&self) -> bool {
+        self.has_caught_up && !self.group.is_stopped()
+    }
+}
+
+impl Groups {
+    /// The control group, once this node belongs to a cluster.
+    pub fn control(&self) -> Option<&RaftGroup<ControlState>> {
+        self.inner.control.get()
+    }
+
+    /// The messages that this node has kept out of the partitions' logs, and so out of sinks.
+    pub fn sink_skips(&self) -> &SinkSkips {
+        &self.inner.sink_skips
+    }
+
+    /// The local replica of a partition, even if it has not caught up.
+    pub fn partition(&self, partition: PartitionId) -> Option<Partition> {
+        let partitions = self.inner.partitions.read();
+        partitions
+            .get(&partition)
+            .map(|replica| replica.group.clone())
+    }
+
+    /// The local replica of a partition, if it is running and has caught up. Without one, this node serves its clients from the leader.
+    pub fn current(&self, partition: PartitionId) -> Option<Partition> {
+        let partitions = self.inner.partitions.read();
+        let replica = partitions.get(&partition)?;
+        replica.is_current().then(|| replica.group.clone())
+    }
+
+    /// The local replica, if it is the best source available: it is [`current`](Self::current), or no other node is a confirmed leader.
+    pub fn knowing(&self, partition: PartitionId, leaders: &Leaders) -> Option<Partition> {
+        self.current(partition).or_else(|| {
+            let group = self.partition(partition)?;
+            let is_led = leaders.confirmed_within(group_of(partition), LED_WITHIN);
+            (!is_led || group.is_leader()).then_some(group)
+        })
+    }
+
+    /// Resolves when there is a [`current`](Self::current) replica of a partition.
+    pub async fn has_current(&self, partition: PartitionId) {
+        let mut changed = self.changed();
+        while self.current(partition).is_none() {
+            // Cannot fail: `self` owns the sender.
+            let _ = changed.changed().await;
+        }
+    }
+
+    /// The index of a partition's queued messages, if the local replica is [`current`](Self::current).
+    pub fn index(&self, partition: PartitionId) -> Option<Arc<PartitionIndex>> {
+        let partitions = self.inner.partitions.read();
+        let replica = partitions.get(&partition)?;
+        replica.is_current().then(|| Arc::clone(&replica.index))
+    }
+
+    /// As [`index`](Self::index), even if the replica has not caught up.
+    pub fn any_index(&self, partition: PartitionId) -> Option<Arc<PartitionIndex>> {
+        let partitions = self.inner.partitions.read();
+        let replica = partitions.get(&partition)?;
+        (!replica.group.is_stopped()).then(|| Arc::clone(&replica.index))
+    }
+
+    /// The history of a partition, if the local replica is [`current`](Self::current).
+    pub fn archive(&self, partition: PartitionId) -> Option<Arc<Archive>> {
+        let partitions = self.inner.partitions.read();
+        let replica = partitions.get(&partition)?;
+        replica.is_current().then(|| Arc::clone(&replica.archive))
+    }
+
+    /// All local partition replicas.
+    pub fn partitions(&self) -> Vec<(PartitionId, Partition)> {
+        let partitions = self.inner.partitions.read();
+        partitions
+            .iter()
+            .map(|(partition, replica)| (*partition, replica.group.clone()))
+            .collect()
+    }
+
+    /// Changes whenever a replica is added, catches up, or is removed.
+    pub fn changed(&self) -> watch::Receiver<u64> {
+        self.inner.generation.subscribe()
+    }
+
+    /// Runs `tend` as a task for each present and future replica, until the replica or the node stops. A task that ends is restarted.
+    pub async fn tend<F>(
+        &self,
+        stop: &CancellationToken,
+        tend: impl Fn(PartitionId, Partition) -> F,
+    ) where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let mut changed = self.inner.generation.subscribe();
+        let mut tended: HashMap<PartitionId, JoinHandle<()>> = HashMap::new();
+        loop {
+            for (partition, group) in self.partitions() {
+                let is_tended = tended.get(&partition).is_some_and(|it| !it.is_finished());
+                if !is_tended && !group.is_stopped() {
+                    tended.insert(
+                        partition,
+                        magpie_task::spawn(replica_task::until_stopped(
+                            stop.clone(),
+                            group.clone(),
+                            tend(partition, group),
+                        )),
+                    );
+                }
+            }
+            tokio::select! {
+                () = stop.cancelled() => return,
+                _ = changed.changed() => {}
+                () = magpie_task::tick(LOOK_EVERY) => {}
+            }
+        }
+    }
+
+    /// Runs `task` for each partition in each term in which this node leads it, until `stop`. The end of the term or of the replica drops
+    /// the task at any await, so no state outlives a term. A task begins at the election, when earlier terms may not be applied yet.
+    pub fn lead<C, F>(
+        &self,
+        stop: &CancellationToken,
+        context: C,
+        task: fn(C, PartitionId, Partition) -> F,
+    ) where
+        C: Clone + Send + Sync + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let (groups, stop) = (self.clone(), stop.clone());
+        let lead = move |partition, group: Partition| {
+            let (context, leadership) = (context.clone(), group.watch_leadership());
+            let task = move || task(context.clone(), partition, group.clone()).boxed();
+            replica_task::in_each_term(leadership, Box::new(task)).boxed()
+        };
+        magpie_task::spawn(async move { groups.tend(&stop, lead).await });
+    }
+
+    /// Registers the control group. Called once.
+    pub fn set_control(&self, control: RaftGroup<ControlState>) {
+        let first = self.inner.control.set(control).is_ok();
+        debug_assert!(first, "a node starts its control group once");
+        self.note_change();
+    }
+
+    /// Registers a started replica, and starts its index and its archive.
+    pub fn insert(
+        &self,
+        partition: PartitionId,
+        group: Partition,
+        access: RawAccess,
+        history: magpie_history::StoreFiles,
+    ) {
+        let index = PartitionIndex::start(group.clone(), access);
+        let archive = Archive::start(group.clone(), access, history);
+        let replica = Replica {
+            group,
+            index,
+            archive,
+            has_caught_up: false,
+        };
+        self.inner.partitions.write().insert(partition, replica);
+        self.note_change();
+    }
+
+    /// Records that a replica has applied everything committed before it started.
+    pub(crate) fn set_caught_up(&self, partition: PartitionId) {
+        if let Some(replica) = self.inner.partitions.write().get_mut(&partition) {
+            replica.has_caught_up = true;
+        }
+        self.note_change();
+    }
+
+    /// Unregisters a replica. The caller stops it.
+    pub fn remove(&self, partition: PartitionId) -> Option<Partition> {
+        let removed = self.inner.partitions.write().remove(&partition);
+        self.note_change();
+        removed.map(|replica| replica.group)
+    }
+
+    fn note_change(&self) {
+        let generation = &self.inner.generation;
+        generation.send_modify(|generation| *generation += 1);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,199 @@
+//! The handle through which the rest of the node writes to the partitions and reads from them.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use magpie_codec::{TopicFilter, TopicName};
+use magpie_raft::ClusterFormat;
+use magpie_rpc::Channels;
+use magpie_state::{ClientId, NodeIncarnation, PartitionId, partition_of, partitions_of};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use crate::bulk::BulkTurn;
+use crate::groups::Groups;
+use crate::interface::status::fatal_switch::FatalSwitch;
+use crate::leaders::Leaders;
+use crate::query::{Query, QueryContext, ReadContext, RetryPause};
+use crate::read_index::{self, ReadIndexes};
+use crate::stream::{Stream, StreamParts};
+use crate::{Config, Error, Fatal};
+
+/// The longest wait for a read index, and for a replica to apply it, if a stale result is better than none.
+pub const FRESH_WITHIN: Duration = Duration::from_secs(1);
+
+/// This node's access to all partitions, wherever their replicas are. Cheap to clone.
+///
+/// The methods that need the number of partitions panic before [`form`](Self::form).
+#[derive(Clone)]
+pub struct Partitions {
+    /// This node and its incarnation.
+    pub local: NodeIncarnation,
+    /// The node's settings, which do not change while it runs.
+    pub config: Arc<Config>,
+    /// The replicas on this node.
+    pub groups: Groups,
+    /// The last known leader of each group.
+    pub leaders: Leaders,
+    /// The connections to other nodes.
+    pub channels: Channels,
+    /// Paces this node's changes to very many sessions.
+    pub bulk: Arc<BulkTurn>,
+    /// Cancelled when the node stops.
+    pub stop: CancellationToken,
+    formed: Arc<OnceLock<Formed>>,
+}
+
+/// Both are indexed by partition.
+struct Formed {
+    streams: Vec<Stream>,
+    read_indexes: Vec<ReadIndexes>,
+}
+
+impl Partitions {
+    /// Creates the handle of a node that has no replica and knows no leader yet.
+    pub fn new(local: NodeIncarnation, config: Arc<Config>, channels: Channels) -> Self {
+        Self {
+            local,
+            config,
+            groups: Groups::default(),
+            leaders: Leaders::default(),
+            channels,
+            bulk: Arc::default(),
+            stop: CancellationToken::new(),
+            formed: Arc::default(),
+        }
+    }
+
+    /// Starts the streams and read indexes. Called once, when the number of partitions is known.
+    pub fn form(&self, count: u16, format: ClusterFormat, fatal: FatalSwitch) {
+        let why = "a partition declared this incarnation of the node down";
+        let streams = StreamParts {
+            local: self.local,
+            groups: self.groups.clone(),
+            leaders: self.leaders.clone(),
+            channels: self.channels.clone(),
+            format,
+            queue_bytes: self.config.queue_bytes,
+            deadline: self.config.publish_deadline,
+            ended: Arc::new(move || fatal.trip(Fatal::Down(why.to_owned()))),
+            stop: self.stop.clone(),
+        };
+        let all = || (0..count).map(PartitionId);
+        self.formed.get_or_init(|| Formed {
+            streams: all().map(|it| Stream::start(it, streams.clone())).collect(),
+            read_indexes: all()
+                .map(|it| ReadIndexes::start(it, self.clone()))
+                .collect(),
+        });
+        magpie_task::spawn(read_index::judge_replicas(self.clone()));
+    }
+
+    /// Whether the number of partitions is known.
+    pub fn is_formed(&self) -> bool {
+        self.formed.get().is_some()
+    }
+
+    /// The number of partitions, which is fixed when the cluster is created.
+    pub fn count(&self) -> u16 {
+        u16::try_from(self.streams().len()).expect("at most 1024 partitions")
+    }
+
+    /// All partitions, in ascending order.
+    pub fn all(&self) -> impl Iterator<Item = PartitionId> + use<> {
+        (0..self.count()).map(PartitionId)
+    }
+
+    /// The partition that holds the messages of a topic.
+    pub fn of_topic(&self, topic: &TopicName) -> PartitionId {
+        partition_of(topic.as_ref(), self.count())
+    }
+
+    /// The partitions that hold topics which the filter can match.
+    pub fn of_filter(&self, filter: &TopicFilter) -> Vec<PartitionId> {
+        partitions_of(filter, self.count()).collect()
+    }
+
+    /// The partition that holds the session of a client.
+    pub fn of_client(&self, client: &ClientId) -> PartitionId {
+        partition_of(&client.0, self.count())
+    }
+
+    /// This node's streams of writes, indexed by partition.
+    pub fn streams(&self) -> &[Stream] {
+        &self.formed().streams
+    }
+
+    /// This node's stream of writes to a partition.
+    pub fn stream(&self, partition: PartitionId) -> &Stream {
+        &self.streams()[usize::from(partition.0)]
+    }
+
+    /// The source of a partition's read indexes.
+    pub fn read_indexes(&self, partition: PartitionId) -> &ReadIndexes {
+        &self.formed().read_indexes[usize::from(partition.0)]
+    }
+
+    /// The context for a single query.
+    pub fn asking(&self) -> QueryContext<'_> {
+        QueryContext {
+            node: self.local.node,
+            groups: &self.groups,
+            leaders: &self.leaders,
+            channels: &self.channels,
+        }
+    }
+
+    /// The context for a read that is retried until the publish deadline.
+    pub fn reading(&self) -> ReadContext<'_> {
+        ReadContext {
+            asking: self.asking(),
+            stop: &self.stop,
+            deadline: self.config.publish_deadline,
+        }
+    }
+
+    fn formed(&self) -> &Formed {
+        self.formed
+            .get()
+            .expect("the data path is used after the cluster has formed")
+    }
+
+    /// An index of the partition's log that covers everything committed before this call.
+    pub async fn read_index(&self, partition: PartitionId) -> Result<u64, Error> {
+        let index = self.read_indexes(partition).ask().await;
+        index.ok_or(Error::NotProposed(
+            "a partition has no leader with a quorum",
+        ))
+    }
+
+    /// Repeats a query until the partition's leader answers, or the publish deadline has passed.
+    pub async fn ask_leader<O, Q: Query<O> + Clone>(
+        &self,
+        partition: PartitionId,
+        request: Q,
+    ) -> Option<Q::Answer> {
+        let within = self.config.publish_deadline;
+        let asking = async {
+            let mut again = RetryPause::new(&self.leaders);
+            loop {
+                match self
+                    .asking()
+                    .leader(partition, request.clone(), within)
+                    .await
+                {
+                    Some(reply) => return reply,
+                    None => again.pause().await,
+                }
+            }
+        };
+        timeout(within, asking).await.ok()
+    }
+
+    /// A read index that covers every change acknowledged before this call; 0 if no leader responds in time.
+    pub async fn index_now(&self, partition: PartitionId) -> u64 {
+        let asked = self.read_indexes(partition).ask();
+        let index = timeout(FRESH_WITHIN, asked).await;
+        index.ok().flatten().unwrap_or_default()
+    }
+}

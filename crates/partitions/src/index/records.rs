@@ -1,0 +1,156 @@
+//! Records of found messages, from the log or from rows of the checkpoint.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use magpie_failpoint::Size;
+use magpie_raft::Stored;
+use magpie_state::{Erasures, Position, StateMachine as _};
+
+use super::PartitionIndex;
+use super::cache::Cache;
+use super::follow::Followed;
+use super::topic_index::Found;
+
+/// Bytes read from the log at once.
+const READ_BYTES: Size<usize> = Size::new(1 << 20, "log read", 300);
+
+/// Some messages' records, one after the other.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct Records {
+    pub positions: Vec<Position>,
+    pub bytes: Bytes,
+}
+
+impl PartitionIndex {
+    /// Reads the records of the messages that `find` selects from the current index, in order. Erased messages are left out, and their
+    /// positions are returned. A message that no session needs may be gone by now, and is left out too. If one that is needed
+    /// cannot be read, that is an error, and another replica must serve it.
+    pub(super) async fn read<T>(
+        &self,
+        find: impl FnOnce(&Followed) -> (Vec<Found>, T),
+    ) -> io::Result<(Records, Vec<Position>, T)> {
+        // The erasures come first. One is forgotten once the index has none of its messages, but an earlier search may have found them.
+        let erasures = self.group.with_state(|state| state.erasures().clone());
+        self.follow(self.group.applied()).await?;
+        let (found, result) = find(&self.followed.lock());
+        let Some(first) = found.first() else {
+            return Ok((Records::default(), Vec::new(), result));
+        };
+        let installs = self.group.installs();
+        let mut stored = self.group.stored(self.access);
+        let first = first.position.index();
+        let is_row = first < stored.range().start;
+        let cache = Arc::clone(&self.cache);
+        let is_in_memory = !is_row && !stored.needs_disk(first);
+        let mut read = move || collect(&mut stored, &cache, &found, &erasures);
+        let (records, erased, absent) = match is_in_memory {
+            true => read()?,
+            false => magpie_task::spawn_blocking(read)
+                .await
+                .map_err(io::Error::other)??,
+        };
+        self.check_deleted(absent, installs)?;
+        Ok((records, erased, result))
+    }
+
+    /// Fails if the state still needs one of the messages that were absent from the disk.
+    fn check_deleted(&self, mut absent: Vec<Found>, installs: u64) -> io::Result<()> {
+        if !absent.is_empty() {
+            self.group
+                .with_state(|state| absent.retain(|it| state.holds_record(it.position)));
+        }
+        if absent.is_empty() {
+            return Ok(());
+        }
+        for found in absent.iter().filter(|_| self.group.installs() == installs) {
+            self.note_missing(found.position, found.bytes);
+        }
+        Err(io::Error::other("queued messages are missing"))
+    }
+}
+
+/// Reads each entry once, and copies the records out of it: what is handed on holds no more memory than it needs. Also returns the
+/// erased messages, and the absent ones.
+fn collect(
+    stored: &mut Stored,
+    cache: &Cache,
+    found: &[Found],
+    erasures: &Erasures,
+) -> io::Result<(Records, Vec<Position>, Vec<Found>)> {
+    let bytes = found.iter().map(|found| found.bytes as usize).sum();
+    let mut bytes = BytesMut::with_capacity(bytes);
+    let mut positions = Vec::with_capacity(found.len());
+    let (mut erased, mut absent) = (Vec::new(), Vec::new());
+    let mut ahead: Vec<(u64, Bytes)> = Vec::new();
+    let mut rest = found;
+    while let Some(first) = rest.first() {
+        let index = first.position.index();
+        let of_entry = rest.partition_point(|found| found.position.index() == index);
+        let (entry, others) = rest.split_at(of_entry);
+        let command = match ahead.iter().find(|(at, _)| *at == index) {
+            Some((_, command)) => Some(command.clone()),
+            None => command(stored, cache, index, others, &mut ahead)?,
+        };
+        for found in entry {
+            let record = match &command {
+                Some(command) => {
+                    let start = found.offset as usize;
+                    let record = command.get(start..start + found.bytes as usize);
+                    record.map(|record| command.slice_ref(record))
+                }
+                // The log was purged: if the message is still needed, the checkpoint has it.
+                None => stored.record(found.position)?,
+            };
+            match record {
+                Some(record) if erasures.hides_record(&record, found.position) => {
+                    erased.push(found.position)
+                }
+                Some(record) => {
+                    bytes.extend_from_slice(&record);
+                    positions.push(found.position);
+                }
+                None => absent.push(*found),
+            }
+        }
+        rest = others;
+    }
+    let bytes = bytes.freeze();
+    Ok((Records { positions, bytes }, erased, absent))
+}
+
+/// The command at `index`, if the log has it. Those behind it that are needed next, without a gap, are read along with it.
+fn command(
+    stored: &Stored,
+    cache: &Cache,
+    index: u64,
+    others: &[Found],
+    ahead: &mut Vec<(u64, Bytes)>,
+) -> io::Result<Option<Bytes>> {
+    ahead.clear();
+    if index < stored.range().start {
+        return Ok(None);
+    }
+    if !stored.needs_disk(index) {
+        let mut commands = stored.commands(index..index + 1, 1)?;
+        return Ok(commands.pop().map(|(_, command)| command));
+    }
+    if let Some(command) = cache.get(index) {
+        return Ok(Some(command));
+    }
+    let mut end = index + 1;
+    for other in others {
+        match other.position.index() {
+            at if at == end => end += 1,
+            at if at > end => break,
+            _ => {}
+        }
+    }
+    *ahead = stored.commands(index..end, READ_BYTES.get())?;
+    for (index, command) in &*ahead {
+        cache.put(*index, command);
+    }
+    let first = ahead.first().filter(|(at, _)| *at == index);
+    Ok(first.map(|(_, command)| command.clone()))
+}

@@ -1,0 +1,94 @@
+//! What limits by time and bytes are about: the oldest kept messages of some topics.
+
+use magpie_codec::TopicFilter;
+use magpie_state::Position;
+
+use super::{Age, LOST_MAX, TopicIndex, Waiting};
+
+impl TopicIndex {
+    /// A message at this place, or close to it, was published then; in order.
+    pub(in crate::index) fn note_time(&mut self, position: Position, published_ms: u64) {
+        self.times.note(position, published_ms);
+    }
+
+    /// Messages up to here were published by then, milliseconds since 1970.
+    pub(in crate::index) fn published_by(&self, ms: u64) -> Position {
+        self.times.published_by(ms)
+    }
+
+    /// When the newest message was published, about.
+    pub(in crate::index) fn newest_ms(&self) -> u64 {
+        self.times.newest_ms()
+    }
+
+    /// Bytes of the kept messages that a filter matches; without one, of all.
+    pub(in crate::index) fn kept_bytes_of(&self, filter: Option<&TopicFilter>) -> u64 {
+        let Some(filter) = filter else {
+            return self.kept_bytes;
+        };
+        let topics = self
+            .topics
+            .matching(std::slice::from_ref(filter), usize::MAX);
+        let topics = topics.unwrap_or_default().into_iter();
+        topics
+            .map(|topic| self.topics.chain(topic, Age::Kept).bytes)
+            .sum()
+    }
+
+    /// The oldest kept messages that a filter matches, of those up to a place: as many as have `bytes` bytes together, and at most as many
+    /// as said.
+    pub(in crate::index) fn oldest_kept_of(
+        &self,
+        filter: Option<&TopicFilter>,
+        upto: Position,
+        bytes: u64,
+        count_max: usize,
+        topics_max: usize,
+    ) -> Waiting {
+        if self.kept.len() == 0 || self.kept.position(self.kept.first()) > upto {
+            return Waiting::default();
+        }
+        let topics = match filter.map(std::slice::from_ref) {
+            Some(filter) => self.topics.matching(filter, usize::MAX).unwrap_or_default(),
+            None => (0..self.topics.end() as u32).collect(),
+        };
+        let oldest = |topic| {
+            let chain = self.topics.chain(topic, Age::Kept);
+            let position = (chain.bytes > 0).then(|| self.kept.position(chain.first))?;
+            (position <= upto).then_some((position, topic))
+        };
+        let mut topics: Vec<_> = topics.into_iter().filter_map(oldest).collect();
+        topics.sort_unstable();
+        let chains = topics
+            .into_iter()
+            .take(topics_max)
+            .map(|(_, it)| (it, upto));
+        let mut taken = 0;
+        let messages = self
+            .merged(Age::Kept, chains, Position::START)
+            .take_while(|message| {
+                let is_wanted = taken < bytes;
+                taken += u64::from(message.bytes);
+                is_wanted
+            });
+        self.waiting(messages.take(count_max))
+    }
+
+    /// A limit: these kept messages go (ascending).
+    pub(in crate::index) fn lose_at(&mut self, positions: &[Position]) {
+        for position in positions {
+            let Some((_, message)) = self.kept.at(*position) else {
+                continue;
+            };
+            let name = self.topics.name(message.topic).cloned();
+            let at = self.lost.partition_point(|(lost, _)| *lost < *position);
+            if let Some(name) = name {
+                self.lost.insert(at, (*position, name));
+            }
+            while self.lost.len() > LOST_MAX {
+                self.lost.pop_front();
+            }
+        }
+        self.forget(positions);
+    }
+}

@@ -1,0 +1,114 @@
+//! Requests and results for attaching a connection to a client's session, and for detaching it.
+
+use std::time::Duration;
+
+use magpie_codec::Text;
+use magpie_state::partition::StoredSession;
+use magpie_state::{ClientId, CloseKind, Epoch, Record, SessionProgress, StoredWill};
+
+/// Request to make a connection the client's only one.
+#[derive(Debug, Clone)]
+pub struct Attach {
+    /// Client Identifier of the session.
+    pub client: ClientId,
+    /// Clean Start / Clean Session.
+    pub clean_start: bool,
+    /// Session Expiry Interval, seconds.
+    pub session_expiry_s: u32,
+    /// Will Message, which the partition publishes when the attachment ends without a clean [`Detach`].
+    pub will: Option<Box<StoredWill>>,
+    /// The client's authenticated user name. Other users then cannot attach to the session.
+    pub owner: Option<Text>,
+    /// This user's cluster-wide session limit; 0 means unlimited. `None` uses the configured limit.
+    pub user_sessions_max: Option<u32>,
+}
+
+/// The result of an attach: the connection now owns the client's session.
+#[derive(Debug, Clone)]
+pub struct Attached {
+    /// The fencing token for everything that this connection does from now on.
+    pub epoch: Epoch,
+    /// The epoch of the attach that created the session. It identifies the session across connections, for example as the scope of its
+    /// QoS 2 Packet Identifiers.
+    pub incarnation: Epoch,
+    /// The resumed session, including the progress that the previous node handed over. `None` if no session was present.
+    pub session: Option<Box<StoredSession>>,
+}
+
+/// Request to detach a connection from its session.
+#[derive(Debug, Clone)]
+pub struct Detach {
+    /// Client Identifier of the session.
+    pub client: ClientId,
+    /// The epoch that the connection got when it was attached.
+    pub epoch: Epoch,
+    /// How the connection ended, which decides whether the will is published.
+    pub close_kind: CloseKind,
+    /// The connection's final Session Expiry Interval, seconds.
+    pub session_expiry_s: Option<u32>,
+    /// The session's final progress, if the connection knows all of it.
+    pub last: Option<Box<SessionProgress>>,
+    /// When the client sent its last packet, in Unix milliseconds. Set it only if the cluster allows data format 4.
+    pub last_seen_ms: Option<u64>,
+}
+
+/// The progress of a session, which the previous node hands over to the new one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Handover {
+    /// The epoch of the connection that ended.
+    pub epoch: Epoch,
+    /// The session's progress when that connection ended.
+    pub progress: Box<SessionProgress>,
+}
+
+impl Attach {
+    /// No client gives up on a CONNECT sooner than this.
+    pub const GIVES_UP_AFTER: Duration = Duration::from_secs(1);
+}
+
+impl Attached {
+    /// Reverts an attachment that no connection has used: see [`CloseKind::Unused`]. The progress that the previous node handed over is
+    /// kept.
+    #[must_use]
+    pub fn undo(self, client: ClientId) -> Detach {
+        let last = self.session.map(|session| {
+            Box::new(SessionProgress {
+                cursors: session.cursors,
+                inflight: session.inflight,
+            })
+        });
+        Detach {
+            client,
+            epoch: self.epoch,
+            close_kind: CloseKind::Unused,
+            session_expiry_s: None,
+            last,
+            last_seen_ms: None,
+        }
+    }
+}
+
+impl Detach {
+    pub fn into_records(self) -> Vec<Record> {
+        let Self {
+            client,
+            epoch,
+            close_kind,
+            session_expiry_s,
+            last,
+            last_seen_ms,
+        } = self;
+        let seen = last_seen_ms.map(|at_ms| Record::ClientSeen {
+            client: client.clone(),
+            at_ms,
+        });
+        let detach = Record::Detach {
+            client,
+            epoch,
+            close_kind,
+            session_expiry_s,
+            last,
+        };
+        seen.into_iter().chain([detach]).collect()
+    }
+}

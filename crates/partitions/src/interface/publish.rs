@@ -1,0 +1,128 @@
+//! The types of the publish path: submissions to a partition, messages of the direct class, and their outcomes.
+
+use std::sync::Arc;
+
+use magpie_codec::{Message, QoS, TopicFilter};
+use magpie_state::partition::Rejection;
+use magpie_state::{ClientId, EncodedRecords, NodeId, Position};
+
+/// Records for one partition, to be committed together and in this order.
+pub struct Submission {
+    /// The records. If one needs a newer data format than the cluster's, the submission ends as [`Submitted::NotProposed`].
+    pub records: EncodedRecords,
+    /// The publisher. While one of its submissions has ended as [`Submitted::Unknown`] and may still commit, a takeover fences the old
+    /// connection.
+    pub client: ClientId,
+    /// Called once with the outcome.
+    pub done: Box<dyn FnOnce(Submitted) + Send>,
+}
+
+/// The outcome of a submission.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Submitted {
+    /// The records are on disk on a majority of the partition's replicas. The partition may still have rejected individual ones.
+    Committed(Committed),
+    /// Certainly never proposed, so the client may be sent an error.
+    NotProposed,
+    /// Never proposed, because this node is low on disk space.
+    NoRoom,
+    /// May or may not have been committed. Close the connection, so that the client retries.
+    Unknown,
+}
+
+/// The results of the records of a committed submission.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Committed {
+    /// Log position of the first record; the others follow it. `None` if it is no longer known.
+    pub first: Option<Position>,
+    /// The records that were rejected or deduplicated, by ordinal (0-based, ascending). Usually empty.
+    pub exceptions: Vec<(u32, Exception)>,
+}
+
+/// Why a committed record did not take effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Exception {
+    /// The partition refused it, because the client has a newer connection.
+    Refused,
+    /// A duplicate of an earlier publish, with the original's position if known. This counts as success.
+    Repeated(Option<Position>),
+    /// A limit on retained messages or idempotency keys rejected the message. It is never delivered, so the client may be sent an error.
+    Full,
+    /// The publisher has already used the idempotency key for a different message. This one is never delivered.
+    Conflicting,
+    /// An edit, a delete or a scheduled message was rejected. It is never delivered.
+    Rejected(Rejection),
+}
+
+impl Committed {
+    /// The position of a record, if known. For a duplicate, it is the original's.
+    ///
+    /// # Errors
+    /// Why the record was rejected.
+    pub fn place(&self, ordinal: u32) -> Result<Option<Position>, Exception> {
+        let exception = self.exceptions.iter().find(|(of, _)| *of == ordinal);
+        match exception {
+            None => Ok(self
+                .first
+                .map(|first| Position(first.0 + u64::from(ordinal)))),
+            Some((_, Exception::Repeated(place))) => Ok(*place),
+            Some((_, exception)) => Err(*exception),
+        }
+    }
+
+    /// Whether the partition accepted all records, counting duplicates as accepted.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        let is_repeat = |(_, exception): &_| matches!(exception, Exception::Repeated(_));
+        self.exceptions.iter().all(is_repeat)
+    }
+}
+
+/// A message of the direct class between nodes.
+#[derive(Debug, Clone)]
+pub struct Direct {
+    /// The publisher's Client Identifier, for No Local.
+    pub publisher: ClientId,
+    /// QoS of the PUBLISH.
+    pub qos: QoS,
+    /// RETAIN flag of the PUBLISH, for Retain As Published.
+    pub retain: bool,
+    /// Wall clock time of acceptance at the first node, milliseconds since 1970, for the message expiry.
+    pub published_ms: u64,
+    /// The Application Message.
+    pub message: Arc<Message>,
+    /// Whether non-shared subscribers receive the message, in addition to `shares`.
+    pub plain: bool,
+    /// The share groups that deliver the message, each to one member on its chosen node.
+    pub shares: Vec<ShareTarget>,
+}
+
+/// The routes of a topic. They are valid while `Cluster::routes_version` stays the same.
+#[derive(Debug, Default)]
+pub struct TopicRoutes {
+    /// Another node has a non-shared subscriber, or a sink may have to count the message as skipped.
+    pub is_forwarded: bool,
+    /// The matching share groups, if all their members are on this node. Otherwise a node must be chosen for each message.
+    pub local_shares: Option<Box<[TopicFilter]>>,
+}
+
+/// The node chosen to deliver one message for one share group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ShareTarget {
+    /// The full filter, `$share/{name}/{filter}`.
+    pub filter: TopicFilter,
+    /// The node whose member gets the message.
+    pub node: NodeId,
+    /// The nodes that were chosen before and had no member that could take the message. None of them is chosen again.
+    pub declined_by: Vec<NodeId>,
+}
+
+/// The outcome of forwarding messages at QoS 1 or 2.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DirectOutcome {
+    /// Every other node that has a subscriber received it.
+    Received,
+    /// Receipt is not confirmed: a node that is not declared down missed the publish deadline, its link is full, or this node has no
+    /// quorum. Close the connection, so that the client retries.
+    Unknown,
+}

@@ -1,0 +1,473 @@
+//! Status reports for operators, and the errors that stop a node or prevent its start.
+//!
+//! The control plane fills in the reports and the HTTP API serializes them, so their field names are a public interface.
+
+pub mod fatal_switch;
+
+use magpie_state::Version;
+use serde::{Deserialize, Serialize};
+
+use crate::interface::group_ids::name_of;
+
+/// One node's view of the cluster.
+#[derive(Debug, Clone, Serialize)]
+pub struct Status {
+    /// The cluster's id, once the cluster is formed.
+    pub cluster_id: Option<String>,
+    /// The id of the node that reports, as 16 hexadecimal digits.
+    pub node_id: String,
+    /// The reporting node's name.
+    pub node_name: String,
+    /// Empty when the node may accept clients, else the reason why not.
+    pub not_ready: String,
+    /// All members, including this node and those that are down.
+    pub members: Vec<MemberStatus>,
+    /// The Raft groups that have a replica on this node.
+    pub groups: Vec<GroupStatus>,
+    /// The number of direct routes.
+    pub routes: usize,
+    /// The node-wide log.
+    pub log: LogStatus,
+    /// Seeds of this node that belong to another cluster.
+    pub foreign_seeds: Vec<ForeignSeed>,
+    /// The nodes outside the cluster that have no secret in common with this node.
+    pub secret_refusals: SecretRefusals,
+    /// The partitions with fewer replicas than the replication factor and the members allow, in ascending order.
+    pub under_replicated: Vec<u16>,
+    /// The members' zones, by name.
+    pub zones: Vec<ZoneStatus>,
+}
+
+/// A zone, and the Raft groups that would have no majority without it.
+#[derive(Debug, Clone, Serialize)]
+pub struct ZoneStatus {
+    /// The name that its nodes report.
+    pub name: String,
+    /// False before data format 4.
+    pub affects_placement: bool,
+    /// Whether its loss would stop the control group.
+    pub stops_control: bool,
+    /// The partitions that its loss would stop, in ascending order.
+    pub stops_partitions: Vec<u16>,
+}
+
+/// How a member's cluster secrets compare with those of the reporting node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SecretMatch {
+    /// Both have the same first secret.
+    Same,
+    /// Their first secrets differ, so they trust each other only through a second one.
+    Different,
+    /// They have no secret in common, and refuse each other.
+    Refused,
+}
+
+/// Recent calls that failed because of the cluster secret, apart from those that [`MemberStatus::cluster_secret`] reports.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct SecretRefusals {
+    /// The seeds that refuse this node.
+    pub seeds: Vec<String>,
+    /// The IP addresses of the nodes that this node refuses.
+    pub callers: Vec<String>,
+}
+
+/// A seed that is not a member of this node's cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForeignSeed {
+    /// `HOST:PORT`, as in the list of seeds.
+    pub seed: String,
+    /// The name of the node at that address.
+    pub node_name: String,
+    /// The cluster that it belongs to.
+    pub cluster_id: String,
+    /// Whether that cluster has this cluster's id, because one of them began with a copy of a data directory.
+    #[serde(default)]
+    pub is_copy: bool,
+}
+
+impl ForeignSeed {
+    /// One line that names these seeds and says how to resolve the split; `None` if there are none.
+    #[must_use]
+    pub fn problem(seeds: &[Self]) -> Option<String> {
+        let name = |it: &Self| {
+            let copy = if it.is_copy {
+                "a separate copy of "
+            } else {
+                ""
+            };
+            format!(
+                "{} ({}, {copy}cluster {})",
+                it.seed, it.node_name, it.cluster_id
+            )
+        };
+        let names: Vec<String> = seeds.iter().map(name).collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "split cluster: this node has seeds in another cluster, which gets none of its messages: {}. If the list of seeds is wrong, correct \
+                 it. Otherwise keep one cluster running, stop all nodes of the others, move their data directories away, and start them again: they \
+                 join it without their sessions, messages and users",
+                names.join(", ")
+            )
+        })
+    }
+}
+
+/// Counters of the node-wide log since the process started.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct LogStatus {
+    /// A cumulative histogram of sync durations: upper bound in seconds and count, in ascending order.
+    pub fsyncs_within_s: Vec<(f64, u64)>,
+    /// How often the log was synced to disk, for all groups together.
+    pub fsyncs: u64,
+    /// The total duration of those syncs, in seconds.
+    pub fsyncs_s: f64,
+    /// Bytes written for all groups together.
+    pub written_bytes: u64,
+    /// Segment files in use.
+    pub segments: u64,
+    /// `ok`, `soft` (publishes are refused) or `hard` (not ready).
+    pub space: String,
+}
+
+impl LogStatus {
+    pub fn of(log: &magpie_storage::Log) -> Self {
+        let metrics = log.metrics();
+        let mut within = 0;
+        // Bucket n counts syncs of less than 2^n microseconds.
+        let fsyncs_within_s = (0i32..).zip(metrics.fsyncs.buckets).map(|(power, count)| {
+            within += count;
+            (2f64.powi(power) / 1e6, within)
+        });
+        Self {
+            fsyncs_within_s: fsyncs_within_s.collect(),
+            fsyncs: metrics.fsyncs.count,
+            fsyncs_s: std::time::Duration::from_micros(metrics.fsyncs.sum_us).as_secs_f64(),
+            written_bytes: metrics.written_bytes,
+            segments: metrics.segments,
+            space: format!("{:?}", metrics.space).to_lowercase(),
+        }
+    }
+}
+
+/// A member, as the reporting node sees it.
+#[derive(Debug, Clone, Serialize)]
+pub struct MemberStatus {
+    /// The node's id, as 16 hexadecimal digits.
+    pub id: String,
+    /// The node's name.
+    pub name: String,
+    /// `up` or `down`, as the control group has recorded it.
+    pub state: String,
+    /// Whether it answered a recent ping from the reporting node. Unlike `state`, this needs no quorum to change.
+    pub reachable: bool,
+    /// The name of the node through which the reporting node reaches it, during a partial network partition.
+    pub relay: Option<String>,
+    /// Whether it is reachable, and has reported that it is draining or stopping.
+    pub draining: bool,
+    /// Its current incarnation, which changes with every start.
+    pub incarnation: String,
+    /// `HOST:PORT` at which other nodes connect to it.
+    pub cluster_addr: String,
+    /// `HOST:PORT` of the MQTT listener.
+    pub mqtt_addr: String,
+    /// `HOST:PORT` of the HTTP API.
+    pub http_addr: String,
+    /// The zone that it last reported.
+    pub zone: Option<String>,
+    /// Whether it votes in the control group.
+    pub voter: bool,
+    /// Whether it is the reporting node.
+    pub this: bool,
+    /// The release that it last reported; `None` if it has not responded since this node started.
+    pub version: Option<String>,
+    /// The newest data format that it can read; `None` if it has not responded since this node started.
+    pub newest_format: Option<u32>,
+    /// How its secrets compare with the reporting node's; `None` if there was no contact in the last seconds.
+    pub cluster_secret: Option<SecretMatch>,
+    /// Whether it has a second cluster secret; `None` if that is unknown.
+    pub has_second_secret: Option<bool>,
+}
+
+/// The cluster's data format, and what blocks the upgrade to a newer one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct Upgrade {
+    /// The format that the cluster writes now.
+    pub format: u32,
+    /// The target format; `None` if no node supports a newer one.
+    pub to: Option<u32>,
+    /// Whether the upgrade is prepared: data directories refuse older releases, and the upgrade completes as soon as `waits_for` is empty.
+    pub prepared: bool,
+    /// The nodes that block the upgrade.
+    pub waits_for: Vec<UpgradeBlocker>,
+}
+
+/// A node that blocks the upgrade of the data format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct UpgradeBlocker {
+    /// The node's id, as 16 hexadecimal digits.
+    pub id: String,
+    /// The node's name.
+    pub name: String,
+    /// The reason, as the rest of a sentence that begins with the node's name.
+    pub why: String,
+}
+
+impl std::fmt::Display for UpgradeBlocker {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}", self.name, self.why)
+    }
+}
+
+/// One Raft group as this node's replica sees it.
+#[derive(Debug, Clone, Serialize)]
+pub struct GroupStatus {
+    /// `control`, or the number of the partition.
+    pub group: String,
+    /// The latest Raft term that this replica has seen.
+    pub term: u64,
+    /// Leader's node id, if one is known.
+    pub leader: Option<String>,
+    /// Whether a leader with a quorum was confirmed recently. Without one, `leader` may still name the last leader.
+    pub has_quorum: bool,
+    /// Whether this node leads.
+    pub leading: bool,
+    /// Node ids of the voters.
+    pub voters: Vec<String>,
+    /// The index of the last entry in the local log.
+    pub last_log: u64,
+    /// The highest index known to be committed.
+    pub committed: u64,
+    /// The highest index applied on this node.
+    pub applied: u64,
+    /// The index up to which messages were delivered to this node's subscribers (partitions only).
+    pub tail: Option<u64>,
+    /// The contents of this replica (partitions only).
+    pub holds: Option<PartitionContents>,
+    /// The result of the last consistency check (partitions only).
+    pub compared: Option<ConsistencyCheck>,
+}
+
+/// The result of comparing a replica with the other replicas of its partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct ConsistencyCheck {
+    /// The log index at which they were compared.
+    pub index: u64,
+    /// Whether this replica matches the majority.
+    pub equal: bool,
+}
+
+/// Counts of a partition's state, apart from queued messages.
+#[derive(Debug, Clone, Serialize)]
+pub struct PartitionContents {
+    /// Sessions with a connection.
+    pub sessions_attached: usize,
+    /// Offline sessions.
+    pub sessions_detached: usize,
+    /// The limit on persistent sessions; `None` until the leader has set it.
+    pub sessions_max: Option<u64>,
+    /// Entries dropped from session rows because a row had more than any correct node writes.
+    pub entries_cut: u64,
+    /// How many topics have a retained message.
+    pub retained: usize,
+    /// Bytes of the retained records.
+    pub retained_bytes: u64,
+    /// Messages that were not retained because a limit was reached, since the replica started.
+    pub retained_not_kept: u64,
+    /// Remembered idempotency keys.
+    pub keys: usize,
+    /// Bytes of outbox records that other partitions have not accepted yet.
+    pub outbox_bytes: u64,
+    /// Outbox batches that other partitions have not accepted yet.
+    pub outbox: usize,
+}
+
+impl PartitionContents {
+    pub fn of(state: &magpie_state::partition::PartitionState) -> Self {
+        let attached = state.attachment_count();
+        Self {
+            sessions_attached: attached,
+            sessions_detached: state.session_count().saturating_sub(attached),
+            sessions_max: Some(state.limits().sessions_max).filter(|max| *max < u64::MAX),
+            entries_cut: state.entries_cut(),
+            retained: state.retained_count(),
+            keys: state.key_count(),
+            outbox_bytes: state.outbox_bytes(),
+            retained_bytes: state.retained_bytes(),
+            retained_not_kept: state.retained_not_kept(),
+            outbox: state
+                .outbox_targets()
+                .iter()
+                .map(|(_, batches)| batches)
+                .sum(),
+        }
+    }
+}
+
+/// An error that stops a running node.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Fatal {
+    /// An I/O operation failed. Exit code 70.
+    #[error("{0}")]
+    Disk(String),
+    /// Stored data is damaged. Exit code 70; the next start finds the same damage and reports that the data directory must not be used
+    /// again.
+    #[error("{0}")]
+    Damaged(String),
+    /// The disk filled up despite the reserve, and left a partial write. The node must restart with a new incarnation.
+    #[error("{0}")]
+    Full(String),
+    /// The data directory is fenced and must not be used again. Exit code 71.
+    #[error("{0}")]
+    Fenced(String),
+    /// The data is intact but needs a newer release. Exit code 72.
+    #[error("{0}")]
+    Newer(String),
+    /// This incarnation was declared down while the node was unreachable. The node must restart with a new one.
+    #[error("{0}")]
+    Down(String),
+}
+
+/// Why a node could not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// A setting or the environment is wrong; the text says what, where and what to do. Exit code 1.
+    #[error("{0}")]
+    Config(String),
+    /// This data directory must not be used again. Exit code 71.
+    #[error("{0}")]
+    DataDir(String),
+    /// The data is intact but needs a newer release. Exit code 72.
+    #[error("{0}")]
+    Newer(String),
+    /// An I/O operation failed; the data may be intact. Exit code 70.
+    #[error("{0}")]
+    Disk(String),
+    /// The disk is full and nothing was started. The same process can retry when there is free space.
+    #[error("{0}")]
+    NoRoom(String),
+    /// The disk filled up partway through the start. A retry needs a new process.
+    #[error("{0}")]
+    Full(String),
+}
+
+impl From<Fatal> for StartError {
+    fn from(fatal: Fatal) -> Self {
+        match fatal {
+            Fatal::Newer(why) => Self::Newer(why),
+            Fatal::Disk(why) => Self::Disk(why),
+            Fatal::Full(why) => Self::Full(why),
+            Fatal::Damaged(why) | Fatal::Fenced(why) | Fatal::Down(why) => Self::DataDir(why),
+        }
+    }
+}
+
+impl From<magpie_raft::StartError> for Fatal {
+    fn from(error: magpie_raft::StartError) -> Self {
+        match &error {
+            magpie_raft::StartError::Newer(what) => Self::newer(what),
+            magpie_raft::StartError::Storage { source, .. } if is_refused(source) => {
+                Self::Disk(error.to_string())
+            }
+            magpie_raft::StartError::Storage { group, source } => Self::Damaged(format!(
+                "this node's replica of {} is damaged: {source}",
+                name_of(*group)
+            )),
+            magpie_raft::StartError::Config { .. } => Self::Damaged(error.to_string()),
+        }
+    }
+}
+
+impl From<magpie_raft::Failure> for Fatal {
+    fn from(failure: magpie_raft::Failure) -> Self {
+        match failure {
+            magpie_raft::Failure::Newer(what) => Self::newer(&what),
+            magpie_raft::Failure::Broken(why) => Self::Disk(why.to_string()),
+        }
+    }
+}
+
+impl Fatal {
+    /// The error for intact data that this release cannot interpret.
+    fn newer(what: &str) -> Self {
+        Self::Newer(format!(
+            "{what}. The data is intact, but newer than this version, which supports data formats up to {}: start the version that ran here last, or \
+             a newer one",
+            Version::NEWEST
+        ))
+    }
+}
+
+/// Whether an operating system call failed, now or earlier; that does not imply damaged data. Errors that pass through the Raft library
+/// arrive as text only, in which the standard library's `(os error N)` identifies them.
+fn is_refused(error: &std::io::Error) -> bool {
+    use magpie_storage::Error;
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(
+        cause,
+        Some(Error::Io { .. } | Error::Stopped { .. } | Error::Closed)
+    ) || error.to_string().contains("(os error ")
+}
+
+impl StartError {
+    /// Classifies a storage error, and names the data directory in its message.
+    pub fn from_storage(dir: &std::path::Path, error: &magpie_storage::Error) -> Self {
+        Self::classify(error, format!("data directory {}: {error}", dir.display()))
+    }
+
+    /// The kind of failure that a storage error is at start, with `text` as its message.
+    pub fn classify(error: &magpie_storage::Error, text: String) -> Self {
+        match error {
+            error if error.is_shortage() => Self::NoRoom(text),
+            error if error.is_damage() => Self::DataDir(text),
+            magpie_storage::Error::NewerFormat { .. } => Self::Newer(text),
+            magpie_storage::Error::Io { source, .. } if source.raw_os_error() == Some(EIO) => {
+                Self::Disk(format!("{text}; check the disk, then start the node again"))
+            }
+            _ => Self::Config(text),
+        }
+    }
+}
+
+/// The error number of a failing device, on every Unix.
+const EIO: i32 = 5;
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use magpie_storage::Error;
+
+    use super::*;
+    use magpie_raft::GroupId;
+
+    fn failed_read(number: i32) -> Error {
+        Error::Io {
+            what: "read",
+            path: "log/1".into(),
+            source: io::Error::from_raw_os_error(number).into(),
+        }
+    }
+
+    #[test]
+    fn a_failed_read_at_start_blames_the_disk_and_not_the_data() {
+        let of_group = |text: String| {
+            StartError::from(Fatal::from(magpie_raft::StartError::Storage {
+                group: GroupId(1),
+                source: io::Error::other(text),
+            }))
+        };
+        let failed = of_group(failed_read(EIO).to_string());
+        assert!(matches!(failed, StartError::Disk(_)), "{failed:?}");
+        let damaged = of_group("the vote cannot be read".into());
+        assert!(matches!(damaged, StartError::DataDir(_)), "{damaged:?}");
+
+        let of_directory = |number| StartError::from_storage("data".as_ref(), &failed_read(number));
+        assert!(matches!(of_directory(EIO), StartError::Disk(_)));
+        let not_a_directory = 20;
+        assert!(matches!(
+            of_directory(not_a_directory),
+            StartError::Config(_)
+        ));
+    }
+}

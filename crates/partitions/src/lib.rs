@@ -1,0 +1,68 @@
+//! This node's access to the partitions: its replicas, the leader of each group, ordered writes, and queries to a replica or a leader.
+//!
+//! It is the lowest crate of the cluster, so it also has the settings, the gRPC messages and the plain types that all others share. It does
+//! not know where replicas should run, and knows no feature. [`Partitions`] is its handle.
+
+/// For the kit, which other crates include.
+#[cfg(test)]
+extern crate self as magpie_partitions;
+
+pub mod archive;
+mod bulk;
+pub mod clock;
+mod config;
+pub mod groups;
+mod handle;
+pub mod index;
+pub mod interface;
+pub mod leader_gauges;
+pub mod leaders;
+pub mod query;
+pub mod read_index;
+pub mod replica_task;
+pub mod sink_notes;
+mod sink_skips;
+pub mod stream;
+
+pub use archive::completeness::HistoryRange;
+pub use archive::window::HistoryWindow;
+pub use archive::{archived_of, entry_of, erasure_filter, expiry_of, history_dir};
+pub use config::timing::Timing;
+pub use config::{Config, ConfigError, RetentionRule};
+pub use handle::{FRESH_WITHIN, Partitions};
+pub use interface::attachment::{Attach, Attached, Detach, Handover};
+pub use interface::error::{Error, Readiness};
+pub use interface::event::{Event, Events, Mark};
+pub use interface::group_ids::{CONTROL, group_of};
+pub use interface::message_id::ForeignId;
+pub use interface::publish::{
+    Committed, Direct, DirectOutcome, Exception, ShareTarget, Submission, Submitted, TopicRoutes,
+};
+pub use interface::status::{
+    ConsistencyCheck, Fatal, ForeignSeed, GroupStatus, LogStatus, MemberStatus, PartitionContents,
+    SecretMatch, SecretRefusals, StartError, Status, Upgrade, UpgradeBlocker, ZoneStatus,
+};
+pub use interface::subscribe::{ShareMember, Watch};
+
+/// Messages and services of `/proto/cluster.proto`.
+pub mod proto {
+    #![allow(
+        missing_docs,
+        unreachable_pub,
+        unused_qualifications,
+        clippy::all,
+        clippy::allow_attributes_without_reason,
+        clippy::use_self,
+        reason = "generated code; the proto file says what its items are"
+    )]
+    tonic::include_proto!("magpie.cluster.v1");
+}
+
+#[cfg(test)]
+#[allow(
+    dead_code,
+    clippy::unwrap_used,
+    reason = "tests, of which each crate uses a part"
+)]
+#[path = "../tests/kit/mod.rs"]
+mod kit;

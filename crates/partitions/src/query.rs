@@ -1,0 +1,238 @@
+//! Routes read-only queries to a local replica or to the partition leader. Each [`Query`] defines its own content.
+//!
+//! A read that a client waits for uses [`here_or_leader`], which retries until a deadline. A periodic task queries
+//! [once](QueryContext::leader), because its next round is the retry.
+
+use std::time::Duration;
+
+use magpie_codec::TopicFilter;
+use magpie_raft::GroupId;
+use magpie_rpc::{Channels, PeerChannel};
+use magpie_state::{NodeId, PartitionId};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status};
+
+use crate::Error;
+use crate::groups::Groups;
+use crate::interface::group_ids::group_of;
+use crate::leaders::{Changes, Leaders};
+use crate::replica_task::Partition;
+
+/// The pause before a retry, unless a leader changes first.
+const RETRY_AFTER: Duration = Duration::from_millis(30);
+
+/// A caller stops waiting for a leader that has not been confirmed for this long.
+pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(3);
+
+/// The handles needed to query any partition.
+#[derive(Clone, Copy)]
+pub struct QueryContext<'a> {
+    /// This node. It serves queries to the partitions that it leads without an RPC.
+    pub node: NodeId,
+    pub groups: &'a Groups,
+    pub leaders: &'a Leaders,
+    pub channels: &'a Channels,
+}
+
+/// A read that a client waits for: where to send it, and when to give up.
+#[derive(Clone, Copy)]
+pub struct ReadContext<'a> {
+    pub asking: QueryContext<'a>,
+    pub stop: &'a CancellationToken,
+    pub deadline: Duration,
+}
+
+/// A request that a node can serve from a replica. Implement it with [`query!`](crate::query!).
+///
+/// The requests are generated in this crate, so the crate that serves one may implement the trait only with a type of its own as `Owner`.
+/// Each request has one implementation, and the compiler infers the parameter.
+pub trait Query<Owner>: Send + Sized + 'static {
+    type Answer: Send + 'static;
+
+    /// Sends the query to another node.
+    fn send(
+        request: Request<Self>,
+        to: PeerChannel,
+    ) -> impl Future<Output = Result<Response<Self::Answer>, Status>> + Send;
+
+    /// Serves the query from the local replica.
+    fn answer(self, groups: &Groups) -> impl Future<Output = Result<Self::Answer, Status>> + Send;
+}
+
+/// Implements [`Query`] for a request, given its reply type, its gRPC method, and the function that serves it from the local replicas.
+#[macro_export]
+macro_rules! query {
+    ($request:ident -> $reply:ident: $call:ident, $serve:ident) => {
+        const _: () = {
+            use tonic::{Request, Response, Status};
+            use $crate::proto;
+
+            #[allow(unreachable_pub, reason = "callers in other crates infer it")]
+            pub struct Owner;
+
+            impl $crate::query::Query<Owner> for proto::$request {
+                type Answer = proto::$reply;
+
+                async fn send(
+                    request: Request<Self>,
+                    to: magpie_rpc::PeerChannel,
+                ) -> Result<Response<Self::Answer>, Status> {
+                    proto::partitions_client::PartitionsClient::new(to)
+                        .max_decoding_message_size(magpie_rpc::MESSAGE_BYTES_MAX)
+                        .$call(request)
+                        .await
+                }
+
+                async fn answer(
+                    self,
+                    groups: &$crate::groups::Groups,
+                ) -> Result<Self::Answer, Status> {
+                    $serve(groups, self).await
+                }
+            }
+        };
+    };
+}
+
+impl QueryContext<'_> {
+    /// Queries one node once. Returns `None` if the query fails or times out.
+    pub async fn node<O, Q: Query<O>>(
+        &self,
+        node: NodeId,
+        query: Q,
+        within: Duration,
+    ) -> Option<Q::Answer> {
+        let asking = async {
+            if node == self.node {
+                return query.answer(self.groups).await;
+            }
+            let mut request = Request::new(query);
+            request.set_timeout(within);
+            Q::send(request, self.channels.forwarding(node))
+                .await
+                .map(Response::into_inner)
+        };
+        tokio::time::timeout(within, asking).await.ok()?.ok()
+    }
+
+    /// Queries the leader of a partition once. Returns `None` if no leader is known, the leader changes, or the query fails or times out.
+    pub async fn leader<O, Q: Query<O>>(
+        &self,
+        partition: PartitionId,
+        question: Q,
+        within: Duration,
+    ) -> Option<Q::Answer> {
+        let group = group_of(partition);
+        let leader = self.leaders.leader(group)?;
+        if leader == self.node {
+            let answer = tokio::time::timeout(within, question.answer(self.groups));
+            return answer.await.ok()?.ok();
+        }
+        let mut request = Request::new(question);
+        request.set_timeout(within);
+        let call = Q::send(request, self.channels.forwarding(leader));
+        let answer = self.leaders.while_led_by(group, leader, call).await?;
+        Some(answer.ok()?.into_inner())
+    }
+}
+
+/// Reads from the local replica, else asks the leader, and repeats both until one of them answers.
+///
+/// Each round begins `here` again, because a replica may have appeared or caught up meanwhile.
+///
+/// # Errors
+/// `too_late` when the deadline has passed; [`Error::Stopping`].
+pub async fn here_or_leader<T, Here, Leader>(
+    context: ReadContext<'_>,
+    here: impl Fn() -> Here,
+    leader: impl Fn() -> Leader,
+    too_late: Error,
+) -> Result<T, Error>
+where
+    Here: Future<Output = Option<T>>,
+    Leader: Future<Output = Option<T>>,
+{
+    let asking = async {
+        let mut again = RetryPause::new(context.asking.leaders);
+        loop {
+            if let Some(answer) = here().await {
+                return answer;
+            }
+            if let Some(answer) = leader().await {
+                return answer;
+            }
+            again.pause().await;
+        }
+    };
+    tokio::select! {
+        () = context.stop.cancelled() => Err(Error::Stopping),
+        answer = tokio::time::timeout(context.deadline, asking) => answer.map_err(|_| too_late),
+    }
+}
+
+/// Waits for a leader's reply to a proposal, however slow the commit is. Returns `None` if the leader changes, or is unconfirmed for
+/// [`SILENT_AFTER`].
+pub async fn committed<T>(
+    leaders: &Leaders,
+    group: GroupId,
+    leader: NodeId,
+    answer: impl Future<Output = T>,
+) -> Option<T> {
+    let silence = async {
+        tokio::time::sleep(SILENT_AFTER).await;
+        while leaders.confirmed_within(group, SILENT_AFTER) {
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        answer = answer => Some(answer),
+        () = leaders.is_another(group, leader) => None,
+        () = silence => None,
+    }
+}
+
+/// The pause between retries. It ends early when any leader changes.
+pub struct RetryPause(Changes);
+
+impl RetryPause {
+    pub fn new(leaders: &Leaders) -> Self {
+        Self(leaders.changes())
+    }
+
+    pub async fn pause(&mut self) {
+        tokio::select! {
+            () = self.0.next() => {}
+            () = tokio::time::sleep(RETRY_AFTER) => {}
+        }
+    }
+}
+
+/// Validates the partition number of a request.
+pub fn partition_id(number: u32) -> Result<PartitionId, Status> {
+    u16::try_from(number)
+        .map(PartitionId)
+        .map_err(|_| Status::invalid_argument("no such partition"))
+}
+
+/// The local replica that serves a request.
+pub fn replica(groups: &Groups, partition: PartitionId) -> Result<Partition, Status> {
+    groups.partition(partition).ok_or_else(no_replica)
+}
+
+pub fn no_replica() -> Status {
+    Status::failed_precondition("this node has no replica of that partition")
+}
+
+/// Validates the topic filters of a request.
+pub fn topic_filters(texts: Vec<String>) -> Result<Vec<TopicFilter>, Status> {
+    let filters: Result<_, _> = texts.into_iter().map(TopicFilter::try_from).collect();
+    filters.map_err(|_| Status::invalid_argument("not a topic filter"))
+}
+
+pub fn unavailable(error: impl ToString) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+#[cfg(test)]
+mod tests;

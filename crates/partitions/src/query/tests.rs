@@ -1,0 +1,47 @@
+//! Leaders that answer late, or never.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::future::pending;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::*;
+use crate::kit::silent_leader::SilentLeader;
+use crate::proto;
+
+const PARTITION: PartitionId = PartitionId(0);
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_is_not_waited_for_when_there_is_another() {
+    let leader = SilentLeader::of(PARTITION);
+    let asking = QueryContext {
+        node: leader.local.node,
+        groups: &Groups::default(),
+        leaders: &leader.leaders,
+        channels: &leader.channels,
+    };
+    let patience = Duration::from_secs(60);
+    let asked = asking.leader(PARTITION, proto::ReadIndexRequest::default(), patience);
+    assert!(leader.replace_during(asked).await.is_none());
+}
+
+/// By a clock that the test owns.
+#[tokio::test(start_paused = true)]
+async fn a_slow_commit_is_waited_for_while_its_leader_proves_itself() {
+    let (leaders, group) = (Leaders::default(), group_of(PARTITION));
+    leaders.hint(group, NodeId(2));
+    let proving = async {
+        loop {
+            leaders.confirm(group, NodeId(2), 1, Instant::now());
+            sleep(SILENT_AFTER / 3).await;
+        }
+    };
+    let slow = committed(&leaders, group, NodeId(2), sleep(SILENT_AFTER * 4));
+    tokio::select! {
+        answer = slow => assert!(answer.is_some()),
+        () = proving => {}
+    }
+    let never = committed(&leaders, group, NodeId(2), pending::<()>());
+    assert!(never.await.is_none(), "nothing is heard of it any more");
+}

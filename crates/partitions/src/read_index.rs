@@ -1,0 +1,172 @@
+//! Raft read indexes for linearizable reads, available on any node.
+//!
+//! One task per partition batches concurrent requests into one query to the leader. The caller then waits for a replica to apply the index.
+
+use std::time::Duration;
+
+use magpie_state::PartitionId;
+use tokio::sync::{mpsc, oneshot};
+use tonic::Status;
+
+use crate::groups::Groups;
+use crate::query::RetryPause;
+use crate::replica_task::Partition;
+use crate::{Partitions, proto};
+
+/// The most requests in one batch, and in the queue. Further callers wait to enqueue.
+const WAITING_MAX: usize = 4096;
+
+/// Requests read indexes of one partition. Cheap to clone.
+#[derive(Clone)]
+pub struct ReadIndexes {
+    questions: mpsc::Sender<oneshot::Sender<u64>>,
+    /// The timeout of one request.
+    deadline: Duration,
+}
+
+impl ReadIndexes {
+    pub(crate) fn start(partition: PartitionId, partitions: Partitions) -> Self {
+        let (questions, asked) = mpsc::channel(WAITING_MAX);
+        let (deadline, stop) = (partitions.config.publish_deadline, partitions.stop.clone());
+        magpie_task::spawn(async move {
+            stop.run_until_cancelled(run(partition, partitions, asked))
+                .await;
+        });
+        Self {
+            questions,
+            deadline,
+        }
+    }
+
+    /// Returns an index that covers everything committed before this call, or `None` if no leader with a quorum responded in time.
+    pub async fn ask(&self) -> Option<u64> {
+        let asking = async {
+            let (answer, answered) = oneshot::channel();
+            self.questions.send(answer).await.ok()?;
+            answered.await.ok()
+        };
+        tokio::time::timeout(self.deadline, asking).await.ok()?
+    }
+}
+
+/// Marks each local replica as caught up once it has applied a read index. Runs until the node stops.
+pub(crate) async fn judge_replicas(partitions: Partitions) {
+    let Partitions { groups, stop, .. } = &partitions;
+    let judge = |partition: PartitionId, group: Partition| {
+        let (groups, index) = (groups.clone(), partitions.read_indexes(partition).clone());
+        async move {
+            // On a timeout this task ends, and `tend` restarts it.
+            let Some(committed) = index.ask().await else {
+                return;
+            };
+            if group.wait_applied(committed).await.is_ok() {
+                groups.set_caught_up(partition);
+            }
+            group.stopped().await;
+        }
+    };
+    groups.tend(stop, judge).await;
+}
+
+async fn run(
+    partition: PartitionId,
+    partitions: Partitions,
+    mut asked: mpsc::Receiver<oneshot::Sender<u64>>,
+) {
+    let mut round = Vec::new();
+    while asked.recv_many(&mut round, WAITING_MAX).await > 0 {
+        let mut again = RetryPause::new(&partitions.leaders);
+        // Retries until it succeeds or all callers have given up.
+        while !round.is_empty() {
+            if let Some(index) = ask_leader(&partitions, partition).await {
+                for question in round.drain(..) {
+                    // The caller may have timed out.
+                    let _ = question.send(index);
+                }
+                break;
+            }
+            again.pause().await;
+            // Requests that arrived meanwhile join the next attempt.
+            while round.len() < WAITING_MAX
+                && let Ok(question) = asked.try_recv()
+            {
+                round.push(question);
+            }
+            round.retain(|question| !question.is_closed());
+        }
+    }
+}
+
+async fn ask_leader(partitions: &Partitions, partition: PartitionId) -> Option<u64> {
+    let request = proto::ReadIndexRequest {
+        partitions: vec![u32::from(partition.0)],
+    };
+    let (asking, within) = (partitions.asking(), partitions.config.publish_deadline);
+    let reply = asking.leader(partition, request, within).await?;
+    reply.indexes.first().copied().filter(|index| *index > 0)
+}
+
+crate::query!(ReadIndexRequest -> ReadIndexReply: read_index, serve);
+
+/// Returns a read index for each requested partition that this node leads, and 0 for the others.
+async fn serve(
+    groups: &Groups,
+    request: proto::ReadIndexRequest,
+) -> Result<proto::ReadIndexReply, Status> {
+    let rounds = request.partitions.into_iter().map(async |partition| {
+        let partition = u16::try_from(partition).ok().map(PartitionId);
+        match partition.and_then(|partition| groups.partition(partition)) {
+            Some(group) => group.read_index().await.unwrap_or(0),
+            None => 0,
+        }
+    });
+    Ok(proto::ReadIndexReply {
+        indexes: futures::future::join_all(rounds).await,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use std::sync::Arc;
+
+    use magpie_state::Incarnation;
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+    use crate::Config;
+    use magpie_rpc::{Channels, Directory, Identity, Secret};
+    use magpie_state::{NodeId, NodeIncarnation};
+
+    /// By a clock that the test owns.
+    #[tokio::test(start_paused = true)]
+    async fn a_question_has_its_own_deadline_whoever_asked_before() {
+        let deadline = Duration::from_secs(10);
+        let incarnation = Incarnation {
+            counter: 1,
+            nonce: 1,
+        };
+        let identity = Identity::new(NodeId(1), incarnation, Secret::new(b"secret"));
+        let local = NodeIncarnation {
+            node: NodeId(1),
+            incarnation,
+        };
+        let config = Config {
+            publish_deadline: deadline,
+            ..Config::default()
+        };
+        let channels = Channels::new(identity, Directory::default());
+        let partitions = Partitions::new(local, Arc::new(config), channels);
+        let indexes = ReadIndexes::start(PartitionId(0), partitions);
+        let first = magpie_task::spawn({
+            let indexes = indexes.clone();
+            async move { indexes.ask().await }
+        });
+        sleep(deadline / 2).await;
+        let asked = Instant::now();
+        assert_eq!(indexes.ask().await, None, "nobody leads");
+        assert!(asked.elapsed() < deadline * 11 / 10);
+        assert_eq!(first.await.unwrap(), None);
+    }
+}

@@ -1,0 +1,80 @@
+//! What a partition's leader remembers of a sink between two reports. It is not replicated.
+
+use crate::proto;
+use magpie_codec::MessageId;
+use magpie_failpoint::wall_ms;
+use magpie_state::partition::SinkCursor;
+use tokio_util::sync::CancellationToken;
+
+/// Every report of every partition may have a topic.
+const TOPIC_BYTES_MAX: usize = 256;
+
+#[derive(Clone, Default)]
+pub struct SinkNotes {
+    /// Whether the delivery is retrying.
+    pub is_failing: bool,
+    /// Whether one of these failures was a refusal of the sink itself.
+    pub is_refused: bool,
+    /// Its time in Unix milliseconds, and its text.
+    pub last_error: Option<(u64, String)>,
+    pub blocked: Option<Blocked>,
+    /// The last result, with the cursor and the size of the series for which it holds.
+    pub measured: Option<((SinkCursor, u64), Backlog)>,
+}
+
+/// The next message, which has failed when it was sent alone.
+#[derive(Clone)]
+pub struct Blocked {
+    pub id: MessageId,
+    /// Shortened if it is very long.
+    pub topic: String,
+    pub since_ms: u64,
+    pub error: String,
+    /// An operator has ordered the delivery to give it up.
+    pub skip: CancellationToken,
+    /// Its dead letter is committed.
+    pub skipped: CancellationToken,
+}
+
+impl Blocked {
+    /// Records the first failure of a message.
+    pub fn by(id: MessageId, topic: &str) -> Self {
+        Self {
+            id,
+            topic: topic[..topic.floor_char_boundary(TOPIC_BYTES_MAX)].to_owned(),
+            since_ms: wall_ms(),
+            error: String::new(),
+            skip: CancellationToken::new(),
+            skipped: CancellationToken::new(),
+        }
+    }
+}
+
+impl From<Blocked> for proto::BlockingMessage {
+    fn from(blocked: Blocked) -> Self {
+        Self {
+            id: blocked.id.to_string(),
+            topic: blocked.topic,
+            since_ms: blocked.since_ms,
+            error: blocked.error,
+        }
+    }
+}
+
+/// The messages behind a sink's cursor.
+#[derive(Clone, Copy, Default)]
+pub struct Backlog {
+    /// False if the replica lacks some of them.
+    pub is_complete: bool,
+    pub messages: u64,
+    pub bytes: u64,
+    pub oldest_ms: Option<u64>,
+}
+
+impl Backlog {
+    pub fn add(&mut self, messages: u64, bytes: u64, oldest_ms: u64) {
+        self.messages += messages;
+        self.bytes += bytes;
+        self.oldest_ms = Some(self.oldest_ms.map_or(oldest_ms, |it| it.min(oldest_ms)));
+    }
+}

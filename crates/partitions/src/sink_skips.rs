@@ -1,0 +1,59 @@
+//! Counts the QoS 0 and direct messages that match a sink's filters. They pass no backlog, so the node that accepts them counts them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use arc_swap::ArcSwap;
+use magpie_codec::{TopicFilter, TopicName};
+use magpie_state::Sink;
+
+/// The counts of this node since it started.
+#[derive(Default)]
+pub struct SinkSkips(ArcSwap<Vec<Arc<Skips>>>);
+
+struct Skips {
+    sink: u64,
+    filters: Vec<TopicFilter>,
+    count: AtomicU64,
+    metric: metrics::Counter,
+}
+
+impl SinkSkips {
+    /// Counts for these sinks from now on.
+    pub fn follow(&self, sinks: &[Sink]) {
+        let known = self.0.load_full();
+        let skips_of = |sink: &Sink| {
+            let known = known.iter().find(|it| it.sink == sink.id).cloned();
+            known.unwrap_or_else(|| {
+                Arc::new(Skips {
+                    sink: sink.id,
+                    filters: sink.topic_filters().collect(),
+                    count: AtomicU64::new(0),
+                    metric: metrics::counter!("magpie_sink_skipped_total", "sink" => sink.name.clone()),
+                })
+            })
+        };
+        self.0.store(Arc::new(sinks.iter().map(skips_of).collect()));
+    }
+
+    pub fn count<'a>(&self, topics: &(impl Iterator<Item = &'a TopicName> + Clone)) {
+        for skips in self.0.load().iter() {
+            let matching = topics
+                .clone()
+                .filter(|topic| skips.filters.iter().any(|it| it.matches(topic)));
+            if let count @ 1.. = matching.count() as u64 {
+                skips.count.fetch_add(count, Ordering::Relaxed);
+                skips.metric.increment(count);
+            }
+        }
+    }
+
+    /// Each with the id of its sink.
+    pub fn counts(&self) -> Vec<(u64, u64)> {
+        let all = self.0.load();
+        Vec::from_iter(
+            all.iter()
+                .map(|it| (it.sink, it.count.load(Ordering::Relaxed))),
+        )
+    }
+}

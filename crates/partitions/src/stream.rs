@@ -1,0 +1,313 @@
+//! This node's ordered, exactly-once stream of writes to each partition.
+//!
+//! Submitted records are grouped into numbered batches, and the partition accepts each number once and in order. So a retry, a leader
+//! change or a lost response causes neither duplicates nor reordering. [`sender`] sends the batches to the current leader, where
+//! `services/partitions.rs` receives them and [`append`] proposes them. The stream reports outcomes; the broker decides what to
+//! acknowledge.
+
+mod append;
+mod batch;
+mod held;
+mod overdue;
+mod sender;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_raft::ClusterFormat;
+use magpie_rpc::Channels;
+use magpie_state::partition::{Attached, Rejection};
+use magpie_state::{ClientId, EncodedRecords, NodeIncarnation, PartitionId, Record};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::groups::Groups;
+use crate::leaders::Leaders;
+use crate::{Committed, Exception, Submitted};
+use held::Held;
+use overdue::Overdue;
+
+pub use append::{Appended, PendingWill, check, propose_append};
+
+const LOG: &str = "magpie_cluster::stream";
+
+/// Maximum number of submissions queued for the sender; further ones wait. Bytes are limited separately.
+const QUEUED_MAX: usize = 1024;
+/// Bookkeeping overhead that each submission adds to the queue's size.
+const SUBMISSION_OVERHEAD_BYTES: usize = 256;
+
+/// Maximum size of a submission, so that it fits into a log entry of 16 MiB.
+const SUBMISSION_BYTES_MAX: usize = 15 << 20;
+
+/// Identifies a batch that the outbox of `source` sends to `target`.
+#[derive(Debug, Clone, Copy)]
+pub struct OutboxBatchId {
+    pub source: PartitionId,
+    pub target: PartitionId,
+    pub seq: u64,
+    /// An index of the source's log at which the outbox held the batch.
+    pub index: u64,
+}
+
+/// The outcome of one submission.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Done {
+    /// Committed. Ordinals count within the submission.
+    Taken {
+        /// The position of the first record, and the records that were rejected or deduplicated.
+        committed: Committed,
+        /// Ordinals of the attaches that were refused because the session belongs to another user.
+        foreign: Vec<u32>,
+        /// The results of the attaches.
+        attached: Vec<Attached>,
+        /// Wills and other messages of those clients' earlier connections that are still in the outbox.
+        last_words: Vec<PendingWill>,
+    },
+    /// Certainly never proposed.
+    NotProposed,
+    /// May or may not have been committed.
+    Unknown,
+}
+
+/// Called once with the outcome, usually from another task; must not block.
+pub type OnDone = Box<dyn FnOnce(Done) + Send>;
+
+/// Encoded records to submit to a stream.
+pub struct Records {
+    pub encoded: EncodedRecords,
+    /// If set, the deadline no longer applies once the records are in a batch: the submitter needs the real outcome.
+    pub is_patient: bool,
+    /// The publisher, if these are messages. A takeover has to know whose submissions timed out and may still commit.
+    pub client: Option<ClientId>,
+}
+
+/// Records that are to be committed together, in order.
+struct Item {
+    records: Records,
+    queued: Instant,
+    done: OnDone,
+    _bytes: OwnedSemaphorePermit,
+}
+
+/// The handle for writing to one partition. Cheap to clone.
+#[derive(Clone)]
+pub struct Stream {
+    queue: mpsc::Sender<Item>,
+    bytes: Arc<Semaphore>,
+    bytes_max: usize,
+    format: ClusterFormat,
+    overdue: Arc<Overdue>,
+    held: Arc<Held>,
+    batches: watch::Receiver<Batches>,
+}
+
+/// The numbers of the last batch that was built, and of the last that was answered.
+#[derive(Default)]
+struct Batches {
+    built: u64,
+    answered: u64,
+}
+
+/// The dependencies of a stream.
+#[derive(Clone)]
+pub(crate) struct StreamParts {
+    /// This node and its incarnation.
+    pub(crate) local: NodeIncarnation,
+    pub(crate) groups: Groups,
+    pub(crate) leaders: Leaders,
+    pub(crate) channels: Channels,
+    pub(crate) format: ClusterFormat,
+    /// Limit on the bytes that are queued or in flight.
+    pub(crate) queue_bytes: usize,
+    /// Timeout for a commit.
+    pub(crate) deadline: Duration,
+    /// Called when a partition reports that this incarnation is over.
+    pub(crate) ended: Arc<dyn Fn() + Send + Sync>,
+    pub(crate) stop: CancellationToken,
+}
+
+/// The node is stopping.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Stopping;
+
+impl From<Stopping> for crate::Error {
+    fn from(_: Stopping) -> Self {
+        Self::Stopping
+    }
+}
+
+impl Stream {
+    /// Starts the stream into `partition`.
+    pub(crate) fn start(partition: PartitionId, parts: StreamParts) -> Self {
+        let overdue = Arc::new(Overdue::new());
+        let (queue, queued) = mpsc::channel(QUEUED_MAX);
+        let (progress, batches) = watch::channel(Batches::default());
+        let (bytes_max, format) = (parts.queue_bytes, parts.format.clone());
+        magpie_task::spawn(
+            sender::Sender::new(partition, parts, queued, Arc::clone(&overdue), progress).run(),
+        );
+        Self {
+            queue,
+            bytes: Arc::new(Semaphore::new(bytes_max)),
+            bytes_max,
+            format,
+            overdue,
+            held: Arc::default(),
+            batches,
+        }
+    }
+
+    /// Resolves when the batches that are in flight now have been answered, or the stream has ended.
+    pub fn in_flight(&self) -> impl Future<Output = ()> + use<> {
+        let (mut batches, built) = (self.batches.clone(), self.batches.borrow().built);
+        async move { drop(batches.wait_for(|it| it.answered >= built).await) }
+    }
+
+    /// Holds back the messages of `client`, in order, until [`release`](Self::release) reports the outbox batch `until` as committed.
+    ///
+    /// Returns false if they were held already. The task that waits to release them then learns of `until` from `release`.
+    pub fn hold(&self, client: &ClientId, until: OutboxBatchId) -> bool {
+        self.held.hold(client, until)
+    }
+
+    /// Whether the messages of `client` are held back.
+    pub fn holds(&self, client: &ClientId) -> bool {
+        self.held.has(client)
+    }
+
+    /// Reports the outbox batch `sent` as committed, and queues the held messages of `client`.
+    ///
+    /// # Errors
+    /// A later batch that they still have to wait for.
+    pub async fn release(
+        &self,
+        client: &ClientId,
+        sent: OutboxBatchId,
+    ) -> Result<(), OutboxBatchId> {
+        while let Some(item) = self.held.next(client, sent)? {
+            if self.queue.send(item).await.is_err() {
+                // The node is stopping.
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails the messages of `client` that have been held for longer than `deadline`, as not proposed.
+    pub fn give_up_held(&self, client: &ClientId, deadline: Duration) {
+        for item in self.held.take_late(client, deadline) {
+            (item.done)(Done::NotProposed);
+        }
+    }
+
+    /// Whether a submission of `client` ended as [`Done::Unknown`] and may still commit.
+    pub fn is_overdue(&self, client: &ClientId) -> bool {
+        self.overdue.has(client)
+    }
+
+    /// Resolves when no submission of `client` [is overdue](Self::is_overdue).
+    pub async fn settled(&self, client: &ClientId) -> Result<(), Stopping> {
+        self.overdue.settled(client).await
+    }
+
+    /// Queues encoded records after everything queued before; waits while too many bytes are queued or in flight. If the future is dropped
+    /// before it resolves, nothing was queued and `done` is not called.
+    ///
+    /// Records of a newer data format than the cluster's end as [`Done::NotProposed`]. They must be refused here: the leader does not decode
+    /// them, and could not drop a batch without leaving a gap in the stream.
+    pub async fn submit(&self, records: Records, done: OnDone) -> Result<(), Stopping> {
+        let (bytes, needed) = (records.encoded.size(), records.encoded.version());
+        if needed > self.format.get() {
+            tracing::debug!(target: LOG, %needed, "refused records of a newer data format");
+            done(Done::NotProposed);
+            return Ok(());
+        }
+        if bytes > SUBMISSION_BYTES_MAX {
+            // It could never be committed, and would block all later submissions.
+            tracing::warn!(
+                target: LOG,
+                bytes,
+                "refused a submission that is too large for a log entry"
+            );
+            done(Done::NotProposed);
+            return Ok(());
+        }
+        let weight = (bytes + SUBMISSION_OVERHEAD_BYTES).min(self.bytes_max);
+        let weight = u32::try_from(weight).unwrap_or(u32::MAX);
+        let permit = Arc::clone(&self.bytes)
+            .acquire_many_owned(weight)
+            .await
+            .map_err(|_| Stopping)?;
+        let item = Item {
+            records,
+            queued: Instant::now(),
+            done,
+            _bytes: permit,
+        };
+        match self.held.pass(item) {
+            Some(item) => self.queue.send(item).await.map_err(|_| Stopping),
+            None => Ok(()),
+        }
+    }
+
+    /// [Submits](Self::submit) control records, and waits for the outcome.
+    pub async fn commit(&self, records: &[Record]) -> Result<Done, Stopping> {
+        self.commit_records(Records::new(EncodedRecords::of(records), None))
+            .await
+    }
+
+    /// Like [`commit`](Self::commit), but once the records are in a batch, it waits for their outcome without a timeout.
+    pub async fn commit_for_certain(&self, records: &[Record]) -> Result<Done, Stopping> {
+        let records = Records {
+            is_patient: true,
+            ..Records::new(EncodedRecords::of(records), None)
+        };
+        self.commit_records(records).await
+    }
+
+    /// [Submits](Self::submit) records, and waits for the outcome.
+    pub async fn commit_records(&self, records: Records) -> Result<Done, Stopping> {
+        let (answer, answered) = tokio::sync::oneshot::channel();
+        // The caller may have been cancelled by then.
+        let done = Box::new(move |done| drop(answer.send(done)));
+        self.submit(records, done).await?;
+        Ok(answered.await.unwrap_or(Done::Unknown))
+    }
+}
+
+impl Records {
+    /// Records to which the stream's deadline applies.
+    pub const fn new(encoded: EncodedRecords, client: Option<ClientId>) -> Self {
+        Self {
+            encoded,
+            is_patient: false,
+            client,
+        }
+    }
+}
+
+/// Wraps the broker's callback: translates [`Done`] into [`Submitted`].
+pub fn answer_with(done: Box<dyn FnOnce(Submitted) + Send>) -> OnDone {
+    Box::new(move |outcome| {
+        done(match outcome {
+            Done::Taken { committed, .. } => {
+                for (_, exception) in &committed.exceptions {
+                    let reason = match exception {
+                        Exception::Full => "retained",
+                        Exception::Rejected(Rejection::ErasuresFull) => "deletes",
+                        Exception::Rejected(
+                            Rejection::ScheduleFull | Rejection::UserScheduleFull,
+                        ) => "delayed",
+                        _ => continue,
+                    };
+                    metrics::counter!("magpie_publishes_refused_total", "reason" => reason)
+                        .increment(1);
+                }
+                Submitted::Committed(committed)
+            }
+            Done::NotProposed => Submitted::NotProposed,
+            Done::Unknown => Submitted::Unknown,
+        });
+    })
+}

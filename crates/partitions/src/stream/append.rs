@@ -1,0 +1,142 @@
+//! The leader's end of a stream: proposes a batch as an `Append` command, and reports the result once it is applied.
+//!
+//! Local streams, remote streams and outboxes all pass through here. The state machine checks the sequence numbers.
+
+use magpie_failpoint::fail_point;
+use magpie_raft::{ProposeError, RaftGroup};
+use magpie_state::partition::{
+    Append, AppendAnswer, PartitionAnswer, PartitionCommand, PartitionState,
+};
+use magpie_state::{DecodeError, NodeIncarnation, PartitionId, Record};
+
+use crate::proto;
+
+/// The leader's response to a batch.
+pub struct Appended {
+    /// Log index of the entry.
+    pub index: u64,
+    pub answer: PartitionAnswer,
+    /// The pending wills of the clients that the batch attached.
+    pub last_words: Vec<PendingWill>,
+}
+
+/// A message of a client's earlier connection, usually its will, that is still in the outbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PendingWill {
+    /// Ordinal (0-based) of the client's attach in the batch.
+    pub attach: u32,
+    pub target: PartitionId,
+    /// Number of the outbox batch that contains the message.
+    pub seq: u64,
+}
+
+/// Checks that this version can read another node's batch. Call it before proposing: an unreadable entry would stop every replica.
+pub fn check(stream: NodeIncarnation, batch: &proto::AppendBatch) -> Result<(), DecodeError> {
+    let append = Append {
+        stream,
+        seq: batch.seq,
+        has_control: batch.has_control,
+        count: batch.count,
+        records: batch.records.clone(),
+    };
+    append.check()
+}
+
+/// Proposes a batch of `stream` on the leader.
+pub async fn propose_append(
+    group: &RaftGroup<PartitionState>,
+    stream: NodeIncarnation,
+    batch: proto::AppendBatch,
+    done: impl FnOnce(Result<Appended, ProposeError>) + Send + 'static,
+) {
+    let proto::AppendBatch {
+        seq,
+        count,
+        has_control,
+        records,
+        ..
+    } = batch;
+    fail_point!("leader.taken", [&records]);
+    let append = Append {
+        stream,
+        seq,
+        has_control,
+        count,
+        records,
+    };
+    let command = PartitionCommand::Append(append.clone()).encode();
+    let asked = group.clone();
+    let done = move |outcome: Result<(u64, PartitionAnswer), ProposeError>| {
+        done(outcome.map(|(index, answer)| Appended {
+            index,
+            last_words: last_words(&asked, &append, &answer),
+            answer,
+        }));
+    };
+    group.submit(command, done).await;
+}
+
+fn last_words(
+    group: &RaftGroup<PartitionState>,
+    append: &Append,
+    answer: &PartitionAnswer,
+) -> Vec<PendingWill> {
+    let PartitionAnswer::Append(
+        AppendAnswer::Accepted(outcome) | AppendAnswer::Duplicate { outcome, .. },
+    ) = answer
+    else {
+        return Vec::new();
+    };
+    if outcome.attached.is_empty() || !group.with_state(PartitionState::outbox_has_messages) {
+        return Vec::new();
+    }
+    let is_attached = |attach: u32| {
+        let attached = &outcome.attached;
+        attached
+            .binary_search_by_key(&attach, |it| it.ordinal)
+            .is_ok()
+    };
+    let attaches = (0..)
+        .zip(append.records())
+        .filter_map(|(attach, record)| match record {
+            Record::Attach { client, .. } if is_attached(attach) => Some((attach, client)),
+            _ => None,
+        });
+    let attaches: Vec<_> = attaches.collect();
+    group.with_state(|state| {
+        let of = |(attach, client)| {
+            let waiting = state.outbox_of(client).iter();
+            waiting.map(move |(target, seq)| PendingWill {
+                attach,
+                target: *target,
+                seq: *seq,
+            })
+        };
+        attaches
+            .iter()
+            .map(|(attach, client)| (*attach, client))
+            .flat_map(of)
+            .collect()
+    })
+}
+
+impl From<PendingWill> for proto::LastWords {
+    fn from(words: PendingWill) -> Self {
+        Self {
+            attach: words.attach,
+            target: u32::from(words.target.0),
+            seq: words.seq,
+        }
+    }
+}
+
+impl From<proto::LastWords> for PendingWill {
+    fn from(words: proto::LastWords) -> Self {
+        Self {
+            attach: words.attach,
+            // A correct node never sends a number that large.
+            target: PartitionId(u16::try_from(words.target).unwrap_or(u16::MAX)),
+            seq: words.seq,
+        }
+    }
+}

@@ -1,0 +1,498 @@
+//! The task behind a stream: sends batches to the partition's current leader, and resends unanswered ones.
+//!
+//! It treats records as opaque bytes. A *link* here is the call to the leader, not a peer link of the direct class.
+//!
+//! ```text
+//!   queued items ──► waiting ──► batch seq n ──► link to the leader ──► answer n ──► done
+//!                                  ▲    (window)          │
+//!                                  └──── link broken: again from the first unanswered
+//! ```
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_failpoint::fail_point;
+use magpie_state::partition::{AppendAnswer, PartitionAnswer};
+use magpie_state::{NodeId, PartitionId};
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use tonic::Streaming;
+
+use super::append::{Appended, PendingWill, propose_append};
+use super::batch::{Batch, Member};
+use super::overdue::Overdue;
+use super::{Batches, Done, Item, StreamParts};
+use crate::interface::group_ids::group_of;
+use crate::proto;
+use crate::query::SILENT_AFTER;
+
+const LOG: &str = "magpie_cluster::stream::sender";
+
+/// Maximum number of batches in flight. The partition must remember more outcomes than this, to answer every batch that is resent.
+const WINDOW: usize = 8;
+const _: () = assert!((WINDOW as u64) < magpie_state::partition::ANSWERS_KEPT);
+/// Interval between deadline checks.
+const DEADLINES_EVERY: Duration = Duration::from_millis(200);
+/// Delay before a retry when there is no leader, or the last attempt failed.
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+/// Timeout for opening a link, after which it is retried.
+const OPEN_WITHIN: Duration = Duration::from_secs(3);
+
+/// The task behind a [`Stream`](super::Stream).
+pub(super) struct Sender {
+    partition: PartitionId,
+    parts: StreamParts,
+    queued: mpsc::Receiver<Item>,
+    /// Submissions that left the queue but are in no batch yet, and so were certainly not proposed.
+    waiting: VecDeque<Item>,
+    /// Batches without an answer, oldest first, with consecutive numbers.
+    unanswered: VecDeque<Batch>,
+    next_seq: u64,
+    overdue: Arc<Overdue>,
+    progress: watch::Sender<Batches>,
+}
+
+/// The connection to the leader: the local Raft group, or a gRPC stream to another node.
+enum Link {
+    Local {
+        group: magpie_raft::RaftGroup<magpie_state::partition::PartitionState>,
+        answers: Answers,
+        answered: mpsc::Receiver<(u64, LinkAnswer)>,
+    },
+    Remote {
+        batches: mpsc::Sender<proto::AppendBatch>,
+        answered: Box<Streaming<proto::AppendAnswer>>,
+    },
+}
+
+type Answers = mpsc::Sender<(u64, LinkAnswer)>;
+
+#[expect(clippy::large_enum_variant, reason = "nearly every value is an answer")]
+enum LinkAnswer {
+    /// The partition's response, with the log index of the entry, which may be a duplicate of the batch.
+    Answer(u64, AppendAnswer, Vec<PendingWill>),
+    /// The node does not lead; it may name the one that does.
+    NotLeader(Option<NodeId>),
+    /// The link has failed.
+    Broken,
+}
+
+/// Why the sender stopped using a link.
+enum LinkEnd {
+    Stopping,
+    /// Reconnect, immediately or after a delay.
+    Retry {
+        pause: bool,
+    },
+}
+
+impl Sender {
+    pub(super) fn new(
+        partition: PartitionId,
+        parts: StreamParts,
+        queued: mpsc::Receiver<Item>,
+        overdue: Arc<Overdue>,
+        progress: watch::Sender<Batches>,
+    ) -> Self {
+        Self {
+            partition,
+            parts,
+            queued,
+            waiting: VecDeque::new(),
+            unanswered: VecDeque::new(),
+            next_seq: 1,
+            overdue,
+            progress,
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        let stop = self.parts.stop.clone();
+        let mut deadlines = magpie_task::ticks(DEADLINES_EVERY);
+        loop {
+            let end = match self.connect().await {
+                Some((leader, link)) => self.drive(leader, link, &mut deadlines).await,
+                None => LinkEnd::Retry { pause: true },
+            };
+            match end {
+                LinkEnd::Stopping => break,
+                LinkEnd::Retry { pause: false } => {}
+                LinkEnd::Retry { pause: true } => {
+                    let mut leaders = self.parts.leaders.changes();
+                    tokio::select! {
+                        () = stop.cancelled() => break,
+                        () = leaders.next() => {}
+                        () = tokio::time::sleep(RETRY_AFTER) => {}
+                    }
+                }
+            }
+            while let Ok(item) = self.queued.try_recv() {
+                self.waiting.push_back(item);
+            }
+            self.expire_deadlines();
+        }
+        self.close();
+    }
+
+    /// Opens a link to the leader, if one is known and reachable.
+    async fn connect(&mut self) -> Option<(NodeId, Link)> {
+        let (leaders, id) = (&self.parts.leaders, group_of(self.partition));
+        let leader = leaders.leader(id)?;
+        if leader == self.parts.local.node {
+            let group = self.parts.groups.partition(self.partition)?;
+            let (answers, answered) = mpsc::channel(2 * WINDOW);
+            return Some((
+                leader,
+                Link::Local {
+                    group,
+                    answers,
+                    answered,
+                },
+            ));
+        }
+        let mut client =
+            proto::partitions_client::PartitionsClient::new(self.parts.channels.forwarding(leader));
+        let (batches, requests) = mpsc::channel(2 * WINDOW);
+        // The first message only names the partition. Real batches are numbered from 1.
+        let hello = proto::AppendBatch {
+            partition: u32::from(self.partition.0),
+            ..Default::default()
+        };
+        batches.send(hello).await.ok()?;
+        let call = client.append(tokio_stream::wrappers::ReceiverStream::new(requests));
+        let opening = tokio::time::timeout(OPEN_WITHIN, call);
+        let response = leaders
+            .while_led_by(id, leader, opening)
+            .await?
+            .ok()?
+            .ok()?;
+        Some((
+            leader,
+            Link::Remote {
+                batches,
+                answered: Box::new(response.into_inner()),
+            },
+        ))
+    }
+
+    /// Sends batches over one link until it fails, the leader changes, or the node stops.
+    async fn drive(
+        &mut self,
+        leader: NodeId,
+        mut link: Link,
+        deadlines: &mut tokio::time::Interval,
+    ) -> LinkEnd {
+        let stop = self.parts.stop.clone();
+        let mut leaders = self.parts.leaders.changes();
+        // Start again at the oldest unanswered batch. The partition drops duplicates.
+        let mut sent = 0;
+        let mut items = Vec::new();
+        loop {
+            while sent < WINDOW {
+                if sent == self.unanswered.len() && !self.make_batch() {
+                    break;
+                }
+                self.unanswered[sent].sent = Instant::now();
+                // Sending waits when the group stops committing. The timeout lets deadlines expire meanwhile.
+                match tokio::time::timeout(DEADLINES_EVERY, self.send(&mut link, sent)).await {
+                    Ok(true) => {}
+                    Ok(false) => return LinkEnd::Retry { pause: true },
+                    Err(_) if stop.is_cancelled() => return LinkEnd::Stopping,
+                    Err(_) => {
+                        self.expire_deadlines();
+                        if self.parts.leaders.leader(group_of(self.partition)) != Some(leader) {
+                            return LinkEnd::Retry { pause: false };
+                        }
+                        continue;
+                    }
+                }
+                sent += 1;
+            }
+            let room = self.unanswered.len() < 2 * WINDOW;
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return LinkEnd::Stopping,
+                (seq, answer) = link.next() => match self.handle(seq, answer) {
+                    Ok(answered) => sent -= answered.min(sent),
+                    Err(end) => return end,
+                },
+                taken = self.queued.recv_many(&mut items, super::QUEUED_MAX), if room => {
+                    if taken == 0 {
+                        return LinkEnd::Stopping;
+                    }
+                    self.waiting.extend(items.drain(..));
+                }
+                () = leaders.next() => {
+                    if self.parts.leaders.leader(group_of(self.partition)) != Some(leader) {
+                        return LinkEnd::Retry { pause: false };
+                    }
+                }
+                _ = deadlines.tick(), if !self.unanswered.is_empty() => {
+                    self.expire_deadlines();
+                    let leads_here = matches!(&link, Link::Local { group, .. } if group.is_leader());
+                    if !leads_here && self.is_stalled() {
+                        return LinkEnd::Retry { pause: true };
+                    }
+                }
+            }
+        }
+    }
+
+    /// Whether to abandon this link: the oldest batch is late and the leader is unresponsive. A leader that is only slow still has the
+    /// proposal, and resending would add to its load.
+    fn is_stalled(&self) -> bool {
+        let oldest = self.unanswered.front();
+        let leaders = &self.parts.leaders;
+        oldest.is_some_and(|batch| batch.sent.elapsed() > SILENT_AFTER)
+            && !leaders.confirmed_within(group_of(self.partition), SILENT_AFTER)
+    }
+
+    /// Builds a batch from the waiting submissions. Returns false if there are none.
+    fn make_batch(&mut self) -> bool {
+        let Some(batch) = Batch::take(self.next_seq, &mut self.waiting) else {
+            return false;
+        };
+        fail_point!("stream.batched", [&batch.records]);
+        // Nobody waits for this number.
+        self.progress.send_if_modified(|it| {
+            it.built = batch.seq;
+            false
+        });
+        self.next_seq += 1;
+        self.unanswered.push_back(batch);
+        true
+    }
+
+    async fn send(&mut self, link: &mut Link, at: usize) -> bool {
+        let batch = &self.unanswered[at];
+        let message = proto::AppendBatch {
+            partition: u32::from(self.partition.0),
+            seq: batch.seq,
+            count: batch.count,
+            has_control: batch.has_control,
+            records: batch.records.clone(),
+            outbox_of: None,
+        };
+        match link {
+            Link::Remote { batches, .. } => batches.send(message).await.is_ok(),
+            Link::Local { group, answers, .. } => {
+                let (seq, answers) = (message.seq, answers.clone());
+                propose_append(group, self.parts.local, message, move |outcome| {
+                    let answer = match outcome {
+                        Ok(Appended {
+                            index,
+                            answer: PartitionAnswer::Append(answer),
+                            last_words,
+                        }) => LinkAnswer::Answer(index, answer, last_words),
+                        Ok(Appended { answer, .. }) => {
+                            tracing::error!(target: LOG, ?answer, "unexpected response to an append");
+                            LinkAnswer::Broken
+                        }
+                        Err(magpie_raft::ProposeError::NotLeader { leader }) => {
+                            LinkAnswer::NotLeader(leader)
+                        }
+                        Err(_) => LinkAnswer::Broken,
+                    };
+                    // The channel holds a whole window, so this fails only if the link was abandoned.
+                    let _ = answers.try_send((seq, answer));
+                })
+                .await;
+                true
+            }
+        }
+    }
+
+    /// Handles a response, and returns how many batches it completed.
+    fn handle(&mut self, seq: u64, answer: LinkAnswer) -> Result<usize, LinkEnd> {
+        let (index, outcome, last_words) = match answer {
+            LinkAnswer::Answer(index, AppendAnswer::Accepted(outcome), last_words) => {
+                (Some(index), outcome, last_words)
+            }
+            LinkAnswer::Answer(_, AppendAnswer::Duplicate { outcome, index }, last_words) => {
+                (index, outcome, last_words)
+            }
+            LinkAnswer::Answer(_, AppendAnswer::Gap { last }, _) => {
+                let first = self
+                    .unanswered
+                    .front()
+                    .map_or(self.next_seq, |batch| batch.seq);
+                if last.saturating_add(1) < first {
+                    tracing::error!(target: LOG, partition = %self.partition, last, first, "the partition is missing batches that it had accepted");
+                }
+                return Err(LinkEnd::Retry { pause: false });
+            }
+            LinkAnswer::Answer(_, AppendAnswer::Ended, _) => {
+                (self.parts.ended)();
+                return Err(LinkEnd::Stopping);
+            }
+            LinkAnswer::NotLeader(leader) => {
+                if let Some(leader) = leader {
+                    self.parts.leaders.hint(group_of(self.partition), leader);
+                }
+                return Err(LinkEnd::Retry { pause: true });
+            }
+            LinkAnswer::Broken => return Err(LinkEnd::Retry { pause: true }),
+        };
+        // Answers come in order, so the answered batch is the oldest, or was answered over an earlier link.
+        match self.unanswered.front() {
+            Some(batch) if batch.seq == seq => {}
+            Some(batch) if batch.seq < seq => return Err(LinkEnd::Retry { pause: true }),
+            _ => return Ok(0),
+        }
+        if let Some(batch) = self.unanswered.pop_front() {
+            self.progress.send_modify(|it| it.answered = seq);
+            self.overdue.settle(&batch.given_up());
+            batch.complete(index, &outcome, &last_words);
+        }
+        Ok(1)
+    }
+
+    /// Fails the submissions that are past their deadline: as not proposed if they are in no batch yet, otherwise as unknown. Their batches
+    /// are still sent, because sequence numbers must have no gaps.
+    fn expire_deadlines(&mut self) {
+        let deadline = self.parts.deadline;
+        let has_expired = |item: &mut Item| item.queued.elapsed() > deadline;
+        while let Some(item) = self.waiting.pop_front_if(has_expired) {
+            (item.done)(Done::NotProposed);
+        }
+        let mut given_up = Vec::new();
+        let members = self
+            .unanswered
+            .iter_mut()
+            .flat_map(|batch| &mut batch.members);
+        let is_late =
+            |member: &&mut Member| !member.is_patient && member.queued.elapsed() > deadline;
+        for member in members.filter(is_late) {
+            if let Some(done) = member.done.take() {
+                given_up.push((member.client.clone(), done));
+            }
+        }
+        // Mark them overdue before the callbacks run: a callback may lead to a detach or takeover that checks at once.
+        let clients = given_up.iter().filter_map(|(client, _)| client.clone());
+        self.overdue.give_up(clients.collect());
+        given_up
+            .into_iter()
+            .for_each(|(_, done)| done(Done::Unknown));
+    }
+
+    /// Fails all submissions when the node stops: as not proposed if they are in no batch, otherwise as unknown.
+    fn close(mut self) {
+        self.queued.close();
+        self.overdue.close();
+        while let Ok(item) = self.queued.try_recv() {
+            self.waiting.push_back(item);
+        }
+        self.waiting
+            .into_iter()
+            .for_each(|item| (item.done)(Done::NotProposed));
+        let members = self.unanswered.into_iter().flat_map(|batch| batch.members);
+        members
+            .filter_map(|member| member.done)
+            .for_each(|done| done(Done::Unknown));
+    }
+}
+
+impl Link {
+    async fn next(&mut self) -> (u64, LinkAnswer) {
+        match self {
+            Self::Local { answered, .. } => {
+                answered.recv().await.unwrap_or((0, LinkAnswer::Broken))
+            }
+            Self::Remote { answered, .. } => match answered.message().await {
+                Ok(Some(reply)) if reply.answer.is_empty() => {
+                    let leader = (reply.leader != 0).then_some(NodeId(reply.leader));
+                    (reply.seq, LinkAnswer::NotLeader(leader))
+                }
+                Ok(Some(reply)) => match PartitionAnswer::decode(reply.answer) {
+                    Ok(PartitionAnswer::Append(answer)) => {
+                        let wills = reply.last_words.into_iter().map(Into::into).collect();
+                        (reply.seq, LinkAnswer::Answer(reply.index, answer, wills))
+                    }
+                    _ => (reply.seq, LinkAnswer::Broken),
+                },
+                Ok(None) | Err(_) => (0, LinkAnswer::Broken),
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use magpie_rpc::{Channels, Directory, Identity, Secret};
+    use magpie_state::{EncodedRecords, Incarnation, NodeIncarnation, Record, Version};
+    use tokio::sync::Semaphore;
+    use tokio::time::sleep;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::groups::Groups;
+    use crate::kit::silent_leader::SilentLeader;
+    use crate::leaders::Leaders;
+    use crate::stream::Records;
+
+    const PARTITION: PartitionId = PartitionId(0);
+
+    /// A sender with one batch on the way.
+    fn sender(leaders: Leaders) -> Sender {
+        let local = NodeIncarnation {
+            node: NodeId(1),
+            incarnation: Incarnation {
+                counter: 1,
+                nonce: 1,
+            },
+        };
+        let identity = Identity::new(local.node, local.incarnation, Secret::new(b"secret"));
+        let parts = StreamParts {
+            local,
+            groups: Groups::default(),
+            leaders,
+            channels: Channels::new(identity, Directory::default()),
+            format: magpie_raft::ClusterFormat::new(Version::NEWEST),
+            queue_bytes: 1,
+            deadline: Duration::from_secs(10),
+            ended: Arc::new(|| ()),
+            stop: CancellationToken::new(),
+        };
+        let (_, queued) = mpsc::channel(1);
+        let mut sender = Sender::new(
+            PARTITION,
+            parts,
+            queued,
+            Arc::new(Overdue::new()),
+            watch::Sender::default(),
+        );
+        sender.waiting.push_back(Item {
+            records: Records::new(EncodedRecords::of(&[Record::NodeAlive { at_ms: 1 }]), None),
+            queued: Instant::now(),
+            done: Box::new(|_| ()),
+            _bytes: Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),
+        });
+        assert!(sender.make_batch());
+        sender
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_link_to_a_silent_leader_is_given_up_when_another_is_elected() {
+        let leader = SilentLeader::of(PARTITION);
+        let mut sender = sender(leader.leaders.clone());
+        sender.parts.channels = leader.channels.clone();
+        let link = leader.replace_during(sender.connect()).await;
+        assert!(link.is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_that_proves_itself_is_waited_for_however_slow_its_disk_is() {
+        let leaders = Leaders::default();
+        let sender = sender(leaders.clone());
+        for _ in 0..10 {
+            sleep(Duration::from_secs(1)).await;
+            leaders.confirm(group_of(PARTITION), NodeId(2), 1, Instant::now());
+            assert!(!sender.is_stalled());
+        }
+        sleep(2 * SILENT_AFTER).await;
+        assert!(sender.is_stalled(), "nothing is heard of it any more");
+    }
+}
