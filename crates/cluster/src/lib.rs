@@ -1,25 +1,16 @@
-//! What holds the nodes together: the control plane, the ordered stream into each partition, its tail back to every node,
-//! and the peer links of the direct class.
+//! The cluster as the rest of a node sees it: one [`Cluster`] handle, with a handle for each of its [`Features`].
 //!
-//! The broker talks to one [`Cluster`] handle, and never learns whether a leader, a replica or a subscriber is local. It does not know
-//! MQTT conversations, only messages, filters and clients.
-//!
-//! Imports between the modules point one way, down this table:
+//! Its users never learn whether a leader, a replica or a subscriber is local. It does not know MQTT conversations, only messages, filters
+//! and clients. It starts and joins five crates, each of which uses only those before it: `magpie_partitions`, `magpie_control`,
+//! `magpie_archive` and `magpie_delivery`, and `magpie_chats`. The features that need several of them are here:
 //!
 //! | modules | subject |
 //! |---|---|
 //! | `start` | builds the parts, runs them, and stops them |
-//! | `services`, `operator`, `backup` | gRPC servers for other nodes; operators' queries; backups |
+//! | `services` | the gRPC servers for other nodes |
 //! | `api` | the [`Cluster`] handle, which no module below names |
-//! | `erasure` | the removal of erased messages from logs, stores and files |
-//! | `sessions`, `share`, `queued`, `topics`, `direct` | takeovers and wills; share groups; queued messages; retained and scheduled messages; the direct class |
-//! | `sinks` | the delivery of messages to webhooks and Kafka |
-//! | `history` | message history: floors, merges, repair and reads |
-//! | `tail` | committed messages on their way out of a partition |
-//! | `control` | formation, failure detection, placement, readiness, upgrades |
-//! | `stream` | records on their way into a partition |
-//! | `partitions` | local replicas with their topic index and archive; leaders; queries |
-//! | `interface`, `config`, `proto` | plain data |
+//! | `backup`, `operator` | backups; operators' queries |
+//! | `erasure`, `scheduled` | the removal of erased messages from logs, stores and files; scheduled messages |
 
 /// For the nodes that tests of whole nodes share.
 #[cfg(test)]

@@ -130,10 +130,12 @@ impl IdentityFile {
         Ok(file)
     }
 
+    /// The id that this node drew at its first start.
     pub fn node(&self) -> NodeId {
         self.inner.content.lock().node
     }
 
+    /// The incarnation of this start.
     pub fn incarnation(&self) -> Incarnation {
         self.inner.content.lock().incarnation
     }

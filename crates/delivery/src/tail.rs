@@ -59,16 +59,16 @@ enum Source {
 }
 
 /// The dependencies of a tail.
-pub struct TailParts {
-    pub partition: PartitionId,
+pub(crate) struct TailParts {
+    pub(crate) partition: PartitionId,
     /// This node and its incarnation.
-    pub local: NodeIncarnation,
-    pub groups: Groups,
-    pub leaders: Leaders,
-    pub channels: Channels,
-    pub feeds: Feeds,
+    pub(crate) local: NodeIncarnation,
+    pub(crate) groups: Groups,
+    pub(crate) leaders: Leaders,
+    pub(crate) channels: Channels,
+    pub(crate) feeds: Feeds,
     pub(crate) interest: Interest,
-    pub stop: CancellationToken,
+    pub(crate) stop: CancellationToken,
 }
 
 /// The next item of a tail.
@@ -102,7 +102,7 @@ pub struct TailBatch {
 }
 
 impl Tail {
-    pub fn new(parts: TailParts, passed: watch::Sender<u64>) -> Self {
+    pub(crate) fn new(parts: TailParts, passed: watch::Sender<u64>) -> Self {
         Self {
             moved: parts.groups.changed(),
             parts,

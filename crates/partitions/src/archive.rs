@@ -43,9 +43,11 @@ const BUFFER_BYTES_MIN: Size<usize> = Size::new(512 << 10, "history file", 200);
 
 /// The history of one replica.
 pub struct Archive {
+    /// The replica whose log is copied.
     pub group: Partition,
     /// The archive copies the log as it is, because `store` filters all reads and writes of its files.
     access: RawAccess,
+    /// Its history files.
     pub store: Arc<Store>,
     /// By the id of the sink.
     pub sink_notes: parking_lot::Mutex<BTreeMap<u64, SinkNotes>>,
@@ -57,14 +59,19 @@ pub struct Archive {
 
 /// A history rule as it applies to this replica.
 pub struct RuleSeries {
+    /// The partition's copy of the rule.
     pub rule: HistoryRule,
+    /// The replicated floor and gaps of its history.
     pub extent: HistoryExtent,
+    /// The files that hold its messages.
     pub series: Arc<Series>,
 }
 
 /// The series of a history rule, or the backlog of a sink.
 pub struct AnySeries {
+    /// The id of the series, and the filters that select its messages.
     pub spec: SeriesSpec,
+    /// The files that hold them.
     pub series: Arc<Series>,
 }
 

@@ -55,6 +55,7 @@ pub struct PartitionIndex {
 /// Messages that were asked for.
 #[derive(Debug)]
 pub struct Fetched {
+    /// The messages that were found, in log order.
     pub records: Records,
     /// All that was asked for up to here is among them.
     pub upto: Position,

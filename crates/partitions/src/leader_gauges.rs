@@ -10,6 +10,7 @@ pub struct LeaderGauges {
 }
 
 impl LeaderGauges {
+    /// The gauges with these names, labelled with the partition.
     pub fn new(partition: PartitionId, names: &'static [&'static str]) -> Self {
         Self {
             partition: partition.to_string(),

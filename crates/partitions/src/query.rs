@@ -29,16 +29,22 @@ pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(3);
 pub struct QueryContext<'a> {
     /// This node. It serves queries to the partitions that it leads without an RPC.
     pub node: NodeId,
+    /// The replicas that serve local queries.
     pub groups: &'a Groups,
+    /// Decides where a query goes, and when it is abandoned.
     pub leaders: &'a Leaders,
+    /// Carries queries to other nodes.
     pub channels: &'a Channels,
 }
 
 /// A read that a client waits for: where to send it, and when to give up.
 #[derive(Clone, Copy)]
 pub struct ReadContext<'a> {
+    /// Sends each attempt.
     pub asking: QueryContext<'a>,
+    /// Ends the read when the node stops.
     pub stop: &'a CancellationToken,
+    /// The timeout of all attempts together.
     pub deadline: Duration,
 }
 
@@ -47,6 +53,7 @@ pub struct ReadContext<'a> {
 /// The requests are generated in this crate, so the crate that serves one may implement the trait only with a type of its own as `Owner`.
 /// Each request has one implementation, and the compiler infers the parameter.
 pub trait Query<Owner>: Send + Sized + 'static {
+    /// The reply to this request.
     type Answer: Send + 'static;
 
     /// Sends the query to another node.
@@ -196,10 +203,12 @@ pub async fn committed<T>(
 pub struct RetryPause(Changes);
 
 impl RetryPause {
+    /// Changes of leader count from now on.
     pub fn new(leaders: &Leaders) -> Self {
         Self(leaders.changes())
     }
 
+    /// Waits before the next attempt.
     pub async fn pause(&mut self) {
         tokio::select! {
             () = self.0.next() => {}
@@ -220,6 +229,7 @@ pub fn replica(groups: &Groups, partition: PartitionId) -> Result<Partition, Sta
     groups.partition(partition).ok_or_else(no_replica)
 }
 
+/// The error for a request to a node that has no replica of the partition.
 pub fn no_replica() -> Status {
     Status::failed_precondition("this node has no replica of that partition")
 }
@@ -230,6 +240,7 @@ pub fn topic_filters(texts: Vec<String>) -> Result<Vec<TopicFilter>, Status> {
     filters.map_err(|_| Status::invalid_argument("not a topic filter"))
 }
 
+/// The error for a request that another replica may be able to serve.
 pub fn unavailable(error: impl ToString) -> Status {
     Status::unavailable(error.to_string())
 }

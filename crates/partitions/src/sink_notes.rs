@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 /// Every report of every partition may have a topic.
 const TOPIC_BYTES_MAX: usize = 256;
 
+/// The state of one sink's delivery in one partition.
 #[derive(Clone, Default)]
 pub struct SinkNotes {
     /// Whether the delivery is retrying.
@@ -17,6 +18,7 @@ pub struct SinkNotes {
     pub is_refused: bool,
     /// Its time in Unix milliseconds, and its text.
     pub last_error: Option<(u64, String)>,
+    /// The message that the delivery cannot get past.
     pub blocked: Option<Blocked>,
     /// The last result, with the cursor and the size of the series for which it holds.
     pub measured: Option<((SinkCursor, u64), Backlog)>,
@@ -25,10 +27,13 @@ pub struct SinkNotes {
 /// The next message, which has failed when it was sent alone.
 #[derive(Clone)]
 pub struct Blocked {
+    /// The id by which an operator skips it.
     pub id: MessageId,
     /// Shortened if it is very long.
     pub topic: String,
+    /// When this leader first failed on it, in Unix milliseconds.
     pub since_ms: u64,
+    /// The last failure.
     pub error: String,
     /// An operator has ordered the delivery to give it up.
     pub skip: CancellationToken,
@@ -66,12 +71,16 @@ impl From<Blocked> for proto::BlockingMessage {
 pub struct Backlog {
     /// False if the replica lacks some of them.
     pub is_complete: bool,
+    /// How many are still to be delivered.
     pub messages: u64,
+    /// Their size in the backlog.
     pub bytes: u64,
+    /// When the oldest was published, in Unix milliseconds.
     pub oldest_ms: Option<u64>,
 }
 
 impl Backlog {
+    /// Counts further messages.
     pub fn add(&mut self, messages: u64, bytes: u64, oldest_ms: u64) {
         self.messages += messages;
         self.bytes += bytes;

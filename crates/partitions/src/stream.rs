@@ -43,8 +43,11 @@ const SUBMISSION_BYTES_MAX: usize = 15 << 20;
 /// Identifies a batch that the outbox of `source` sends to `target`.
 #[derive(Debug, Clone, Copy)]
 pub struct OutboxBatchId {
+    /// The partition whose outbox has the batch.
     pub source: PartitionId,
+    /// The partition that is to commit it.
     pub target: PartitionId,
+    /// Its number among the batches between these two.
     pub seq: u64,
     /// An index of the source's log at which the outbox held the batch.
     pub index: u64,
@@ -75,6 +78,7 @@ pub type OnDone = Box<dyn FnOnce(Done) + Send>;
 
 /// Encoded records to submit to a stream.
 pub struct Records {
+    /// They are committed together and in this order.
     pub encoded: EncodedRecords,
     /// If set, the deadline no longer applies once the records are in a batch: the submitter needs the real outcome.
     pub is_patient: bool,

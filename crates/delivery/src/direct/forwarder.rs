@@ -21,8 +21,8 @@ use crate::direct::link::{Links, Targets};
 /// Routes messages of the direct class to other nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct Forwarder {
-    pub node: NodeId,
-    pub partitions: Partitions,
+    pub(crate) node: NodeId,
+    pub(crate) partitions: Partitions,
     control: ControlGroup,
     members: Members,
     links: Links,

@@ -219,7 +219,7 @@ impl Fetched {
         }
     }
 
-    pub fn new(partition: PartitionId, fetched: &index::Fetched) -> Self {
+    pub(crate) fn new(partition: PartitionId, fetched: &index::Fetched) -> Self {
         Self {
             items: items(partition, &fetched.records),
             upto: fetched.upto,

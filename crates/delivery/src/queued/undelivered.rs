@@ -26,6 +26,7 @@ const NOBODY: u64 = u64::MAX;
 /// Queries all partitions for the messages that their sessions need.
 #[derive(Clone, Copy)]
 pub struct UndeliveredQuery<'a> {
+    /// Sends the queries to the partitions of the sessions.
     pub asking: QueryContext<'a>,
     /// The cluster's partition count.
     pub partitions: u16,

@@ -55,7 +55,7 @@ pub struct Feeds {
 }
 
 impl Feeds {
-    pub fn of(&self, partition: PartitionId) -> Arc<Feed> {
+    pub(crate) fn of(&self, partition: PartitionId) -> Arc<Feed> {
         let mut feeds = self.by_partition.lock();
         Arc::clone(feeds.entry(partition).or_default())
     }

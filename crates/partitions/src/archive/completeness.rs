@@ -22,6 +22,7 @@ pub struct HistoryRange {
 }
 
 impl HistoryRange {
+    /// Reads the range from another node's reply.
     pub fn decode(range: &proto::HistoryRange) -> Self {
         let gaps = range.gaps.chunks_exact(2);
         Self {
@@ -49,6 +50,7 @@ pub const fn expired_ms(rule: &HistoryRule, now_ms: u64) -> u64 {
 }
 
 impl Completeness {
+    /// The parts of a rule's history that are complete at `now_ms`.
     pub fn of_rule(rule: &HistoryRule, extent: &HistoryExtent, now_ms: u64) -> Self {
         let expired_ms = expired_ms(rule, now_ms);
         // The floor of an idle partition never passes a gap, although the lost messages would have expired.

@@ -62,6 +62,7 @@ impl HistoryWindow {
         by_time.unwrap_or(0).max(self.above.0)
     }
 
+    /// The form that a request to another node carries.
     pub const fn encode(&self) -> proto::HistoryWindow {
         proto::HistoryWindow {
             above: self.above.0,
@@ -70,6 +71,7 @@ impl HistoryWindow {
         }
     }
 
+    /// The reverse of [`encode`](Self::encode).
     pub const fn decode(window: &proto::HistoryWindow) -> Self {
         Self {
             above: Position(window.above),

@@ -15,6 +15,7 @@ const RANGES: u64 = 256;
 /// The count and size of a set of queued messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct QueueSize {
+    /// How many messages the set has.
     pub messages: u64,
     /// Bytes of their records.
     pub bytes: u64,

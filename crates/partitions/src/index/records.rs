@@ -19,7 +19,9 @@ const READ_BYTES: Size<usize> = Size::new(1 << 20, "log read", 300);
 /// Some messages' records, one after the other.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Records {
+    /// One for each record, in ascending order.
     pub positions: Vec<Position>,
+    /// The records as the log encodes them.
     pub bytes: Bytes,
 }
 

@@ -89,6 +89,7 @@ impl Attached {
 }
 
 impl Detach {
+    /// The records to commit, in this order.
     pub fn into_records(self) -> Vec<Record> {
         let Self {
             client,

@@ -97,7 +97,7 @@ pub struct Direct {
     pub shares: Vec<ShareTarget>,
 }
 
-/// The routes of a topic. They are valid while `Cluster::routes_version` stays the same.
+/// The routes of a topic. They are valid while `Forwarder::routes_version` stays the same.
 #[derive(Debug, Default)]
 pub struct TopicRoutes {
     /// Another node has a non-shared subscriber, or a sink may have to count the message as skipped.

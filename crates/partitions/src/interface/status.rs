@@ -131,6 +131,7 @@ pub struct LogStatus {
 }
 
 impl LogStatus {
+    /// Reads the log's counters.
     pub fn of(log: &magpie_storage::Log) -> Self {
         let metrics = log.metrics();
         let mut within = 0;
@@ -283,6 +284,7 @@ pub struct PartitionContents {
 }
 
 impl PartitionContents {
+    /// Counts what a replica has applied.
     pub fn of(state: &magpie_state::partition::PartitionState) -> Self {
         let attached = state.attachment_count();
         Self {

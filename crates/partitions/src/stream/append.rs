@@ -15,6 +15,7 @@ use crate::proto;
 pub struct Appended {
     /// Log index of the entry.
     pub index: u64,
+    /// The result of applying it.
     pub answer: PartitionAnswer,
     /// The pending wills of the clients that the batch attached.
     pub last_words: Vec<PendingWill>,
@@ -25,6 +26,7 @@ pub struct Appended {
 pub struct PendingWill {
     /// Ordinal (0-based) of the client's attach in the batch.
     pub attach: u32,
+    /// The partition of the message's topic.
     pub target: PartitionId,
     /// Number of the outbox batch that contains the message.
     pub seq: u64,

@@ -19,6 +19,7 @@ impl OutboxPause {
         *self.0.lock() = Some(Instant::now() + length);
     }
 
+    /// Lets the outboxes remove batches again.
     pub fn end(&self) {
         *self.0.lock() = None;
     }

@@ -66,6 +66,7 @@ impl Takeover {
         Ok(sessions.owned(request).await?.into_inner().sessions)
     }
 
+    /// Serves another node's request to count a user's sessions in the local replicas.
     pub fn serve_owned(&self, request: &proto::OwnedRequest) -> proto::OwnedReply {
         proto::OwnedReply {
             sessions: count_owned(&self.inner.partitions.groups, request),

@@ -16,6 +16,7 @@ const PASSED_FACTOR: usize = 8;
 /// Some of the topics that have kept messages, in the order of their names.
 #[derive(Debug, Default)]
 pub struct KeptTopics {
+    /// May be empty although the listing continues.
     pub topics: Vec<TopicName>,
     /// None of their kept messages is above this position.
     pub newest: Position,
