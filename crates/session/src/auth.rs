@@ -1,5 +1,5 @@
-//! Enhanced authentication (section 4.12): the exchange of AUTH packets by the method that CONNECT named, before CONNACK and
-//! again whenever the client wants. What the data mean is the node's affair.
+//! Enhanced authentication (section 4.12): the exchange of AUTH packets for the method that CONNECT named. It runs before CONNACK, and again whenever the
+//! client re-authenticates. The node interprets the Authentication Data.
 //!
 //! ```text
 //!            ┌──────────── AUTH 0x18 from the client ───────────┐
@@ -21,31 +21,31 @@ use crate::ticket::Subject;
 use crate::violation::Violation;
 use crate::{CloseCause, Output, Ticket};
 
-/// The exchange of one connection.
+/// The AUTH exchange of one connection.
 #[derive(Debug)]
 pub(crate) struct Exchange {
     method: Text,
     step: Step,
-    /// Counts questions to the node, whose late answers are ignored.
+    /// Numbers the requests to the node, so that late answers can be ignored.
     number: u32,
-    /// When the client must have shown who it is, while an exchange is under way.
+    /// The deadline for the client to authenticate, while an exchange is in progress.
     deadline: Option<Instant>,
-    /// The longest exchange.
+    /// The maximum duration of an exchange.
     timeout: Duration,
     packet_bytes_max: Option<NonZeroU32>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
-    /// The node is to answer.
+    /// The exchange waits for the node's answer.
     Asked,
-    /// The client is.
+    /// The exchange waits for the client's AUTH.
     Challenged,
     Done,
 }
 
 impl Exchange {
-    /// Begins with CONNECT, whose data are the first ones.
+    /// Starts the exchange at CONNECT, which carries the first Authentication Data.
     pub(crate) fn begin(
         method: Text,
         timeout: Duration,
@@ -62,17 +62,17 @@ impl Exchange {
         }
     }
 
-    /// Whether the client is to send AUTH.
+    /// Whether the exchange waits for the client's AUTH.
     pub(crate) fn is_challenged(&self) -> bool {
         self.step == Step::Challenged
     }
 
-    /// When an exchange that is under way has taken too long.
+    /// The deadline of the exchange in progress, if any.
     pub(crate) const fn deadline(&self) -> Option<Instant> {
         self.deadline
     }
 
-    /// Whether the answer is that to the last question.
+    /// Whether `ticket` belongs to the latest request, and that request is still pending.
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
         self.step == Step::Asked
             && ticket.subject == Subject::Authenticate
@@ -83,7 +83,7 @@ impl Exchange {
         Ticket::new(Subject::Authenticate, self.number)
     }
 
-    /// Takes an AUTH of the client: it goes on, or begins anew once it was let in.
+    /// Handles the client's AUTH, which continues the exchange or starts a re-authentication.
     pub(crate) fn handle_auth(
         &mut self,
         auth: Auth,
@@ -93,7 +93,7 @@ impl Exchange {
         let properties = auth
             .properties
             .ok_or(Violation::protocol_error("AUTH without a method"))?;
-        // [MQTT-4.12.0-5], [MQTT-4.12.1-1]: one method for the whole connection.
+        // [MQTT-4.12.0-5], [MQTT-4.12.1-1]: the method stays the same for the whole connection.
         if properties.authentication_method != self.method {
             return Err(Violation::protocol_error(
                 "AUTH with a different method than CONNECT",
@@ -110,7 +110,7 @@ impl Exchange {
         };
         self.step = Step::Asked;
         self.number = self.number.wrapping_add(1);
-        // Compact: the exchange must not keep a read buffer alive.
+        // Copy the data: the exchange must not keep a read buffer alive.
         let data = properties.authentication_data;
         outputs.push_back(Output::AuthenticateOn {
             ticket: self.ticket(),
@@ -120,7 +120,7 @@ impl Exchange {
         Ok(())
     }
 
-    /// The client is to answer `data`.
+    /// Sends `data` to the client as a challenge.
     pub(crate) fn challenge(
         &mut self,
         data: Option<Bytes>,
@@ -131,13 +131,13 @@ impl Exchange {
         self.send(ReasonCode::ContinueAuthentication, data, outputs)
     }
 
-    /// The client is who it says, and CONNACK tells it.
+    /// Completes the first authentication. CONNACK reports the success.
     pub(crate) fn finish(&mut self) {
         self.step = Step::Done;
         self.deadline = None;
     }
 
-    /// A client that was let in before has shown again who it is.
+    /// Completes a re-authentication, and reports the success in AUTH.
     pub(crate) fn finish_again(
         &mut self,
         data: Option<Bytes>,
@@ -167,7 +167,7 @@ impl Exchange {
                 user_properties: Vec::new(),
             })),
         });
-        // [MQTT-3.1.2-24]: without it the client would wait for ever.
+        // [MQTT-3.1.2-24]: the client cannot receive this AUTH, and would wait for it forever.
         if !fits(ProtocolVersion::V5, &packet, self.packet_bytes_max) {
             return Err(CloseCause::Refused(ReasonCode::ImplementationSpecificError));
         }
@@ -176,7 +176,7 @@ impl Exchange {
     }
 }
 
-/// Why a client that was let in is sent away, if it cannot show again who it is [MQTT-4.12.1-2].
+/// The close cause for a failed re-authentication [MQTT-4.12.1-2].
 pub(crate) const fn refused_again(reason: ReasonCode) -> CloseCause {
     CloseCause::Refused(
         if reason.is_valid_in(PacketType::Disconnect) && reason.is_error() {
@@ -187,7 +187,7 @@ pub(crate) const fn refused_again(reason: ReasonCode) -> CloseCause {
     )
 }
 
-/// Whether the client takes a packet as large as this.
+/// Whether the packet fits the client's Maximum Packet Size.
 pub(crate) fn fits(version: ProtocolVersion, packet: &Packet, max: Option<NonZeroU32>) -> bool {
     max.is_none() || {
         let encoded = magpie_codec::encode(version, packet, max, &mut BytesMut::new());

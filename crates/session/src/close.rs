@@ -7,53 +7,52 @@ use magpie_codec::ReasonCode;
 pub enum CloseCause {
     /// The client sent DISCONNECT with this reason.
     ByClient(ReasonCode),
-    /// The socket ended or broke without a DISCONNECT.
+    /// The socket closed or failed without a DISCONNECT.
     Lost,
-    /// No CONNECT came in [`Limits::connect_timeout`](crate::Limits::connect_timeout).
+    /// No CONNECT arrived within [`Limits::connect_timeout`](crate::Limits::connect_timeout).
     ConnectTimeout,
     /// The client was silent for one and a half times its Keep Alive [MQTT-3.1.2-22].
     KeepAliveTimeout,
-    /// CONNACK refused the client, or DISCONNECT one that was to show again who it is.
+    /// The server refused the client: in CONNACK, or in DISCONNECT after a failed re-authentication.
     Refused(ReasonCode),
-    /// The client broke a rule of MQTT or passed a limit that it was told.
+    /// The client violated a rule of MQTT or exceeded an announced limit.
     Violation {
-        /// As sent in DISCONNECT, where the version has it.
+        /// The Reason Code, which an MQTT 5 client receives in DISCONNECT.
         reason: ReasonCode,
-        /// In words, for a log line.
+        /// A description for the log.
         what: &'static str,
     },
-    /// The node did not answer in [`Limits::answer_timeout`](crate::Limits::answer_timeout), or did not know the
-    /// outcome of a publish.
+    /// The node did not answer within [`Limits::answer_timeout`](crate::Limits::answer_timeout), or did not know the outcome of a publish.
     Unanswered,
-    /// The node refused a PUBLISH of a 3.x client, which cannot be told by an acknowledgement.
+    /// The node refused a PUBLISH from an MQTT 3 client, whose protocol has no negative acknowledgement.
     PublishRefused(ReasonCode),
-    /// The node ended it.
+    /// The node closed the connection.
     Evicted(Eviction),
 }
 
 /// Why the node ends a connection: the input of [`Connection::handle_close`](crate::Connection::handle_close).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Eviction {
-    /// A newer connection has the client id [MQTT-3.1.4-3].
+    /// A newer connection has the same Client Identifier [MQTT-3.1.4-3].
     TakenOver,
-    /// The node stops or drains.
+    /// The node is stopping or draining.
     ShuttingDown,
-    /// An operator closed it.
+    /// An operator closed the connection.
     Kicked,
     /// The client is banned.
     Banned,
-    /// It does not read fast enough for its QoS 1 and 2 messages, or is past another quota.
+    /// The client reads its QoS 1 and 2 messages too slowly, or exceeds another quota.
     QuotaExceeded,
     /// The node has no quorum or is overloaded.
     Busy,
-    /// It sends too fast.
+    /// The client exceeds a rate limit.
     RateTooHigh,
-    /// Its permission ended.
+    /// The client is no longer authorized.
     NotAuthorized,
 }
 
 impl Eviction {
-    /// The reason for DISCONNECT.
+    /// The Reason Code for DISCONNECT.
     pub const fn reason(self) -> ReasonCode {
         match self {
             Self::TakenOver => ReasonCode::SessionTakenOver,
@@ -67,7 +66,7 @@ impl Eviction {
         }
     }
 
-    /// The reason for CONNACK, when the client was not yet let in.
+    /// The Reason Code for CONNACK, if the client has not been accepted yet.
     pub(crate) const fn connack_reason(self) -> ReasonCode {
         match self {
             // CONNACK has no 0x8B, 0x8E or 0x98.

@@ -1,4 +1,4 @@
-//! CONNECT to CONNACK: who is it, what do we agree on, is there a session.
+//! Handles a connection from CONNECT to CONNACK: authenticates the client, negotiates the limits, and attaches the session.
 
 use std::collections::VecDeque;
 use std::num::{NonZeroU16, NonZeroU32};
@@ -20,8 +20,7 @@ use crate::{
     will,
 };
 
-/// No CONNACK of ours that lets in is larger, unless it tells response information or authentication data: a handful of numbers and an
-/// assigned id.
+/// The maximum size of a successful CONNACK without Response Information or Authentication Data. It holds a few numbers and an assigned Client Identifier.
 const CONNACK_BYTES_MAX: u32 = 128;
 
 /// The user property by which a CONNECT requests more information with each message. CONNACK repeats the requests that are granted.
@@ -37,14 +36,14 @@ const WANT_BRIDGE: &str = "bridge";
 /// The user property of CONNACK with that name.
 const CLUSTER: &str = "magpie-cluster";
 
-/// Messages of QoS 1 and 2 that may be on their way to a bridge before version 5. Mosquitto drops what is more than its
-/// `max_inflight_messages`, 20 by default, and has no Receive Maximum to say so.
+/// The inflight window for an MQTT 3 bridge. Mosquitto drops QoS 1 and 2 messages beyond its `max_inflight_messages`, 20 by default, and MQTT 3 has no
+/// Receive Maximum to announce that limit.
 const BRIDGE_WINDOW: u16 = 20;
 
-/// A client whose CONNECT was taken and whose CONNACK was not sent yet.
+/// The state of a connection between a valid CONNECT and its CONNACK.
 ///
 /// ```text
-///                 ┌─ AUTH ◄─► AUTH ─┐  of a client that named a method
+///                 ┌─ AUTH ◄─► AUTH ─┐  if CONNECT has an Authentication Method
 /// CONNECT ──► Authenticate ──answer──► Attach ──answer──► CONNACK, Established
 ///    └────────────┴── refused ────────────┴── refused ──► CONNACK with an error, Closed
 /// ```
@@ -53,20 +52,20 @@ pub(crate) struct Connecting {
     step: Step,
     connect: Box<Connect>,
     pub(crate) client_id: Text,
-    /// The client brought no id and got one.
+    /// The client sent no Client Identifier, so the server assigned one.
     assigned: bool,
     terms: Terms,
-    /// When the node must have answered.
+    /// The deadline for the node's answer.
     answer_deadline: Option<Instant>,
-    /// Of a client that named a method.
+    /// Present if CONNECT has an Authentication Method.
     exchange: Option<Box<Exchange>>,
-    /// What the method says to the client at its end, for CONNACK.
+    /// The method's final Authentication Data, which CONNACK carries.
     last_data: Option<Bytes>,
     /// The session was restored from a backup, so CONNACK does not report it.
     pub(crate) is_restored: bool,
     /// The cluster's name, for a bridge.
     cluster: Option<Text>,
-    /// Subscriptions that the client is to have before CONNACK.
+    /// Subscriptions to create before CONNACK is sent.
     first: Vec<SubscriptionChange>,
 }
 
@@ -77,7 +76,7 @@ enum Step {
 }
 
 impl Connecting {
-    /// Checks what can be checked without the node, and asks it who the client is.
+    /// Runs the checks that do not need the node, then asks the node to authenticate the client.
     pub(crate) fn begin(
         mut connect: Box<Connect>,
         limits: &Limits,
@@ -91,7 +90,7 @@ impl Connecting {
             data = properties.authentication_data.take();
         }
         if method.as_ref().is_some_and(|method| method.is_empty()) {
-            // No method has no name. What others there are, the node knows [MQTT-4.12.0-1].
+            // An empty name is never valid. The node decides which other methods are supported [MQTT-4.12.0-1].
             return Err(ReasonCode::BadAuthenticationMethod);
         }
         let assigned = connect.client_id.is_empty();
@@ -143,8 +142,8 @@ impl Connecting {
         Ok(connecting)
     }
 
-    /// Whether the client takes a packet as large as its CONNACK, without which it would wait for ever [MQTT-3.1.4-5],
-    /// [MQTT-3.1.2-24]. The acknowledgements of single messages are smaller.
+    /// Whether CONNACK fits the client's Maximum Packet Size; otherwise the client would wait for it forever [MQTT-3.1.4-5], [MQTT-3.1.2-24]. The
+    /// acknowledgements of individual messages are smaller.
     fn can_be_answered(&self, limits: &Limits) -> bool {
         let max = self.terms.packet_bytes_max;
         if max.is_none_or(|max| max.get() >= CONNACK_BYTES_MAX) {
@@ -153,12 +152,12 @@ impl Connecting {
         fits(self.terms.version, &self.connack(false, limits), max)
     }
 
-    /// The cluster tells messages' ids: the client gets them if it wants them.
+    /// Enables message ids if the client requested them.
     pub(crate) fn offer_ids(&mut self, mark: ClusterMark) {
         self.terms.mark = wants(&self.connect, WANT_ID).then_some(mark);
     }
 
-    /// The cluster stores senders: the client gets them if it wants them.
+    /// Enables verified senders if the client requested them.
     pub(crate) fn offer_senders(&mut self) {
         if wants(&self.connect, WANT_SENDER) {
             self.terms.sender = SenderProperty::Verified;
@@ -177,14 +176,14 @@ impl Connecting {
         self.first = first;
     }
 
-    /// Whether the client is to send AUTH, and may send nothing else but DISCONNECT.
+    /// Whether the server waits for the client's AUTH. The only other packet allowed is DISCONNECT.
     pub(crate) fn is_challenged(&self) -> bool {
         self.exchange
             .as_ref()
             .is_some_and(|exchange| exchange.is_challenged())
     }
 
-    /// When the node must have answered, or the client.
+    /// The deadline for the client's AUTH during a challenge, and otherwise for the node's answer.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         match &self.exchange {
             Some(exchange) if exchange.is_challenged() => exchange.deadline(),
@@ -192,7 +191,7 @@ impl Connecting {
         }
     }
 
-    /// What is due when the deadline has passed.
+    /// The close cause for a missed deadline.
     pub(crate) fn overdue(&self) -> CloseCause {
         if self.is_challenged() {
             // [MQTT-4.12.0-4]
@@ -202,7 +201,7 @@ impl Connecting {
         }
     }
 
-    /// Takes what a client sends that was challenged.
+    /// Handles the client's response to a challenge.
     pub(crate) fn handle_packet(
         &mut self,
         packet: Packet,
@@ -243,13 +242,13 @@ impl Connecting {
         if properties.response_information.is_some()
             && !fits(version, &packet(Some(properties.clone())), packet_bytes_max)
         {
-            // [MQTT-3.1.2-24]: of all of them, this is the one that a client can do without.
+            // [MQTT-3.1.2-24]: Response Information is the only property that a client can do without.
             properties.response_information = None;
         }
         packet(Some(properties))
     }
 
-    /// To whom asks.
+    /// The Response Information, if the client requested it.
     fn response_information(&self, limits: &Limits) -> Option<Text> {
         let is_wanted = properties(&self.connect)
             .is_some_and(|properties| properties.request_response_information);
@@ -258,7 +257,7 @@ impl Connecting {
             .filter(|_| is_wanted)
     }
 
-    /// Takes one step on. Gives the established connection after the last one.
+    /// Advances by one step. Returns the established connection after the last step.
     pub(crate) fn handle_answer(
         &mut self,
         ticket: Ticket,
@@ -277,14 +276,14 @@ impl Connecting {
         match (&self.step, answer) {
             (Step::Authenticate, Answer::Challenge(data)) => match &mut self.exchange {
                 Some(exchange) => exchange.challenge(data, outputs).map(|()| None),
-                // [MQTT-4.12.0-6]: nobody would answer.
+                // [MQTT-4.12.0-6]: a client that named no method would not answer a challenge.
                 None => Err(CloseCause::Refused(ReasonCode::NotAuthorized)),
             },
             (Step::Authenticate, Answer::Authenticated(Ok(data))) => {
                 if let Some(exchange) = &mut self.exchange {
                     exchange.finish();
                     self.last_data = data;
-                    // It is larger now than when CONNECT came [MQTT-3.1.2-24].
+                    // The Authentication Data has enlarged CONNACK, so check its size again [MQTT-3.1.2-24].
                     let connack = self.connack(false, limits);
                     if !fits(self.terms.version, &connack, self.terms.packet_bytes_max) {
                         let reason = ReasonCode::ImplementationSpecificError;
@@ -325,8 +324,8 @@ impl Connecting {
         now: Instant,
         outputs: &mut VecDeque<Output>,
     ) -> Box<Established> {
-        // [MQTT-3.2.2-2], [MQTT-3.2.2-3], [MQTT-3.2.2-1 v3.1.1], [MQTT-3.2.2-2 v3.1.1], [MQTT-3.2.2-3 v3.1.1]: set exactly if
-        // there is a session. The one deviation is the first CONNACK after a restore, which makes the client subscribe again.
+        // [MQTT-3.2.2-2], [MQTT-3.2.2-3], [MQTT-3.2.2-1 v3.1.1], [MQTT-3.2.2-2 v3.1.1], [MQTT-3.2.2-3 v3.1.1]: Session Present is set exactly if a session
+        // exists. The one deviation is the first CONNACK after a restore, which makes the client subscribe again.
         let is_resumed = session.is_some();
         let connack = self.connack(is_resumed && !self.is_restored, limits);
         // [MQTT-3.1.2-5], [MQTT-3.1.2-6], [MQTT-3.1.2-4 v3.1.1]
@@ -362,7 +361,7 @@ impl Connecting {
             wildcard_subscription_available: limits.wildcards_available,
             subscription_identifiers_available: limits.subscription_ids_available,
             shared_subscription_available: limits.shared_available,
-            // [MQTT-3.1.2-21]: the client has to follow ours.
+            // [MQTT-3.1.2-21]: the client must use the Server Keep Alive.
             server_keep_alive_s: (terms.keep_alive_s != self.connect.keep_alive_s)
                 .then_some(terms.keep_alive_s),
             // [MQTT-3.1.2-28]
@@ -391,14 +390,14 @@ impl Connecting {
 }
 
 impl Terms {
-    /// What the client asked, cut to the limits.
+    /// Caps the values that the client requested at the server's limits.
     fn agree(connect: &Connect, limits: &Limits) -> Self {
         let version = connect.version;
         let defaults = ConnectProperties::default();
         let properties = properties(connect).unwrap_or(&defaults);
         let session_expiry_asked_s = match version {
             ProtocolVersion::V5 => properties.session_expiry_interval_s,
-            // Clean Session 0: the session lasts, and nobody says how long [MQTT-3.1.2-4 v3.1.1].
+            // Clean Session 0 requests a persistent session, and MQTT 3 has no expiry interval [MQTT-3.1.2-4 v3.1.1].
             ProtocolVersion::V3_1 | ProtocolVersion::V3_1_1 if connect.clean_start => 0,
             ProtocolVersion::V3_1 | ProtocolVersion::V3_1_1 => u32::MAX,
         };
@@ -442,7 +441,7 @@ impl Terms {
     }
 }
 
-/// An id for a client that brought none, if it may.
+/// Assigns a Client Identifier to a client that sent none, if its protocol version allows that.
 fn assigned_client_id(connect: &Connect, connection_id: u128) -> Result<Text, ReasonCode> {
     match connect.version {
         // [MQTT-3.1.3-6], [MQTT-3.1.3-7], [MQTT-3.1.3-6 v3.1.1]

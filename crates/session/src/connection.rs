@@ -212,7 +212,7 @@ impl Connection {
         }
     }
 
-    /// The place behind the packets that were handled so far.
+    /// Returns the position after the packets that were handled so far.
     pub fn barrier(&self) -> Barrier {
         match &self.state {
             State::Established(established) => Barrier {

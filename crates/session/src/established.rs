@@ -1,6 +1,6 @@
-//! A connection after its CONNACK: the dispatcher of what the client may send.
+//! A connection after its CONNACK. This module dispatches the client's packets.
 //!
-//! Each arm calls one function in the file of its subject, which says by its error that the connection ends.
+//! Each match arm calls one function in the file of its subject. An error from that function closes the connection.
 
 mod deliver;
 mod from;
@@ -34,28 +34,28 @@ use crate::topic_alias::{InboundAliases, OutboundAliases};
 use crate::violation::Violation;
 use crate::{Answer, CloseCause, Limits, Output, Session, Ticket};
 
-/// An idle connection keeps room for its PINGRESP.
+/// An idle connection keeps output capacity for one PINGRESP.
 pub(crate) const OUTPUTS_KEPT: usize = 1;
 
-/// What client and server agreed on by CONNECT and CONNACK.
+/// The parameters that client and server negotiated in CONNECT and CONNACK.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Terms {
     pub(crate) version: ProtocolVersion,
-    /// A bridge of a version without subscription options: it is given those that it needs.
+    /// The client is an MQTT 3 bridge. MQTT 3 has no subscription options, so the server sets those that a bridge needs.
     pub(crate) is_bridge: bool,
-    /// 0 is off.
+    /// 0 disables Keep Alive.
     pub(crate) keep_alive_s: u16,
     pub(crate) session_expiry_asked_s: u32,
-    /// As asked, cut to our limit.
+    /// The requested interval, capped at the server's limit.
     pub(crate) session_expiry_s: u32,
-    /// QoS 1 and 2 messages that may be on their way to the client.
+    /// The maximum number of QoS 1 and 2 messages in flight to the client.
     pub(crate) window: u16,
     pub(crate) topic_aliases_out_max: u16,
-    /// The largest packet that the client takes.
+    /// The client's Maximum Packet Size.
     pub(crate) packet_bytes_max: Option<NonZeroU32>,
-    /// Whether the client wants to hear reasons in words.
+    /// Request Problem Information: whether the client accepts Reason Strings.
     pub(crate) problem_information: bool,
-    /// Of a client that is told ids of messages.
+    /// Present if the client receives message ids.
     pub(crate) mark: Option<ClusterMark>,
     /// The client has asked for a notice at the end of each replay.
     pub(crate) wants_live: bool,
@@ -69,25 +69,25 @@ pub(crate) struct Established {
     pub(crate) terms: Terms,
     pub(crate) epoch: u64,
     pub(crate) session: Session,
-    /// Whether an earlier connection may have left more than `session` knows.
+    /// The session was resumed, so an earlier connection may have left state that `session` does not contain.
     is_resumed: bool,
     pub(crate) keep_alive: KeepAlive,
     aliases_in: InboundAliases,
     aliases_out: OutboundAliases,
 
-    /// The client's QoS 1 and 2 PUBLISHes that were not answered with PUBACK or PUBREC yet.
+    /// The client's QoS 1 and 2 PUBLISH packets that await their PUBACK or PUBREC.
     pub(crate) publishes: InOrder<OpenPublish, Result<Accepted, Refused>>,
-    /// The ids of those in `publishes` that are QoS 2 and wait for the node.
+    /// The Packet Identifiers of the QoS 2 entries in `publishes` that wait for the node.
     publishing: PacketIds,
-    /// How many PUBLISHes the client has sent beyond what we let it forget: never above our Receive Maximum (v5).
+    /// The number of the client's PUBLISH packets whose acknowledgement is incomplete. It never exceeds the server's Receive Maximum (MQTT 5).
     receive_quota_used: u16,
-    /// Oldest first.
+    /// Pending PUBREL packets, oldest first.
     releases: VecDeque<OpenRelease>,
     next_release: u32,
     pub(crate) subscribes: InOrder<OpenSubscribe, Vec<ReasonCode>>,
-    /// What will be of the filters in `subscribes` when all are answered with success.
+    /// The state that each filter in `subscribes` will have if all pending requests succeed.
     asked: HashMap<TopicFilter, Asked>,
-    /// What the session may grow by when `subscribes` are answered.
+    /// The number of subscriptions that the pending `subscribes` may add to the session.
     asked_new: usize,
     /// How many subscriptions do not count against the limit.
     pub(crate) exempt_subscriptions: u32,
@@ -97,16 +97,16 @@ pub(crate) struct Established {
     pub(crate) reserves_chats: bool,
     /// The client has asked for the notices of its user's chats.
     pub(crate) listens_to_chats: bool,
-    /// Deliveries that wait for the window, oldest first, with their DUP flag: those of an earlier connection, and
-    /// further copies of a message. One that the client acknowledges meanwhile is skipped.
+    /// Deliveries that wait for the window, oldest first, with their DUP flag: redeliveries from an earlier connection, and further copies of a message.
+    /// An entry is skipped if the client acknowledges it in the meantime.
     resends: VecDeque<(PacketId, bool)>,
-    /// Once there was a QoS 2 delivery in a session that outlives its connection.
+    /// Allocated at the first QoS 2 delivery of a persistent session.
     handshakes: Option<Box<Handshakes>>,
-    /// Of a client that named a method of authentication.
+    /// Present if CONNECT had an Authentication Method.
     exchange: Option<Box<Exchange>>,
-    /// Until CONNACK is sent: nothing else is sent or read before.
+    /// Present until CONNACK is sent. No other packet is sent or read before that.
     greeting: Option<Box<Greeting>>,
-    /// The client has gone, and this is how. What it asked for before is still being done.
+    /// The close cause of a client that has disconnected while its subscription requests are still pending.
     leaving: Option<CloseCause>,
 }
 
@@ -169,7 +169,7 @@ impl Established {
             Packet::PingReq => {
                 // [MQTT-3.12.4-1], [MQTT-3.12.4-1 v3.1.1]
                 outputs.push_back(Output::Send(Packet::PingResp));
-                // A client that pings had nothing else to say: a good time to be small.
+                // A client that pings is idle, so this is a good time to free spare memory.
                 self.shrink();
                 outputs.shrink_to(OUTPUTS_KEPT);
                 Ok(())
@@ -178,7 +178,7 @@ impl Established {
             // [MQTT-3.1.0-2], [MQTT-3.1.0-2 v3.1.1]
             Packet::Connect(_) => Err(Violation::protocol_error("second CONNECT").into()),
             Packet::Auth(auth) => match &mut self.exchange {
-                // What else it sends meanwhile goes on as before (section 4.12.1).
+                // Other packets are processed as usual during re-authentication (section 4.12.1).
                 Some(exchange) => Ok(exchange.handle_auth(auth, now, outputs)?),
                 // [MQTT-4.12.0-7]
                 None => {
@@ -247,12 +247,12 @@ impl Established {
                 self.handle_unsubscribed(ticket.number, reasons, outputs);
                 Ok(())
             }
-            // Not open any more, or never was.
+            // The ticket is not pending: it was already answered, or never issued.
             _ => Ok(()),
         }
     }
 
-    /// The node's word on a client that shows again who it is.
+    /// Handles the node's answer during re-authentication.
     fn handle_authenticated(
         &mut self,
         ticket: Ticket,
@@ -271,9 +271,9 @@ impl Established {
         }
     }
 
-    /// Whether, and how, the connection ends after an input. What the client asked for before it went is done first, if its session outlives
-    /// the connection [MQTT-3.8.4-1], [MQTT-3.10.4-4], [MQTT-3.8.4-1 v3.1.1], [MQTT-3.10.4-4 v3.1.1]: of one that does not, nothing would be
-    /// left.
+    /// Decides after an input whether the connection closes, and why. With a persistent session, the subscription requests that the client sent before it
+    /// disconnected are completed first [MQTT-3.8.4-1], [MQTT-3.10.4-4], [MQTT-3.8.4-1 v3.1.1], [MQTT-3.10.4-4 v3.1.1]. Any other session ends with the
+    /// connection, so they would have no effect.
     pub(crate) fn take_leave(&mut self, result: Result<(), CloseCause>) -> Result<(), CloseCause> {
         let is_done = self.subscribes.len() == 0 || !self.session.is_durable();
         match (self.leaving, result) {
@@ -282,25 +282,25 @@ impl Established {
                 Ok(())
             }
             (None, result) => result,
-            // The end of the socket comes behind DISCONNECT.
+            // The end of the stream follows DISCONNECT.
             (Some(_), Ok(()) | Err(CloseCause::Lost)) if !is_done => Ok(()),
-            // Also when there was no answer in time, or a newer connection took over: what the client said last counts.
+            // The original cause takes precedence, even over an answer timeout or a takeover.
             (Some(cause), _) => Err(cause),
         }
     }
 
-    /// Whether the client has gone.
+    /// Whether the client has disconnected while its subscription requests are still pending.
     pub(crate) const fn is_leaving(&self) -> bool {
         self.leaving.is_some()
     }
 
-    /// How the connection ends by a DISCONNECT of the client.
+    /// Handles the client's DISCONNECT, and returns the close cause.
     fn handle_disconnect(&mut self, disconnect: &Disconnect) -> CloseCause {
         let properties = disconnect.properties.as_deref();
         if let Some(expiry_s) =
             properties.and_then(|properties| properties.session_expiry_interval_s)
         {
-            // Section 3.14.2.2.2: what CONNECT said was to end with the connection cannot be kept by DISCONNECT.
+            // Section 3.14.2.2.2: DISCONNECT cannot raise a Session Expiry Interval that was 0 in CONNECT.
             if self.terms.session_expiry_asked_s == 0 && expiry_s > 0 {
                 return Violation::protocol_error("session expiry interval raised from 0").into();
             }
@@ -334,7 +334,7 @@ impl Established {
         self.exchange.as_ref()?.deadline()
     }
 
-    /// Backpressure: what is past these is left in the socket.
+    /// Applies backpressure: at any of these limits, further packets stay in the socket.
     #[inline]
     pub(crate) fn wants_packets(&self) -> bool {
         let receive_maximum = usize::from(self.receive_maximum());
@@ -356,14 +356,14 @@ impl Established {
         self.limits.receive_maximum.max(1)
     }
 
-    /// When the oldest open question must have been answered. The first of each queue is open, and the oldest.
+    /// The deadline of the oldest pending request. The front entry of each queue is its oldest, and is always pending.
     fn answer_deadline(&self) -> Option<Instant> {
         let publish = self.publishes.front().map(|publish| publish.asked_at);
         let release = self.releases.front().map(|release| release.asked_at);
         let subscribe = self.subscribes.front().map(|subscribe| subscribe.asked_at);
         let handshake = self.handshakes.as_ref().and_then(|it| it.oldest_asked_at());
         let questions = [publish, release, subscribe, handshake];
-        // [MQTT-4.8.0-2 v3.1.1]: a node that does not answer ends the connection.
+        // [MQTT-4.8.0-2 v3.1.1]: the connection is closed if the node does not answer.
         let oldest = questions.into_iter().flatten().min()?;
         oldest.checked_add(self.limits.answer_timeout)
     }

@@ -22,7 +22,7 @@ fn below<'a>(level: &str, topic: &'a str) -> Option<&'a str> {
     }
 }
 
-/// A place in the sequence of a client's PUBLISH, SUBSCRIBE and UNSUBSCRIBE packets.
+/// A position in the sequence of a client's PUBLISH, SUBSCRIBE and UNSUBSCRIBE packets.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Barrier {
     pub(crate) publishes: u32,

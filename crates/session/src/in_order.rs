@@ -1,10 +1,10 @@
-//! Questions that are answered in any order, and whose answers leave in the order of the questions.
+//! A reorder queue: requests are answered in any order, and their answers are released in request order.
 
 use std::collections::VecDeque;
 
-/// A queue of open questions `Q`, each with a number; an answer waits here until all earlier ones are there.
+/// A queue of numbered pending requests `Q`. An answer waits here until all earlier requests are answered.
 ///
-/// The numbers are consecutive (and wrap), so a question is found by subtraction, without a search.
+/// The numbers are consecutive and wrap around, so a request is found by subtraction, without a search.
 #[derive(Debug)]
 pub(crate) struct InOrder<Q, A> {
     entries: VecDeque<(Q, Option<A>)>,
@@ -22,19 +22,19 @@ impl<Q, A> Default for InOrder<Q, A> {
 }
 
 impl<Q, A> InOrder<Q, A> {
-    /// Adds a question, and gives its number.
+    /// Adds a request, and returns its number.
     pub(crate) fn ask(&mut self, question: Q) -> u32 {
         let number = self.next_number();
         self.entries.push_back((question, None));
         number
     }
 
-    /// Adds a question whose answer is known, but must not overtake the earlier ones.
+    /// Adds a request whose answer is already known but must not overtake the earlier ones.
     pub(crate) fn push_answered(&mut self, question: Q, answer: A) {
         self.entries.push_back((question, Some(answer)));
     }
 
-    /// Notes an answer; gives the question, unless it is unknown or was answered before.
+    /// Records an answer. Returns the request, unless it is unknown or already answered.
     pub(crate) fn answer(&mut self, number: u32, answer: A) -> Option<&mut Q> {
         let at = number.wrapping_sub(self.first) as usize;
         let (question, slot) = self.entries.get_mut(at)?;
@@ -45,7 +45,7 @@ impl<Q, A> InOrder<Q, A> {
         Some(question)
     }
 
-    /// The question that `number` names, if it is open.
+    /// The request with this number, if it is pending.
     pub(crate) fn question(&self, number: u32) -> Option<&Q> {
         let at = number.wrapping_sub(self.first) as usize;
         self.entries
@@ -54,7 +54,7 @@ impl<Q, A> InOrder<Q, A> {
             .map(|(question, _)| question)
     }
 
-    /// Takes the first question, if its answer is there.
+    /// Removes the first request, if it has been answered.
     pub(crate) fn pop(&mut self) -> Option<(Q, A)> {
         self.entries.front()?.1.as_ref()?;
         let (question, answer) = self.entries.pop_front()?;
@@ -62,7 +62,7 @@ impl<Q, A> InOrder<Q, A> {
         Some((question, answer?))
     }
 
-    /// The first question. If it was answered, [`pop`](Self::pop) took it: this one is open.
+    /// The first request. It is pending, provided that [`pop`](Self::pop) has removed the answered ones.
     pub(crate) fn front(&self) -> Option<&Q> {
         self.entries.front().map(|(question, _)| question)
     }
@@ -75,7 +75,7 @@ impl<Q, A> InOrder<Q, A> {
         self.entries.shrink_to(0);
     }
 
-    /// Whether all entries before `number` were taken.
+    /// Whether all entries before `number` have been removed.
     pub(crate) const fn has_reached(&self, number: u32) -> bool {
         self.first.wrapping_sub(number) <= u32::MAX / 2
     }

@@ -1,4 +1,4 @@
-//! Messages of QoS 1 and 2 on their way to the client, by packet id.
+//! The QoS 1 and 2 messages in flight to the client, indexed by Packet Identifier.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -8,32 +8,31 @@ use smallvec::SmallVec;
 
 use crate::Token;
 
-/// What was sent to the client and is not yet acknowledged.
+/// The deliveries that the client has not acknowledged yet.
 ///
-/// An id's low bits are its place in the table, so that an acknowledgement is found without hashing or searching. Ids
-/// count upwards and skip those whose place is taken; so none is used twice at a time, and a client that acknowledges
-/// twice does not acknowledge the next message.
+/// The low bits of an id select its slot, so an acknowledgement finds its entry without hashing or searching. Ids count upwards and skip occupied slots.
+/// No id is therefore in use twice at once, and a duplicate acknowledgement does not acknowledge the next message.
 #[derive(Debug, Default)]
 pub(crate) struct Inflight {
     /// The length is 0 or a power of two, and at least twice `len` up to 65,536.
     slots: Vec<Option<Entry>>,
     len: usize,
     waiting_len: usize,
-    /// The id that was given last; 0 before the first.
+    /// The most recently assigned id; 0 before the first.
     last_id: u16,
     next_number: u64,
-    /// All messages are in allocations of their own.
+    /// All messages have their own allocations.
     is_compact: bool,
 }
 
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) packet_id: PacketId,
-    /// Entries were made, or released, in the order of their numbers.
+    /// Orders the entries by their creation, or by their release once they are released.
     number: u64,
     pub(crate) token: Token,
     step: Step,
-    /// Until it is released.
+    /// The message, until the entry is released.
     published: Option<Published>,
 }
 
@@ -44,27 +43,27 @@ pub(crate) struct Entry {
 /// QoS 1                       Published ──────────────────────────────PUBACK──► done
 /// ```
 ///
-/// On a resumed session, what is not released begins at `Waiting` and goes on to `Published` when the window has room.
+/// In a resumed session, an unreleased entry starts at `Waiting`, and moves to `Published` when the window has space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Waits until the node knows its packet id. Never sent.
+    /// Waits for the node to store its Packet Identifier. It has never been sent.
     Unbound,
-    /// Waits for the window: sent by an earlier connection only, or a further copy of a message.
+    /// Waits for the window. It was sent only on an earlier connection, or is a further copy of a message.
     Waiting,
     /// Waits for PUBACK or PUBREC.
     Published,
-    /// PUBREC came; waits until the node knows.
+    /// PUBREC has arrived; waits for the node to store it.
     Received,
     /// PUBREL was sent; waits for PUBCOMP. The message is no longer needed.
     Released,
 }
 
-/// A message of QoS 1 or 2 that may have to be sent again.
+/// A QoS 1 or 2 message that may have to be resent.
 #[derive(Debug, Clone)]
 pub struct Published {
     /// The message.
     pub message: Arc<Message>,
-    /// 1 or 2.
+    /// The QoS of the delivery: 1 or 2.
     pub qos: QoS,
     /// The RETAIN flag.
     pub retain: bool,
@@ -74,7 +73,7 @@ pub struct Published {
     pub expires_at: Option<Instant>,
 }
 
-/// What it would take if everybody who has this message had a copy.
+/// The total size in bytes if every holder of this message had its own copy.
 #[must_use]
 pub fn copies_bytes(message: &Arc<Message>) -> usize {
     (size_of::<Message>() + message.bytes()) * Arc::strong_count(message)
@@ -85,12 +84,12 @@ impl Entry {
         self.step
     }
 
-    /// Until it is released.
+    /// The message, until the entry is released.
     pub(crate) fn published(&self) -> Option<&Published> {
         self.published.as_ref()
     }
 
-    /// 1 or 2.
+    /// Never QoS 0.
     pub(crate) fn qos(&self) -> QoS {
         // Only QoS 2 is released.
         self.published
@@ -100,13 +99,13 @@ impl Entry {
 }
 
 impl Inflight {
-    /// The most entries at a time: one for each packet id.
+    /// The maximum number of entries: one per Packet Identifier.
     const MAX: usize = u16::MAX as usize;
-    /// Places for ids 0 to 65,535; the first stays empty.
+    /// One slot for each id from 0 to 65,535. The first stays empty.
     const SLOTS_MAX: usize = Self::MAX + 1;
     const SLOTS_MIN: usize = 4;
 
-    /// Adds a delivery under an id of its own; `None` if all ids are in use.
+    /// Adds a delivery under an unused id. Returns `None` if all ids are in use.
     pub(crate) fn insert(
         &mut self,
         token: Token,
@@ -120,7 +119,7 @@ impl Inflight {
             self.grow();
         }
         let mut packet_id = PacketId::new(self.last_id).map_or(PacketId::MIN, PacketId::next);
-        // Ends, because there are fewer entries than places and ids.
+        // The loop terminates because there are fewer entries than slots and ids.
         while self.slots[self.place(packet_id)].is_some() {
             packet_id = packet_id.next();
         }
@@ -128,14 +127,14 @@ impl Inflight {
         Some(packet_id)
     }
 
-    /// Adds what an earlier connection sent under this id, or (`None`) released. Says whether the id was free.
+    /// Adds a delivery that an earlier connection sent under this id; `None` means that it was released. Returns whether the id was free.
     pub(crate) fn restore(
         &mut self,
         packet_id: PacketId,
         token: Token,
         published: Option<Published>,
     ) -> bool {
-        // The id was given by a table like this one, whose entries had places of their own: this one grows as large.
+        // A table like this one assigned the id, and its entries did not collide. This table therefore grows at most to that size.
         while self.slots.is_empty() || self.slots[self.place(packet_id)].is_some() {
             if self.get(packet_id).is_some() || self.slots.len() >= Self::SLOTS_MAX {
                 return false;
@@ -191,7 +190,7 @@ impl Inflight {
         Some(entry)
     }
 
-    /// Takes an entry that is not released to another step before its release.
+    /// Moves an unreleased entry to another step before `Released`.
     pub(crate) fn set_step(&mut self, id: PacketId, step: Step) {
         debug_assert!(step != Step::Released, "released by `release`");
         if let Some(entry) = self.get_mut(id) {
@@ -201,7 +200,7 @@ impl Inflight {
         }
     }
 
-    /// Notes that only PUBREL is to be sent from here on, in the order of the calls [MQTT-4.6.0-4].
+    /// Records that only PUBREL remains to be sent. PUBREL packets are resent in the order of these calls [MQTT-4.6.0-4].
     pub(crate) fn release(&mut self, id: PacketId) {
         let number = self.next_number;
         if let Some(entry) = self.get_mut(id)
@@ -215,7 +214,7 @@ impl Inflight {
         }
     }
 
-    /// Forgets what was never sent.
+    /// Removes the deliveries that were never sent.
     pub(crate) fn remove_unbound(&mut self) {
         for slot in &mut self.slots {
             if slot
@@ -232,26 +231,26 @@ impl Inflight {
         self.len
     }
 
-    /// Entries that wait for the window.
+    /// The number of entries that wait for the window.
     pub(crate) fn waiting_len(&self) -> usize {
         self.waiting_len
     }
 
-    /// Those published in the order in which they were made, those released in the order of their release.
+    /// Returns the unreleased entries in creation order, and the released entries in release order.
     pub(crate) fn in_order(&self) -> Vec<&Entry> {
         let mut entries: Vec<&Entry> = self.slots.iter().flatten().collect();
         entries.sort_unstable_by_key(|entry| entry.number);
         entries
     }
 
-    /// Gives memory back if nothing is on its way.
+    /// Frees the table if no message is in flight.
     pub(crate) fn shrink(&mut self) {
         if self.len == 0 {
             self.slots = Vec::new();
         }
     }
 
-    /// Keeps messages in allocations of their own, if [their copies](copies_bytes) take less than this.
+    /// Moves each message into its own allocation, if [its copies](copies_bytes) take less than `bytes`.
     pub(crate) fn compact(&mut self, bytes: usize) {
         if std::mem::replace(&mut self.is_compact, true) {
             return;
@@ -268,7 +267,7 @@ impl Inflight {
         usize::from(id.number()) & (self.slots.len() - 1)
     }
 
-    /// Doubles the table. Entries that were apart stay apart: their places differ in the old bits already.
+    /// Doubles the table. Entries cannot collide, because their slots already differ in the old bits.
     fn grow(&mut self) {
         let len = (self.slots.len() * 2).max(Self::SLOTS_MIN);
         let mut old = std::mem::replace(&mut self.slots, Vec::with_capacity(len));

@@ -1,22 +1,22 @@
-//! Keep Alive: a client that is silent for too long is gone.
+//! Keep Alive: detects a client that has been silent for too long.
 
 use std::time::{Duration, Instant};
 
-/// Watches for the silence of one client.
+/// The Keep Alive timer of one client.
 ///
-/// The deadline moves with each packet, so a driver need not arm its timer anew each time: one that fires too early
-/// finds that nothing is due and is told the later instant.
+/// The deadline moves with each packet, but the driver need not re-arm its timer each time. If the timer fires early, nothing is due, and the driver gets
+/// the later deadline.
 #[derive(Debug)]
 pub(crate) struct KeepAlive {
     /// One and a half times the Keep Alive; `None` when it is off.
     patience: Option<Duration>,
     heard_at: Instant,
-    /// While we do not read the socket, silence is our own doing.
+    /// The server is not reading the socket, so the client is not to blame for the silence.
     paused: bool,
 }
 
 impl KeepAlive {
-    /// `keep_alive_s` of 0 turns it off [MQTT-3.1.2-22].
+    /// A `keep_alive_s` of 0 disables the timer [MQTT-3.1.2-22].
     pub(crate) fn new(keep_alive_s: u16, now: Instant) -> Self {
         // [MQTT-3.1.2-22], [MQTT-3.1.2-24 v3.1.1]: one and a half times the Keep Alive.
         let patience =
@@ -28,12 +28,12 @@ impl KeepAlive {
         }
     }
 
-    /// A packet came.
+    /// Records that a packet has arrived.
     pub(crate) fn heard(&mut self, now: Instant) {
         self.heard_at = now;
     }
 
-    /// Says whether the socket is being read. Reading again grants a full period.
+    /// Records whether reading is paused. When reading resumes, the client gets a full period.
     pub(crate) fn set_paused(&mut self, paused: bool, now: Instant) {
         if self.paused && !paused {
             self.heard_at = now;

@@ -1,10 +1,9 @@
-//! The rules of one MQTT conversation, without I/O: the server's side from CONNECT to close, for all versions.
+//! The server side of the MQTT protocol for one connection, from CONNECT to close, for all protocol versions and without I/O.
 //!
-//! [`Connection`] is the Network Connection, [`Session`] the Session State that may outlive it. Packets, answers of the
-//! node, messages and `now` come in; packets, questions and deadlines go out. This crate does not know how a client is
-//! authenticated, where a message goes, or what makes it safe: it asks, by [`Ticket`], and acknowledges after the
-//! answer. It knows no socket, clock, task or lock. On the data path it stands twice: between the decoder and the
-//! publish path, and between the mailbox and the encoder.
+//! [`Connection`] is the Network Connection, and [`Session`] is the Session State, which may outlive it. The inputs are packets, the node's answers,
+//! messages and `now`; the outputs are packets, requests and deadlines. This crate does not know how a client is authenticated, where a message goes, or
+//! how it is stored. It sends the node a request with a [`Ticket`], and acknowledges after the answer. It uses no socket, clock, task or lock. The data
+//! path crosses it twice: between the decoder and the publish path, and between the mailbox and the encoder.
 
 mod auth;
 mod close;

@@ -1,4 +1,4 @@
-//! What a [`Connection`](crate::Connection) asks its driver to do.
+//! The actions that a [`Connection`](crate::Connection) asks its driver to perform.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,160 +11,155 @@ use magpie_codec::{
 
 use crate::{CloseCause, Ticket, Token};
 
-/// One thing to do. Outputs are to be done in the order in which they are polled.
+/// One action for the driver. The driver must execute outputs in the order in which it polls them.
 ///
-/// What carries a [`Ticket`] is a question to the node, answered by
-/// [`Connection::handle_answer`](crate::Connection::handle_answer) in any order and at any later time; the driver goes
-/// on meanwhile. The acknowledgement that the client waits for leaves only after the answer.
+/// An output with a [`Ticket`] is a request to the node. [`Connection::handle_answer`](crate::Connection::handle_answer) accepts the answers in any order
+/// and at any later time, and the driver continues in the meantime. The client's acknowledgement is sent only after the answer.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Encode the packet for [`version`](crate::Connection::version) and write it. If it is larger than the client
-    /// takes ([`packet_bytes_max`](crate::Connection::packet_bytes_max)), the codec leaves out reason string and user
-    /// properties.
+    /// Encode the packet for [`version`](crate::Connection::version) and write it. If it exceeds the client's limit
+    /// ([`packet_bytes_max`](crate::Connection::packet_bytes_max)), the codec omits the Reason String and User Properties.
     Send(Packet),
     /// Write a PUBLISH to the client.
     Deliver {
-        /// What is this delivery's own.
+        /// The fields that are specific to this delivery.
         header: PublishHeader,
-        /// What all receivers share.
+        /// The message, which all receivers share.
         message: Arc<Message>,
     },
-    /// Is this client who it says? Answer: [`Answer::Authenticated`](crate::Answer::Authenticated).
+    /// Authenticate the client. Answer: [`Answer::Authenticated`](crate::Answer::Authenticated).
     Authenticate {
-        /// To be handed back with the answer.
+        /// The ticket to return with the answer.
         ticket: Ticket,
-        /// What the client showed.
+        /// The credentials from CONNECT.
         credentials: Box<Credentials>,
     },
-    /// An AUTH of the client: the next step of the method that its CONNECT named (section 4.12). Answer:
+    /// Process the client's AUTH, the next step of the method that its CONNECT named (section 4.12). Answer:
     /// [`Answer::Challenge`](crate::Answer::Challenge) or [`Answer::Authenticated`](crate::Answer::Authenticated).
     AuthenticateOn {
-        /// To be handed back with the answer.
+        /// The ticket to return with the answer.
         ticket: Ticket,
         /// Authentication Data.
         data: Option<Bytes>,
-        /// Whether a client that is let in begins the exchange anew; else it goes on.
+        /// True if this AUTH starts a re-authentication, false if it continues an exchange.
         begins: bool,
     },
-    /// Make this the client's one connection in the cluster, and find its session. Answer:
-    /// [`Answer::Attached`](crate::Answer::Attached) or [`Answer::AttachRefused`](crate::Answer::AttachRefused).
+    /// Make this the client's only connection in the cluster, and find its session. Answer: [`Answer::Attached`](crate::Answer::Attached) or
+    /// [`Answer::AttachRefused`](crate::Answer::AttachRefused).
     Attach {
-        /// To be handed back with the answer.
+        /// The ticket to return with the answer.
         ticket: Ticket,
-        /// Who wants what.
+        /// The client and the session options that it requests.
         attach: Box<Attach>,
     },
-    /// An Application Message of the client.
+    /// Publish an Application Message from the client.
     Publish {
-        /// To be handed back with [`Answer::Published`](crate::Answer::Published) or
-        /// [`Answer::PublishUnknown`](crate::Answer::PublishUnknown). `None` at QoS 0, which has no answer.
+        /// The ticket to return with [`Answer::Published`](crate::Answer::Published) or [`Answer::PublishUnknown`](crate::Answer::PublishUnknown). `None`
+        /// at QoS 0, which has no answer.
         ticket: Option<Ticket>,
         /// The QoS that the client chose.
         qos: QoS,
-        /// Whether the message is also to be kept for its topic. Never set when
-        /// [`Limits::retain_available`](crate::Limits::retain_available) is false.
+        /// Whether to retain the message. It is never set if [`Limits::retain_available`](crate::Limits::retain_available) is false.
         retain: bool,
-        /// At QoS 2 the packet id, by which a repeat on a later connection of the session is known.
+        /// The Packet Identifier at QoS 2, which identifies a duplicate on a later connection of the session.
         packet_id: Option<PacketId>,
-        /// The packet id under which the client is answered, at QoS 1, too: for whoever watches.
+        /// The Packet Identifier of the acknowledgement, at QoS 1 as well as 2. It is only for observers.
         answered_as: Option<PacketId>,
         /// The message.
         message: Arc<Message>,
     },
-    /// At QoS 2, the client has released this packet id: a later PUBLISH with it is a new message. Answer:
-    /// [`Answer::Released`](crate::Answer::Released). Only asked for sessions that outlive their connection, or that
-    /// began with an earlier one; the ids of the others end with it.
+    /// The client has released this QoS 2 Packet Identifier, so a later PUBLISH with it is a new message. Answer:
+    /// [`Answer::Released`](crate::Answer::Released). This is requested only for persistent or resumed sessions; the ids of other sessions end with the
+    /// connection.
     Release {
-        /// To be handed back with the answer.
+        /// The ticket to return with the answer.
         ticket: Ticket,
         /// The id of the PUBLISH.
         packet_id: PacketId,
-        /// Whether this connection saw the PUBLISH, or the [`Session`](crate::Session) that it began with. If not, an
-        /// earlier connection of the session may have: the id is to be released wherever it may be known.
+        /// Whether this connection, or the [`Session`](crate::Session) that it started with, has seen the PUBLISH. If not, an earlier connection of the
+        /// session may have, so the node must release the id wherever it may be stored.
         known: bool,
     },
-    /// The [`Delivery`](crate::Delivery) of this name, of QoS 2, is to go out under this packet id: to be made safe, so
-    /// that whoever resumes the session sends it under the same id. It replaces an earlier binding of the id, whose
-    /// delivery is done. Answer: [`Answer::Bound`](crate::Answer::Bound); the PUBLISH leaves after it. Only asked for
-    /// sessions that outlive their connection.
+    /// Durably bind the QoS 2 [`Delivery`](crate::Delivery) with this token to this Packet Identifier, so that a connection that resumes the session sends
+    /// it under the same id. This replaces an earlier binding of the id, whose delivery is complete. Answer: [`Answer::Bound`](crate::Answer::Bound),
+    /// after which the PUBLISH is sent. This is requested only for persistent sessions.
     Bind {
-        /// To be handed back with the answer.
+        /// The ticket to return with the answer.
         ticket: Ticket,
-        /// As the PUBLISH will have it.
+        /// The Packet Identifier that the PUBLISH will carry.
         packet_id: PacketId,
-        /// The delivery's.
+        /// The token of the delivery.
         token: Token,
     },
-    /// The client has the message that was bound to this packet id: to be made safe, so that whoever resumes the
-    /// session does not send it again, but PUBREL [MQTT-4.3.3-5]. Answer:
-    /// [`Answer::ReceivedStored`](crate::Answer::ReceivedStored); PUBREL leaves after it. Only asked for sessions that
-    /// outlive their connection.
+    /// Durably record that the client has the message bound to this Packet Identifier. A connection that resumes the session then sends PUBREL, and not
+    /// the message [MQTT-4.3.3-5]. Answer: [`Answer::ReceivedStored`](crate::Answer::ReceivedStored), after which PUBREL is sent. This is requested only
+    /// for persistent sessions.
     Received {
-        /// To be handed back with the answer.
+        /// The ticket to return with the answer.
         ticket: Ticket,
         /// The id of the PUBREC.
         packet_id: PacketId,
     },
-    /// Make or replace subscriptions. Answer: [`Answer::Subscribed`](crate::Answer::Subscribed).
+    /// Create or replace subscriptions. Answer: [`Answer::Subscribed`](crate::Answer::Subscribed).
     Subscribe {
-        /// To be handed back with the answer.
+        /// The ticket to return with the answer.
         ticket: Ticket,
-        /// In the client's order, at least one. The same filter may occur twice; the last one counts.
+        /// At least one subscription, in the client's order. If a filter occurs twice, the last occurrence wins.
         subscriptions: Vec<Subscription>,
     },
-    /// End subscriptions. Answer: [`Answer::Unsubscribed`](crate::Answer::Unsubscribed).
+    /// Remove subscriptions. Answer: [`Answer::Unsubscribed`](crate::Answer::Unsubscribed).
     Unsubscribe {
-        /// To be handed back with the answer.
+        /// The ticket to return with the answer.
         ticket: Ticket,
-        /// In the client's order, at least one.
+        /// At least one filter, in the client's order.
         filters: Vec<TopicFilter>,
     },
-    /// What came of a [`SubscriptionChange`](crate::SubscriptionChange), unless the connection closes first.
+    /// The result of a [`SubscriptionChange`](crate::SubscriptionChange). It is not emitted if the connection closes first.
     SubscriptionChanged {
-        /// As it was handed in.
+        /// The number that the caller passed with the change.
         number: u32,
-        /// Whether that has changed anything; or why it cannot be.
+        /// Whether anything changed, or the reason for the refusal.
         outcome: Result<bool, ReasonCode>,
     },
-    /// A [`Delivery`](crate::Delivery) of QoS 1 or 2 needs no more: its place in the window is free. Comes exactly
-    /// once for each, unless the connection closes first.
+    /// A QoS 1 or 2 [`Delivery`](crate::Delivery) has ended, and its slot in the window is free. This is emitted exactly once per delivery, unless the
+    /// connection closes first.
     Delivered {
-        /// The delivery's.
+        /// The token of the delivery.
         token: Token,
-        /// How it ended.
+        /// How the delivery ended.
         outcome: Outcome,
     },
-    /// Something to count, and perhaps to log once.
+    /// An event to count, and perhaps to log once.
     Note(Note),
-    /// Write what is queued, close the socket, and release what the node holds for this connection (also when
-    /// tickets are open: their answers are of no interest any more). Always the last output.
+    /// Write the queued packets, close the socket, and release the node's resources for this connection. Pending tickets no longer need an answer. This is
+    /// always the last output.
     Close {
-        /// What ended the connection.
+        /// Why the connection ended.
         cause: CloseCause,
-        /// Whether the client took its Will back: true exactly after DISCONNECT with 0x00 [MQTT-3.14.4-3]. Else the
-        /// Will that was handed over with `Attach` is due, if the client was attached: after its Will Delay Interval
-        /// or with the end of the session, and unless the client comes back before [MQTT-3.1.2-8].
+        /// Whether the Will Message is discarded: after DISCONNECT with 0x00 [MQTT-3.14.4-3], or if an attached client is refused before CONNACK.
+        /// Otherwise, if the client was attached, the Will Message from `Attach` is due after its Will Delay Interval or at the end of the session, unless
+        /// the client reconnects first [MQTT-3.1.2-8].
         will_discarded: bool,
-        /// How long the session is to be kept from now on, in seconds, cut to
-        /// [`Limits::session_expiry_s_max`](crate::Limits::session_expiry_s_max). 0 if the client was never attached.
+        /// How long to keep the session from now on, in seconds, capped at [`Limits::session_expiry_s_max`](crate::Limits::session_expiry_s_max). It is 0
+        /// if the client was never attached.
         session_expiry_s: u32,
     },
 }
 
-/// What a client showed to prove who it is. `Debug` shows neither password nor data.
+/// The credentials that a client presented. `Debug` shows neither the password nor the Authentication Data.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// The version that it speaks.
+    /// The client's protocol version.
     pub version: ProtocolVersion,
-    /// Its client id, or the one that it will get.
+    /// The Client Identifier that the client sent, or the one that it will be assigned.
     pub client_id: Text,
     /// User Name.
     pub username: Option<Text>,
     /// Password.
     pub password: Option<Bytes>,
-    /// Of enhanced authentication, never empty: the method that proves who it is, in place of the password.
+    /// The Authentication Method of enhanced authentication, which replaces the password. It is never empty.
     pub method: Option<Text>,
-    /// Authentication Data, the first of the method's exchange.
+    /// The first Authentication Data of the method's exchange.
     pub data: Option<Bytes>,
 }
 
@@ -180,21 +175,20 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// A client that wants to be attached to this node.
+/// A client's request to attach to this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attach {
-    /// The client; never empty.
+    /// The Client Identifier, which is never empty.
     pub client_id: Text,
-    /// Whether the id was made from [`Connection::new`](crate::Connection::new)'s `connection_id`, so that nobody
-    /// else can have it.
+    /// Whether the id was derived from [`Connection::new`](crate::Connection::new)'s `connection_id`, so that no other client can have it.
     pub assigned: bool,
-    /// The client wants to begin anew: an existing session is to be ended.
+    /// Clean Start: the node must discard an existing session.
     pub clean_start: bool,
-    /// How long the session is to be kept after the connection, in seconds, cut to
-    /// [`Limits::session_expiry_s_max`](crate::Limits::session_expiry_s_max). 0: not at all; `u32::MAX`: for ever.
+    /// How long to keep the session after the connection closes, in seconds, capped at
+    /// [`Limits::session_expiry_s_max`](crate::Limits::session_expiry_s_max). 0 means not at all, and `u32::MAX` means forever.
     pub session_expiry_s: u32,
-    /// The Will Message of this connection [MQTT-3.1.2-7], in allocations of its own. It replaces the one of the
-    /// connection before, also when there is none.
+    /// The Will Message of this connection [MQTT-3.1.2-7], copied out of the read buffer. It replaces that of the previous connection, even if it is
+    /// `None`.
     pub will: Option<Box<Will>>,
 }
 
@@ -203,9 +197,9 @@ pub struct Attach {
 pub struct Subscription {
     /// The filter.
     pub filter: TopicFilter,
-    /// Its options; the QoS cut to [`Limits::qos_max`](crate::Limits::qos_max).
+    /// The subscription options, with the QoS capped at [`Limits::qos_max`](crate::Limits::qos_max).
     pub options: SubscriptionOptions,
-    /// The v5 Subscription Identifier to be sent with each message.
+    /// The MQTT 5 Subscription Identifier to send with each message.
     pub id: Option<u32>,
     /// Whether the session has this subscription already: its options and id are replaced, no message is lost
     /// [MQTT-3.8.4-4], and Retain Handling 1 sends nothing.
@@ -214,35 +208,35 @@ pub struct Subscription {
     pub from: Option<Text>,
 }
 
-/// How a delivery of QoS 1 or 2 ended.
+/// How a QoS 1 or 2 delivery ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// PUBACK or PUBCOMP came.
+    /// The client sent PUBACK or PUBCOMP.
     Acknowledged,
     /// The client answered with this error; the message is not sent again.
     Refused(ReasonCode),
-    /// The packet was larger than the client takes: discarded as if sent [MQTT-3.1.2-25].
+    /// The packet exceeded the client's Maximum Packet Size, and was discarded as if it had been sent [MQTT-3.1.2-25].
     TooLarge,
     /// Its Message Expiry Interval passed before it was sent [MQTT-3.3.2-5].
     Expired,
 }
 
-/// A fact for counters and logs. None changes what is sent.
+/// An event for counters and logs. It does not affect the packets that are sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Note {
-    /// A 3.x client set RETAIN on a PUBLISH, which is not available; the message is published without.
+    /// An MQTT 3 client set RETAIN on a PUBLISH, but retaining is not available. The message is published without the flag.
     RetainIgnored,
-    /// A 3.x client set Will Retain, which is not available; the Will will be published without.
+    /// An MQTT 3 client set Will Retain, but retaining is not available. The Will Message will be published without the flag.
     WillRetainIgnored,
-    /// A PUBLISH of a 3.x client was refused for good, acknowledged and dropped: no answer of its version would keep the client from sending it
-    /// again.
+    /// A PUBLISH from an MQTT 3 client can never be accepted. It was acknowledged and dropped, because MQTT 3 has no other way to stop the client from
+    /// resending it.
     PublishDropped(ReasonCode),
-    /// A subscription that the client was to begin with is refused; it is let in without.
+    /// An initial subscription was refused. The client is accepted without it.
     SubscriptionRefused(ReasonCode),
-    /// A QoS 0 delivery was larger than the client takes, and dropped [MQTT-3.1.2-25].
+    /// A QoS 0 delivery exceeded the client's Maximum Packet Size, and was dropped [MQTT-3.1.2-25].
     QoS0TooLarge,
     /// A QoS 0 delivery had expired, and was dropped [MQTT-3.3.2-5].
     QoS0Expired,
-    /// The client acknowledged a packet id that is not in use. Happens after a lost acknowledgement.
+    /// The client acknowledged a Packet Identifier that is not in use. This happens after a lost acknowledgement.
     UnknownPacketId,
 }

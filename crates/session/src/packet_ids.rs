@@ -6,12 +6,12 @@ const BLOCK_IDS: usize = 1024;
 const WORD_IDS: usize = u64::BITS as usize;
 const BLOCKS: usize = 65_536 / BLOCK_IDS;
 
-/// Packet ids, without hashing: one bit each, in blocks that exist while an id in them is set.
+/// A bitset of Packet Identifiers, which needs no hashing. Its blocks are allocated only while they contain an id.
 ///
-/// At most 9 KiB, whatever ids the peer chooses; a client that counts upwards holds one or two blocks of 128 bytes.
+/// It takes at most 9 KiB, whichever ids the peer chooses. A client that counts upwards needs one or two blocks of 128 bytes.
 #[derive(Debug, Default)]
 pub(crate) struct PacketIds {
-    /// Empty, or one place for each block.
+    /// Either empty, or one slot per block.
     blocks: Vec<Option<Box<Block>>>,
     len: usize,
 }
@@ -28,7 +28,7 @@ impl PacketIds {
         matches!(self.blocks.get(block), Some(Some(block)) if block.words[word] & bit != 0)
     }
 
-    /// Says whether the id is new.
+    /// Returns whether the id is new.
     pub(crate) fn insert(&mut self, id: PacketId) -> bool {
         if self.blocks.is_empty() {
             self.blocks.resize_with(BLOCKS, || None);
@@ -49,7 +49,7 @@ impl PacketIds {
         is_new
     }
 
-    /// Says whether the id was there.
+    /// Returns whether the id was present.
     pub(crate) fn remove(&mut self, id: PacketId) -> bool {
         if !self.contains(id) {
             return false;
@@ -75,7 +75,7 @@ impl PacketIds {
         self.len == 0
     }
 
-    /// Gives memory back if there is nothing to remember.
+    /// Frees the blocks if the set is empty.
     pub(crate) fn shrink(&mut self) {
         if self.is_empty() {
             self.blocks = Vec::new();
@@ -83,7 +83,7 @@ impl PacketIds {
     }
 }
 
-/// The block, the word in it, and the bit in that.
+/// Returns the id's block, its word in that block, and its bit in that word.
 fn place(id: PacketId) -> (usize, usize, u64) {
     let id = usize::from(id.number());
     (

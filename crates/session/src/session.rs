@@ -1,4 +1,4 @@
-//! The Session State: what can outlive a Network Connection.
+//! The Session State, which can outlive a Network Connection.
 
 use std::collections::HashMap;
 
@@ -8,18 +8,16 @@ use crate::inflight::{Inflight, Step};
 use crate::packet_ids::PacketIds;
 use crate::{Published, Token};
 
-/// What the server keeps of one client between connections (section 4.1).
+/// The state that the server keeps for one client between connections (section 4.1).
 ///
-/// Handed to the connection by [`Answer::Attached`](crate::Answer::Attached), taken back by
-/// [`Connection::into_session`](crate::Connection::into_session). Messages that wait for the client are not in here:
-/// they are the node's, which knows what was delivered by the tokens. A delivery that was handed in, is not in
-/// [`inflight`](Self::inflight) after the connection closed, and was not told as
-/// [`Delivered`](crate::Output::Delivered) is to be handed in again.
+/// [`Answer::Attached`](crate::Answer::Attached) passes it to the connection, and [`Connection::into_session`](crate::Connection::into_session) returns
+/// it. It does not contain queued messages: the node keeps those, and tracks their delivery by token. After the connection closes, the node must pass in
+/// again each delivery that is neither in [`inflight`](Self::inflight) nor was reported as [`Delivered`](crate::Output::Delivered).
 #[derive(Debug, Default)]
 pub struct Session {
-    /// Sent to the client and not acknowledged.
+    /// Deliveries that the client has not acknowledged.
     pub(crate) inflight: Inflight,
-    /// QoS 2 PUBLISHes that were taken from the client and not released yet, as far as known here.
+    /// The ids of accepted QoS 2 PUBLISH packets that await PUBREL, as far as this session has seen them.
     pub(crate) received: PacketIds,
     pub(crate) subscriptions: HashMap<TopicFilter, SubscriptionState>,
     pub(crate) expiry_s: u32,
@@ -28,60 +26,59 @@ pub struct Session {
 /// A subscription that the node granted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SubscriptionState {
-    /// Its options, with the granted QoS.
+    /// The subscription options, with the granted QoS.
     pub options: SubscriptionOptions,
-    /// The v5 Subscription Identifier.
+    /// The MQTT 5 Subscription Identifier.
     pub id: Option<u32>,
 }
 
-/// A delivery of QoS 1 or 2 of an earlier connection, to be resumed: a part of [`Session::restore`].
+/// A QoS 1 or 2 delivery from an earlier connection, which [`Session::restore`] resumes.
 #[derive(Debug, Clone)]
 pub struct Restored {
-    /// The id under which it was sent. At QoS 2 bound to the message in safety.
+    /// The Packet Identifier under which it was sent. At QoS 2, it is durably bound to the message.
     pub packet_id: PacketId,
-    /// The node's name for the message.
+    /// The node's identifier for the message.
     pub token: Token,
-    /// How far it came.
+    /// The progress of the delivery.
     pub stage: RestoredStage,
 }
 
-/// How far a [`Restored`] delivery came.
+/// The progress of a [`Restored`] delivery.
 #[derive(Debug, Clone)]
 pub enum RestoredStage {
-    /// The client may have it. It is sent again.
+    /// The client may or may not have the message, so it is resent.
     Published(Published),
-    /// At QoS 2, the client has it, and this is safe. PUBREL is sent again.
+    /// The client's PUBREC is stored durably (QoS 2 only), so PUBREL is resent.
     Released,
 }
 
-/// A delivery of QoS 1 or 2 that the client has not acknowledged to the end.
+/// A QoS 1 or 2 delivery that the client has not fully acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unacknowledged {
     /// The id under which it was sent.
     pub packet_id: PacketId,
-    /// The delivery's.
+    /// The token of the delivery.
     pub token: Token,
-    /// 1 or 2.
+    /// The QoS of the delivery: 1 or 2.
     pub qos: QoS,
-    /// How far it came.
+    /// The progress of the delivery.
     pub stage: Stage,
 }
 
-/// How far an [`Unacknowledged`] delivery came.
+/// The progress of an [`Unacknowledged`] delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// The PUBLISH was sent, and nobody can rely on the client having it.
+    /// The PUBLISH was sent, but the client may not have received it.
     Published,
-    /// At QoS 2, the client has it, and the node knows: only PUBREL is to be sent again.
+    /// The node has stored the client's PUBREC (QoS 2 only), so only PUBREL must be resent.
     Released,
 }
 
 impl Session {
-    /// The Session State of a client whose last connection was perhaps on another node.
+    /// Rebuilds the Session State of a client whose last connection may have been on another node.
     ///
-    /// `inflight` is in the order in which it was first sent. Of two deliveries with one packet id, which cannot be,
-    /// the first counts. QoS 2 PUBLISHes of the client that were taken and not released are not in here: the
-    /// partitions know them.
+    /// `inflight` is in the order of first transmission. Packet Identifiers must be unique; if one occurs twice, the first delivery wins. The client's
+    /// accepted but unreleased QoS 2 PUBLISH packets are not included, because the partitions store them.
     pub fn restore(
         expiry_s: u32,
         subscriptions: impl IntoIterator<Item = (TopicFilter, SubscriptionState)>,
@@ -107,13 +104,11 @@ impl Session {
         session
     }
 
-    /// What the client has not acknowledged, in the order in which it was sent; what is released, in the order of
-    /// the PUBRECs.
+    /// Returns the unacknowledged deliveries in the order in which they were sent. Released ones are in the order of their PUBREC.
     ///
-    /// This is what the node may rely on: a QoS 2 delivery whose packet id is not bound in safety was never sent and
-    /// is left out, and one whose PUBREC is not stored yet counts as published. While questions are open, what is
-    /// stored may be further than this: a binding that is stored and neither in here nor done is to be resumed, too,
-    /// after the others.
+    /// The node may rely on this list. A QoS 2 delivery whose Packet Identifier is not durably bound was never sent and is omitted, and one whose PUBREC
+    /// is not stored yet counts as published. While requests are pending, the stored state may be ahead of this list. A stored binding that is neither
+    /// listed nor complete must also be resumed, after the others.
     pub fn inflight(&self) -> impl ExactSizeIterator<Item = Unacknowledged> {
         let mut entries = self.inflight.in_order();
         entries.retain(|entry| entry.step() != Step::Unbound);
@@ -130,17 +125,17 @@ impl Session {
         })
     }
 
-    /// How long the session is to be kept after its connection, in seconds. 0: not at all; `u32::MAX`: for ever.
+    /// How long to keep the session after its connection closes, in seconds. 0 means not at all, and `u32::MAX` means forever.
     pub fn expiry_s(&self) -> u32 {
         self.expiry_s
     }
 
-    /// One of the granted subscriptions.
+    /// The granted subscription with this filter, if any.
     pub fn subscription(&self, filter: &TopicFilter) -> Option<&SubscriptionState> {
         self.subscriptions.get(filter)
     }
 
-    /// The granted subscriptions, in no order.
+    /// The granted subscriptions, in arbitrary order.
     pub fn subscriptions(
         &self,
     ) -> impl ExactSizeIterator<Item = (&TopicFilter, &SubscriptionState)> {
@@ -152,23 +147,22 @@ impl Session {
         self.inflight.get(packet_id).is_some()
     }
 
-    /// Deliveries of QoS 1 and 2 that are not acknowledged.
+    /// The number of unacknowledged QoS 1 and 2 deliveries.
     pub fn inflight_len(&self) -> usize {
         self.inflight.len()
     }
 
-    /// QoS 2 PUBLISHes of the client that were taken and not released, without those of a restored session's earlier
-    /// connections.
+    /// The number of accepted QoS 2 PUBLISH packets that await PUBREL. It excludes those from the earlier connections of a restored session.
     pub fn received_len(&self) -> usize {
         self.received.len()
     }
 
-    /// Whether the session is to be kept when its connection ends.
+    /// Whether the session is persistent.
     pub(crate) fn is_durable(&self) -> bool {
         self.expiry_s > 0
     }
 
-    /// Gives memory back that a burst took.
+    /// Frees the memory that a burst allocated.
     pub(crate) fn shrink(&mut self) {
         self.inflight.shrink();
         self.received.shrink();

@@ -1,16 +1,16 @@
-//! Ids and times of messages: told by the broker, and by nobody else.
+//! Message ids and timestamps, which only the broker may set.
 
 use magpie_codec::{ID_PROPERTY, MessageProperties, ReasonCode, TIME_PROPERTY};
 
 use crate::violation::Violation;
 
-/// What a client is told whose message [claims](is_forged) to have one.
+/// The refusal for a client's message that [claims](is_forged) to have an id or a timestamp.
 pub(crate) const FORGED: Violation = Violation::new(
     ReasonCode::ImplementationSpecificError,
     "user properties magpie-id and magpie-time are reserved for the broker",
 );
 
-/// Whether a client's message says which it is, or when it was published: its receivers would take that for the broker's word.
+/// Whether a client's message carries its own id or timestamp property, which receivers would mistake for the broker's.
 pub(crate) fn is_forged(properties: Option<&MessageProperties>) -> bool {
     let pairs = properties.map_or(&[][..], |properties| &properties.user_properties);
     pairs

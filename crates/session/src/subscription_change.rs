@@ -1,20 +1,20 @@
-//! Subscriptions that the node makes and ends for a client that did not ask for it.
+//! Subscriptions that the node creates and removes on a client's behalf.
 
 use magpie_codec::{QoS, RetainHandling, SubscriptionOptions, TopicFilter};
 
-/// What is to be done with one subscription.
+/// A change to one subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubscriptionChange {
-    /// Its filter, of no share group.
+    /// The Topic Filter, which is not shared.
     pub filter: TopicFilter,
-    /// How it is to be; `None`: it is to end.
+    /// The desired options, or `None` to remove the subscription.
     pub wanted: Option<WantedOptions>,
 }
 
-/// How a subscription is to be. What is `None` stays as it is; a new one has QoS 1 and no other option.
+/// The desired options of a subscription. An option that is `None` stays unchanged; a new subscription defaults to QoS 1 and no other option.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WantedOptions {
-    /// Its QoS.
+    /// The maximum QoS.
     pub qos: Option<QoS>,
     /// No Local.
     pub no_local: Option<bool>,
@@ -23,7 +23,7 @@ pub struct WantedOptions {
 }
 
 impl WantedOptions {
-    /// The options that follow from those of the present subscription, if there is one. Retained messages come if it is new.
+    /// Applies the desired options to those of the existing subscription, if any. Retained messages are sent only if the subscription is new.
     pub fn options(&self, present: Option<SubscriptionOptions>) -> SubscriptionOptions {
         let present = present.unwrap_or_else(|| SubscriptionOptions {
             qos: QoS::AtLeastOnce,
@@ -40,7 +40,7 @@ impl WantedOptions {
         }
     }
 
-    /// Whether a subscription with these options is as it is to be.
+    /// Whether a subscription with these options already has the desired ones.
     pub fn is_met_by(&self, present: SubscriptionOptions) -> bool {
         self.options(Some(present))
             == SubscriptionOptions {

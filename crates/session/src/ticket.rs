@@ -1,10 +1,9 @@
-//! Tickets: how a question to the node and its answer find each other.
+//! Tickets match the node's answers to a connection's requests.
 
-/// Names one question to the node. Not used again on its connection.
+/// Identifies one request to the node. It is not reused on its connection.
 ///
-/// Opaque and cheap to copy; the node keeps it with its work and hands it back by
-/// [`Connection::handle_answer`](crate::Connection::handle_answer). An answer to a ticket that is not open (answered
-/// before, or of another kind) is ignored.
+/// A ticket is opaque and cheap to copy. The node keeps it with the work in progress, and returns it through
+/// [`Connection::handle_answer`](crate::Connection::handle_answer). An answer is ignored if its ticket is already answered or of another kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Ticket {
     pub(crate) subject: Subject,
@@ -16,32 +15,32 @@ impl Ticket {
         Self { subject, number }
     }
 
-    /// For a message that no [`Connection`](crate::Connection) publishes.
+    /// Creates a ticket for a message that does not come from a [`Connection`](crate::Connection).
     #[must_use]
     pub const fn of_publish(number: u32) -> Self {
         Self::new(Subject::Publish, number)
     }
 
-    /// Its number among those of its kind.
+    /// The ticket's sequence number among tickets of its kind.
     #[must_use]
     pub const fn number(self) -> u32 {
         self.number
     }
 }
 
-/// What a [`Ticket`] asks about.
+/// The kind of request that a [`Ticket`] identifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Subject {
     Authenticate,
     Attach,
-    /// The number is the place in the order of the client's QoS 1 and 2 PUBLISHes.
+    /// The number counts the client's QoS 1 and 2 PUBLISH packets.
     Publish,
     /// The number counts the connection's releases.
     Release,
-    /// The number is the place in the order of the QoS 2 deliveries.
+    /// The number counts the QoS 2 deliveries.
     Bind,
-    /// The number is the place in the order of the client's first PUBRECs.
+    /// The number counts the client's PUBREC packets, without duplicates.
     Received,
-    /// The number is the place in the order of the client's SUBSCRIBEs and UNSUBSCRIBEs.
+    /// The number counts the client's SUBSCRIBE and UNSUBSCRIBE packets.
     Subscribe,
 }

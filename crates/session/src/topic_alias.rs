@@ -9,7 +9,7 @@ use crate::violation::Violation;
 /// The aliases that the client set.
 #[derive(Debug)]
 pub(crate) struct InboundAliases {
-    /// The topic of alias n at n - 1. As long as the highest alias that was set.
+    /// The topic of alias n is at index n - 1. The length is the highest alias that was set.
     topics: Vec<Option<TopicName>>,
     max: u16,
 }
@@ -22,7 +22,7 @@ impl InboundAliases {
         }
     }
 
-    /// The topic of a PUBLISH that names it, sets an alias for it, or stands on an alias that was set before.
+    /// Returns the topic of a PUBLISH, which may name the topic, set an alias for it, or use an alias that was set earlier.
     #[inline]
     pub(crate) fn resolve(
         &mut self,
@@ -41,7 +41,7 @@ impl InboundAliases {
         topic: Option<TopicName>,
         alias: NonZeroU16,
     ) -> Result<TopicName, Violation> {
-        // [MQTT-3.3.2-9], [MQTT-3.2.2-17], [MQTT-3.2.2-18]: never greater than the maximum that we told, if any.
+        // [MQTT-3.3.2-9], [MQTT-3.2.2-17], [MQTT-3.2.2-18]: an alias must not exceed the announced Topic Alias Maximum, if any.
         if alias.get() > self.max {
             return Err(Violation::new(
                 ReasonCode::TopicAliasInvalid,
@@ -54,7 +54,7 @@ impl InboundAliases {
             if self.topics.len() <= at {
                 self.topics.resize(at + 1, None);
             }
-            // Compact: an alias must not keep a read buffer alive.
+            // Copy the topic: an alias must not keep a read buffer alive.
             self.topics[at] = Some(topic.compact());
             return Ok(topic);
         }
@@ -63,10 +63,10 @@ impl InboundAliases {
     }
 }
 
-/// The aliases that we set.
+/// The aliases that the server set.
 #[derive(Debug)]
 pub(crate) struct OutboundAliases {
-    /// The topic of alias n at n - 1, and when it was last used.
+    /// The topic of alias n is at index n - 1, with the turn of its last use.
     topics: Vec<(TopicName, u64)>,
     max: u16,
     /// Counts deliveries.
@@ -75,13 +75,13 @@ pub(crate) struct OutboundAliases {
 }
 
 impl OutboundAliases {
-    /// A shorter topic costs no more than the property.
+    /// A shorter topic costs no more bytes than the alias property.
     const TOPIC_BYTES_MIN: usize = 6;
-    /// Once all aliases are set, every how many topics without one a topic takes the place of the least recently
-    /// used. With more topics in turn than aliases, most stay useful instead of none.
+    /// Once all aliases are in use, only one in this many misses replaces the least recently used topic. If more topics alternate than there are aliases,
+    /// most aliases then stay useful instead of none.
     const MISSES_PER_CHANGE: u64 = 8;
 
-    /// `max` is the client's Topic Alias Maximum, or ours if that is lower [MQTT-3.1.2-26], [MQTT-3.3.2-11].
+    /// `max` is the lower of the client's Topic Alias Maximum and the server's limit [MQTT-3.1.2-26], [MQTT-3.3.2-11].
     pub(crate) fn new(max: u16) -> Self {
         Self {
             topics: Vec::new(),
@@ -91,7 +91,7 @@ impl OutboundAliases {
         }
     }
 
-    /// The alias for this topic, and whether the topic has to be sent with it. The PUBLISH must then be sent.
+    /// Returns the alias for this topic, and whether the PUBLISH must also carry the topic. The caller must then send the PUBLISH.
     pub(crate) fn assign(&mut self, topic: &TopicName) -> Option<(NonZeroU16, bool)> {
         // [MQTT-3.1.2-27]
         if self.max == 0 || topic.as_str().len() < Self::TOPIC_BYTES_MIN {

@@ -1,14 +1,14 @@
-//! A peer's fault, as data.
+//! A client's protocol violation, represented as data.
 
 use magpie_codec::ReasonCode;
 
 use crate::CloseCause;
 
-/// A rule of the protocol, or a limit that it was told, that the client broke. Ends the connection.
+/// The client broke a protocol rule or exceeded an announced limit. A violation closes the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Violation {
     pub(crate) reason: ReasonCode,
-    /// In words, for the Reason String and a log line.
+    /// A description for the Reason String and the log.
     pub(crate) what: &'static str,
 }
 

@@ -1,4 +1,4 @@
-//! The Will Message: what is published when a client does not say goodbye.
+//! The Will Message, which the server publishes when a client does not disconnect normally.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ use magpie_codec::{MessageProperties, ProtocolVersion, ReasonCode, Text, TopicNa
 
 use crate::{CloseCause, Limits, Note, Output, stamp};
 
-/// Checks the Will of a CONNECT, and makes it ready to be kept. The error goes into CONNACK.
+/// Validates the Will Message of a CONNECT, and prepares it for storage. The error goes into CONNACK.
 pub(crate) fn admit(
     will: Will,
     version: ProtocolVersion,
@@ -37,13 +37,13 @@ pub(crate) fn admit(
     Ok(Box::new(will))
 }
 
-/// Whether a connection that ends like this takes its Will along [MQTT-3.1.2-8], [MQTT-3.1.2-10].
+/// Whether this close cause discards the Will Message [MQTT-3.1.2-8], [MQTT-3.1.2-10].
 pub(crate) fn is_discarded_by(cause: CloseCause) -> bool {
-    // [MQTT-3.14.4-3], [MQTT-3.14.4-3 v3.1.1], [MQTT-3.1.2-10 v3.1.1]: only a normal disconnection discards it; 0x04 asks for it.
+    // [MQTT-3.14.4-3], [MQTT-3.14.4-3 v3.1.1], [MQTT-3.1.2-10 v3.1.1]: only a normal disconnection discards it; 0x04 requests its publication.
     cause == CloseCause::ByClient(ReasonCode::Success)
 }
 
-/// The Will in allocations of its own: it stays as long as the connection, the read buffer must not.
+/// Copies the Will Message into its own allocations. It lives as long as the connection, and must not keep the read buffer alive.
 fn compact(will: Will) -> Will {
     Will {
         topic: will.topic.compact(),

@@ -19,8 +19,8 @@ impl Connection {
         }
     }
 
-    /// Names the cluster to a client that asks as a bridge, and returns whether it does. The caller must then accept no message after one that it
-    /// has refused. Call it before answering `Attach`.
+    /// Reports the cluster's name to a client that declares itself a bridge, and returns whether the client did. The caller must then accept no message
+    /// after one that it has refused. Call it before answering `Attach`.
     pub fn offer_bridge(&mut self, cluster: impl FnOnce() -> String) -> bool {
         match &mut self.state {
             State::Connecting(connecting) => connecting.offer_bridge(cluster),
@@ -54,8 +54,8 @@ impl Connection {
         matches!(&self.state, State::Established(it) if it.terms.wants_live)
     }
 
-    /// Sets whether `$history/` is reserved for requests. A SUBSCRIBE to it is then granted without creating a subscription: answers need none,
-    /// and no other message must pass for one. It also makes `$from/` the prefix of a replay, in SUBSCRIBE and UNSUBSCRIBE.
+    /// Sets whether `$history/` is reserved for requests. A SUBSCRIBE to it is then granted without creating a subscription: responses need none, and no
+    /// other message must be mistaken for a response. It also makes `$from/` the prefix of a replay, in SUBSCRIBE and UNSUBSCRIBE.
     pub fn reserve_history(&mut self, is_reserved: bool) {
         if let State::Established(established) = &mut self.state {
             established.reserves_history = is_reserved;

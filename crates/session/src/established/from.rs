@@ -1,4 +1,4 @@
-//! The prefix `$from/<start>/` of a Topic Filter, which asks for a replay of history. The subscription is that of the filter behind it.
+//! The prefix `$from/<start>/` of a Topic Filter, which requests a replay of history. The subscription uses the filter after the prefix.
 
 use magpie_codec::{ReasonCode, Text, TopicFilter};
 
@@ -10,7 +10,7 @@ impl Established {
     /// Splits a filter into the subscription's own and the starting point, if the prefix is reserved. The node interprets the starting point.
     ///
     /// # Errors
-    /// The reason code for SUBACK, if there is no filter behind the prefix, or it is shared.
+    /// The Reason Code for SUBACK, if no filter follows the prefix or the filter is shared.
     pub(super) fn split_from(
         &self,
         filter: &TopicFilter,
@@ -37,7 +37,7 @@ impl Established {
         }
     }
 
-    /// The subscription that a filter of an UNSUBSCRIBE names. One that was made before the prefix was reserved keeps its whole text.
+    /// The subscription that a filter in UNSUBSCRIBE names. A subscription created before the prefix was reserved is named by its full text.
     pub(super) fn unsubscribed_by(&self, filter: TopicFilter) -> TopicFilter {
         match self.split_from(&filter) {
             Ok((own, Some(_))) if !self.session.subscriptions.contains_key(&filter) => own,

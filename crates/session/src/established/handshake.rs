@@ -1,5 +1,5 @@
-//! QoS 2 to a client whose session outlives its connection: each step is made safe before the client can see it, so that
-//! whoever resumes the session goes on with the same packet id.
+//! Outbound QoS 2 in a persistent session. Each step is stored durably before the client can see it, so that a connection that resumes the session
+//! continues with the same Packet Identifier.
 //!
 //! ```text
 //! delivery ──► Output::Bind ──answer──► PUBLISH     PUBREC ──► Output::Received ──answer──► PUBREL     PUBCOMP ──► done
@@ -17,12 +17,12 @@ use crate::inflight::Step;
 use crate::ticket::Subject;
 use crate::{Outcome, Output, Ticket, Token};
 
-/// The open questions about QoS 2 deliveries: at most as many as the window has room for.
+/// The pending requests for QoS 2 deliveries. The inflight window limits their number.
 #[derive(Debug, Default)]
 pub(super) struct Handshakes {
-    /// Deliveries whose packet id the node does not know yet, in their order.
+    /// Deliveries whose Packet Identifier the node has not stored yet, in order.
     binds: InOrder<Asked, ()>,
-    /// PUBRECs that the node does not know yet, in their order.
+    /// PUBREC packets that the node has not stored yet, in order.
     receives: InOrder<Asked, ()>,
 }
 
@@ -33,7 +33,7 @@ struct Asked {
 }
 
 impl Handshakes {
-    /// When the oldest open question was asked.
+    /// When the oldest pending request was made.
     pub(super) fn oldest_asked_at(&self) -> Option<Instant> {
         let bind = self.binds.front().map(|asked| asked.asked_at);
         let receive = self.receives.front().map(|asked| asked.asked_at);
@@ -47,7 +47,7 @@ impl Handshakes {
 }
 
 impl Established {
-    /// Asks that a delivery be bound to its packet id.
+    /// Asks the node to bind a delivery to its Packet Identifier.
     pub(super) fn bind(
         &mut self,
         packet_id: PacketId,
@@ -70,8 +70,7 @@ impl Established {
         });
     }
 
-    /// Sends the PUBLISHes that are no longer held back by an earlier one: in the order of the deliveries
-    /// [MQTT-4.6.0-5].
+    /// Sends the bound PUBLISH packets in delivery order, up to the first that is still unbound [MQTT-4.6.0-5].
     pub(super) fn handle_bound(
         &mut self,
         number: u32,
@@ -102,7 +101,7 @@ impl Established {
         }
     }
 
-    /// Asks that the client's PUBREC be made safe.
+    /// Asks the node to store the client's PUBREC durably.
     pub(super) fn receive(
         &mut self,
         packet_id: PacketId,
@@ -121,8 +120,7 @@ impl Established {
         outputs.push_back(Output::Received { ticket, packet_id });
     }
 
-    /// Sends the PUBRELs that are no longer held back by an earlier one: in the order of the PUBRECs [MQTT-4.6.0-4],
-    /// [MQTT-4.6.0-4 v3.1.1].
+    /// Sends PUBREL packets in the order of their PUBREC, up to the first that is not stored yet [MQTT-4.6.0-4], [MQTT-4.6.0-4 v3.1.1].
     pub(super) fn handle_received_stored(&mut self, number: u32, outputs: &mut VecDeque<Output>) {
         let Some(handshakes) = &mut self.handshakes else {
             return;

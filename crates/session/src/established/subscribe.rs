@@ -1,4 +1,4 @@
-//! SUBSCRIBE and UNSUBSCRIBE: checked here, granted by the node, acknowledged in order.
+//! Handles SUBSCRIBE and UNSUBSCRIBE: validates them, asks the node to grant them, and acknowledges them in order.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -16,26 +16,26 @@ use crate::ticket::Subject;
 use crate::violation::Violation;
 use crate::{CloseCause, LIVE_TOPIC, Output, Subscription, Ticket, chat_topic, history_topic};
 
-/// User property of a SUBSCRIBE that has its share groups keep the messages of each topic in order.
+/// The User Property by which a SUBSCRIBE asks its share groups to keep the messages of each topic in order.
 const IN_ORDER: (&str, &str) = ("magpie-order", "topic");
-/// The same at the end of a share name, for clients without properties.
+/// The same request as a suffix of the share name, for clients that cannot send properties.
 const IN_ORDER_BY_NAME: &str = ";magpie-order=topic";
 const NOT_IN_ORDER: &str =
     "magpie-order needs data format 3: run `magpie ctl upgrade` once all nodes have this version";
 
-/// A filter that is not longer counts by its number alone.
+/// A filter up to this length counts only against the number of subscriptions.
 const FILTER_BYTES: usize = 256;
-/// What the longer ones of a session may take together: it is stored as one row, which every replica writes anew when something in it changes.
+/// The limit on the total size of a session's longer filters. A session is stored as one row, which every replica rewrites on each change.
 const LONG_FILTERS_BYTES_MAX: usize = 8 << 20;
 
-/// Whether the share name of a filter says that its group keeps the messages of each topic in order.
+/// Whether the filter's share name asks its group to keep the messages of each topic in order.
 #[must_use]
 pub fn is_in_order(filter: &TopicFilter) -> bool {
     let name = filter.share_name();
     name.is_some_and(|name| name.ends_with(IN_ORDER_BY_NAME))
 }
 
-/// A SUBSCRIBE or UNSUBSCRIBE that somebody waits for an answer to.
+/// A SUBSCRIBE or UNSUBSCRIBE that has not been acknowledged yet.
 #[derive(Debug)]
 pub(crate) struct OpenSubscribe {
     pub(super) asker: Asker,
@@ -45,7 +45,7 @@ pub(crate) struct OpenSubscribe {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Asker {
-    /// The client, under this id.
+    /// The client, with this Packet Identifier.
     Client(PacketId),
     /// The node, for a [`SubscriptionChange`](crate::SubscriptionChange) with this number.
     Node(u32),
@@ -55,15 +55,15 @@ pub(super) enum Asker {
 
 #[derive(Debug)]
 pub(super) enum Request {
-    /// For each filter of the packet what the node was asked, or why it was not.
+    /// For each filter of the packet, the subscription requested from the node, or the Reason Code if none was requested.
     Subscribe(Vec<Result<Subscription, ReasonCode>>),
     Unsubscribe(Vec<TopicFilter>),
-    /// An UNSUBSCRIBE that the node is not asked about.
+    /// An UNSUBSCRIBE that is refused without asking the node.
     Refused(Vec<ReasonCode>),
 }
 
 impl Request {
-    /// Whether a share group is to keep topics in order.
+    /// Whether any subscription asks its share group for per-topic ordering.
     fn wants_order(&self) -> bool {
         let Self::Subscribe(requests) = self else {
             return false;
@@ -72,15 +72,15 @@ impl Request {
     }
 }
 
-/// What will be of a filter when all open packets are answered with success.
+/// The state that a filter will have if all pending requests succeed.
 #[derive(Debug)]
 pub(crate) struct Asked {
-    /// In how many places of open packets it stands.
+    /// How often the filter occurs in pending requests.
     times: usize,
     subscribed: bool,
-    /// A SUBSCRIBE that asks for it was open since this was made.
+    /// A SUBSCRIBE for the filter has been pending at some time since this entry was created.
     wanted: bool,
-    /// Wanted, and the session does not have it now: counted in `asked_new`.
+    /// The filter is wanted and the session does not have it yet, so it counts in `asked_new`.
     counted: bool,
 }
 
@@ -116,7 +116,7 @@ impl Established {
             } else {
                 self.split_from(&filter).and_then(|(filter, from)| {
                     if from.is_some() {
-                        // History has the retained messages of its time.
+                        // The replay includes the retained messages of its time range.
                         options.retain_handling = RetainHandling::DoNotSend;
                     }
                     let subscription = self.ask_for(filter, options, packet.subscription_id)?;
@@ -143,7 +143,7 @@ impl Established {
         Ok(())
     }
 
-    /// Checks one filter, and notes that it is asked for.
+    /// Validates one filter, and records it as requested.
     pub(super) fn ask_for(
         &mut self,
         filter: TopicFilter,
@@ -182,15 +182,15 @@ impl Established {
         options.qos = options.qos.min(self.limits.qos_max);
         options.in_order = filter.is_shared() && (options.in_order || is_in_order(&filter));
         if options.in_order {
-            // What one member may have got at QoS 2 is nobody else's [MQTT-4.8.2-5]: the others could not go on with its topic.
+            // A QoS 2 message that one member may have received cannot go to another [MQTT-4.8.2-5], so it would block its topic.
             options.qos = options.qos.min(QoS::AtLeastOnce);
         }
         if self.terms.is_bridge {
-            // What it published must not come back to it, round and round; and what is retained here is to be there, too.
+            // A bridge must not get its own messages back, which would form a loop, and retained messages must stay retained across it.
             options.no_local = !filter.is_shared();
             options.retain_as_published = true;
         }
-        // Compact: a subscription must not keep a read buffer alive.
+        // Copy the filter: a subscription must not keep a read buffer alive.
         let filter = filter.compact();
         self.note_asked(&filter, true);
         Ok(Subscription {
@@ -202,7 +202,7 @@ impl Established {
         })
     }
 
-    /// The filters that the session has, and those that it is about to have.
+    /// The session's filters, including the requested ones that it does not have yet.
     fn filters(&self) -> impl Iterator<Item = &TopicFilter> {
         let new = self.asked.iter().filter(|(_, asked)| asked.counted);
         let new = new.map(|(filter, _)| filter);
@@ -215,7 +215,7 @@ impl Established {
         !new.is_exact() && count() >= max
     }
 
-    /// Whether this filter and others that are long take more together than a session may have stored. Ordinary ones are bounded by their number.
+    /// Whether this filter would take the session's long filters over their total size limit. Ordinary filters are limited only in number.
     fn has_too_long_filters(&self, new: &TopicFilter) -> bool {
         let length =
             |filter: &TopicFilter| Some(filter.as_str().len()).filter(|it| *it > FILTER_BYTES);
@@ -279,15 +279,15 @@ impl Established {
         outputs.push_back(Output::Unsubscribe { ticket, filters });
     }
 
-    /// Of one packet.
+    /// The maximum number of filters in one packet.
     fn filters_max(&self) -> usize {
         usize::try_from(self.limits.filters_per_packet_max).unwrap_or(usize::MAX)
     }
 
-    /// Checks that the client takes a SUBACK or UNSUBACK with so many codes: without it, it would wait for ever
+    /// Checks that a SUBACK or UNSUBACK with this many Reason Codes fits the client's Maximum Packet Size. Otherwise the client would wait for it forever
     /// [MQTT-3.8.4-1], [MQTT-3.10.4-4], [MQTT-3.1.2-24].
     fn check_answer(&self, filters: usize) -> Result<(), Violation> {
-        // The id, no properties and the codes; before them the type and the length, which has seven bits in a byte.
+        // The body is the Packet Identifier, an empty property list and the codes. The type and the length (seven bits per byte) precede it.
         let body = 2 + 1 + filters;
         let length = match body {
             0..0x80 => 1,
@@ -306,8 +306,7 @@ impl Established {
         Ok(())
     }
 
-    /// Whether the id belongs to a QoS 2 PUBLISH of the client [MQTT-2.2.1-3]. Older clients are not held to it: they
-    /// could not be told.
+    /// Whether the id belongs to a QoS 2 PUBLISH from the client [MQTT-2.2.1-3]. MQTT 3 clients are exempt, because MQTT 3 has no code to report it.
     fn is_in_use(&self, packet_id: PacketId) -> bool {
         self.terms.version.has_properties()
             && (self.session.received.contains(packet_id) || self.publishing.contains(packet_id))
@@ -341,11 +340,10 @@ impl Established {
         self.subscribes.question(number).map(|open| &open.request)
     }
 
-    /// Takes the answers over into the session and sends the acknowledgements, in the order of the packets, so that
-    /// the last word on a filter is the client's last word.
+    /// Applies the answers to the session and sends the acknowledgements in packet order, so that the client's last request for a filter wins.
     fn acknowledge_subscribes(&mut self, outputs: &mut VecDeque<Output>) {
         while let Some((OpenSubscribe { asker, request, .. }, reasons)) = self.subscribes.pop() {
-            // An answer that is too short refuses the rest.
+            // If the answer has too few codes, the remaining filters are refused.
             let mut reasons = reasons.into_iter();
             let mut next_reason = || reasons.next().unwrap_or(ReasonCode::UnspecifiedError);
             let is_subscribe = matches!(request, Request::Subscribe(_));
@@ -372,11 +370,10 @@ impl Established {
                     ..AckProperties::default()
                 })
             });
-            // [MQTT-2.2.1-6], [MQTT-3.8.4-1], [MQTT-3.8.4-2], [MQTT-3.8.4-5], [MQTT-3.8.4-6], [MQTT-3.9.3-1],
-            // [MQTT-3.10.4-4], [MQTT-3.10.4-5], [MQTT-3.10.4-6], [MQTT-3.11.3-1], [MQTT-2.3.1-7 v3.1.1],
-            // [MQTT-3.8.4-1 v3.1.1], [MQTT-3.8.4-2 v3.1.1], [MQTT-3.8.4-4 v3.1.1], [MQTT-3.8.4-5 v3.1.1],
-            // [MQTT-3.9.3-1 v3.1.1], [MQTT-3.10.4-4 v3.1.1], [MQTT-3.10.4-5 v3.1.1], [MQTT-3.10.4-6 v3.1.1]: one
-            // answer for all filters of a packet, with its id, and a code for each in its order.
+            // [MQTT-2.2.1-6], [MQTT-3.8.4-1], [MQTT-3.8.4-2], [MQTT-3.8.4-5], [MQTT-3.8.4-6], [MQTT-3.9.3-1], [MQTT-3.10.4-4], [MQTT-3.10.4-5],
+            // [MQTT-3.10.4-6], [MQTT-3.11.3-1], [MQTT-2.3.1-7 v3.1.1], [MQTT-3.8.4-1 v3.1.1], [MQTT-3.8.4-2 v3.1.1], [MQTT-3.8.4-4 v3.1.1],
+            // [MQTT-3.8.4-5 v3.1.1], [MQTT-3.9.3-1 v3.1.1], [MQTT-3.10.4-4 v3.1.1], [MQTT-3.10.4-5 v3.1.1], [MQTT-3.10.4-6 v3.1.1]: one acknowledgement
+            // covers all filters of a packet. It has the same Packet Identifier, and one Reason Code per filter, in order.
             match asker {
                 Asker::Client(packet_id) if is_subscribe => {
                     outputs.push_back(Output::Send(Packet::SubAck(SubAck {
@@ -433,8 +430,7 @@ impl Established {
 
     fn settle_end(&mut self, filter: TopicFilter, reason: ReasonCode) -> ReasonCode {
         let reason = carried_by(PacketType::UnsubAck, reason);
-        // [MQTT-3.10.4-1], [MQTT-3.10.4-3], [MQTT-3.10.4-1 v3.1.1], [MQTT-3.10.4-3 v3.1.1]: what is in flight stays
-        // there.
+        // [MQTT-3.10.4-1], [MQTT-3.10.4-3], [MQTT-3.10.4-1 v3.1.1], [MQTT-3.10.4-3 v3.1.1]: messages that are in flight stay in flight.
         if !reason.is_error() {
             self.session.subscriptions.remove(&filter);
         }
@@ -470,7 +466,7 @@ impl Established {
         self.recount(filter);
     }
 
-    /// To be called after the session took the answer over.
+    /// Call this after the answer has been applied to the session.
     fn note_answered(&mut self, filter: &TopicFilter) {
         if let Some(asked) = self.asked.get_mut(filter) {
             asked.times -= 1;

@@ -1,4 +1,4 @@
-//! Subscriptions that the node makes and ends for the client: in their turn among those that the client asks for, so that the last word counts.
+//! Subscriptions that the node creates and removes on the client's behalf. They are ordered with the client's own requests, so the last one wins.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -10,16 +10,16 @@ use super::subscribe::{Asker, OpenSubscribe, Request};
 use crate::ticket::Subject;
 use crate::{CloseCause, Note, Output, Subscription, SubscriptionChange, Ticket};
 
-/// A CONNACK that waits until the client has the subscriptions that it is to begin with.
+/// A CONNACK that is held back until the client's initial subscriptions exist.
 #[derive(Debug)]
 pub(crate) struct Greeting {
     connack: Packet,
-    /// The node has answered about them.
+    /// The outcome of the initial subscriptions, once the node has answered.
     answered: Option<Result<(), CloseCause>>,
 }
 
 impl Established {
-    /// Sends CONNACK when the client has these subscriptions. What its session has already stays as it is.
+    /// Requests the initial subscriptions, and holds CONNACK back until they exist. The session's existing subscriptions stay unchanged.
     pub(crate) fn begin(
         &mut self,
         connack: Packet,
@@ -50,7 +50,7 @@ impl Established {
         }
     }
 
-    /// To be called after every answer about subscriptions.
+    /// Sends CONNACK once the initial subscriptions are answered. Call it after every answer about subscriptions.
     pub(crate) fn greet(
         &mut self,
         now: Instant,
@@ -60,11 +60,11 @@ impl Established {
         let Some(answered) = answered else {
             return Ok(());
         };
-        // CONNACK says why not.
+        // On failure, CONNACK reports the reason.
         answered?;
         if let Some(greeting) = self.greeting.take() {
-            // [MQTT-3.1.4-5], [MQTT-3.2.0-1], [MQTT-3.2.0-2], [MQTT-3.1.4-4 v3.1.1], [MQTT-3.2.0-1 v3.1.1]: before
-            // anything else, and only here.
+            // [MQTT-3.1.4-5], [MQTT-3.2.0-1], [MQTT-3.2.0-2], [MQTT-3.1.4-4 v3.1.1], [MQTT-3.2.0-1 v3.1.1]: CONNACK is the first packet, and is sent only
+            // once.
             outputs.push_back(Output::Send(greeting.connack));
             self.resume(now, outputs);
         }
@@ -76,12 +76,12 @@ impl Established {
         self.greeting.is_some()
     }
 
-    /// What became of the subscriptions that CONNACK waits for.
+    /// Records the outcome of the initial subscriptions, which CONNACK waits for.
     pub(super) fn note_begun(&mut self, reasons: &[ReasonCode], outputs: &mut VecDeque<Output>) {
         let mut answered = Ok(());
         for reason in reasons.iter().filter(|reason| reason.is_error()) {
             match reason {
-                // A partition does not answer: another time it does.
+                // A partition did not answer, so a retry may succeed.
                 ReasonCode::UnspecifiedError => {
                     answered = Err(CloseCause::Refused(ReasonCode::ServerUnavailable));
                 }
@@ -93,7 +93,7 @@ impl Established {
         }
     }
 
-    /// Makes, changes or ends a subscription. What comes of it is told by [`Output::SubscriptionChanged`].
+    /// Creates, changes or removes a subscription. [`Output::SubscriptionChanged`] reports the result.
     pub(crate) fn change_subscription(
         &mut self,
         number: u32,
@@ -124,7 +124,7 @@ impl Established {
         }
     }
 
-    /// Asks the node about what is not refused in `requests`: something.
+    /// Asks the node for the subscriptions in `requests` that were not refused. There must be at least one.
     pub(super) fn ask_to_subscribe(
         &mut self,
         asker: Asker,
@@ -146,7 +146,7 @@ impl Established {
     }
 }
 
-/// What came of a change, by the code of SUBACK or UNSUBACK.
+/// Derives the outcome of a change from its SUBACK or UNSUBACK Reason Code.
 pub(super) fn outcome_of(reasons: &[ReasonCode]) -> Result<bool, ReasonCode> {
     match reasons.first() {
         Some(ReasonCode::NoSubscriptionExisted) => Ok(false),
