@@ -1,7 +1,7 @@
-//! Strategies for arbitrary packets, for the property tests of this crate and, by the feature `arbitrary`, of others.
+//! Strategies that generate arbitrary packets for property tests. Other crates get them through the feature `arbitrary`.
 //!
-//! Every packet that comes out can be sent in the version that was asked for and comes back from a decoder equal:
-//! no properties before version 5, and never a box of properties that are all default.
+//! Every generated packet is valid in the requested version, and is unchanged by encoding and decoding. MQTT 3 packets therefore have no properties, and
+//! boxed properties are never all default.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
@@ -42,13 +42,13 @@ pub fn packet_id() -> impl Strategy<Value = PacketId> {
     (1..=u16::MAX).prop_map(|number| PacketId::new(number).expect("the range starts at 1"))
 }
 
-/// Short texts, some beyond ASCII, some empty.
+/// Short strings, including empty and non-ASCII ones.
 pub fn text() -> impl Strategy<Value = Text> {
     "[ -~äß漢🦀]{0,12}"
         .prop_map(|text| Text::try_from(text).expect("the pattern has no null character"))
 }
 
-/// Topic Names of few levels from a small alphabet, so that filters have a chance to match; some start with `$`.
+/// Topic Names with few levels and a small alphabet, so that filters are likely to match. Some start with `$`.
 pub fn topic_name() -> impl Strategy<Value = TopicName> {
     "(\\$|/)?[a-cä](/[a-c]{0,2}){0,4}"
         .prop_map(|topic| TopicName::try_from(topic).expect("the pattern has no wildcard"))
@@ -57,23 +57,23 @@ pub fn topic_name() -> impl Strategy<Value = TopicName> {
 /// Topic Filters with and without wildcards and share names.
 pub fn topic_filter() -> impl Strategy<Value = TopicFilter> {
     "(\\$share/[a-c]{1,2}/)?(\\$|/)?([a-c]|\\+)(/([a-c]{0,2}|\\+)){0,3}(/#)?".prop_map(|filter| {
-        // `$+` is the one way in which the pattern can go wrong.
+        // `$+` is the only invalid filter that the pattern can produce.
         TopicFilter::try_from(filter.replace("$+", "$a"))
             .expect("the pattern places wildcards well")
     })
 }
 
-/// Binary data, some of it empty.
+/// Binary Data, which may be empty.
 pub fn binary() -> impl Strategy<Value = Bytes> {
     vec(any::<u8>(), 0..24).prop_map(Bytes::from)
 }
 
-/// Few user properties, with names that may be repeated.
+/// A few User Properties, whose names may repeat.
 pub fn user_properties() -> impl Strategy<Value = UserProperties> {
     vec((text(), text()), 0..3)
 }
 
-/// Properties of a message; `None` about as often as not.
+/// Message properties, which are `None` about half of the time.
 pub fn message_properties() -> impl Strategy<Value = Option<Box<MessageProperties>>> {
     let properties = (
         option::of(any::<bool>().prop_map(PayloadFormat::new)),
@@ -112,7 +112,7 @@ pub fn message() -> impl Strategy<Value = Message> {
     })
 }
 
-/// Any packet of a version that the other end of `role` may send.
+/// Any packet that `role` may receive in `version`.
 pub fn packet(version: ProtocolVersion, role: Role) -> BoxedStrategy<Packet> {
     let both = prop_oneof![
         4 => publish(version, role).prop_map(Packet::Publish),
@@ -293,7 +293,7 @@ fn connack_properties() -> impl Strategy<Value = Option<Box<ConnAckProperties>>>
     boxed_or_none(properties)
 }
 
-/// PUBLISH; from a client without Subscription Identifiers.
+/// A PUBLISH that `role` may receive. A client's PUBLISH has no Subscription Identifiers.
 pub fn publish(version: ProtocolVersion, role: Role) -> impl Strategy<Value = Publish> {
     let v5 = version.has_properties();
     let ids = if role == Role::Client && v5 { 3 } else { 1 };
@@ -481,7 +481,7 @@ pub fn disconnect(version: ProtocolVersion, role: Role) -> impl Strategy<Value =
         })
 }
 
-/// An AUTH that `role` may receive; version 5 only.
+/// An AUTH that `role` may receive; MQTT 5 only.
 pub fn auth(role: Role) -> impl Strategy<Value = Auth> {
     let reason = match role {
         Role::Server => prop_oneof![

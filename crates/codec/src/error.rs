@@ -1,9 +1,8 @@
-//! What can be wrong with bytes that a peer sent, and with packets that cannot be sent.
+//! The errors of decoding a peer's bytes and of encoding packets.
 
 use crate::{PacketType, ProtocolVersion, ReasonCode, TextError, TopicError};
 
-/// A rule that a peer's bytes break. The connection has to be closed: framing cannot be trusted afterwards
-/// [MQTT-4.13.1-1].
+/// A rule that the peer's bytes violate. The connection must be closed, because the framing cannot be trusted afterwards [MQTT-4.13.1-1].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{packet:?}: {what} (reason {reason:?}, rule {rule})")]
 pub struct DecodeError {
@@ -11,23 +10,23 @@ pub struct DecodeError {
     pub reason: ReasonCode,
     /// The packet that broke the rule; `None` when the type itself is not valid.
     pub packet: Option<PacketType>,
-    /// The conformance statement or section that is broken, by its number.
+    /// The number of the violated conformance statement or section.
     pub rule: &'static str,
-    /// What is wrong, in words for a log line.
+    /// A description for the log.
     pub what: &'static str,
-    /// The version in which a CONNACK (before the connection was accepted) or a DISCONNECT may tell the peer. `None`: the
-    /// connection is closed without an answer, because the version is not known or has no packet to say it with.
+    /// The version in which to report the error, in CONNACK (before the connection is accepted) or DISCONNECT. With `None`, the connection is closed
+    /// without a response, because the version is unknown or has no packet for the error.
     pub answer_in: Option<ProtocolVersion>,
 }
 
-/// Why a packet cannot be encoded. Always the caller's decision or mistake, never the peer's.
+/// Why a packet cannot be encoded. The cause is always the caller's decision or mistake, never the peer's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeError {
-    /// The packet is larger than the receiver's Maximum Packet Size, or than MQTT can frame, and nothing more may be
-    /// left out of it [MQTT-3.1.2-24]. The buffer is unchanged.
+    /// The packet exceeds the receiver's Maximum Packet Size or MQTT's own limit, even without its optional properties [MQTT-3.1.2-24]. The buffer is
+    /// unchanged.
     #[error("the packet exceeds the receiver's maximum packet size")]
     TooLarge,
-    /// The version has no such packet (AUTH before 5.0). The buffer is unchanged.
+    /// The version has no such packet (AUTH in MQTT 3). The buffer is unchanged.
     #[error("the protocol version has no such packet")]
     NotInVersion,
     /// The packet breaks a rule that its type cannot express, for instance a QoS 1 PUBLISH without Packet Identifier.
@@ -36,7 +35,7 @@ pub enum EncodeError {
     Invalid(&'static str),
 }
 
-/// A broken rule, before the decoder adds packet and version.
+/// A violated rule, before the decoder adds the packet type and the version.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fault {
     pub(crate) reason: ReasonCode,
@@ -56,7 +55,7 @@ impl Fault {
         Self::new(ReasonCode::MalformedPacket, rule, what)
     }
 
-    /// The packet can be parsed, and holds what the protocol does not allow.
+    /// The packet can be parsed, but the protocol does not allow its content.
     #[cold]
     pub(crate) const fn protocol(rule: &'static str, what: &'static str) -> Self {
         Self::new(ReasonCode::ProtocolError, rule, what)

@@ -6,17 +6,16 @@ use crate::{PacketType, ProtocolVersion};
 /// The first two to five bytes of a packet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FixedHeader {
-    /// The low half of the first byte. All zero or fixed but for PUBLISH.
+    /// The low four bits of the first byte. They have fixed values in every packet except PUBLISH.
     pub(crate) flags: u8,
     /// How many bytes follow the header.
     pub(crate) remaining_bytes: usize,
-    /// How many bytes the header has itself.
+    /// The size of the header itself.
     pub(crate) header_bytes: usize,
 }
 
 impl FixedHeader {
-    /// Reads a header from the start of `buf`, of which the first byte is known to be there; `None` if it is not
-    /// complete yet.
+    /// Reads a header from the start of `buf`, which must not be empty. Returns `None` if the header is incomplete.
     pub(crate) fn read(buf: &[u8]) -> Result<Option<Self>, Fault> {
         let mut remaining_bytes = 0;
         for (at, shift) in [(1, 0), (2, 7), (3, 14), (4, 21)] {
@@ -43,7 +42,7 @@ impl FixedHeader {
         self.header_bytes + self.remaining_bytes
     }
 
-    /// Whether the remaining length could have been said in fewer bytes.
+    /// Whether the Remaining Length could have been encoded in fewer bytes.
     pub(crate) const fn is_padded(&self) -> bool {
         let shortest = match self.remaining_bytes {
             0..0x80 => 2,
@@ -56,7 +55,7 @@ impl FixedHeader {
 }
 
 impl PacketType {
-    /// The packet type in the first byte of a packet, whose flags must be what the type demands.
+    /// Reads the packet type from a packet's first byte, and checks that the flags are valid for that type.
     pub(crate) fn from_first_byte(
         byte: u8,
         version: Option<ProtocolVersion>,
@@ -65,7 +64,7 @@ impl PacketType {
         let (packet_type, flags_demanded) = match byte >> 4 {
             1 => (Self::Connect, 0),
             2 => (Self::ConnAck, 0),
-            // Its flags mean something; see `Publish::decode`.
+            // The flags of PUBLISH carry data; see `Publish::decode`.
             3 => (Self::Publish, flags),
             4 => (Self::PubAck, 0),
             5 => (Self::PubRec, 0),
@@ -81,7 +80,7 @@ impl PacketType {
             15 if version.is_none_or(ProtocolVersion::has_properties) => (Self::Auth, 0),
             _ => return Err(Fault::malformed("2.1.2", "the packet type is reserved")),
         };
-        // 3.1 sets DUP when it repeats one of the packets that it sends at QoS 1, and leaves the other flags open.
+        // MQTT 3.1 sets DUP when it resends PUBREL, SUBSCRIBE or UNSUBSCRIBE, which use QoS 1, and leaves the flags of other packets unspecified.
         let flags_checked = match version {
             Some(ProtocolVersion::V3_1) if flags_demanded != 0 => 0b0111,
             Some(ProtocolVersion::V3_1) => 0,

@@ -1,9 +1,8 @@
-//! Bytes to MQTT packets and back, for MQTT 3.1, 3.1.1 and 5.0.
+//! Encodes and decodes the packets of MQTT 3.1, 3.1.1 and 5.0.
 //!
-//! One packet model serves all three versions: what an older version cannot say has its version 5 default.
-//! This crate knows the wire format and every rule that one packet alone can break. It knows no socket, clock, task or
-//! session: whether a packet may arrive *now* is the session's question. On the data path it is the first step
-//! (bytes to packet) and the last (packet to bytes).
+//! One packet model serves all three versions: a field that an older version lacks has its MQTT 5 default. This crate knows the wire format and every rule
+//! that a single packet can violate. It knows no socket, clock, task or session, so the session decides whether a packet may arrive *now*. On the data
+//! path, it is the first step (bytes to packet) and the last (packet to bytes).
 
 mod amendment;
 #[cfg(any(test, feature = "arbitrary"))]
@@ -63,6 +62,5 @@ pub use version::ProtocolVersion;
 /// User properties in the order in which they were sent; a name may occur more than once [MQTT-3.1.3-10].
 pub type UserProperties = Vec<(Text, Text)>;
 
-/// The largest number that a variable byte integer holds: the limit of a remaining length and of a subscription
-/// identifier.
+/// The largest value of a Variable Byte Integer, which limits the Remaining Length and the Subscription Identifier.
 pub const VARIABLE_INT_MAX: u32 = 268_435_455;

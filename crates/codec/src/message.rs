@@ -1,4 +1,4 @@
-//! Application Messages: what is published, routed, shared between sessions and delivered.
+//! Application Messages, which the broker routes, shares between sessions and delivers.
 
 use std::fmt;
 use std::num::NonZeroU16;
@@ -11,9 +11,9 @@ use crate::property::{Detail, Properties, PropertyId, PropertyReader, PutPropert
 use crate::sink::Sink;
 use crate::{Amendment, DeliveryMark, PacketId, QoS, Stamp, Text, TopicName, UserProperties};
 
-/// An Application Message as it is routed: what is the same for every subscriber, shared by `Arc<Message>`.
+/// An Application Message as it is routed. It holds the fields that are the same for every subscriber, and is shared as `Arc<Message>`.
 ///
-/// What differs from delivery to delivery is in [`PublishHeader`]. `Debug` shows the payload's size only.
+/// The fields that differ per delivery are in [`PublishHeader`]. `Debug` shows only the size of the payload.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Message {
     /// The topic, never an alias.
@@ -22,7 +22,7 @@ pub struct Message {
     pub payload: Bytes,
     /// The properties that travel with the message; `None` when all have their defaults.
     pub properties: Option<Box<MessageProperties>>,
-    /// What identifies it, if it is one that has a place among the messages of the cluster.
+    /// The message's id and timestamp, if it has a position in a partition's log.
     pub stamp: Option<Stamp>,
     /// The authenticated user name of the publisher. Only the broker sets it.
     pub sender: Option<Text>,
@@ -37,7 +37,7 @@ pub struct MessageProperties {
     pub expiry_interval_s: Option<u32>,
     /// Describes the payload, for example by a MIME type. MQTT does not interpret it.
     pub content_type: Option<Text>,
-    /// Where the receiver is to publish its response; marks the message as a request.
+    /// The topic to which the receiver should publish its response. It marks the message as a request.
     pub response_topic: Option<TopicName>,
     /// Opaque bytes by which a requester matches a response to its request.
     pub correlation_data: Option<Bytes>,
@@ -47,17 +47,17 @@ pub struct MessageProperties {
     pub amendment: Option<Amendment>,
 }
 
-/// What a payload claims to be (section 3.3.2.3.2).
+/// The declared format of a payload (section 3.3.2.3.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PayloadFormat {
-    /// 0: nothing. Means the same as no indicator, and is passed on all the same [MQTT-3.3.2-4].
+    /// 0: unspecified bytes. This means the same as no indicator, but is still forwarded [MQTT-3.3.2-4].
     Unspecified,
     /// 1: UTF-8.
     Utf8,
 }
 
 impl PayloadFormat {
-    /// As the indicator says.
+    /// Converts the value of a Payload Format Indicator.
     #[must_use]
     pub const fn new(is_utf8: bool) -> Self {
         if is_utf8 {
@@ -68,7 +68,7 @@ impl PayloadFormat {
     }
 }
 
-/// The part of a PUBLISH that is one delivery's own, beside the shared [`Message`].
+/// The fields of a PUBLISH that are specific to one delivery. They complement the shared [`Message`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PublishHeader {
     /// DUP; must be false at QoS 0 [MQTT-3.3.1-2].
@@ -79,13 +79,13 @@ pub struct PublishHeader {
     pub retain: bool,
     /// The Packet Identifier; `Some` exactly at QoS 1 and 2 [MQTT-2.2.1-2].
     pub packet_id: Option<PacketId>,
-    /// The Topic Alias and whether the topic is sent with it: `true` sets the alias, `false` uses it. Version 5 only.
+    /// The Topic Alias and whether the topic is sent with it: `true` sets the alias, `false` uses it. MQTT 5 only.
     pub topic_alias: Option<(NonZeroU16, bool)>,
     /// The Subscription Identifiers of the matching subscriptions, each 1 to [`VARIABLE_INT_MAX`](crate::VARIABLE_INT_MAX).
     pub subscription_ids: SmallVec<[u32; 1]>,
-    /// Message Expiry Interval in seconds that is left for this receiver; overrides the message's [MQTT-3.3.2-6].
+    /// The remaining Message Expiry Interval for this receiver, in seconds. It overrides the message's interval [MQTT-3.3.2-6].
     pub expiry_interval_s: Option<u32>,
-    /// The receiver is told the message's [stamp](Message::stamp), as the first user properties. Version 5 only.
+    /// If present, the message's [stamp](Message::stamp) is sent as the first User Properties. MQTT 5 only.
     pub mark: Option<DeliveryMark>,
     /// The treatment of the user property [`SENDER_PROPERTY`]. MQTT 5 only.
     pub sender: SenderProperty,
@@ -94,7 +94,7 @@ pub struct PublishHeader {
 /// Name of the user property with a message's [sender](Message::sender).
 pub const SENDER_PROPERTY: &str = "magpie-sender";
 
-/// Name of the user property of a message, such as a reaction, that counts for no unread count, chat order or push event.
+/// Name of the user property that excludes a message, such as a reaction, from unread counts, chat order and push events.
 pub const QUIET_PROPERTY: &str = "magpie-quiet";
 
 /// How a delivery treats [`SENDER_PROPERTY`]. Publishers may use that name, so a client that relies on it must never see their values.
@@ -110,7 +110,7 @@ pub enum SenderProperty {
 }
 
 impl Message {
-    /// The same message in allocations of its own, so that it does not keep a read buffer alive.
+    /// Copies the message into its own allocations, so that it does not keep a read buffer alive.
     #[must_use]
     pub fn compact(&self) -> Self {
         Self {
@@ -132,7 +132,7 @@ impl Message {
         self.properties.as_ref()?.expiry_interval_s
     }
 
-    /// About how many bytes of memory it keeps: topic, payload and properties, each of which a publisher can make large.
+    /// The approximate memory use in bytes. It counts the topic, payload and properties, each of which a publisher can make large.
     #[must_use]
     #[inline]
     pub fn bytes(&self) -> usize {
@@ -153,7 +153,7 @@ impl MessageProperties {
             .any(|(name, _)| name.as_str() == QUIET_PROPERTY)
     }
 
-    /// An empty user property takes memory, too.
+    /// The approximate memory use in bytes. Even an empty User Property takes memory.
     fn bytes(&self) -> usize {
         let pairs = self.user_properties.iter();
         let of_pair = |(name, value): &(Text, Text)| {
@@ -169,7 +169,7 @@ impl MessageProperties {
             + pairs.map(of_pair).sum::<usize>()
     }
 
-    /// The same properties in allocations of their own; see [`Text::compact`].
+    /// Copies the properties into their own allocations; see [`Text::compact`].
     #[must_use]
     pub fn compact(&self) -> Self {
         Self {
@@ -187,7 +187,7 @@ impl MessageProperties {
         }
     }
 
-    /// Takes the value of a property that belongs to the message; false if `id` is none of them.
+    /// Reads the value of a message property. Returns false if `id` is not a message property.
     pub(crate) fn read(
         &mut self,
         id: PropertyId,
@@ -209,7 +209,7 @@ impl MessageProperties {
         Ok(true)
     }
 
-    /// Writes all but the expiry interval, which a delivery may override.
+    /// Writes all properties except the expiry interval, which a delivery may override.
     pub(crate) fn put_lasting<S: Sink>(&self, sender: SenderProperty, sink: &mut S) {
         // [MQTT-3.3.2-4], [MQTT-3.3.2-15], [MQTT-3.3.2-16], [MQTT-3.3.2-17], [MQTT-3.3.2-18], [MQTT-3.3.2-20]
         if let Some(format) = self.payload_format {

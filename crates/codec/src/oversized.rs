@@ -1,7 +1,7 @@
-//! A PUBLISH that is larger than the limit, from a client that does not know the limit.
+//! Skips an oversized PUBLISH from a client that cannot know the size limit.
 //!
-//! Version 5 tells clients the Maximum Packet Size, so one that exceeds it is closed. An older client would connect again and send the same
-//! message, for ever. So its packet is let pass without being kept, and then it can be acknowledged.
+//! MQTT 5 announces the Maximum Packet Size, so a client that exceeds it is disconnected. An MQTT 3 client would reconnect and resend the same message
+//! forever. Its packet is therefore skipped without being buffered, and can then be acknowledged.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -10,33 +10,33 @@ use crate::packet::delivery_qos;
 use crate::reader::Reader;
 use crate::{DecodeError, Decoder, PacketId, PacketType, ProtocolVersion, QoS, TopicName};
 
-/// A PUBLISH that [`Decoder::decode`] refused as too large, while its bytes pass.
+/// A PUBLISH that [`Decoder::decode`] refused as too large, and whose bytes are being skipped.
 #[derive(Debug)]
 pub struct Oversized {
     version: ProtocolVersion,
     header: FixedHeader,
-    /// Once its first fields have come; until then, the buffer begins with the packet.
+    /// Present once the first fields have been read. Until then, the buffer starts with the packet.
     passed_over: Option<PassedOver>,
-    /// Of the body.
+    /// The bytes of the body that remain to be skipped.
     bytes_left: usize,
 }
 
-/// What there is to know of a PUBLISH that was let pass.
+/// The header fields of a skipped PUBLISH.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PassedOver {
     /// Decides which acknowledgement the sender expects.
     pub qos: QoS,
     /// The Packet Identifier; `Some` exactly at QoS 1 and 2.
     pub packet_id: Option<PacketId>,
-    /// The Topic Name, in an allocation of its own.
+    /// The Topic Name, copied out of the read buffer.
     pub topic: TopicName,
     /// The size of the whole packet.
     pub packet_bytes: usize,
 }
 
 impl Oversized {
-    /// Begins with the packet at the front of `buf`, which `decoder` has refused. `None` if that is to end the connection: it is no PUBLISH, not too
-    /// large, or of version 5.
+    /// Starts skipping the packet at the front of `buf`, which `decoder` has refused. Returns `None` if the connection must be closed instead: the packet
+    /// is not a PUBLISH, is not too large, or comes from an MQTT 5 client.
     #[must_use]
     pub fn begin(decoder: &Decoder, buf: &[u8]) -> Option<Self> {
         let version = decoder.version().filter(|it| !it.has_properties())?;
@@ -52,10 +52,10 @@ impl Oversized {
         })
     }
 
-    /// Takes from the front of `buf` what belongs to the packet. `None` while more is to come. Keeps no more of it in `buf` than the topic.
+    /// Discards the packet's bytes from the front of `buf`. Returns `None` until the packet ends. Only the fields before the payload are ever buffered.
     ///
     /// # Errors
-    /// The first fields break a rule: the connection is to be closed.
+    /// The first fields violate a rule, so the connection must be closed.
     pub fn pass(
         &mut self,
         decoder: &Decoder,
@@ -70,7 +70,7 @@ impl Oversized {
         Ok(self.passed_over.take_if(|_| self.bytes_left == 0))
     }
 
-    /// False while they are not complete.
+    /// Returns false while the fields are incomplete.
     fn read_first_fields(
         &mut self,
         decoder: &Decoder,

@@ -1,4 +1,4 @@
-//! The 15 MQTT Control Packets in one model for all versions (section 3), one file for each subject.
+//! The 15 MQTT Control Packets (section 3), in one model for all versions and with one file per subject.
 
 mod ack;
 mod auth;
@@ -23,8 +23,7 @@ pub use unsubscribe::Unsubscribe;
 
 /// An MQTT Control Packet of any version.
 ///
-/// In every packet, `properties: None` means that all properties have their defaults; a decoder never yields
-/// `Some` of properties that are all default.
+/// In every packet, `properties: None` means that all properties have their defaults. A decoder never returns `Some` with only default values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Packet {
     /// Client to server, the first packet.
@@ -53,9 +52,9 @@ pub enum Packet {
     PingReq,
     /// Server to client.
     PingResp,
-    /// The last packet; from a server in version 5 only.
+    /// The last packet. A server sends it only in MQTT 5.
     Disconnect(Disconnect),
-    /// Enhanced authentication, version 5 only.
+    /// Enhanced authentication, MQTT 5 only.
     Auth(Auth),
 }
 

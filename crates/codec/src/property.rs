@@ -1,4 +1,4 @@
-//! Properties (section 2.2.2): a block of identifiers and values, version 5 only.
+//! Properties (section 2.2.2): a block of identifiers and values, MQTT 5 only.
 
 use bytes::Bytes;
 
@@ -40,7 +40,7 @@ pub(crate) enum PropertyId {
     SharedSubscriptionAvailable = 0x2a,
 }
 
-/// Reads a block, property by property: the packet's file takes the value that follows each identifier.
+/// Reads a property block, one property at a time. The caller reads the value that follows each identifier.
 pub(crate) struct PropertyReader<'a> {
     pub(crate) values: Reader<'a>,
     /// A bit for each identifier that occurred; the highest is 0x2a.
@@ -61,8 +61,7 @@ impl<'a> PropertyReader<'a> {
 
     /// The next property's identifier; `None` at the end of the block.
     ///
-    /// Only a user property may occur again, and the Subscription Identifier, whose repetition
-    /// [`refuse_repeated`](Self::refuse_repeated) judges.
+    /// Only a User Property and a Subscription Identifier may repeat. Where the latter must not, call [`refuse_repeated`](Self::refuse_repeated).
     pub(crate) fn next_id(&mut self) -> Result<Option<PropertyId>, Fault> {
         if self.values.is_empty() {
             return Ok(None);
@@ -78,7 +77,7 @@ impl<'a> PropertyReader<'a> {
         Ok(Some(id))
     }
 
-    /// Notes that the property occurred; an error if it did so before.
+    /// Records that the property occurred. Returns an error if it is a duplicate.
     pub(crate) fn refuse_repeated(&mut self, id: PropertyId) -> Result<(), Fault> {
         let bit = 1 << id as u8;
         if self.seen & bit != 0 {
@@ -91,7 +90,7 @@ impl<'a> PropertyReader<'a> {
         Ok(())
     }
 
-    /// The value of a user property, behind those that came before.
+    /// Reads a User Property, and appends it to `into`.
     pub(crate) fn user_property(&mut self, into: &mut UserProperties) -> Result<(), Fault> {
         if self.user_properties == self.values.limits.user_properties_max {
             return Err(Fault::new(
@@ -148,7 +147,7 @@ impl<'a> PropertyReader<'a> {
     }
 }
 
-/// The fault of a property that its packet cannot have.
+/// The fault for a property that is not allowed in its packet type.
 pub(crate) const MISPLACED: Fault =
     Fault::malformed("2.2.2.2", "the packet cannot have this property");
 
@@ -166,13 +165,13 @@ pub(crate) fn check_authentication(
     Ok(())
 }
 
-/// `Some` if `properties` say anything.
+/// Returns `None` if all properties have their defaults.
 pub(crate) fn boxed<P: Default + PartialEq>(properties: P) -> Option<Box<P>> {
     (properties != P::default()).then(|| Box::new(properties))
 }
 
-/// How much may be said. The Reason String and the user properties of an answer must not make the packet larger than
-/// its receiver takes ([MQTT-3.2.2-19], [MQTT-3.2.2-20], and their like for the other answers).
+/// Selects the optional properties to write. The Reason String and User Properties of a response must not make it exceed the receiver's Maximum Packet
+/// Size ([MQTT-3.2.2-19], [MQTT-3.2.2-20], and the equivalent rules for the other responses).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Detail {
     Bare,
@@ -180,9 +179,9 @@ pub(crate) enum Detail {
     All,
 }
 
-/// What can be written as a block of properties.
+/// A type that can be written as a property block.
 pub(crate) trait Properties {
-    /// Writes each property that has not its default.
+    /// Writes each property that differs from its default.
     fn put<S: Sink>(&self, detail: Detail, sink: &mut S);
 }
 
@@ -192,7 +191,7 @@ pub(crate) fn block_bytes<P: Properties>(properties: Option<&P>, detail: Detail)
     if let Some(properties) = properties {
         properties.put(detail, &mut measure);
     }
-    // What is refused is found again by whoever measures the packet.
+    // Errors are ignored here, because measuring the whole packet finds them again.
     measure.bytes()
 }
 
@@ -212,7 +211,7 @@ pub(crate) fn put_block<P: Properties, S: Sink>(
 
 /// Writes the length of a block.
 pub(crate) fn put_length<S: Sink>(bytes: usize, sink: &mut S) {
-    // A length that does not fit is refused by the sink.
+    // The sink refuses a length that does not fit.
     sink.variable_int(u32::try_from(bytes).unwrap_or(u32::MAX));
 }
 
@@ -267,7 +266,7 @@ pub(crate) trait PutProperty: Sink {
         self.binary(value.as_bytes());
     }
 
-    /// The two properties that an answer may have to do without.
+    /// Writes the Reason String and User Properties, as far as `detail` allows.
     fn explanation(
         &mut self,
         detail: Detail,

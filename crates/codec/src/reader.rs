@@ -1,4 +1,4 @@
-//! Takes the fields of one packet from its bytes (section 1.5).
+//! Reads the fields of one packet from its bytes (section 1.5).
 
 use std::ops::Range;
 
@@ -33,7 +33,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// How much of the body was read.
+    /// The number of bytes of the body that have been read.
     pub(crate) const fn position(&self) -> usize {
         self.at
     }
@@ -54,7 +54,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Passes over a string or binary data without content, if that comes next.
+    /// Skips the next field if it is an empty string or empty Binary Data, and returns whether it did.
     #[inline(always)]
     pub(crate) fn skip_empty_field(&mut self) -> bool {
         let is_empty = self.body[self.at..self.end].starts_with(&[0, 0]);
@@ -62,7 +62,7 @@ impl<'a> Reader<'a> {
         is_empty
     }
 
-    /// Passes over a block of properties without content, if that comes next.
+    /// Skips the next field if it is an empty property block, and returns whether it did.
     #[inline(always)]
     pub(crate) fn skip_empty_block(&mut self) -> bool {
         let is_empty = self.body[self.at..self.end].first() == Some(&0);
@@ -70,7 +70,7 @@ impl<'a> Reader<'a> {
         is_empty
     }
 
-    /// Splits off the next `bytes` bytes as a reader of their own.
+    /// Splits off the next `bytes` bytes as a separate reader.
     pub(crate) fn split(&mut self, bytes: usize) -> Result<Self, Fault> {
         let start = self.take(bytes)?;
         Ok(Self {
@@ -80,7 +80,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Passes over `bytes` bytes and tells where they start.
+    /// Skips `bytes` bytes, and returns their start offset.
     #[inline(always)]
     fn take(&mut self, bytes: usize) -> Result<usize, Fault> {
         let start = self.at;
@@ -135,7 +135,7 @@ impl<'a> Reader<'a> {
         ))
     }
 
-    /// Where the content of a string or binary data lies.
+    /// Reads a length prefix, and returns the range of the string or Binary Data that follows it.
     #[inline(always)]
     fn field(&mut self) -> Result<Range<usize>, Fault> {
         let bytes = usize::from(self.u16()?);
@@ -143,7 +143,7 @@ impl<'a> Reader<'a> {
         Ok(start..self.at)
     }
 
-    /// Binary data with a length of two bytes, sharing the packet's bytes.
+    /// Reads Binary Data with a two-byte length. The result shares the packet's bytes.
     pub(crate) fn binary(&mut self) -> Result<Bytes, Fault> {
         let field = self.field()?;
         Ok(self.body.slice(field))
@@ -154,7 +154,7 @@ impl<'a> Reader<'a> {
         Ok(Text::slice(self.body, field)?)
     }
 
-    /// A Topic Name of no more levels than the limit.
+    /// Reads a Topic Name, and checks the limit on levels.
     #[inline(always)]
     pub(crate) fn topic_name(&mut self) -> Result<TopicName, Fault> {
         let field = self.field()?;
@@ -171,8 +171,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The Topic Name of a PUBLISH. Before version 5 it may have any number of levels: only the session can answer such a client without
-    /// closing its connection.
+    /// Reads the Topic Name of a PUBLISH. In MQTT 3, its levels are not checked here, because only the session can reject the message without closing the
+    /// connection.
     #[inline(always)]
     pub(crate) fn published_topic(&mut self) -> Result<TopicName, Fault> {
         if self.version.has_properties() {
@@ -182,7 +182,7 @@ impl<'a> Reader<'a> {
         TopicName::slice(self.body, field).map_err(Fault::from)
     }
 
-    /// A Topic Filter. How many levels it may have is for the receiver to say: an answer has a code for each filter.
+    /// Reads a Topic Filter. The receiver checks its levels, because the acknowledgement can refuse each filter separately.
     pub(crate) fn topic_filter(&mut self) -> Result<TopicFilter, Fault> {
         // [MQTT-3.8.3-1], [MQTT-3.10.3-1], [MQTT-3.8.3-1 v3.1.1], [MQTT-3.10.3-1 v3.1.1]
         Ok(TopicFilter::try_from(self.binary()?)?)

@@ -14,7 +14,7 @@ pub enum ReasonCode {
     GrantedQoS1 = 0x01,
     /// Granted QoS 2 (SUBACK).
     GrantedQoS2 = 0x02,
-    /// Disconnect with Will Message (DISCONNECT of a client).
+    /// Disconnect with Will Message (DISCONNECT from a client).
     DisconnectWithWill = 0x04,
     /// No matching subscribers (PUBACK, PUBREC).
     NoMatchingSubscribers = 0x10,
@@ -22,7 +22,7 @@ pub enum ReasonCode {
     NoSubscriptionExisted = 0x11,
     /// Continue authentication (AUTH).
     ContinueAuthentication = 0x18,
-    /// Re-authenticate (AUTH of a client).
+    /// Re-authenticate (AUTH from a client).
     ReAuthenticate = 0x19,
     /// Unspecified error; in 3.1.1 the failure code of SUBACK.
     UnspecifiedError = 0x80,
@@ -80,9 +80,9 @@ pub enum ReasonCode {
     RetainNotSupported = 0x9a,
     /// QoS not supported.
     QoSNotSupported = 0x9b,
-    /// Use another server, for now.
+    /// Use another server (temporary).
     UseAnotherServer = 0x9c,
-    /// Server moved, for good.
+    /// Server moved (permanent).
     ServerMoved = 0x9d,
     /// Shared subscriptions not supported.
     SharedSubscriptionsNotSupported = 0x9e,
@@ -152,8 +152,7 @@ impl ReasonCode {
         self as u8 >= 0x80
     }
 
-    /// Whether this packet may carry the reason code, in either direction (table 2-6). The packets without a reason code
-    /// carry none.
+    /// Whether this packet type may carry the Reason Code, in either direction (table 2-6). It is false for packet types that have no Reason Code.
     pub const fn is_valid_in(self, packet: PacketType) -> bool {
         match packet {
             PacketType::ConnAck => matches!(

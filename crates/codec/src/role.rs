@@ -1,19 +1,19 @@
-//! What only clients or only servers may send.
+//! Checks the packets and Reason Codes that only a client or only a server may send.
 
 use crate::error::Fault;
 use crate::{Disconnect, Packet, ProtocolVersion, ReasonCode};
 
-/// Which end of the Network Connection decodes; the packets are the other end's.
+/// The end of the Network Connection that decodes. The packets come from the other end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Decodes what clients send.
+    /// Decodes packets from clients.
     Server,
-    /// Decodes what servers send.
+    /// Decodes packets from servers.
     Client,
 }
 
 impl Role {
-    /// Checks that the other end may send this packet. For PUBLISH, which has another way, its properties' reader does.
+    /// Checks that the other end may send this packet. PUBLISH takes the fast path, and is checked while its properties are read.
     pub(crate) fn check(self, version: ProtocolVersion, packet: &Packet) -> Result<(), Fault> {
         match self {
             Self::Server => check_client_packet(packet),

@@ -1,16 +1,16 @@
-//! Where the fields of a packet are written: once to measure it, once into the buffer, by the same code.
+//! The targets for a packet's fields. The same code runs twice: once to measure the packet, and once to write it to the buffer.
 
 use bytes::{BufMut, BytesMut};
 
 use crate::{EncodeError, Text, VARIABLE_INT_MAX};
 
-/// Takes the fields of a packet in their order.
+/// Receives the fields of a packet in order.
 pub(crate) trait Sink {
     fn u8(&mut self, value: u8);
     fn u16(&mut self, value: u16);
     fn u32(&mut self, value: u32);
     fn raw(&mut self, bytes: &[u8]);
-    /// Notes that the packet cannot be sent. Only [`Measure`] is told: what it refuses is never written.
+    /// Records that the packet cannot be sent. This is called only on [`Measure`], because a packet that it refuses is never written.
     fn refuse(&mut self, why: &'static str);
 
     fn variable_int(&mut self, mut value: u32) {
@@ -35,13 +35,13 @@ pub(crate) trait Sink {
     }
 
     fn text(&mut self, text: &Text) {
-        // A text is never too long.
+        // A `Text` always fits the length field.
         self.u16(text.len() as u16);
         self.raw(text.as_bytes());
     }
 }
 
-/// Counts the bytes and finds what cannot be written.
+/// Counts the bytes, and detects fields that cannot be encoded.
 #[derive(Default)]
 pub(crate) struct Measure {
     bytes: usize,
@@ -54,7 +54,7 @@ impl Measure {
         self.bytes
     }
 
-    /// The number of bytes of what was put, or why it cannot be sent.
+    /// Returns the total size, or the reason why the packet cannot be sent.
     pub(crate) fn finish(self) -> Result<usize, EncodeError> {
         match self.refusal {
             None => Ok(self.bytes),

@@ -1,4 +1,4 @@
-//! Who asks for it is told of each message which one it is, and when it was published.
+//! Message ids and timestamps, which a client can request with each delivery.
 
 use std::fmt;
 use std::num::{NonZeroU32, NonZeroU64};
@@ -12,15 +12,15 @@ pub const ID_PROPERTY: &str = "magpie-id";
 /// Name of the user property with a message's time, milliseconds since 1970. Only a broker may write it.
 pub const TIME_PROPERTY: &str = "magpie-time";
 
-/// What identifies a message for all its receivers: its place among the messages of the cluster, and its time.
+/// Identifies a message for all its receivers: its partition, its position in that partition's log, and its publish time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
     position: NonZeroU64,
-    /// The time above the partition's 16 bits: 48 bits of milliseconds last for 8,900 years.
+    /// The partition is in the low 16 bits, and the time is above them. 48 bits of milliseconds last for 8,900 years.
     time_and_partition: u64,
 }
 
-/// A cluster's part of its message ids. Two marks are equal if they are of the same cluster.
+/// The cluster-specific part of a message id. Two marks are equal if they belong to the same cluster.
 #[derive(Debug, Clone, Copy)]
 pub struct ClusterMark {
     /// The 20 bits that distinguish the ids of this cluster from those of others.
@@ -38,35 +38,35 @@ pub struct PartitionSplit {
     pub partitions: u16,
 }
 
-/// A [`ClusterMark`] for one message, in the four bytes that a delivery has for it.
+/// A [`ClusterMark`] for one message, packed into the four bytes that a delivery has for it.
 ///
-/// The mark's bits are below those of the partition count at the message's position, which is `PARTITIONS_ANY` if no split has followed.
+/// The low bits are the mark. The high bits are the partition count at the message's position, or `PARTITIONS_ANY` if no split has followed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeliveryMark(NonZeroU32);
 
-/// Identifier of a message, unique in all clusters: of two messages to one topic, the later one has the higher.
+/// The identifier of a message, unique across clusters. Of two messages to one topic, the later one has the higher id.
 ///
-/// Its text has 20 characters, digits and lower-case letters, and sorts as the ids do.
+/// Its text form has 20 digits and lower-case letters, and sorts in the same order as the ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageId(u128);
 
-/// Not the text of a [`MessageId`].
+/// The text is not a valid [`MessageId`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "not a message id: one has 20 characters, digits and lower-case letters without i, l, o and u"
 )]
 pub struct NotAnId;
 
-/// In the order of their bytes, so that texts sort as numbers do; without letters that are mistaken for digits.
+/// The digits are in ASCII order, so that the texts sort like the numbers. Letters that could be mistaken for digits are omitted.
 const DIGITS: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 const ID_CHARS: usize = 20;
 const MARK_BITS: u32 = 20;
 const PARTITION_BITS: u32 = 16;
-/// Above every partition's number.
+/// Greater than every partition number.
 const PARTITIONS_ANY: u32 = 1 << 11;
 
 impl Stamp {
-    /// Of the message at a position of a partition's log. `None` for 0, where nothing is.
+    /// Creates the stamp of the message at `position` in a partition's log. Returns `None` for position 0, which holds no message.
     #[must_use]
     pub const fn new(partition: u16, position: u64, published_ms: u64) -> Option<Self> {
         match NonZeroU64::new(position) {
@@ -78,7 +78,7 @@ impl Stamp {
         }
     }
 
-    /// When it was published, milliseconds since 1970.
+    /// The publish time in milliseconds since 1970.
     #[must_use]
     pub const fn published_ms(self) -> u64 {
         self.time_and_partition >> PARTITION_BITS
@@ -91,7 +91,7 @@ impl Stamp {
         MessageId::new(partition, self.position.get(), mark)
     }
 
-    /// Writes both as user properties.
+    /// Writes the id and the time as User Properties.
     pub(crate) fn put<S: Sink>(self, mark: DeliveryMark, sink: &mut S) {
         let id = mark.id(self.time_and_partition as u16, self.position.get());
         sink.user_property(ID_PROPERTY, id.text().as_str());
@@ -111,7 +111,7 @@ impl ClusterMark {
     /// The bits of a cluster's number that make its mark. A restored cluster inherits them, so that messages keep their ids.
     pub const MASK: u128 = !(u128::MAX >> MARK_BITS);
 
-    /// Of a cluster's random number.
+    /// Derives the mark from a cluster's random number.
     #[must_use]
     pub const fn new(cluster: u128) -> Self {
         Self {
@@ -181,7 +181,7 @@ impl MessageId {
         (place as u16, (place >> PARTITION_BITS) as u64, mark)
     }
 
-    /// Its text, on the stack.
+    /// Formats the id without allocating.
     #[must_use]
     pub fn text(self) -> IdText {
         let mut chars = [0; ID_CHARS];

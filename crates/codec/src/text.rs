@@ -9,12 +9,12 @@ use bytes::Bytes;
 
 /// A UTF-8 string of at most 65,535 bytes without U+0000, checked when it was built.
 ///
-/// Cloning is cheap: the bytes are shared. A decoded `Text` is a slice of the read buffer and keeps that whole buffer
-/// alive; what outlives the handling of its packet should be [`compact`](Self::compact)ed.
+/// Cloning is cheap, because the bytes are shared. A decoded `Text` is a slice of the read buffer, and keeps that whole buffer alive. Call
+/// [`compact`](Self::compact) on a text that outlives the handling of its packet.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Text(Bytes);
 
-/// Why bytes are not a [`Text`].
+/// Why bytes are not a valid [`Text`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TextError {
     /// More than 65,535 bytes.
@@ -50,14 +50,14 @@ impl Text {
         Self(Bytes::from_static(bytes))
     }
 
-    /// The part of a packet's body that is a text.
+    /// Validates a range of a packet's body as a string, without copying it.
     #[inline(always)]
     pub(crate) fn slice(body: &Bytes, range: Range<usize>) -> Result<Self, TextError> {
         let bytes = &body[range.clone()];
         Self::slice_scanned(body, range, Scan::of(bytes))
     }
 
-    /// As [`slice`](Self::slice), where the range was scanned.
+    /// Like [`slice`](Self::slice), for a range that has already been scanned.
     #[inline(always)]
     pub(crate) fn slice_scanned(
         body: &Bytes,
@@ -83,7 +83,7 @@ impl Text {
         &self.0
     }
 
-    /// The same text in an allocation of exactly its size, so that it does not keep a read buffer alive.
+    /// Copies the text into an allocation of exactly its size, so that it does not keep a read buffer alive.
     #[must_use]
     pub fn compact(&self) -> Self {
         Self(Bytes::copy_from_slice(&self.0))
@@ -106,12 +106,12 @@ impl Text {
 /// Checks the rules of section 1.5.4.
 #[inline(always)]
 fn check(bytes: &[u8], found: Scan) -> Result<(), TextError> {
-    // [MQTT-4.7.3-3], [MQTT-4.7.3-3 v3.1.1]: topics and filters are texts, too.
+    // [MQTT-4.7.3-3], [MQTT-4.7.3-3 v3.1.1]: Topic Names and Topic Filters are strings, too.
     if bytes.len() > Text::BYTES_MAX {
         return Err(TextError::TooLong);
     }
     // [MQTT-1.5.4-1], [MQTT-1.4.0-1 v3.1.1]: surrogates cannot occur in well-formed UTF-8.
-    // [MQTT-1.5.4-3], [MQTT-1.4.0-3 v3.1.1]: nothing is left out, a byte order mark no more than another character.
+    // [MQTT-1.5.4-3], [MQTT-1.4.0-3 v3.1.1]: no character is stripped, not even a byte order mark.
     if found.non_ascii && std::str::from_utf8(bytes).is_err() {
         return Err(TextError::NotUtf8);
     }
@@ -122,10 +122,10 @@ fn check(bytes: &[u8], found: Scan) -> Result<(), TextError> {
     Ok(())
 }
 
-/// What occurs in the bytes of a string that makes it worth a closer look; nearly always nothing.
+/// The kinds of bytes in a string that need a further check. Nearly all strings have none.
 #[derive(Clone, Copy)]
 pub(crate) struct Scan {
-    /// A byte above 0x7f: whether the string is UTF-8 has to be found out.
+    /// A byte above 0x7f, so the string needs UTF-8 validation.
     pub(crate) non_ascii: bool,
     /// A null byte.
     pub(crate) null: bool,
@@ -134,8 +134,7 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    /// Looks at eight bytes at a time, each exactly as often as it takes: the texts are short, so that wider
-    /// instructions would not pay.
+    /// Scans eight bytes at a time. The strings are short, so wider instructions would not pay off.
     #[inline(always)]
     pub(crate) fn of(bytes: &[u8]) -> Self {
         let mut found = Lanes::default();
@@ -145,10 +144,10 @@ impl Scan {
                     chunk.try_into().expect("a chunk has 8 bytes"),
                 ));
             }
-            // The rest, and some bytes again.
+            // The last chunk covers the remainder, and overlaps bytes that were already scanned.
             found.add(u64::from_ne_bytes(*last));
         } else {
-            // Spaces for what is missing are harmless.
+            // Padding with spaces does not affect the result.
             let mut padded = [b' '; 8];
             for (to, from) in padded.iter_mut().zip(bytes) {
                 *to = *from;
@@ -165,7 +164,7 @@ impl Scan {
 
 const HIGH_BITS: u64 = u64::from_ne_bytes([0x80; 8]);
 
-/// What was found in each byte, in the highest bit; other bits have no meaning.
+/// The findings for each byte, in its highest bit. The other bits have no meaning.
 #[derive(Default)]
 struct Lanes {
     non_ascii: u64,
@@ -235,7 +234,7 @@ impl Borrow<str> for Text {
     }
 }
 
-// As `str`, so that a map keyed by texts can be asked with a `&str`.
+// Hash like `str`, so that a map keyed by `Text` can be queried with a `&str`.
 impl Hash for Text {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.as_str().hash(state);

@@ -1,4 +1,4 @@
-//! Topic Filters (section 4.7) and shared subscriptions (section 4.8): what a client subscribes to.
+//! Topic Filters (section 4.7) and shared subscriptions (section 4.8).
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -10,14 +10,14 @@ use crate::{Text, TopicError, TopicName};
 
 const SHARE_PREFIX: &str = "$share/";
 
-/// A Topic Filter whose wildcards stand where they may, with its share name if it has one.
+/// A validated Topic Filter, with its share name if it has one.
 ///
-/// Equality, order and hash are those of the whole text as the client sent it, `$share/...` included.
-/// Filters of 3.1 and 3.1.1 clients that start with `$share/` are shared subscriptions too.
+/// Equality, ordering and hashing use the whole text that the client sent, including `$share/...`. A filter that starts with `$share/` is a shared
+/// subscription in MQTT 3.1 and 3.1.1, too.
 #[derive(Clone)]
 pub struct TopicFilter {
     whole: Text,
-    /// Where the filter proper starts in `whole`: 0, or behind `$share/{name}/`.
+    /// The offset of the actual filter in `whole`: 0, or the length of `$share/{name}/`.
     filter_start: u16,
     exact: bool,
 }
@@ -47,13 +47,12 @@ impl TopicFilter {
         Some(&self.as_str()[SHARE_PREFIX.len()..end])
     }
 
-    /// The filter without `$share/{name}/`: what topics are matched against.
+    /// The filter without `$share/{name}/`. Topics are matched against this part.
     pub fn filter(&self) -> &str {
         &self.as_str()[usize::from(self.filter_start)..]
     }
 
-    /// The filter without `$share/{name}/`, as a filter of its own that is not shared: also if it begins with `$share/` itself, which is then a
-    /// level like any other.
+    /// Returns the part after `$share/{name}/` as a non-shared filter. If that part itself starts with `$share/`, `$share` is an ordinary level.
     #[must_use]
     pub fn unshared(&self) -> Self {
         let start = usize::from(self.filter_start);
@@ -79,7 +78,7 @@ impl TopicFilter {
         self.filter().split('/')
     }
 
-    /// Whether messages to `topic` belong to this filter (section 4.7).
+    /// Whether `topic` matches this filter (section 4.7).
     pub fn matches(&self, topic: &TopicName) -> bool {
         self.matches_text(topic.as_str())
     }
@@ -105,7 +104,7 @@ impl TopicFilter {
     /// As [`matches`](Self::matches), for the text of a valid Topic Name.
     #[must_use]
     pub fn matches_text(&self, topic: &str) -> bool {
-        // [MQTT-4.7.3-4], [MQTT-4.7.3-4 v3.1.1]: byte by byte.
+        // [MQTT-4.7.3-4], [MQTT-4.7.3-4 v3.1.1]: the comparison is byte by byte.
         if self.exact {
             return self.filter() == topic;
         }
@@ -116,7 +115,7 @@ impl TopicFilter {
         let mut topic_levels = topic.split('/');
         for filter_level in self.levels() {
             if filter_level == "#" {
-                // Also when no level is left: `sport/#` matches `sport`.
+                // `#` also matches the parent level: `sport/#` matches `sport`.
                 return true;
             }
             match topic_levels.next() {
@@ -127,7 +126,7 @@ impl TopicFilter {
         topic_levels.next().is_none()
     }
 
-    /// The same filter in an allocation of its own; see [`Text::compact`].
+    /// Copies the filter into its own allocation; see [`Text::compact`].
     #[must_use]
     pub fn compact(&self) -> Self {
         Self {
@@ -168,7 +167,7 @@ fn filter_start(whole: &str) -> Result<u16, TopicError> {
     Ok(u16::try_from(whole.len() - filter.len()).expect("a text has at most 65,535 bytes"))
 }
 
-/// Checks that wildcards stand alone in their level and `#` last, and tells whether there is none.
+/// Checks that each wildcard fills a whole level, and that `#` is last. Returns true if there is no wildcard.
 fn check_wildcards(filter: &str) -> Result<bool, TopicError> {
     // [MQTT-4.7.3-1 v3.1.1]
     if filter.is_empty() {
@@ -219,7 +218,7 @@ impl TryFrom<String> for TopicFilter {
 }
 
 impl From<TopicName> for TopicFilter {
-    /// The filter that matches this topic only; no shared one, however it begins.
+    /// Returns the filter that matches only this topic. It is never shared, even if the topic starts with `$share/`.
     fn from(topic: TopicName) -> Self {
         Self {
             whole: topic.into(),
@@ -267,7 +266,7 @@ impl Ord for TopicFilter {
     }
 }
 
-// As `str`, because of `Borrow<str>`.
+// Hash like `str`, as `Borrow<str>` requires.
 impl Hash for TopicFilter {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.as_str().hash(state);

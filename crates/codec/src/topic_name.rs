@@ -1,4 +1,4 @@
-//! Topic Names (section 4.7): what a message is published to.
+//! Topic Names (section 4.7), to which messages are published.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -16,13 +16,13 @@ use crate::{Text, TextError};
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TopicName(Text);
 
-/// Why a text is no Topic Name or no Topic Filter.
+/// Why a text is not a valid Topic Name or Topic Filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TopicError {
-    /// Not even a string as MQTT knows it.
+    /// The bytes are not a valid MQTT string.
     #[error(transparent)]
     Text(#[from] TextError),
-    /// Has no character [MQTT-4.7.3-1].
+    /// The topic is empty [MQTT-4.7.3-1].
     #[error("the topic is empty")]
     Empty,
     /// A Topic Name contains `+` or `#` [MQTT-3.3.2-2].
@@ -51,7 +51,7 @@ impl TopicName {
         Self::try_from(Text::from_static(topic)).expect("the caller wrote a valid topic name")
     }
 
-    /// The part of a packet's body that is a topic.
+    /// Validates a range of a packet's body as a Topic Name, without copying it.
     #[inline(always)]
     pub(crate) fn slice(body: &Bytes, range: Range<usize>) -> Result<Self, TopicError> {
         let found = Scan::of(&body[range.clone()]);
@@ -92,7 +92,7 @@ impl TopicName {
         self.0.as_bytes().first() == Some(&b'$')
     }
 
-    /// The same topic in an allocation of its own; see [`Text::compact`].
+    /// Copies the topic into its own allocation; see [`Text::compact`].
     #[must_use]
     pub fn compact(&self) -> Self {
         Self(self.0.compact())
@@ -151,7 +151,7 @@ impl Borrow<str> for TopicName {
     }
 }
 
-// As `str`, because of `Borrow<str>`.
+// Hash like `str`, as `Borrow<str>` requires.
 impl Hash for TopicName {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.as_str().hash(state);

@@ -4,7 +4,7 @@ use std::fmt;
 
 /// A version of MQTT, fixed for a Network Connection by its CONNECT.
 ///
-/// Ordered by age, so that `version >= ProtocolVersion::V5` asks for properties and reason codes.
+/// Versions are ordered from oldest to newest, so `version >= ProtocolVersion::V5` tests for properties and Reason Codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum ProtocolVersion {

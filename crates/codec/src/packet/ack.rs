@@ -1,4 +1,4 @@
-//! PUBACK, PUBREC, PUBREL and PUBCOMP (sections 3.4 to 3.7): four packets of one shape.
+//! PUBACK, PUBREC, PUBREL and PUBCOMP (sections 3.4 to 3.7), which have the same layout.
 
 use crate::encoder::Body;
 use crate::error::Fault;
@@ -15,16 +15,16 @@ use crate::{PacketId, PacketType, ProtocolVersion, ReasonCode, Text, UserPropert
 pub struct Ack {
     /// The Packet Identifier of the PUBLISH.
     pub packet_id: PacketId,
-    /// The outcome; always [`ReasonCode::Success`] from a peer before version 5, and not sent to one.
+    /// The outcome. MQTT 3 does not transmit it, so it is always [`ReasonCode::Success`] from an MQTT 3 peer.
     pub reason: ReasonCode,
-    /// Version 5 only.
+    /// MQTT 5 only.
     pub properties: Option<Box<AckProperties>>,
 }
 
-/// The properties of the acknowledging packets, SUBACK and UNSUBACK included.
+/// The properties of all acknowledgements, including SUBACK and UNSUBACK.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AckProperties {
-    /// Reason String, for people.
+    /// The human-readable Reason String.
     pub reason_string: Option<Text>,
     /// User properties, in order.
     pub user_properties: UserProperties,
@@ -42,7 +42,7 @@ impl Ack {
 
     pub(crate) fn decode(packet: PacketType, reader: &mut Reader<'_>) -> Result<Self, Fault> {
         let packet_id = reader.packet_id()?;
-        // Sections 3.4.2.1 and 3.4.2.2.1: what is left out at the end is success, without properties.
+        // Sections 3.4.2.1 and 3.4.2.2.1: an omitted Reason Code means Success, without properties.
         if !reader.version.has_properties() || reader.is_empty() {
             return Ok(Self::new(packet_id, ReasonCode::Success));
         }

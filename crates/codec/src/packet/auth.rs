@@ -1,4 +1,4 @@
-//! AUTH (section 3.15), version 5 only.
+//! AUTH (section 3.15), MQTT 5 only.
 
 use std::fmt;
 
@@ -26,11 +26,11 @@ pub struct Auth {
 /// The properties of AUTH. `Debug` does not show the authentication data.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AuthProperties {
-    /// Authentication Method: required wherever there are properties (section 3.15.2.2.2).
+    /// The Authentication Method, which is required if there are any properties (section 3.15.2.2.2).
     pub authentication_method: Text,
     /// One step of the exchange; the Authentication Method defines its content.
     pub authentication_data: Option<Bytes>,
-    /// Reason String, for people.
+    /// The human-readable Reason String.
     pub reason_string: Option<Text>,
     /// User properties, in order.
     pub user_properties: UserProperties,
@@ -48,7 +48,7 @@ impl fmt::Debug for AuthProperties {
 
 impl Auth {
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, Fault> {
-        // Section 3.15.2.1: an empty AUTH says success.
+        // Section 3.15.2.1: an empty AUTH means Success.
         if reader.is_empty() {
             return Ok(Self {
                 reason: ReasonCode::Success,

@@ -18,32 +18,32 @@ use crate::{PacketType, ProtocolVersion, QoS, ReasonCode, Text, UserProperties};
 /// A CONNACK packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnAck {
-    /// Whether the server goes on with a session it had; false with an error [MQTT-3.2.2-6]. Not sent to 3.1 clients.
+    /// Whether the server resumed an existing session. It is false in a refusal [MQTT-3.2.2-6], and is not sent to MQTT 3.1 clients.
     pub session_present: bool,
-    /// The outcome. For versions before 5 the codec maps it to the nearest return code and back.
+    /// The outcome. For MQTT 3, the codec maps it to and from the nearest return code.
     pub reason: ReasonCode,
-    /// Version 5 only.
+    /// MQTT 5 only.
     pub properties: Option<Box<ConnAckProperties>>,
 }
 
 /// The properties of CONNACK (section 3.2.2.3). `Debug` does not show the authentication data.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ConnAckProperties {
-    /// Session Expiry Interval in seconds, if the server uses another than the client asked for.
+    /// Session Expiry Interval in seconds, if it differs from the one that the client requested.
     pub session_expiry_interval_s: Option<u32>,
-    /// Receive Maximum: QoS 1 and 2 messages that the server takes at a time; `None`: 65,535.
+    /// Receive Maximum: how many unacknowledged QoS 1 and 2 messages the server accepts; `None` means 65,535.
     pub receive_maximum: Option<NonZeroU16>,
     /// Maximum QoS; [`QoS::ExactlyOnce`] is not sent.
     pub maximum_qos: QoS,
     /// Retain Available; default true.
     pub retain_available: bool,
-    /// Maximum Packet Size in bytes that the server takes; `None`: no limit beyond the protocol's.
+    /// Maximum Packet Size in bytes that the server accepts; `None`: no limit beyond the protocol's.
     pub maximum_packet_size: Option<NonZeroU32>,
     /// Assigned Client Identifier.
     pub assigned_client_identifier: Option<Text>,
-    /// Topic Alias Maximum: the highest alias that the server takes; default 0, none.
+    /// Topic Alias Maximum: the highest alias that the server accepts; default 0, none.
     pub topic_alias_maximum: u16,
-    /// Reason String, for people.
+    /// The human-readable Reason String.
     pub reason_string: Option<Text>,
     /// User properties, in order.
     pub user_properties: UserProperties,
@@ -127,7 +127,7 @@ impl fmt::Debug for ConnAckProperties {
 impl ConnAck {
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, Fault> {
         let flags = reader.u8()?;
-        // 3.1 has no flags here and says nothing about the byte.
+        // MQTT 3.1 has no flags here, and leaves the byte unspecified.
         let session_present = reader.version > ProtocolVersion::V3_1 && flags & 1 != 0;
         if reader.version > ProtocolVersion::V3_1 && flags > 1 {
             return Err(Fault::malformed(
@@ -175,7 +175,7 @@ impl Body for ConnAck {
     }
 }
 
-/// The reason for a return code of 3.1 and 3.1.1 (table 3.1 v3.1.1).
+/// Maps a return code of MQTT 3.1 or 3.1.1 to a Reason Code (table 3.1 v3.1.1).
 fn from_return_code(code: u8) -> Result<ReasonCode, Fault> {
     Ok(match code {
         0 => ReasonCode::Success,
@@ -194,7 +194,7 @@ fn from_return_code(code: u8) -> Result<ReasonCode, Fault> {
 }
 
 impl ReasonCode {
-    /// The nearest return code in a CONNACK of 3.1 and 3.1.1. What may pass by itself is 3, what will not is 5.
+    /// The nearest CONNACK return code of MQTT 3.1 and 3.1.1. An error without an equivalent becomes 3 if it may be transient, and 5 otherwise.
     #[must_use]
     pub const fn return_code(self) -> u8 {
         match self {

@@ -21,24 +21,24 @@ use crate::{
 /// A CONNECT packet. `Debug` shows neither password nor authentication data.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Connect {
-    /// The version that the client speaks from here on.
+    /// The protocol version of this connection.
     pub version: ProtocolVersion,
-    /// The client is a bridge: a broker that passes messages on between itself and this server. Mosquitto and others
-    /// say so by the highest bit of the protocol level, before version 5.
+    /// The client is a bridge: a broker that forwards messages between itself and this server. In MQTT 3, Mosquitto and others signal this with the
+    /// highest bit of the protocol level.
     pub is_bridge: bool,
-    /// Client Identifier; may be empty, and whether the server then assigns one or refuses is not the codec's question.
+    /// The Client Identifier, which may be empty. The session then decides whether to assign one or to refuse the client.
     pub client_id: Text,
-    /// Clean Start; before version 5 Clean Session.
+    /// Clean Start, which MQTT 3 calls Clean Session.
     pub clean_start: bool,
     /// Keep Alive in seconds; 0 turns it off.
     pub keep_alive_s: u16,
     /// `None` if the User Name Flag is not set, which is not the same as an empty name.
     pub username: Option<Text>,
-    /// Password. Before version 5 only with a user name [MQTT-3.1.2-22 v3.1.1].
+    /// The Password. MQTT 3 allows it only with a User Name [MQTT-3.1.2-22 v3.1.1].
     pub password: Option<Bytes>,
     /// `None` if the Will Flag is not set.
     pub will: Option<Box<Will>>,
-    /// Version 5 only.
+    /// MQTT 5 only.
     pub properties: Option<Box<ConnectProperties>>,
 }
 
@@ -53,26 +53,26 @@ pub struct Will {
     pub qos: QoS,
     /// Whether the will is published as a retained message.
     pub retain: bool,
-    /// Will Delay Interval in seconds; default 0. Version 5 only.
+    /// Will Delay Interval in seconds; default 0. MQTT 5 only.
     pub delay_interval_s: u32,
-    /// The properties of the message; version 5 only.
+    /// The properties of the message; MQTT 5 only.
     pub properties: Option<Box<MessageProperties>>,
 }
 
 /// The properties of CONNECT (section 3.1.2.11). `Debug` does not show the authentication data.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ConnectProperties {
-    /// Session Expiry Interval in seconds; default 0: ends with the connection; `u32::MAX`: never.
+    /// Session Expiry Interval in seconds. With the default 0, the session ends with the connection; with `u32::MAX`, it never expires.
     pub session_expiry_interval_s: u32,
-    /// Receive Maximum: QoS 1 and 2 messages that the client takes at a time; `None`: 65,535.
+    /// Receive Maximum: how many unacknowledged QoS 1 and 2 messages the client accepts; `None` means 65,535.
     pub receive_maximum: Option<NonZeroU16>,
-    /// Maximum Packet Size in bytes that the client takes; `None`: no limit beyond the protocol's.
+    /// Maximum Packet Size in bytes that the client accepts; `None`: no limit beyond the protocol's.
     pub maximum_packet_size: Option<NonZeroU32>,
-    /// Topic Alias Maximum: the highest alias that the client takes; default 0, none.
+    /// Topic Alias Maximum: the highest alias that the client accepts; default 0, none.
     pub topic_alias_maximum: u16,
     /// Request Response Information; default false.
     pub request_response_information: bool,
-    /// Request Problem Information; default true. If false, Reason Strings and user properties may go out only with
+    /// Request Problem Information; default true. If false, Reason Strings and user properties may be sent only with
     /// PUBLISH, CONNACK and DISCONNECT [MQTT-3.1.2-29].
     pub request_problem_information: bool,
     /// User properties, in order.
@@ -149,7 +149,7 @@ impl fmt::Debug for ConnectProperties {
     }
 }
 
-/// In the protocol level.
+/// The bridge flag in the protocol level.
 const BRIDGE: u8 = 0b1000_0000;
 const CLEAN_START: u8 = 0b0000_0010;
 const WILL: u8 = 0b0000_0100;
@@ -157,8 +157,7 @@ const WILL_RETAIN: u8 = 0b0010_0000;
 const PASSWORD: u8 = 0b0100_0000;
 const USERNAME: u8 = 0b1000_0000;
 
-/// Splits the protocol name off a CONNECT's body, and reads the level behind it: what follows can be read only in its
-/// version.
+/// Splits the protocol name off a CONNECT's body, and reads the protocol level that follows it. The rest can be parsed only once the version is known.
 pub(crate) fn split_protocol(
     body: &mut Bytes,
     limits: &Limits,
@@ -179,18 +178,18 @@ pub(crate) fn split_protocol(
         _ => {
             let reason = ReasonCode::UnsupportedProtocolVersion;
             let fault = Fault::new(reason, "MQTT-3.1.2-1", "the protocol name is not MQTT's");
-            // Whoever this is does not speak MQTT.
+            // The peer does not speak MQTT, so it gets no response.
             return Err(fault.in_packet(Some(PacketType::Connect), None));
         }
     };
-    // `Connect::decode` takes the bridge's bit from the level.
+    // The level stays in the body, because `Connect::decode` reads the bridge flag from it.
     let level_at = reader.position() - 1;
     body.advance(level_at);
     Ok(version)
 }
 
-/// A known name with an unknown level [MQTT-3.1.2-2], [MQTT-3.1.2-2 v3.1.1]. Whoever is newer than version 5 is expected
-/// to read its CONNACK, everybody else that of the oldest version with this name.
+/// Builds the error for a known protocol name with an unknown level [MQTT-3.1.2-2], [MQTT-3.1.2-2 v3.1.1]. A client newer than MQTT 5 gets an MQTT 5
+/// CONNACK. Any other client gets the CONNACK of the oldest version with that name.
 fn unsupported(named: ProtocolVersion, level: u8) -> DecodeError {
     let is_newer = level > ProtocolVersion::V5.level();
     let answer_in = match named {
@@ -208,7 +207,7 @@ fn unsupported(named: ProtocolVersion, level: u8) -> DecodeError {
 }
 
 impl Connect {
-    /// Parses what follows the protocol name.
+    /// Parses the fields after the protocol name.
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, Fault> {
         let version = reader.version;
         let is_bridge = reader.u8()? & BRIDGE != 0;
@@ -220,8 +219,8 @@ impl Connect {
         } else {
             None
         };
-        // [MQTT-3.1.3-1], [MQTT-3.1.3-3], [MQTT-3.1.3-4], [MQTT-3.1.3-1 v3.1.1], [MQTT-3.1.3-3 v3.1.1],
-        // [MQTT-3.1.3-4 v3.1.1]: the order of the fields is that of this function.
+        // [MQTT-3.1.3-1], [MQTT-3.1.3-3], [MQTT-3.1.3-4], [MQTT-3.1.3-1 v3.1.1], [MQTT-3.1.3-3 v3.1.1], [MQTT-3.1.3-4 v3.1.1]: this function reads the
+        // fields in the required order.
         let client_id = reader.text()?;
         // [MQTT-3.1.2-9], [MQTT-3.1.2-9 v3.1.1]
         let will = if flags & WILL != 0 {
@@ -229,7 +228,7 @@ impl Connect {
         } else {
             None
         };
-        // Section 3.1 of 3.1: the flag may be set where the field is missing, for the sake of still older clients.
+        // Section 3.1 of MQTT 3.1: the flag may be set although the field is missing, for compatibility with even older clients.
         let has = |flag: u8, reader: &Reader<'_>| {
             flags & flag != 0 && !(version == ProtocolVersion::V3_1 && reader.is_empty())
         };
@@ -261,7 +260,7 @@ impl Connect {
 }
 
 fn check_flags(version: ProtocolVersion, flags: u8) -> Result<(), Fault> {
-    // 3.1 leaves the reserved bit open, as it does the will's bits without a will.
+    // MQTT 3.1 leaves the reserved bit unspecified, and also the Will bits if there is no Will Message.
     let is_lenient = version == ProtocolVersion::V3_1;
     // [MQTT-3.1.2-3 v3.1.1]
     if flags & 1 != 0 && !is_lenient {
@@ -366,7 +365,7 @@ impl Will {
         })
     }
 
-    /// The delay interval, and the properties of the message.
+    /// Reads the Will Delay Interval and the message properties.
     fn read_properties(
         reader: &mut Reader<'_>,
     ) -> Result<(u32, Option<Box<MessageProperties>>), Fault> {

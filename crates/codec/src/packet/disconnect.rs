@@ -13,28 +13,28 @@ use crate::{PacketType, ProtocolVersion, ReasonCode, Text, UserProperties};
 /// A DISCONNECT packet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Disconnect {
-    /// Why; [`ReasonCode::Success`] is the normal disconnection, and all that versions before 5 can say.
+    /// The reason for disconnecting. [`ReasonCode::Success`] is a normal disconnection, the only kind that MQTT 3 can express.
     pub reason: ReasonCode,
-    /// Version 5 only.
+    /// MQTT 5 only.
     pub properties: Option<Box<DisconnectProperties>>,
 }
 
 /// The properties of DISCONNECT (section 3.14.2.2).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DisconnectProperties {
-    /// Session Expiry Interval in seconds; `None` leaves that of CONNECT. From clients only [MQTT-3.14.2-2].
+    /// Session Expiry Interval in seconds; `None` keeps the value from CONNECT. Only a client may send it [MQTT-3.14.2-2].
     pub session_expiry_interval_s: Option<u32>,
-    /// Reason String, for people.
+    /// The human-readable Reason String.
     pub reason_string: Option<Text>,
     /// User properties, in order.
     pub user_properties: UserProperties,
-    /// Server Reference: where to go instead.
+    /// Server Reference: another server for the client to use.
     pub server_reference: Option<Text>,
 }
 
 impl Disconnect {
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, Fault> {
-        // Sections 3.14.2.1 and 3.14.2.2.1: what is left out is the normal disconnection, without properties.
+        // Sections 3.14.2.1 and 3.14.2.2.1: an omitted Reason Code means a normal disconnection, without properties.
         if !reader.version.has_properties() || reader.is_empty() {
             return Ok(Self::default());
         }

@@ -23,20 +23,20 @@ use crate::{
 pub struct Publish {
     /// DUP; never true at QoS 0 [MQTT-3.3.1-2].
     pub dup: bool,
-    /// Holds for this hop only; a subscriber may get the message at a lower one.
+    /// The QoS of this hop. A subscriber may get the message at a lower QoS.
     pub qos: QoS,
-    /// From a client, asks the server to keep the message for later subscribers (section 3.3.1.3).
+    /// RETAIN. A client sets it to ask the server to keep the message for later subscribers (section 3.3.1.3).
     pub retain: bool,
     /// The Packet Identifier; `Some` exactly at QoS 1 and 2.
     pub packet_id: Option<PacketId>,
-    /// The Topic Name; `None` only with a topic alias, that then stands for it.
+    /// The Topic Name. It is `None` only if a Topic Alias replaces it.
     pub topic: Option<TopicName>,
-    /// Topic Alias; version 5 only.
+    /// Topic Alias; MQTT 5 only.
     pub topic_alias: Option<NonZeroU16>,
-    /// Subscription Identifiers, each 1 to [`VARIABLE_INT_MAX`](crate::VARIABLE_INT_MAX); version 5 only, and from servers
+    /// Subscription Identifiers, each 1 to [`VARIABLE_INT_MAX`](crate::VARIABLE_INT_MAX); MQTT 5 only, and from servers
     /// only [MQTT-3.3.4-6].
     pub subscription_ids: SmallVec<[u32; 1]>,
-    /// The properties that belong to the message; version 5 only.
+    /// The properties that belong to the message; MQTT 5 only.
     pub properties: Option<Box<MessageProperties>>,
     /// The payload: a slice of the read buffer.
     pub payload: Bytes,
@@ -62,8 +62,8 @@ const RETAIN: u8 = 0b0001;
 const DUP: u8 = 0b1000;
 
 impl Publish {
-    /// Takes a body apart; the payload is what is left of it.
-    // Inlined, and put together only at the end: a packet is large enough that moving it about costs more than reading it.
+    /// Parses a body. The bytes after the variable header are the payload.
+    // This is inlined and builds the struct only at the end, because the struct is large enough that moving it costs more than parsing.
     #[inline(always)]
     pub(crate) fn decode(
         flags: u8,
@@ -75,7 +75,7 @@ impl Publish {
         let (dup, qos) = read_delivery_flags(flags, version)?;
         let mut reader = Reader::new(&body, version, limits);
         // [MQTT-3.3.2-1], [MQTT-3.3.2-1 v3.1.1]
-        // Version 5 allows an empty topic with a topic alias.
+        // MQTT 5 allows an empty topic with a Topic Alias.
         let topic = if version.has_properties() && reader.skip_empty_field() {
             None
         } else {
@@ -88,7 +88,7 @@ impl Publish {
         };
         let (topic_alias, subscription_ids, properties, payload_at) =
             if version.has_properties() && !reader.skip_empty_block() {
-                // The reader is given away as a copy, so that this one can stay in registers.
+                // Pass a copy of the reader, so that the original can stay in registers.
                 let block = PublishProperties::decode(role, reader)?;
                 (
                     block.topic_alias,
@@ -147,12 +147,12 @@ impl Publish {
     }
 }
 
-/// QoS of the fixed header.
+/// Reads the QoS from the flags of the fixed header.
 pub(crate) fn delivery_qos(flags: u8, version: ProtocolVersion) -> Result<QoS, Fault> {
     read_delivery_flags(flags, version).map(|(_, qos)| qos)
 }
 
-/// DUP and QoS of the fixed header.
+/// Reads DUP and the QoS from the flags of the fixed header.
 fn read_delivery_flags(flags: u8, version: ProtocolVersion) -> Result<(bool, QoS), Fault> {
     let Some(qos) = QoS::from_u8(flags >> 1 & 0b11) else {
         // [MQTT-3.3.1-4 v3.1.1]
@@ -160,7 +160,7 @@ fn read_delivery_flags(flags: u8, version: ProtocolVersion) -> Result<(bool, QoS
     };
     let dup = flags & DUP != 0;
     if dup && qos == QoS::AtMostOnce {
-        // 3.1 gives the flag no meaning here, and does not forbid it.
+        // MQTT 3.1 gives the flag no meaning at QoS 0, but does not forbid it.
         if version == ProtocolVersion::V3_1 {
             return Ok((false, qos));
         }
@@ -173,13 +173,13 @@ fn read_delivery_flags(flags: u8, version: ProtocolVersion) -> Result<(bool, QoS
     Ok((dup, qos))
 }
 
-/// The properties of a PUBLISH, those of the packet apart from those of the message.
+/// The properties of a PUBLISH, separated into those of the packet and those of the message.
 #[derive(Default)]
 struct PublishProperties {
     topic_alias: Option<NonZeroU16>,
     subscription_ids: SmallVec<[u32; 1]>,
     of_message: Option<Box<MessageProperties>>,
-    /// Where in the body the block ends and the payload starts.
+    /// The offset in the body at which the properties end and the payload starts.
     end: usize,
 }
 
@@ -225,7 +225,7 @@ fn topic_alias(alias: u16) -> Result<NonZeroU16, Fault> {
     ))
 }
 
-/// All that is written for a PUBLISH, wherever it is kept.
+/// A borrowed view of all fields that are encoded in a PUBLISH.
 pub(crate) struct PublishParts<'a> {
     dup: bool,
     qos: QoS,

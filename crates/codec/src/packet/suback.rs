@@ -12,9 +12,9 @@ use crate::{AckProperties, PacketId, PacketType, ProtocolVersion, ReasonCode};
 pub struct SubAck {
     /// The Packet Identifier of the SUBSCRIBE.
     pub packet_id: PacketId,
-    /// One for each filter of the SUBSCRIBE, in its order [MQTT-3.8.4-6]. Before version 5 every error is sent as 0x80.
+    /// One code per filter of the SUBSCRIBE, in the same order [MQTT-3.8.4-6]. In MQTT 3, every error is sent as 0x80.
     pub reasons: Vec<ReasonCode>,
-    /// Version 5 only.
+    /// MQTT 5 only.
     pub properties: Option<Box<AckProperties>>,
 }
 
@@ -23,9 +23,9 @@ pub struct SubAck {
 pub struct UnsubAck {
     /// The Packet Identifier of the UNSUBSCRIBE.
     pub packet_id: PacketId,
-    /// One for each filter of the UNSUBSCRIBE, in its order. Empty from a peer before version 5, and not sent to one.
+    /// One code per filter of the UNSUBSCRIBE, in the same order. MQTT 3 does not transmit them, so the list is empty from an MQTT 3 peer.
     pub reasons: Vec<ReasonCode>,
-    /// Version 5 only.
+    /// MQTT 5 only.
     pub properties: Option<Box<AckProperties>>,
 }
 
@@ -86,7 +86,7 @@ fn read_reasons(packet: PacketType, reader: &mut Reader<'_>) -> Result<Vec<Reaso
     Ok(reasons)
 }
 
-/// Whether 3.1.1 knows this code in SUBACK.
+/// Whether MQTT 3.1.1 defines this code for SUBACK.
 const fn is_return_code(reason: ReasonCode) -> bool {
     matches!(
         reason,

@@ -14,27 +14,27 @@ use crate::{PacketId, ProtocolVersion, QoS, ReasonCode, TopicFilter, UserPropert
 pub struct Subscribe {
     /// The Packet Identifier.
     pub packet_id: PacketId,
-    /// Subscription Identifier, 1 to [`VARIABLE_INT_MAX`](crate::VARIABLE_INT_MAX); version 5 only.
+    /// Subscription Identifier, 1 to [`VARIABLE_INT_MAX`](crate::VARIABLE_INT_MAX); MQTT 5 only.
     pub subscription_id: Option<u32>,
-    /// User properties, in order; version 5 only.
+    /// User properties, in order; MQTT 5 only.
     pub user_properties: UserProperties,
     /// The filters with their options, in order, at least one [MQTT-3.8.3-2].
     pub filters: Vec<(TopicFilter, SubscriptionOptions)>,
 }
 
-/// The options of one subscription (section 3.8.3.1). Before version 5 only the QoS can be said.
+/// The options of one subscription (section 3.8.3.1). MQTT 3 has only the QoS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SubscriptionOptions {
     /// Maximum QoS at which the client wants messages.
     pub qos: QoS,
-    /// No Local: not the client's own messages. Never set on a shared subscription [MQTT-3.8.3-4].
+    /// No Local: the client does not receive its own messages. It is never set on a shared subscription [MQTT-3.8.3-4].
     pub no_local: bool,
     /// Retain As Published: messages keep the RETAIN flag they were published with.
     pub retain_as_published: bool,
     /// Whether retained messages are sent when the subscription is made.
     pub retain_handling: RetainHandling,
-    /// Of a shared subscription: its group keeps the messages of each topic in order. No bit of the packet says it; whoever reads its user
-    /// properties sets it.
+    /// Whether the share group keeps the messages of each topic in order. This is not a bit of the packet: the session sets it from a User Property or the
+    /// share name.
     pub in_order: bool,
 }
 
@@ -106,7 +106,7 @@ impl Subscribe {
     }
 }
 
-/// Checks that another filter may follow those that were read.
+/// Checks that one more filter is within the limit.
 pub(crate) fn check_filter_count(filters: usize, reader: &Reader<'_>) -> Result<(), Fault> {
     if filters == reader.limits.filters_max {
         return Err(Fault::new(
@@ -122,7 +122,7 @@ impl SubscriptionOptions {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Fault> {
         let byte = reader.u8()?;
         let reserved = match reader.version {
-            // Section 3.8 of 3.1 calls the upper bits unused.
+            // Section 3.8 of MQTT 3.1 defines the upper bits as unused.
             ProtocolVersion::V3_1 => 0,
             ProtocolVersion::V3_1_1 => RESERVED_V3,
             ProtocolVersion::V5 => RESERVED,

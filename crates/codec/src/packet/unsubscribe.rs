@@ -15,7 +15,7 @@ use crate::{PacketId, ProtocolVersion, TopicFilter, UserProperties};
 pub struct Unsubscribe {
     /// The Packet Identifier.
     pub packet_id: PacketId,
-    /// User properties, in order; version 5 only.
+    /// User properties, in order; MQTT 5 only.
     pub user_properties: UserProperties,
     /// The filters, in order, at least one [MQTT-3.10.3-2].
     pub filters: Vec<TopicFilter>,
