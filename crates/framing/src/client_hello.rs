@@ -1,22 +1,22 @@
-//! The first message of TLS, from the outside: whether all of it has come. What is in it is for TLS to judge (RFC 8446, 4.1.2 and 5.1).
+//! Detects whether a TLS ClientHello has arrived completely. The TLS library validates its content (RFC 8446, 4.1.2 and 5.1).
 
-/// A ClientHello, its records' headers included, may be so long. Those with the largest keys and tickets have a third of it.
+/// The maximum size of a ClientHello, including its record headers. One with the largest keys and tickets takes a third of this.
 pub const HELLO_BYTES_MAX: usize = 16 * 1024;
 
 /// Record type of the handshake.
 const HANDSHAKE: u8 = 22;
 /// Message type of a ClientHello.
 const CLIENT_HELLO: u8 = 1;
-/// Type and length of a handshake message.
+/// The size of a handshake message's header, which holds its type and length.
 const MESSAGE_HEAD_BYTES: usize = 4;
 
-/// It does not fit into [`HELLO_BYTES_MAX`], or says so.
+/// The ClientHello exceeds [`HELLO_BYTES_MAX`], or declares a length that does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a ClientHello of more than {HELLO_BYTES_MAX} bytes")]
 pub struct TooLong;
 
-/// Whether what a client sent holds its whole ClientHello, in however many records. Also true when it cannot become one: then TLS tells what
-/// is wrong with it.
+/// Whether `bytes` contain a whole ClientHello, in any number of records. It is also true if they cannot become one, so that the TLS library reports the
+/// error.
 ///
 /// # Errors
 /// [`TooLong`].
@@ -51,11 +51,11 @@ pub fn is_complete(bytes: &[u8]) -> Result<bool, TooLong> {
     }
 }
 
-/// A message in pieces.
+/// A handshake message that arrives in fragments.
 #[derive(Default)]
 struct Message {
     head: [u8; MESSAGE_HEAD_BYTES],
-    /// Bytes of it, its head included.
+    /// The number of bytes received so far, including the header.
     came: usize,
 }
 
@@ -72,7 +72,7 @@ impl Message {
         self.came > 0 && self.head[0] != CLIENT_HELLO
     }
 
-    /// With its head, once that is known.
+    /// The length of the message including its header, once the header is complete.
     fn length(&self) -> Option<usize> {
         let [_, a, b, c] = self.head;
         let length = u32::from_be_bytes([0, a, b, c]) as usize + MESSAGE_HEAD_BYTES;

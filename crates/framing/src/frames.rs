@@ -1,17 +1,17 @@
-//! WebSocket frames: what they carry, taken out of them where it lies.
+//! WebSocket frames: extracts their payload in place, and builds their headers.
 //!
-//! For MQTT the messages and fragments of WebSocket mean nothing: the payloads of all binary frames are one stream of bytes
-//! [MQTT-6.0.0-2], [MQTT-6.0.0-2 v3.1.1]. So nothing is ever put together or kept, however long a frame is.
+//! MQTT ignores the boundaries of WebSocket messages and fragments: the payloads of all binary frames form one byte stream [MQTT-6.0.0-2],
+//! [MQTT-6.0.0-2 v3.1.1]. Data frames are therefore never reassembled or buffered, however long they are.
 
 use std::fmt;
 
-/// Bytes in a control frame, by the protocol.
+/// The maximum payload of a control frame, which RFC 6455 sets.
 const CONTROL_BYTES_MAX: usize = 125;
 
 /// The longest header.
 pub const HEADER_BYTES_MAX: usize = 14;
 
-/// Whose frames are read.
+/// The side that sent the frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum From {
     /// A client, whose frames must be masked.
@@ -20,15 +20,15 @@ pub enum From {
     Server,
 }
 
-/// Why a connection must be closed. Tells the code for the Close frame.
+/// Why a connection must be closed. It determines the status code of the Close frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.reason())]
 pub enum Violation {
-    /// Against RFC 6455.
+    /// A frame violates RFC 6455.
     Protocol,
     /// A text frame.
     Text,
-    /// A frame beyond the limit.
+    /// A frame exceeds the size limit.
     TooLong,
 }
 
@@ -43,7 +43,7 @@ impl Violation {
         }
     }
 
-    /// As in a Close frame.
+    /// The status code for the Close frame.
     #[must_use]
     pub const fn close_code(self) -> u16 {
         match self {
@@ -74,7 +74,7 @@ impl ControlPayload {
     }
 
     fn push(&mut self, byte: u8) {
-        // What is longer was refused with its header.
+        // A longer control frame was already refused at its header.
         if let Some(place) = self.bytes.get_mut(usize::from(self.length)) {
             *place = byte;
             self.length += 1;
@@ -88,16 +88,16 @@ impl fmt::Debug for ControlPayload {
     }
 }
 
-/// What frames that are no data said.
+/// A received control frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Control {
-    /// The last of the Pings: to be answered by a Pong with its payload. That the earlier ones are not answered is allowed.
+    /// The most recent Ping, which needs a Pong with the same payload. Earlier Pings may be left unanswered.
     Ping(ControlPayload),
-    /// The other side has said its last. With the code, if there is one.
+    /// The peer sent Close, with this status code if there is one.
     Close(Option<u16>),
 }
 
-/// Takes payloads out of frames.
+/// Extracts the payload from a stream of frames.
 #[derive(Debug)]
 pub struct Deframer {
     from: From,
@@ -105,7 +105,7 @@ pub struct Deframer {
     header: [u8; HEADER_BYTES_MAX],
     header_length: u8,
     frame: Option<Frame>,
-    /// Between the first and the last fragment of a message.
+    /// The first fragment of a message has arrived, but not the last.
     is_in_message: bool,
     control: ControlPayload,
     heard: Option<Control>,
@@ -117,7 +117,7 @@ struct Frame {
     kind: Kind,
     left: u64,
     mask: [u8; 4],
-    /// Of the mask, the byte for the next byte.
+    /// The index of the mask byte for the next payload byte.
     mask_at: u8,
 }
 
@@ -130,7 +130,7 @@ enum Kind {
 }
 
 impl Deframer {
-    /// Of a connection that has just been upgraded. A longer frame than `frame_bytes_max` is refused at its header.
+    /// Creates a deframer for a newly upgraded connection. A frame longer than `frame_bytes_max` is refused at its header.
     #[must_use]
     pub const fn new(from: From, frame_bytes_max: u64) -> Self {
         Self {
@@ -145,11 +145,11 @@ impl Deframer {
         }
     }
 
-    /// Takes the next bytes of the connection, and moves the payload in them to their beginning; gives its length. A frame may begin and
-    /// end anywhere in them. What came after a Close is dropped.
+    /// Processes the next bytes of the connection: moves their payload to the start of `bytes`, and returns its length. Frames may start and end anywhere
+    /// in `bytes`. Bytes after a Close frame are discarded.
     ///
     /// # Errors
-    /// The connection is to be closed, and nothing more is to be read.
+    /// The caller must stop reading and close the connection.
     pub fn take(&mut self, bytes: &mut [u8]) -> Result<usize, Violation> {
         let mut from = 0;
         let mut to = 0;
@@ -176,7 +176,7 @@ impl Deframer {
         Ok(to)
     }
 
-    /// What was said beside the data since it was asked last; a Close stays.
+    /// Returns the control frame received since the last call. A Close is returned again by every later call.
     pub fn heard(&mut self) -> Option<Control> {
         match self.heard {
             Some(Control::Ping(_)) => self.heard.take(),
@@ -219,7 +219,7 @@ impl Deframer {
         self.go_on(frame)
     }
 
-    /// Whether this frame may come now.
+    /// Checks that this frame is allowed now, and returns its kind.
     fn check(&mut self, first: u8, is_masked: bool, length: u64) -> Result<Kind, Violation> {
         let is_final = first & 0x80 != 0;
         let has_extension = first & 0x70 != 0;
@@ -231,7 +231,7 @@ impl Deframer {
             return Err(Violation::Protocol);
         }
         match (opcode, self.is_in_message) {
-            // [MQTT-6.0.0-1], [MQTT-6.0.0-1 v3.1.1]: other data than binary ends the connection.
+            // [MQTT-6.0.0-1], [MQTT-6.0.0-1 v3.1.1]: a data frame that is not binary closes the connection.
             (1, _) => return Err(Violation::Text),
             (0, true) | (2, false) => {}
             (8, _) => {
@@ -252,7 +252,7 @@ impl Deframer {
         Ok(Kind::Data)
     }
 
-    /// Goes on with a frame, or ends it.
+    /// Keeps an incomplete frame for the next bytes, or finishes a complete one.
     fn go_on(&mut self, frame: Frame) -> Result<(), Violation> {
         if frame.left > 0 {
             self.frame = Some(frame);
@@ -279,11 +279,11 @@ impl Frame {
     }
 }
 
-/// Masks or unmasks bytes of a frame, from the mask's byte `at` on; gives the one for the next.
+/// Masks or unmasks payload bytes, starting at mask index `at`. Returns the index for the next byte.
 pub fn apply_mask(mask: [u8; 4], at: u8, payload: &mut [u8]) -> u8 {
     let mut turned = mask;
     turned.rotate_left(usize::from(at % 4));
-    // Eight at a time.
+    // Process eight bytes at a time.
     let wide = u64::from(u32::from_ne_bytes(turned));
     let wide = wide << 32 | wide;
     let (chunks, rest) = payload.as_chunks_mut::<8>();
@@ -297,11 +297,11 @@ pub fn apply_mask(mask: [u8; 4], at: u8, payload: &mut [u8]) -> u8 {
     (at + rest) % 4
 }
 
-/// What a frame that is sent is. Each is a message of its own.
+/// The opcode of an outgoing frame. Each frame is a complete message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Sent {
-    /// Bytes of MQTT.
+    /// MQTT data.
     Binary = 2,
     /// Begins or answers the closing handshake; no frame follows it.
     Close = 8,
@@ -311,7 +311,7 @@ pub enum Sent {
     Pong = 10,
 }
 
-/// The header of a frame, and its length. With a mask from a client, and without from a server.
+/// Builds a frame header, and returns it with its length. A client passes a mask, and a server does not.
 #[must_use]
 pub fn header(sent: Sent, length: u64, mask: Option<[u8; 4]>) -> ([u8; HEADER_BYTES_MAX], usize) {
     let mut header = [0; HEADER_BYTES_MAX];

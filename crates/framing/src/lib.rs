@@ -1,7 +1,7 @@
-//! What may be around MQTT on a network connection: the PROXY header of a balancer and the ClientHello of TLS before it, and WebSocket
-//! (RFC 6455) around it.
+//! The protocols around MQTT on a network connection: a load balancer's PROXY header and the TLS ClientHello, which precede it, and WebSocket (RFC 6455),
+//! which wraps it.
 //!
-//! Bytes come in and bytes go out; nothing here knows a socket or a clock.
+//! This crate works on bytes only. It knows no socket or clock.
 
 pub mod client_hello;
 pub mod forwarded;

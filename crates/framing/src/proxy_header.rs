@@ -1,35 +1,35 @@
-//! The PROXY protocol, versions 1 and 2: a balancer in front tells the client's address in the first bytes.
+//! The PROXY protocol, versions 1 and 2, by which a load balancer reports the client's address at the start of a connection.
 
 use core::net::SocketAddr;
 
 use ppp::{HeaderResult, PartialResult, v1, v2};
 
-/// The longest header that is taken. One of version 1 has at most 107 bytes, one of version 2 what its optional fields need.
+/// The longest accepted header. A version 1 header has at most 107 bytes; the size of a version 2 header depends on its optional fields.
 pub const HEADER_BYTES_MAX: usize = 2048;
 
 const VERSION_1_BYTES_MAX: usize = 107;
 
-/// The first bytes are no PROXY header, or one that is too long.
+/// The first bytes are not a PROXY header, or the header is too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the connection does not start with a PROXY header")]
 pub struct Invalid;
 
-/// What a balancer says about a connection before it passes on the client's bytes.
+/// The information that a load balancer sends about a connection before it forwards the client's bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProxyHeader {
-    /// The client; `None` when the balancer speaks for itself (a health check).
+    /// The client's address, or `None` for the load balancer's own connection, such as a health check.
     pub client: Option<SocketAddr>,
-    /// Bytes of the header; what follows is the client's.
+    /// The size of the header. The client's bytes follow it.
     pub length: usize,
 }
 
-/// The header at the beginning of what came; `None` while it is incomplete.
+/// Parses the header at the start of `bytes`. Returns `None` while it is incomplete.
 ///
 /// # Errors
-/// Whatever follows, it cannot become one.
+/// No further bytes can make this a valid header.
 pub fn parse(bytes: &[u8]) -> Result<Option<ProxyHeader>, Invalid> {
     if bytes.starts_with(b"PROXY") && !bytes.windows(2).any(|pair| pair == b"\r\n") {
-        // The library takes a line that is cut behind a blank for a wrong one.
+        // The library treats a partial line that ends after a space as invalid instead of incomplete.
         let has_room = bytes.len() < VERSION_1_BYTES_MAX;
         return if has_room { Ok(None) } else { Err(Invalid) };
     }

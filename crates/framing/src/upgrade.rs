@@ -1,30 +1,30 @@
-//! The upgrade from HTTP to WebSocket: the request that a client begins with, and the answer.
+//! The upgrade from HTTP to WebSocket: the client's request and the server's response.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use sha1::{Digest as _, Sha1};
 
-/// A request or an answer may be so long: browsers send all cookies of the site, and servers of the web take as much.
+/// The maximum size of a request or response. Browsers send all of a site's cookies, and web servers accept this much.
 pub const HEAD_BYTES_MAX: usize = 16 * 1024;
 
-/// And have so many header fields.
+/// The maximum number of header fields.
 pub(crate) const FIELDS_MAX: usize = 100;
 
-/// What of MQTT may be offered, the best first.
+/// The supported MQTT subprotocols, in order of preference.
 const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
 
-/// Appended to the key of the client (RFC 6455, 1.3).
+/// The GUID that is appended to the client's key (RFC 6455, 1.3).
 const MAGIC: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
-/// What a server takes.
+/// The conditions under which a server accepts an upgrade.
 #[derive(Debug, Clone, Copy)]
 pub struct Rules<'a> {
     /// The path of the request, without its query.
     pub path: &'a str,
-    /// Which pages may connect, as in `https://example.com`; all if there are none. What is no browser does not say.
+    /// The allowed origins, such as `https://example.com`. If empty, all are allowed, subject to `is_loopback`. Only browsers send an origin.
     pub origins: &'a [String],
-    /// Only this machine can reach the listener. Any page that a browser on it shows could speak for it: without `origins`, only pages of this
-    /// machine may.
+    /// The listener is reachable only from this machine. Any page in a local browser could then act as a local client, so if `origins` is empty, only
+    /// pages served from this machine are allowed.
     pub is_loopback: bool,
 }
 
@@ -39,10 +39,10 @@ impl Rules<'_> {
     }
 }
 
-/// Whether a page came from this machine, by an address or the name that no other can have.
+/// Whether the origin is this machine: a loopback address or `localhost`.
 fn is_local(origin: &str) -> bool {
     let Some((_, host)) = origin.split_once("://") else {
-        // Of a page that has no origin to tell.
+        // An opaque origin (`null`) has no host.
         return false;
     };
     let host = match host.strip_prefix('[') {
@@ -53,14 +53,14 @@ fn is_local(origin: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
 }
 
-/// The answer to a complete request.
+/// The result of checking a complete request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
-    /// To be sent.
+    /// The HTTP response to send.
     pub response: String,
-    /// Bytes of the request.
+    /// The size of the request in bytes.
     pub length: usize,
-    /// Whether frames follow; if not, with the reason for the log, the connection is to be closed.
+    /// `Ok` if WebSocket frames follow. Otherwise the caller must close the connection, and can log the reason.
     pub upgraded: Result<(), Refusal>,
     /// The refused path or origin, for the log. A query and subprotocols are left out, because clients put tokens there.
     pub detail: Option<String>,
@@ -135,7 +135,7 @@ impl Refusal {
     }
 }
 
-/// Answers a request, when it is complete: `None` while it is not.
+/// Answers an upgrade request. Returns `None` while the request is incomplete.
 #[must_use]
 pub fn answer(bytes: &[u8], rules: Rules<'_>) -> Option<Verdict> {
     let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
@@ -188,8 +188,8 @@ fn check(request: &httparse::Request<'_, '_>, rules: Rules<'_>) -> Result<String
     if refused_origin(request, rules).is_some() {
         return Err(Refusal::Origin);
     }
-    // [MQTT-6.0.0-3], [MQTT-6.0.0-4], [MQTT-6.0.0-4 v3.1.1]: mqtt is what a client has to offer, and what it is answered. Libraries of MQTT 3.1
-    // offer mqttv3.1.
+    // [MQTT-6.0.0-3], [MQTT-6.0.0-4], [MQTT-6.0.0-4 v3.1.1]: the client must offer `mqtt`, and the server selects it. MQTT 3.1 libraries offer `mqttv3.1`
+    // instead.
     let subprotocol = SUBPROTOCOLS
         .into_iter()
         .find(|known| tokens(fields, "sec-websocket-protocol").any(|it| it == *known))
@@ -211,7 +211,7 @@ fn refused_origin<'a>(request: &httparse::Request<'_, 'a>, rules: Rules<'_>) -> 
     values(request.headers, "origin").find(|origin| !rules.admits(origin))
 }
 
-/// The request of a client. The key is 16 random bytes.
+/// Builds a client's upgrade request. The key is 16 random bytes.
 #[must_use]
 pub fn request(host: &str, path: &str, key: [u8; 16]) -> String {
     format!(
@@ -221,10 +221,10 @@ pub fn request(host: &str, path: &str, key: [u8; 16]) -> String {
     )
 }
 
-/// Reads a server's answer to [`request`]: its length; `None` while it is incomplete.
+/// Parses a server's response to [`request`], and returns its length, or `None` while it is incomplete.
 ///
 /// # Errors
-/// In words: the server does not speak MQTT over WebSocket there.
+/// The server does not offer MQTT over WebSocket at this path. The text describes the failure.
 pub fn accepted(bytes: &[u8], key: [u8; 16]) -> Result<Option<usize>, String> {
     let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
     let mut response = httparse::Response::new(&mut fields);
@@ -258,7 +258,7 @@ fn accept_key(key: &str) -> String {
     BASE64.encode(hash.finalize())
 }
 
-/// The value of a field that is there once, as text.
+/// The value of a header field that occurs exactly once, as text.
 fn one<'a>(fields: &[httparse::Header<'a>], name: &str) -> Option<&'a str> {
     let mut values = values(fields, name);
     values.next().filter(|_| values.next().is_none())
