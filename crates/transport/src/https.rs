@@ -23,7 +23,7 @@ impl Https {
     /// Reads the certificate; `None` if `https_listen` is not set.
     ///
     /// # Errors
-    /// The problems of the files.
+    /// The problems found in the certificate and key files.
     pub fn load(config: &ListenerConfig) -> Result<Option<Self>, Vec<Problem>> {
         let Some(listen) = config.https_listen else {
             return Ok(None);
@@ -44,7 +44,7 @@ impl Https {
     /// Reads the certificate again, for new connections. It blocks on file I/O.
     ///
     /// # Errors
-    /// The problems of the files. The previous certificate stays in use.
+    /// The problems found in the certificate and key files. The previous certificate stays in use.
     pub fn reload(&self) -> Result<(), Vec<Problem>> {
         load_tls(&self.config, &Arc::default()).map(|loaded| self.tls.replace(loaded))
     }

@@ -1,7 +1,7 @@
-//! How clients reach a node: listening sockets, and what comes before MQTT on a new connection. That is the header of a balancer, the handshake of
-//! TLS, and the upgrade to WebSocket.
+//! The listening sockets of a node, and the steps that precede MQTT on a new connection: a load balancer's PROXY header, the TLS handshake, and the
+//! WebSocket upgrade.
 //!
-//! What comes out is a [`Stream`] of MQTT's bytes, and the [`Peer`] at its other end. Who is admitted, and what a client may do, is the broker's affair.
+//! The result is a [`Stream`] of MQTT bytes, and the [`Peer`] at its other end. The broker decides which clients are accepted and what they may do.
 
 mod https;
 mod listener_config;

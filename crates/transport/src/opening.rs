@@ -1,4 +1,4 @@
-//! What comes before MQTT on a new connection: the header of a balancer, the handshake of TLS, the upgrade to WebSocket.
+//! The steps that precede MQTT on a new connection: the PROXY header, the TLS handshake, and the WebSocket upgrade.
 
 mod waiting;
 
@@ -29,16 +29,16 @@ use crate::websocket_config::WebSocketConfig;
 /// limit.
 const FRAME_BYTES_MAX: u64 = 16 << 20;
 
-/// What TLS may keep of our bytes until the socket takes them; beyond it, they stay with the connection.
+/// The limit on outgoing bytes that TLS buffers until the socket accepts them. Further bytes stay in the connection's own buffer.
 const TLS_BYTES_MAX: usize = 32 * 1024;
 
-/// What a usual request for an upgrade needs.
+/// The initial buffer size, which fits a typical upgrade request.
 const REQUEST_BYTES: usize = 512;
 
-/// Of a PROXY header, what is looked at in one go.
+/// How many bytes of a PROXY header are peeked at a time.
 const PEEK_BYTES: usize = 512;
 
-/// Why a connection did not get as far as MQTT.
+/// Why a connection failed before MQTT started.
 #[derive(Debug)]
 pub enum OpeningError {
     /// The first bytes are not a PROXY header.
@@ -53,10 +53,10 @@ pub enum OpeningError {
     Ended,
 }
 
-/// Reads the header of a balancer, and not a byte more. Gives the client's address, unless the balancer speaks for itself (a health check).
+/// Reads exactly the PROXY header. Returns the client's address, or `None` for the load balancer's own connection, such as a health check.
 ///
 /// # Errors
-/// It is none, or the connection was closed.
+/// The bytes are not a PROXY header, or the connection was closed.
 pub async fn proxy_header(socket: &mut TcpStream) -> Result<Option<SocketAddr>, OpeningError> {
     let mut header = Vec::new();
     loop {
@@ -68,7 +68,7 @@ pub async fn proxy_header(socket: &mut TcpStream) -> Result<Option<SocketAddr>, 
         }
         header.truncate(taken + count);
         let complete = proxy_header::parse(&header).map_err(|_| OpeningError::ProxyHeader)?;
-        // While it is incomplete, all that came belongs to it.
+        // While the header is incomplete, all received bytes belong to it.
         let end = complete.map_or(header.len(), |it| it.length);
         let of_header = &mut header[taken..end];
         socket
@@ -116,7 +116,7 @@ pub async fn open(
             Stream::Tcp(socket)
         }
         Transport::Tls | Transport::Wss => {
-            // Boxed, so that who says nothing does not have the room for it.
+            // The future is boxed, so that a connection that sends nothing does not hold the memory for a handshake.
             let stream = Box::pin(handshake(tls, socket, is_websocket, turn)).await?;
             peer.certificate = certificate(&stream).map(Arc::new);
             Stream::Tls(Box::new(stream))
@@ -134,7 +134,7 @@ pub async fn open(
 /// Waits for the client's first bytes: all of a ClientHello or of an upgrade request, or any of plain MQTT. Until then, a connection costs only its socket.
 ///
 /// # Errors
-/// The bytes are not a ClientHello, or the socket failed.
+/// The ClientHello is too long, or the socket failed.
 pub async fn begun(
     socket: &TcpStream,
     kind: Kind,
@@ -179,7 +179,7 @@ async fn handshake(
     is_websocket: bool,
     turn: impl Send + 'static,
 ) -> Result<TlsStream<TcpStream>, OpeningError> {
-    // A listener with TLS is opened with its certificate only.
+    // A TLS listener is never opened without its certificate.
     let tls = tls.ok_or(OpeningError::Ended)?;
     let mut accept = TlsAcceptor::from(tls.config(is_websocket)).accept_with(socket, |session| {
         session.set_buffer_limit(Some(TLS_BYTES_MAX));
@@ -197,7 +197,7 @@ async fn handshake(
     .map_err(OpeningError::Tls)
 }
 
-/// Of a certificate that the handshake has verified.
+/// The names in the client certificate that the handshake verified.
 fn certificate(stream: &TlsStream<TcpStream>) -> Option<CertificateNames> {
     let (_, session) = stream.get_ref();
     let certificate = session.peer_certificates()?.first()?;
@@ -218,7 +218,7 @@ async fn upgrade(
         if let Some(verdict) = upgrade::answer(&request, rules) {
             break verdict;
         }
-        // No more than twice what came: nobody gets the room of a long request for a short one.
+        // Grow to at most twice the received bytes, so that a short request never gets the buffer of a long one.
         if request.len() == request.capacity() {
             let most = HEAD_BYTES_MAX - request.len();
             request.reserve_exact(request.len().max(REQUEST_BYTES).min(most));

@@ -1,23 +1,23 @@
-//! Who is at the other end of a connection, as far as the transport tells.
+//! The remote end of a connection, as far as the transport knows it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use magpie_tls::CertificateNames;
 
-/// What is known of a client before its CONNECT.
+/// The information that is available about a client before its CONNECT.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
     /// The client's address: from the socket, the PROXY header, or `X-Forwarded-For`, which may leave the port 0.
     pub remote: SocketAddr,
-    /// How it came.
+    /// The transport over which the client connected.
     pub transport: Transport,
-    /// Of the certificate that it showed, and that an authority of ours has signed.
+    /// The names in the client certificate, if the client presented one that a configured CA has signed.
     pub certificate: Option<Arc<CertificateNames>>,
 }
 
 impl Peer {
-    /// Of a plain connection.
+    /// Creates the peer of a plain TCP connection.
     #[must_use]
     pub const fn tcp(remote: SocketAddr) -> Self {
         Self {
@@ -28,7 +28,7 @@ impl Peer {
     }
 }
 
-/// What carries the bytes of MQTT.
+/// The protocol that carries the MQTT bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Transport {
     /// Plain TCP.
@@ -48,7 +48,7 @@ impl Transport {
         matches!(self, Self::Ws | Self::Wss)
     }
 
-    /// In small letters, for people and labels.
+    /// The lower-case name, for display and for labels.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

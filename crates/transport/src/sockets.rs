@@ -11,7 +11,7 @@ use crate::listener_config::ListenerConfig;
 use crate::peer::Transport;
 use crate::websocket_config::WebSocketConfig;
 
-/// And then, until a client counts as gone.
+/// The number of unanswered TCP keepalive probes after which the connection is closed.
 const TCP_PROBES: u32 = 5;
 const TCP_PROBE_EVERY: Duration = Duration::from_secs(60);
 
@@ -22,32 +22,32 @@ const UNSENT_BYTES_MAX: u32 = 16 * 1024;
 /// The addresses that a node listens on, as bound: a configured port 0 has become a real one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Listening {
-    /// Of `mqtt_listen`.
+    /// The bound address of `mqtt_listen`.
     pub mqtt: Option<SocketAddr>,
-    /// Of `mqtt_plain_listen`.
+    /// The bound address of `mqtt_plain_listen`.
     pub plain: Option<SocketAddr>,
-    /// Of `mqtts_listen`.
+    /// The bound address of `mqtts_listen`.
     pub mqtts: Option<SocketAddr>,
-    /// Of `ws_listen`.
+    /// The bound address of `ws_listen`.
     pub ws: Option<SocketAddr>,
-    /// Of `wss_listen`.
+    /// The bound address of `wss_listen`.
     pub wss: Option<SocketAddr>,
-    /// Whether only this machine can reach one of them.
+    /// Whether any listener is reachable only from this machine.
     pub has_loopback: bool,
 }
 
 /// Checks that a listener could be opened on `address` now.
 ///
 /// # Errors
-/// Those of the operating system.
+/// The operating system refused to open the listener.
 pub fn check_can_bind(address: SocketAddr) -> io::Result<()> {
     TcpListener::bind_with(address, |it| open(it, Duration::ZERO)).map(drop)
 }
 
-/// A bound socket that accepts nobody yet.
+/// A bound socket on which no connection has been accepted yet.
 #[derive(Debug)]
 pub struct Listener {
-    /// To accept from.
+    /// The socket to accept connections from.
     pub socket: TcpListener,
     /// How its connections begin.
     pub kind: Kind,
@@ -56,9 +56,9 @@ pub struct Listener {
 /// How connections of one listener begin.
 #[derive(Debug, Clone, Copy)]
 pub struct Kind {
-    /// What carries the bytes of MQTT.
+    /// The protocol that carries the MQTT bytes.
     pub transport: Transport,
-    /// A balancer says first who the client is.
+    /// Each connection starts with a load balancer's PROXY header.
     pub has_proxy_header: bool,
     /// Only this machine can reach the listener: it is on loopback, and no load balancer or HTTP proxy is configured in front of it.
     pub is_loopback: bool,
@@ -75,7 +75,7 @@ pub struct BindError {
 /// Binds all configured listeners, or none.
 ///
 /// # Errors
-/// In one sentence for the operator.
+/// An address cannot be bound. The error is one sentence for the operator.
 pub fn bind(
     config: &ListenerConfig,
     websocket: &WebSocketConfig,
@@ -117,10 +117,10 @@ fn open(address: SocketAddr, keepalive: Duration) -> io::Result<std::net::TcpLis
         Type::STREAM,
         Some(Protocol::TCP),
     )?;
-    // A restarted node listens again at once, although connections of its former life are still in TIME_WAIT.
+    // This lets a restarted node listen again at once, although connections of its previous incarnation are still in TIME_WAIT.
     socket.set_reuse_address(true)?;
     if !keepalive.is_zero() {
-        // Accepted sockets take this over, so that it costs nothing for each.
+        // Accepted sockets inherit this option, which saves system calls per connection.
         let keepalive = TcpKeepalive::new().with_time(keepalive);
         let keepalive = keepalive.with_interval(TCP_PROBE_EVERY);
         socket.set_tcp_keepalive(&keepalive.with_retries(TCP_PROBES))?;

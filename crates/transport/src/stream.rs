@@ -1,4 +1,4 @@
-//! The bytes of a connection, whatever carries them.
+//! The byte stream of a connection, over any transport.
 
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
@@ -14,7 +14,7 @@ use tokio_rustls::server::TlsStream;
 
 use crate::websocket::WebSocket;
 
-/// A connection to a client. Plain TCP is in place, since most clients use it and memory per connection counts; the others are boxed.
+/// A connection to a client. Plain TCP is stored inline, because most clients use it and memory per connection matters. The others are boxed.
 pub enum Stream {
     /// Plain TCP.
     Tcp(TcpStream),
@@ -30,7 +30,7 @@ pub enum Stream {
 pub trait InMemory: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
 
 impl Stream {
-    /// Whether bytes that were written wait in it: then it is to be flushed, also when there is nothing more to write.
+    /// Whether the stream has buffered output. If so, the caller must flush it, even if it has nothing more to write.
     #[must_use]
     pub fn needs_flush(&self) -> bool {
         match self {
@@ -126,7 +126,7 @@ impl AsyncWrite for Stream {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            // Nothing waits in it.
+            // Plain TCP buffers nothing in this process.
             Self::Tcp(_) => Poll::Ready(Ok(())),
             Self::Tls(it) => Pin::new(it).poll_flush(cx),
             Self::Ws(it) => Pin::new(it).poll_flush(cx),

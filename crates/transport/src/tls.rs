@@ -1,4 +1,4 @@
-//! TLS for listeners: the files that the configuration names, read again when the operator asks.
+//! TLS for the listeners. It loads the files that the configuration names, and loads them again on a reload.
 
 mod refusal;
 mod tickets;
@@ -20,32 +20,32 @@ use magpie_config::Problem;
 pub use refusal::why_certificate_refused;
 pub use tickets::TicketKeys;
 
-/// What [ALPN](https://www.rfc-editor.org/rfc/rfc7301) calls MQTT. A client that offers protocols, but not this one, meant another server, and
-/// is refused by the handshake.
+/// The [ALPN](https://www.rfc-editor.org/rfc/rfc7301) name of MQTT. A client that offers only other protocols meant to reach another server, so the
+/// handshake refuses it.
 const ALPN_MQTT: &[u8] = b"mqtt";
 
-/// Below WebSocket there is HTTP.
+/// The ALPN name for WebSocket, which starts as HTTP.
 const ALPN_HTTP: &[u8] = b"http/1.1";
 
 /// A TLS 1.3 client may use each ticket only once, also on an attempt that fails, and a failover can take several.
 const TICKETS_PER_HANDSHAKE: usize = 4;
 
-/// The settings of new connections. Those that are there keep theirs.
+/// The TLS configuration for new connections. Existing connections keep the one that they started with.
 pub struct Tls {
     mqtt: ArcSwap<ServerConfig>,
     http: ArcSwap<ServerConfig>,
 }
 
-/// What was read.
+/// A TLS configuration that was loaded from the files.
 pub struct Loaded {
     mqtt: Arc<ServerConfig>,
     http: Arc<ServerConfig>,
-    /// From when to when the certificate is valid.
+    /// The validity period of the certificate.
     pub validity: Validity,
 }
 
 impl Tls {
-    /// Of the files as they are now.
+    /// Starts with the `loaded` configuration.
     #[must_use]
     pub fn new(loaded: Loaded) -> Self {
         Self {
@@ -54,13 +54,13 @@ impl Tls {
         }
     }
 
-    /// From here on, new connections use this.
+    /// Replaces the configuration for new connections.
     pub fn replace(&self, loaded: Loaded) {
         self.mqtt.store(loaded.mqtt);
         self.http.store(loaded.http);
     }
 
-    /// For MQTT in TLS, or for HTTP in TLS, which includes WebSocket.
+    /// The configuration for MQTT over TLS, or for HTTP over TLS, which includes WebSocket.
     pub(crate) fn config(&self, is_http: bool) -> Arc<ServerConfig> {
         match is_http {
             false => self.mqtt.load_full(),
@@ -72,7 +72,7 @@ impl Tls {
 /// Reads the files. Session tickets use `tickets`, so they outlive a reload.
 ///
 /// # Errors
-/// Everything that is wrong with them, by the keys of the configuration.
+/// All problems found in the files, each with the key of its setting.
 pub fn load_tls(
     config: &ListenerConfig,
     tickets: &Arc<TicketKeys>,
@@ -113,11 +113,11 @@ pub fn load_tls(
         let mut server = builder.with_cert_resolver(Arc::new(resolver));
         server.alpn_protocols = vec![protocol.to_vec()];
         if verifier.is_some() {
-            // Whoever resumes a session shows no certificate again: one that has expired since would be good for ever.
+            // A client that resumes a session does not present its certificate again, so an expired certificate would be accepted forever.
             server.send_tls13_tickets = 0;
             server.session_storage = Arc::new(NoServerSessionStorage {});
         } else {
-            // Tickets instead of a table of sessions.
+            // Use stateless tickets instead of a session table.
             server.ticketer = Arc::clone(tickets) as _;
             server.send_tls13_tickets = TICKETS_PER_HANDSHAKE;
         }
@@ -158,7 +158,7 @@ fn client_verifier(
         .map_err(|error| format!("{} cannot be used: {error}", path.display()))
 }
 
-/// A certificate with the key that belongs to it.
+/// Pairs a certificate chain with its private key, and checks that they match.
 fn certified(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,

@@ -1,7 +1,7 @@
-//! WebSocket as a stream of bytes: what a client sends in binary frames is read, what is written goes out in binary frames.
+//! WebSocket as a byte stream: reads return the payload of the client's binary frames, and writes are sent as binary frames.
 //!
-//! It keeps no payload, neither way: frames are taken apart in the reader's buffer, and a frame is begun when there is something to write
-//! and ends with what was there then.
+//! No payload is buffered in either direction. Incoming frames are unpacked in the reader's buffer, and each outgoing frame covers only the bytes that are
+//! available when it starts.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -12,26 +12,26 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::stream::Stream;
 
-/// Payload of a frame that we send. More would need a longer header, and some clients take no long messages.
+/// The maximum payload of an outgoing frame. More would need a longer header, and some clients reject long messages.
 const FRAME_BYTES_MAX: usize = u16::MAX as usize;
 
-/// Pieces of one write, besides the header.
+/// The maximum number of slices in one vectored write, excluding the header.
 const SLICES_MAX: usize = 16;
 
-/// A normal end (RFC 6455, 7.4.1).
+/// The status code of a normal closure (RFC 6455, 7.4.1).
 const CLOSE_NORMAL: u16 = 1000;
 
-/// A connection that was upgraded.
+/// A connection that has been upgraded to WebSocket.
 pub struct WebSocket {
     pub(crate) stream: Stream,
     deframer: Deframer,
     /// The header of the frame that is being written, or a whole control frame.
     head: Head,
-    /// Payload of that frame that is not written.
+    /// The payload bytes of that frame that remain to be written.
     frame_bytes_left: usize,
-    /// To be sent between two frames.
+    /// The control frame to answer, which is done between two data frames.
     answer: Option<Control>,
-    /// Nothing is read any more.
+    /// Reading has ended.
     is_over: bool,
     has_sent_close: bool,
     /// Why this side ended the connection, if it did.
@@ -39,7 +39,7 @@ pub struct WebSocket {
 }
 
 impl WebSocket {
-    /// A longer frame of the client than `frame_bytes_max` ends the connection.
+    /// A client frame longer than `frame_bytes_max` closes the connection.
     pub(crate) fn new(stream: Stream, frame_bytes_max: u64) -> Self {
         Self {
             stream,
@@ -58,7 +58,7 @@ impl WebSocket {
         can_answer || !self.head.is_empty() || self.stream.needs_flush()
     }
 
-    /// Notes what the client said beside the data.
+    /// Schedules the response to a received Ping or Close.
     fn listen(&mut self) {
         match self.deframer.heard() {
             Some(close @ Control::Close(_)) if !self.is_over => {
@@ -76,11 +76,11 @@ impl WebSocket {
         self.answer = Some(Control::Close(Some(violation.close_code())));
     }
 
-    /// Writes the answer, if there is one, and no frame is half written.
+    /// Writes the pending control frame, if any, unless a data frame is partly written.
     fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             if self.frame_bytes_left > 0 {
-                // Its header goes out with its payload.
+                // The data frame's header is written together with its payload.
                 return Poll::Ready(Ok(()));
             }
             while !self.head.is_empty() {
@@ -109,7 +109,7 @@ impl WebSocket {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    /// Begins a frame, if none is begun, and writes of it what can be written.
+    /// Starts a frame if none is in progress, and writes as much of it as the stream accepts.
     fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
@@ -141,7 +141,7 @@ impl WebSocket {
                     left -= part.len();
                 }
             }
-            // Some writers look at the first piece only.
+            // Skip an empty header, because some writers write only the first slice.
             let first = usize::from(self.head.is_empty());
             let written = Pin::new(&mut self.stream).poll_write_vectored(cx, &pieces[first..count]);
             let written = ready!(written)?;
@@ -177,9 +177,9 @@ impl AsyncRead for WebSocket {
                 Ok(_) => this.listen(),
                 Err(violation) => this.fail(violation),
             }
-            // At once if there is room; else when the socket is flushed.
+            // Respond at once if the socket accepts the write, and otherwise at the next flush.
             if this.answer.is_some() && matches!(this.poll_flush_all(cx), Poll::Ready(Err(_))) {
-                // What came before is read first: it may be a DISCONNECT.
+                // Return the data already received instead of the error, because it may contain a DISCONNECT.
                 this.is_over = true;
             }
         }
@@ -222,7 +222,7 @@ impl AsyncWrite for WebSocket {
     }
 }
 
-/// Bytes before the payload of a frame, or a control frame.
+/// The header of a data frame, or a whole control frame.
 struct Head {
     bytes: [u8; HEADER_BYTES_MAX + 125],
     from: u8,
@@ -248,7 +248,7 @@ impl Head {
         &self.bytes[usize::from(self.from)..usize::from(self.to)]
     }
 
-    /// Of what was written, gives what was beyond it.
+    /// Consumes `written` bytes, and returns how many of them were beyond the head.
     fn advance(&mut self, written: usize) -> usize {
         let of_head = written.min(self.rest().len());
         self.from += u8::try_from(of_head).expect("the head has fewer bytes");

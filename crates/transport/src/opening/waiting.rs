@@ -1,4 +1,4 @@
-//! Waiting for what begins a connection while it stays in the kernel: who sends half of it costs no buffer of this process.
+//! Waits for a connection's first message while it stays in the kernel, so that a client that sends only part of it takes no buffer in this process.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -7,11 +7,11 @@ use std::task::{Context, Poll, Waker};
 use magpie_dial::TcpStream;
 use tokio::io::{Interest, ReadBuf};
 
-/// Resolves when `is_enough` of the first `BYTES_MAX` bytes says so, or nothing more will come; takes none of them. Looks again at all of
-/// them whenever some come.
+/// Resolves when `is_enough` accepts the first bytes, up to `BYTES_MAX`, or when the stream ends. It consumes nothing, and peeks at all bytes again
+/// whenever more arrive.
 ///
 /// # Errors
-/// Those of the socket, and of `is_enough`.
+/// The socket or `is_enough` failed.
 pub(super) async fn wait_for<const BYTES_MAX: usize>(
     socket: &TcpStream,
     mut is_enough: impl FnMut(&[u8]) -> io::Result<bool>,
@@ -22,7 +22,7 @@ pub(super) async fn wait_for<const BYTES_MAX: usize>(
     loop {
         let is_last = socket.ready(Interest::READABLE).await?.is_read_closed();
         let looked = socket.try_io(Interest::READABLE, || {
-            // On the stack, and only until it was looked at.
+            // The buffer is on the stack, and lives only for this check.
             let mut room = [MaybeUninit::uninit(); BYTES_MAX];
             let mut buffer = ReadBuf::uninit(&mut room);
             let mut context = Context::from_waker(Waker::noop());
@@ -33,7 +33,7 @@ pub(super) async fn wait_for<const BYTES_MAX: usize>(
             let bytes = buffer.filled();
             match is_last || bytes.is_empty() || is_enough(bytes)? {
                 true => Ok(()),
-                // The socket counts as readable again when more comes.
+                // The socket becomes readable again when more bytes arrive.
                 false => Err(io::ErrorKind::WouldBlock.into()),
             }
         });

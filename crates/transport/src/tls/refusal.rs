@@ -1,10 +1,10 @@
-//! Why a certificate of a client was refused, for the operator: the client is told next to nothing by TLS.
+//! Explains to the operator why a client certificate was refused. TLS gives the client almost no detail.
 
 use std::io;
 
 use tokio_rustls::rustls::{CertificateError, Error};
 
-/// In words for the audit log; `None` if the handshake failed for another reason, as it does for whoever tries ports.
+/// The reason as text for the audit log. `None` if the handshake failed for another reason, such as a port scan.
 pub fn why_certificate_refused(error: &io::Error) -> Option<&'static str> {
     let error = error.get_ref()?.downcast_ref::<Error>()?;
     let error = match error {
@@ -45,7 +45,7 @@ mod tests {
 
     use super::*;
 
-    /// As `openssl x509 -req` makes them when it is told of no extensions.
+    /// A certificate as `openssl x509 -req` creates it without extensions.
     const VERSION_1: &str = "\
 -----BEGIN CERTIFICATE-----
 MIHaMIGNAhQVTOSaM1gE1JS6XGqRl1V9529JgTAFBgMrZXAwDzENMAsGA1UEAwwE
