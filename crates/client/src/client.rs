@@ -1,4 +1,4 @@
-//! The client as its user sees it: a handle to the task that owns the connection.
+//! The client's public API: a handle to the task that owns the connection.
 
 use std::ops::Deref;
 use std::pin::Pin;
@@ -30,27 +30,27 @@ pub struct Client {
 #[derive(Clone, Debug)]
 pub struct Handle {
     commands: mpsc::Sender<Command>,
-    /// Beside the commands, because acknowledgements go out when the server's Receive Maximum is used up too.
+    /// A separate channel, because acknowledgements must be sent even while the server's Receive Maximum blocks the commands.
     acks: mpsc::Sender<Packet>,
-    /// Why the connection ended; set before anything that waits for it is woken.
+    /// Why the connection ended. It is set before any waiting task is woken.
     ended: Arc<OnceLock<Error>>,
 }
 
-/// A message that was handed to the connection and is perhaps not acknowledged yet.
+/// A message that was passed to the connection and may not be acknowledged yet.
 #[derive(Debug)]
 pub struct Pending {
     outcome: oneshot::Receiver<Result<ReasonCode, Error>>,
     ended: Arc<OnceLock<Error>>,
 }
 
-/// Commands that wait for the connection's task; whoever comes later waits.
+/// The capacity of the command queue. When it is full, callers wait.
 const COMMANDS_MAX: usize = 256;
 
 impl Client {
     /// Connects and waits for CONNACK.
     ///
     /// # Errors
-    /// [`Error::Connect`], [`Error::ConnectTimeout`], [`Error::Refused`], or what breaks a connection.
+    /// [`Error::Connect`], [`Error::ConnectTimeout`], [`Error::Refused`], or an I/O or protocol error.
     pub async fn connect(options: Options) -> Result<Self, Error> {
         let (connection, connack) = timeout(options.connect_timeout, handshake(&options))
             .await
@@ -93,10 +93,10 @@ impl Client {
         &self.handle
     }
 
-    /// The next message in the order of arrival. Loses nothing when cancelled.
+    /// Returns the next message in order of arrival. This method is cancel safe.
     ///
     /// # Errors
-    /// Why the connection ended, once all messages that came before are taken.
+    /// The reason why the connection ended, once all earlier messages have been returned.
     pub async fn next(&mut self) -> Result<Incoming, Error> {
         match self.incoming.recv().await {
             Some(incoming) => Ok(incoming),
@@ -109,10 +109,10 @@ impl Client {
         self.incoming.try_recv().ok()
     }
 
-    /// Sends what is queued, then a DISCONNECT without will, and waits until the server closed.
+    /// Sends the queued packets and a normal DISCONNECT, which discards the will. Then waits until the server closes the connection.
     ///
     /// # Errors
-    /// Why the connection had ended before.
+    /// The connection has ended; the error gives the reason.
     pub async fn disconnect(self) -> Result<(), Error> {
         self.disconnect_with(Disconnect::default()).await
     }
@@ -120,9 +120,9 @@ impl Client {
     /// As [`disconnect`](Self::disconnect), with a reason code or properties.
     ///
     /// # Errors
-    /// Why the connection had ended before.
+    /// The connection has ended; the error gives the reason.
     pub async fn disconnect_with(mut self, disconnect: Disconnect) -> Result<(), Error> {
-        // Messages that nobody will take must not hold up the rest.
+        // Discard unread messages, so that they cannot block the disconnect.
         self.incoming.close();
         while self.incoming.try_recv().is_ok() {}
         let (done, outcome) = oneshot::channel();
@@ -142,11 +142,11 @@ impl Deref for Client {
 }
 
 impl Handle {
-    /// Publishes a message. At QoS 1 and 2 waits until it is acknowledged, at QoS 0 until it is in the send buffer.
+    /// Publishes a message. Waits for its acknowledgement at QoS 1 and 2, and until it is in the send buffer at QoS 0.
     ///
     /// # Errors
-    /// [`Error::Rejected`] when the server answers with an error, [`Error::Topic`], [`Error::Encode`], or why the
-    /// connection ended; the message may have arrived then.
+    /// [`Error::Rejected`] if the server answers with an error, [`Error::Topic`], [`Error::Encode`], or the reason why the connection ended. In the last
+    /// case, the message may still have arrived.
     pub async fn publish<T>(
         &self,
         topic: T,
@@ -164,8 +164,7 @@ impl Handle {
             .await
     }
 
-    /// Hands a message to the connection and does not wait for its acknowledgement; messages keep their order.
-    /// Waits only while too many are queued.
+    /// Queues a message without waiting for its acknowledgement. Messages keep their order. It waits only while the queue is full.
     ///
     /// # Errors
     /// [`Error::Topic`], or why the connection ended.
@@ -203,7 +202,7 @@ impl Handle {
         })
     }
 
-    /// Subscribes to one filter; the QoS that the server grants.
+    /// Subscribes to one filter, and returns the QoS that the server grants.
     ///
     /// # Errors
     /// [`Error::Rejected`] when the server refuses it, [`Error::Topic`], or why the connection ended.
@@ -249,7 +248,7 @@ impl Handle {
         self.subscribe_with(subscribe).await
     }
 
-    /// Subscribes with all that a SUBSCRIBE can say. Its Packet Identifier is replaced by a free one.
+    /// Sends a complete SUBSCRIBE packet. Its Packet Identifier is replaced by a free one.
     ///
     /// # Errors
     /// As [`subscribe_all`](Self::subscribe_all).
@@ -259,7 +258,7 @@ impl Handle {
         self.outcome(outcome).await
     }
 
-    /// Unsubscribes from filters with one packet. Before version 5, the UNSUBACK has no reason codes.
+    /// Unsubscribes from filters with one packet. In MQTT 3, the UNSUBACK has no reason codes.
     ///
     /// # Errors
     /// [`Error::Encode`], or why the connection ended.
@@ -272,7 +271,7 @@ impl Handle {
         self.unsubscribe_with(unsubscribe).await
     }
 
-    /// Unsubscribes with all that an UNSUBSCRIBE can say. Its Packet Identifier is replaced by a free one.
+    /// Sends a complete UNSUBSCRIBE packet. Its Packet Identifier is replaced by a free one.
     ///
     /// # Errors
     /// As [`unsubscribe`](Self::unsubscribe).
@@ -283,11 +282,10 @@ impl Handle {
         self.outcome(outcome).await
     }
 
-    /// Acknowledges a message with success, where the user does it [by hand](crate::Acknowledge::ByHand). PUBCOMP of
-    /// QoS 2 follows by itself.
+    /// Acknowledges a message with Success, in [manual mode](crate::Acknowledge::ByHand). At QoS 2, PUBCOMP follows automatically.
     ///
     /// # Errors
-    /// Why the connection ended.
+    /// The connection has ended; the error gives the reason.
     pub async fn acknowledge(&self, incoming: &Incoming) -> Result<(), Error> {
         self.acknowledge_with(incoming, ReasonCode::Success).await
     }
@@ -295,7 +293,7 @@ impl Handle {
     /// As [`acknowledge`](Self::acknowledge), with another reason code; an error ends a QoS 2 delivery.
     ///
     /// # Errors
-    /// Why the connection ended.
+    /// The connection has ended; the error gives the reason.
     pub async fn acknowledge_with(
         &self,
         incoming: &Incoming,
@@ -325,7 +323,7 @@ impl Handle {
 }
 
 impl Pending {
-    /// Waits until the message is acknowledged, at QoS 0 until it is in the send buffer.
+    /// Waits until the message is acknowledged, or at QoS 0 until it is in the send buffer.
     ///
     /// # Errors
     /// As [`Handle::publish`].
@@ -334,7 +332,7 @@ impl Pending {
     }
 }
 
-/// Its [outcome](Pending::outcome). A wait for `&mut Pending` loses nothing when cancelled.
+/// Resolves to the [outcome](Pending::outcome). Awaiting `&mut Pending` is cancel safe.
 impl Future for Pending {
     type Output = Result<ReasonCode, Error>;
 

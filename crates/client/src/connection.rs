@@ -1,4 +1,4 @@
-//! A network connection that carries packets and knows nothing of what they mean.
+//! A network connection that carries packets without interpreting them.
 
 use std::fmt;
 use std::io;
@@ -13,22 +13,22 @@ use tokio::net::{TcpStream, ToSocketAddrs};
 
 use crate::Error;
 
-/// Packets in and packets out, for tests of the protocol: no rule about their order or their identifiers is kept here.
+/// Sends and receives raw packets, for protocol tests. It enforces no rules about their order or their identifiers.
 pub struct Connection {
     pub(crate) reader: PacketReader,
     pub(crate) writer: PacketWriter,
 }
 
 impl Connection {
-    /// Connects to a server, to speak this version. Nothing is sent.
+    /// Opens a TCP connection to a server, for this protocol version. It sends nothing.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// The address cannot be resolved, or the connection fails.
     pub async fn open(address: impl ToSocketAddrs, version: ProtocolVersion) -> io::Result<Self> {
         Self::tcp(TcpStream::connect(address).await?, version)
     }
 
-    /// Over a stream that keeps some of what is written until it is flushed.
+    /// Wraps a stream that buffers writes until it is flushed.
     pub(crate) fn over<S>(stream: S, version: ProtocolVersion) -> Self
     where
         S: AsyncRead + AsyncWrite + Send + 'static,
@@ -45,7 +45,7 @@ impl Connection {
         this
     }
 
-    /// Over a connection to a server.
+    /// Wraps a TCP connection to a server.
     pub(crate) fn tcp(stream: TcpStream, version: ProtocolVersion) -> io::Result<Self> {
         Self::halves(stream, Decoder::client(version, limits()), Some(version))
     }
@@ -53,7 +53,7 @@ impl Connection {
     /// The server's end of a connection, for a scripted peer. It speaks the version of the CONNECT that it receives.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// The socket cannot be configured.
     pub fn accepted(stream: TcpStream) -> io::Result<Self> {
         Self::halves(stream, Decoder::server(limits()), None)
     }
@@ -96,7 +96,7 @@ impl Connection {
         }
     }
 
-    /// Sends a packet, and what was [queued](Self::queue) before it.
+    /// Sends a packet, after any that were [queued](Self::queue) before it.
     ///
     /// # Errors
     /// [`Error::Encode`] or [`Error::Io`].
@@ -108,7 +108,7 @@ impl Connection {
     /// Appends a packet to those that the next [`flush`](Self::flush) sends in one write.
     ///
     /// # Errors
-    /// When the packet cannot be encoded.
+    /// The packet cannot be encoded.
     pub fn queue(&mut self, packet: &Packet) -> Result<(), EncodeError> {
         if self.writer.version.is_none() {
             self.writer.version = self.reader.decoder.version();
@@ -116,7 +116,7 @@ impl Connection {
         self.writer.queue(packet)
     }
 
-    /// Sends what is queued.
+    /// Sends the queued packets.
     ///
     /// # Errors
     /// [`Error::Io`].
@@ -127,7 +127,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends bytes as they are, right or wrong, behind what is queued.
+    /// Sends raw bytes, valid or not, after the queued packets.
     ///
     /// # Errors
     /// [`Error::Io`].
@@ -136,7 +136,7 @@ impl Connection {
         self.flush().await
     }
 
-    /// The next packet; `None` when the other end closed the connection. Loses nothing when cancelled.
+    /// Returns the next packet, or `None` when the peer has closed the connection. This method is cancel safe.
     ///
     /// # Errors
     /// [`Error::Decode`] or [`Error::Io`].
@@ -144,7 +144,7 @@ impl Connection {
         self.reader.recv().await
     }
 
-    /// Closes the sending direction: the other end reads what was sent, then the end of the stream.
+    /// Closes the sending direction. The peer reads the bytes already sent, and then the end of the stream.
     ///
     /// # Errors
     /// [`Error::Io`].
@@ -184,7 +184,7 @@ impl PacketReader {
         self.decoder.decode(&mut self.buf)
     }
 
-    /// Reads and forgets until the other end closes the connection or breaks it.
+    /// Reads and discards bytes until the connection closes or fails.
     pub(crate) async fn discard_rest(&mut self) {
         self.buf.clear();
         self.buf.reserve(READ_BYTES);
@@ -194,15 +194,15 @@ impl PacketReader {
     }
 }
 
-/// The sending half. Its buffer is bounded by who queues.
+/// The sending half. The caller is responsible for bounding its buffer.
 pub(crate) struct PacketWriter {
     half: Box<dyn AsyncWrite + Send + Unpin>,
-    /// `None`: a scripted server that has not heard CONNECT yet.
+    /// `None` on a scripted server that has not received CONNECT yet.
     version: Option<ProtocolVersion>,
     /// The other end's Maximum Packet Size.
     pub(crate) packet_bytes_max: Option<NonZeroU32>,
     buf: BytesMut,
-    /// What was written may wait in the half itself: TLS, WebSocket.
+    /// The stream itself buffers writes, as TLS and WebSocket do.
     has_own_buffer: bool,
     is_unflushed: bool,
 }
@@ -221,7 +221,7 @@ impl PacketWriter {
         self.buf.len()
     }
 
-    /// Waits until the socket took some of what is queued. Loses nothing when cancelled.
+    /// Waits until the socket accepts some of the queued bytes. This method is cancel safe.
     pub(crate) async fn write_some(&mut self) -> io::Result<()> {
         if self.buf.is_empty() {
             self.half.flush().await?;
@@ -244,7 +244,7 @@ impl PacketWriter {
 
 const READ_BYTES: usize = 16 * 1024;
 
-/// A client asks for what it gets, so only the protocol limits it.
+/// A client receives only what it asked for, so only the protocol's own size limit applies.
 fn limits() -> Limits {
     const FIXED_HEADER_BYTES_MAX: usize = 5;
     Limits {

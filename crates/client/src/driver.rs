@@ -14,7 +14,7 @@ use crate::inflight::{Done, Inflight, Waiting};
 use crate::receiving::Receiving;
 use crate::{Connection, Error, Incoming, Options};
 
-/// What the user wants.
+/// A request from the user to the connection's task.
 #[derive(Debug)]
 pub(crate) enum Command {
     Publish {
@@ -35,8 +35,8 @@ pub(crate) enum Command {
     },
 }
 
-/// Waits for the socket, the user or the clock, handles one thing and whatever is ready of its kind, and waits again;
-/// writes whenever the socket takes it.
+/// The connection's event loop. It waits for the socket, the user or a timer, handles that event and all ready ones of its kind, and waits again. It
+/// writes whenever the socket is writable.
 pub(crate) struct Driver {
     connection: Connection,
     commands: mpsc::Receiver<Command>,
@@ -44,29 +44,29 @@ pub(crate) struct Driver {
     incoming: mpsc::Sender<Incoming>,
     inflight: Inflight,
     receiving: Receiving,
-    /// A message that found no room. While it waits, nothing is read.
+    /// A message that did not fit the incoming queue. Reading pauses while it waits.
     undelivered: Option<Incoming>,
-    /// A command that found the server's Receive Maximum used up. While it waits, no other is taken.
+    /// A command that is blocked by the server's Receive Maximum or by a lack of Packet Identifiers. No other command is accepted while it waits.
     held: Option<Command>,
     keep_alive: Option<Duration>,
     last_sent: Instant,
-    /// When the PINGREQ on its way was sent.
+    /// When the unanswered PINGREQ was sent.
     ping_sent: Option<Instant>,
 }
 
-/// Above this many bytes to send, no command is taken.
+/// No command is accepted while the send buffer holds this many bytes.
 const SEND_BYTES_HIGH: usize = 256 * 1024;
 /// How long the server may take to close after DISCONNECT.
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
 
-/// What the task waits for.
+/// The events that the task waits for.
 enum Event {
     Packet(Packet),
-    /// There is room for a message, or nobody takes any more.
+    /// The incoming queue has capacity, or its receiver is closed.
     Room,
     Written,
     Command(Command),
-    /// PUBACK or PUBREC of the user.
+    /// A PUBACK or PUBREC from the user.
     Ack(Packet),
     Timeout,
 }
@@ -118,7 +118,7 @@ impl Driver {
         }
     }
 
-    /// Runs until the connection ends, and says why.
+    /// Runs until the connection ends, and stores the reason in `ended`.
     pub(crate) async fn run(mut self, ended: Arc<OnceLock<Error>>) {
         let Err(end) = self.drive().await;
         match end {
@@ -168,13 +168,13 @@ impl Driver {
         }
     }
 
-    /// The user took a message, or will take no more.
+    /// Resumes reading after the user has taken a message or closed the queue.
     fn handle_room(&mut self) -> Result<(), End> {
         if let Some(incoming) = self.undelivered.take() {
-            // This task alone sends, so there is room, or nobody who receives.
+            // This task is the only sender, so either the queue has capacity or its receiver is closed.
             let _ = self.incoming.try_send(incoming);
         }
-        // The answer to a PINGREQ may be among what was not read.
+        // Restart the ping timeout, because the PINGRESP may be among the unread bytes.
         self.ping_sent = self.ping_sent.map(|_| Instant::now());
         self.handle_buffered()
     }
@@ -232,7 +232,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Tries the command that was held up, now that something was acknowledged.
+    /// Retries the blocked command after an acknowledgement.
     fn retry_held(&mut self) -> Result<(), End> {
         match self.held.take() {
             Some(command) => self.handle_command(command),
@@ -310,14 +310,14 @@ impl Driver {
         Ok(self.connection.writer.queue(packet)?)
     }
 
-    /// When the keep alive asks for something.
+    /// The next Keep Alive deadline: for sending a PINGREQ, or for receiving its response.
     fn timer(&self) -> Option<Instant> {
         let keep_alive = self.keep_alive?;
         Some(self.ping_sent.unwrap_or(self.last_sent) + keep_alive)
     }
 
     fn handle_timeout(&mut self) -> Result<(), End> {
-        // While nothing is read, the answer may lie in the socket.
+        // While reading is paused, the PINGRESP may be waiting in the socket.
         if self.ping_sent.is_some() && self.undelivered.is_none() {
             return Err(Error::KeepAliveTimeout.into());
         }
@@ -325,10 +325,10 @@ impl Driver {
         self.queue(&Packet::PingReq)
     }
 
-    /// Sends what is left and DISCONNECT, and reads until the server closes: closing with unread bytes would reset the
-    /// connection, and the server might lose what it has not read yet.
+    /// Sends the remaining packets and DISCONNECT, and reads until the server closes. Closing with unread bytes would reset the connection, and the server
+    /// might lose data that it has not read yet.
     async fn say_goodbye(&mut self, disconnect: Disconnect) -> Result<(), Error> {
-        // What the user acknowledged before is part of what is left.
+        // The user's earlier acknowledgements must precede DISCONNECT.
         while let Ok(ack) = self.acks.try_recv() {
             self.connection.queue(&ack)?;
         }

@@ -1,4 +1,4 @@
-//! What can go wrong with a connection, in sentences that a user can read.
+//! The client's errors, with messages that a user can read.
 
 use std::convert::Infallible;
 use std::io;
@@ -10,12 +10,12 @@ use magpie_codec::{DecodeError, EncodeError, PacketType, ReasonCode, Text, TextE
 /// Why an operation failed. Cheap to clone, since one lost connection fails everything that waits for it.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// No network connection came about.
+    /// The network connection could not be established.
     #[error("cannot connect to {address}: {cause}")]
     Connect {
         /// Host and port as the user gave them.
         address: String,
-        /// What the operating system says.
+        /// The underlying I/O error.
         cause: Arc<io::Error>,
     },
     /// The server did not accept in time.
@@ -23,21 +23,21 @@ pub enum Error {
     ConnectTimeout {
         /// Host and port as the user gave them.
         address: String,
-        /// The time that it had.
+        /// The timeout that expired.
         after: Duration,
     },
-    /// CONNACK with an error.
+    /// The server sent a CONNACK with an error.
     #[error("the server refuses the connection: {}", sentence(*reason, detail.as_ref()))]
     Refused {
-        /// The CONNACK's reason code; before version 5 the nearest one.
+        /// The CONNACK's reason code. In MQTT 3, it is the nearest equivalent of the return code.
         reason: ReasonCode,
         /// The server's Reason String.
         detail: Option<Text>,
     },
-    /// An acknowledgement with an error. The connection goes on.
+    /// The server sent an acknowledgement with an error. The connection stays open.
     #[error("the server refuses the {packet}: {}", sentence(*reason, detail.as_ref()))]
     Rejected {
-        /// What was refused, in the specification's words.
+        /// The name of the refused packet, as in the specification.
         packet: &'static str,
         /// The reason code.
         reason: ReasonCode,
@@ -51,19 +51,19 @@ pub enum Error {
         reason: ReasonCode,
         /// The server's Reason String.
         detail: Option<Text>,
-        /// Where to go instead.
+        /// The Server Reference: another server to use.
         server_reference: Option<Text>,
     },
-    /// The server closed the network connection without a word.
+    /// The server closed the network connection without a DISCONNECT.
     #[error("the server closed the connection")]
     Closed,
     /// The network connection broke.
     #[error("the connection broke: {0}")]
     Io(Arc<io::Error>),
-    /// The server sent what is not MQTT.
+    /// The server sent bytes that are not valid MQTT.
     #[error("the server broke the protocol: {0}")]
     Decode(#[from] DecodeError),
-    /// The server sent a packet that has no place there.
+    /// The server sent a packet that is not allowed at this point.
     #[error("the server broke the protocol: unexpected {0:?}")]
     Unexpected(PacketType),
     /// The packet cannot be sent.

@@ -1,4 +1,4 @@
-//! What was sent and waits for an acknowledgement, by Packet Identifier.
+//! The sent packets that await an acknowledgement, indexed by Packet Identifier.
 
 use std::collections::HashMap;
 
@@ -7,10 +7,10 @@ use tokio::sync::oneshot;
 
 use crate::Error;
 
-/// Tells the user how it ended. Dropped unsent when the connection ends first.
+/// Reports the outcome to the user. It is dropped unused if the connection ends first.
 pub(crate) type Done<T> = oneshot::Sender<Result<T, Error>>;
 
-/// Own packets on their way.
+/// The client's packets in flight.
 ///
 /// ```text
 /// QoS 1:  PubAck ──PUBACK──> done
@@ -19,7 +19,7 @@ pub(crate) type Done<T> = oneshot::Sender<Result<T, Error>>;
 pub(crate) struct Inflight {
     waiting: HashMap<PacketId, Waiting>,
     next: PacketId,
-    /// Messages among `waiting`; the others do not count for the Receive Maximum.
+    /// The number of messages in `waiting`. Other packets do not count against the Receive Maximum.
     messages: usize,
     /// The server's Receive Maximum [MQTT-3.3.4-9].
     messages_max: usize,
@@ -51,7 +51,7 @@ impl Inflight {
 
     /// Whether one more message may be sent.
     pub(crate) fn has_room(&self) -> bool {
-        // One identifier is always left for a SUBSCRIBE or UNSUBSCRIBE, of which one at a time is taken.
+        // Messages always leave one identifier free for a SUBSCRIBE or UNSUBSCRIBE.
         self.messages < self.messages_max && self.waiting.len() < usize::from(u16::MAX) - 1
     }
 
@@ -60,8 +60,7 @@ impl Inflight {
         self.waiting.len() >= usize::from(u16::MAX)
     }
 
-    /// An identifier that nothing on its way uses [MQTT-2.2.1-3]. Not to be called when
-    /// [exhausted](Self::is_exhausted).
+    /// Returns an identifier that no packet in flight uses [MQTT-2.2.1-3]. Do not call it when the identifiers are [exhausted](Self::is_exhausted).
     pub(crate) fn free_packet_id(&mut self) -> PacketId {
         assert!(
             !self.is_exhausted(),
@@ -80,7 +79,7 @@ impl Inflight {
         self.waiting.insert(packet_id, waiting);
     }
 
-    /// Takes PUBACK, PUBREC or PUBCOMP; whether PUBREL must follow.
+    /// Handles PUBACK, PUBREC or PUBCOMP. Returns whether PUBREL must follow.
     pub(crate) fn handle_ack(&mut self, packet: PacketType, ack: Ack) -> Result<bool, Error> {
         match (packet, self.waiting.remove(&ack.packet_id)) {
             (PacketType::PubRec, Some(Waiting::PubRec(done))) if !ack.reason.is_error() => {
@@ -91,11 +90,11 @@ impl Inflight {
             | (PacketType::PubRec, Some(Waiting::PubRec(done)))
             | (PacketType::PubComp, Some(Waiting::PubComp(done))) => {
                 self.messages -= 1;
-                // The user may have lost interest.
+                // The user may have dropped the receiver.
                 let _ = done.send(outcome("PUBLISH", ack));
                 Ok(false)
             }
-            // Of a session's earlier connection; the server only wants to be done with it.
+            // This PUBREC is for a message from an earlier connection of the session. The server only needs PUBREL to finish the exchange.
             (PacketType::PubRec, None) => Ok(!ack.reason.is_error()),
             (_, None) => Ok(false),
             (_, Some(_)) => Err(Error::Unexpected(packet)),

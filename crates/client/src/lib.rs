@@ -1,8 +1,7 @@
 //! A small MQTT client for the command line, the benches and the tests.
 //!
-//! [`Client`] speaks the protocol for its user: packet identifiers, acknowledgements, keep alive, the server's Receive
-//! Maximum. [`Connection`] only frames packets and is for tests of the protocol, from either end. Neither reconnects:
-//! what a lost connection means, the user knows best.
+//! [`Client`] handles the protocol for its user: Packet Identifiers, acknowledgements, Keep Alive and the server's Receive Maximum. [`Connection`] only
+//! frames packets, and is meant for protocol tests from either end. Neither reconnects, because only the user knows how to handle a lost connection.
 
 mod client;
 mod connection;

@@ -1,4 +1,4 @@
-//! How a network connection comes about: a socket, TLS over it, WebSocket over that.
+//! Opens a network connection: a socket, optionally with TLS, and optionally with WebSocket on top.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -9,7 +9,7 @@ use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
 use crate::websocket::WebSocket;
 use crate::{Connection, Options};
 
-/// Opens a connection as the options say. Nothing of MQTT is sent.
+/// Opens the connection that the options describe. It sends no MQTT packet.
 pub(crate) async fn open(options: &Options) -> io::Result<Connection> {
     if let Some(path) = &options.unix_socket {
         return over(UnixStream::connect(path).await?, options).await;
@@ -63,7 +63,7 @@ async fn connect(options: &Options) -> io::Result<TcpStream> {
     outcome
 }
 
-/// The server as in a URL.
+/// The value of the `Host` header: the server as it is written in a URL.
 fn host_field(options: &Options) -> String {
     let (host, port) = (&options.host, options.port);
     if options.unix_socket.is_some() {

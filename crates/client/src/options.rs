@@ -1,4 +1,4 @@
-//! What a client needs to know to connect.
+//! The client's connection options.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use magpie_codec::{Connect, ConnectProperties, ProtocolVersion, Text, Will};
 
 use crate::Tls;
 
-/// Where to connect, as whom, and how.
+/// The server address, credentials and protocol settings of a connection.
 ///
 /// `Debug` does not show the password.
 #[derive(Clone)]
@@ -18,17 +18,17 @@ pub struct Options {
     pub host: String,
     /// The server's TCP port; not used with a Unix socket.
     pub port: u16,
-    /// Connects to this socket of the machine instead of host and port; default none.
+    /// A Unix socket to connect to instead of host and port; default none.
     pub unix_socket: Option<PathBuf>,
-    /// The address of this machine to connect from; default none: the system chooses.
+    /// The local address to connect from. By default, the system chooses it.
     pub local_address: Option<IpAddr>,
-    /// Over TLS; default none: plain TCP.
+    /// The TLS settings. The default is plain TCP.
     pub tls: Option<Tls>,
-    /// MQTT over WebSocket, at this path of the server, such as `/mqtt`; default none.
+    /// The server's path for MQTT over WebSocket, such as `/mqtt`. By default, WebSocket is not used.
     pub websocket_path: Option<String>,
     /// The protocol version; default 5.0.
     pub version: ProtocolVersion,
-    /// Client Identifier; default empty, so that the server makes one up.
+    /// The Client Identifier. It is empty by default, so that the server assigns one.
     pub client_id: Text,
     /// Clean Start; default true.
     pub clean_start: bool,
@@ -36,25 +36,25 @@ pub struct Options {
     pub keep_alive_s: u16,
     /// The User Name of CONNECT; `None` sends none.
     pub username: Option<Text>,
-    /// Any bytes. Before version 5 it needs a user name.
+    /// The Password, which may be any bytes. MQTT 3 allows it only with a user name.
     pub password: Option<Bytes>,
-    /// What the server is to publish if the connection ends without a normal DISCONNECT.
+    /// The Will Message, which the server publishes if the connection ends without a normal DISCONNECT.
     pub will: Option<Will>,
-    /// Session expiry, Receive Maximum and the other properties; not sent before version 5.
+    /// The Session Expiry Interval, Receive Maximum and other CONNECT properties. They are sent only in MQTT 5.
     pub properties: ConnectProperties,
     /// How long host lookup, TCP, TLS and CONNACK may take together; default 10 s.
     pub connect_timeout: Duration,
-    /// Who acknowledges incoming messages; default [`Acknowledge::Automatically`].
+    /// When incoming messages are acknowledged; default [`Acknowledge::Automatically`].
     pub acknowledge: Acknowledge,
-    /// How many incoming messages may wait for [`Client::next`](crate::Client::next), at least 1; default 10,000. When
-    /// they do, the socket is not read, and acknowledgements of own messages are not seen either.
+    /// How many incoming messages may wait for [`Client::next`](crate::Client::next), at least 1; default 10,000. At the limit, reading pauses, which also
+    /// delays the acknowledgements of the client's own messages.
     pub incoming_max: usize,
 }
 
 /// When PUBACK or PUBREC for an incoming message is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Acknowledge {
-    /// As soon as it waits for [`Client::next`](crate::Client::next).
+    /// As soon as the message is queued for [`Client::next`](crate::Client::next).
     #[default]
     Automatically,
     /// When the user calls [`Handle::acknowledge`](crate::Handle::acknowledge).

@@ -1,4 +1,4 @@
-//! Incoming messages: topic aliases resolved, QoS 2 repeats left out.
+//! Handles incoming messages: resolves Topic Aliases, and drops QoS 2 duplicates.
 
 use std::collections::HashSet;
 use std::num::NonZeroU16;
@@ -13,7 +13,7 @@ use crate::{Acknowledge, Error};
 /// An Application Message that the server delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Incoming {
-    /// The topic, also when the packet had an alias only.
+    /// The topic, even if the packet had only an alias.
     pub topic: TopicName,
     /// Any bytes; may be empty.
     pub payload: Bytes,
@@ -25,7 +25,7 @@ pub struct Incoming {
     pub dup: bool,
     /// The Packet Identifier; `Some` exactly at QoS 1 and 2.
     pub packet_id: Option<PacketId>,
-    /// The Topic Alias that the packet had; the topic is there all the same.
+    /// The packet's Topic Alias. `topic` is set regardless.
     pub topic_alias: Option<NonZeroU16>,
     /// The Subscription Identifiers of the matching subscriptions.
     pub subscription_ids: Vec<u32>,
@@ -33,12 +33,12 @@ pub struct Incoming {
     pub properties: Option<Box<MessageProperties>>,
 }
 
-/// What the client must remember about what it receives. Bounded by the Packet Identifiers and the Topic Alias Maximum.
+/// The client's state for incoming messages. It is bounded by the number of Packet Identifiers and by the Topic Alias Maximum.
 pub(crate) struct Receiving {
     acknowledge: Acknowledge,
-    /// QoS 2 messages that the user was given and that the server has not released.
+    /// QoS 2 messages that were passed to the user and that the server has not released.
     unreleased: HashSet<PacketId>,
-    /// By alias - 1; as many as the Topic Alias Maximum.
+    /// The topic of alias n is at index n - 1. The length is the Topic Alias Maximum.
     aliases: Vec<Option<TopicName>>,
 }
 
@@ -51,7 +51,7 @@ impl Receiving {
         }
     }
 
-    /// Takes a PUBLISH; the message if it is new, and the answer if it is due.
+    /// Handles a PUBLISH. Returns the message unless it is a duplicate, and the acknowledgement if one is due now.
     pub(crate) fn handle_publish(
         &mut self,
         publish: Publish,
@@ -68,7 +68,7 @@ impl Receiving {
             subscription_ids: publish.subscription_ids.to_vec(),
             properties: publish.properties,
         };
-        // [MQTT-4.3.3-10]: until PUBREL, the identifier stands for the message that it came with.
+        // [MQTT-4.3.3-10]: until PUBREL, the identifier denotes the same message.
         if let (QoS::ExactlyOnce, Some(packet_id)) = (publish.qos, publish.packet_id)
             && !self.unreleased.insert(packet_id)
         {

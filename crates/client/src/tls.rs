@@ -24,23 +24,23 @@ use tokio_rustls::rustls::{
 /// rustls keeps eight tickets per server, and evicts a server as soon as its cache is full.
 const OWN_SESSIONS_MAX: usize = 32;
 
-/// Whose certificates a client takes.
+/// The server certificates that a client accepts.
 #[derive(Clone, Copy, Debug)]
 pub enum Trust<'a> {
-    /// Those that one of these authorities has signed.
+    /// Accept certificates that one of these CAs has signed.
     Signed {
-        /// In PEM files, or in those of directories.
+        /// PEM files with CA certificates, or directories of such files.
         by: &'a [&'a Path],
-        /// And those that this system trusts.
+        /// Also trust the system's CAs.
         or_by_trusted: bool,
-        /// The certificate may be for another host.
+        /// Skip the verification of the host name.
         for_any_host: bool,
     },
-    /// Anybody's: the connection is secret from those who only listen, and from nobody else.
+    /// Accept any certificate. This protects against passive eavesdropping only.
     Anybody,
 }
 
-/// How to speak TLS. Cheap to clone.
+/// The client's TLS settings. Cloning is cheap.
 #[derive(Clone)]
 pub struct Tls {
     mqtt: TlsConnector,
@@ -49,10 +49,10 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// With the PEM files of a certificate and its key, if the client shows one.
+    /// Creates the settings. `own` has the PEM files of the client certificate and its key, if the client presents one.
     ///
     /// # Errors
-    /// In words: a file cannot be used.
+    /// A file cannot be used. The text describes the problem.
     pub fn new(trust: Trust<'_>, own: Option<(&Path, &Path)>) -> Result<Self, String> {
         let builder = magpie_tls::client();
         let builder = match trust {
@@ -101,7 +101,7 @@ impl Tls {
         })
     }
 
-    /// The same settings with a session cache of their own, as a separate device has. Clones share theirs.
+    /// Returns the same settings with a separate session cache, as another device would have. Clones share their cache.
     #[must_use]
     pub fn with_own_sessions(&self) -> Self {
         let own = |connector: &TlsConnector| {
@@ -138,7 +138,7 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// Of a file, or of all files of a directory that have any.
+/// Loads the CA certificates from a file, or from all files of a directory that contain any.
 fn authorities_at(path: &Path) -> Result<RootCertStore, String> {
     if !path.is_dir() {
         return authorities(path).map_err(|error| error.to_string());
@@ -146,7 +146,7 @@ fn authorities_at(path: &Path) -> Result<RootCertStore, String> {
     let told = |error: io::Error| format!("{}: {error}", path.display());
     let mut all = RootCertStore::empty();
     for entry in std::fs::read_dir(path).map_err(told)? {
-        // What else is there, such as keys and revocation lists, is no authority.
+        // Other files, such as keys and revocation lists, are skipped.
         if let Ok(found) = authorities(&entry.map_err(told)?.path()) {
             all.roots.extend(found.roots);
         }
@@ -168,7 +168,7 @@ fn system_authorities() -> Result<RootCertStore, String> {
     }
 }
 
-/// Checks less of a certificate than usual, but always that the server has its key.
+/// Verifies less of a certificate than usual, but always checks that the server holds its private key.
 #[derive(Debug)]
 struct LenientVerifier {
     /// Verifies the certificate chain; `None` accepts every certificate.
@@ -177,7 +177,7 @@ struct LenientVerifier {
 }
 
 impl LenientVerifier {
-    /// Checks all of a certificate but its host name.
+    /// Verifies everything except the certificate's host name.
     fn any_host(roots: RootCertStore) -> Result<Self, String> {
         let provider = provider();
         let builder =
@@ -208,7 +208,7 @@ impl ServerCertVerifier for LenientVerifier {
             return Ok(ServerCertVerified::assertion());
         };
         match chain.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
-            // The name is looked at last, when the signatures and the dates are found good.
+            // The name is checked last, so the signatures and dates are already known to be valid.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) => Ok(ServerCertVerified::assertion()),

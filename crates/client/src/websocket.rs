@@ -1,5 +1,4 @@
-//! WebSocket as a stream of bytes, from the client's end: what is written goes out in masked binary frames, what the server sends in such
-//! frames is read.
+//! WebSocket as a byte stream, on the client's side: writes are sent as masked binary frames, and reads return the payload of the server's binary frames.
 
 use std::io;
 use std::pin::Pin;
@@ -10,31 +9,31 @@ use magpie_framing::frames::{self, Control, Deframer, From, Sent, apply_mask};
 use magpie_framing::upgrade::{self, HEAD_BYTES_MAX};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
-/// A connection that was upgraded.
+/// A connection that has been upgraded to WebSocket.
 pub(crate) struct WebSocket<S> {
     stream: S,
     deframer: Deframer,
-    /// What came right behind the answer to the upgrade.
+    /// The bytes that arrived directly after the upgrade response.
     early: BytesMut,
     /// Whole frames that are not written yet. Data is added only when it is empty.
     out: BytesMut,
-    /// Nothing is read any more.
+    /// Reading has ended.
     is_over: bool,
     has_sent_close: bool,
 }
 
-/// Payload of one frame.
+/// The maximum payload of an outgoing frame.
 const FRAME_BYTES_MAX: usize = u16::MAX as usize;
-/// Above this, Pings are not answered: whoever sends so many does not read.
+/// Pings are not answered while this many bytes are unsent, because a server that sends so many is not reading.
 const ANSWERS_BYTES_MAX: usize = 2 * FRAME_BYTES_MAX;
-/// A normal end (RFC 6455, 7.4.1).
+/// The status code of a normal closure (RFC 6455, 7.4.1).
 const CLOSE_NORMAL: u16 = 1000;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
     /// Asks a server to speak MQTT over WebSocket at this path.
     ///
     /// # Errors
-    /// What the operating system says, or why the server does not.
+    /// An I/O error, or the reason why the server refused the upgrade.
     pub(crate) async fn upgrade(mut stream: S, host: &str, path: &str) -> io::Result<Self> {
         let mut key = [0; 16];
         getrandom::fill(&mut key)?;
@@ -59,7 +58,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         }
         Ok(Self {
             stream,
-            // Nothing is kept of a frame, however long it is.
+            // Frames are never buffered, so their length needs no limit.
             deframer: Deframer::new(From::Server, u64::MAX),
             early,
             out: BytesMut::new(),
@@ -87,7 +86,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         self.put(Sent::Close, code.as_ref().map_or(&[], |code| code))
     }
 
-    /// Takes payload out of what came, and answers what the server said beside it.
+    /// Extracts the payload from received bytes, and answers the control frames among them.
     fn take(&mut self, came: &mut [u8]) -> io::Result<usize> {
         let taken = match self.deframer.take(came) {
             Ok(taken) => taken,
@@ -143,7 +142,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocket<S> {
             }
             let taken = this.take(came);
             buffer.set_filled(before + *taken.as_ref().unwrap_or(&0));
-            // What does not fit into the socket now goes out with the next write; one that breaks, breaks there.
+            // Bytes that the socket does not accept now are sent with the next write, which also reports any error.
             let _ = this.poll_drain(cx);
             taken?;
         }
@@ -164,7 +163,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocket<S> {
         }
         let taken = bytes.len().min(FRAME_BYTES_MAX);
         this.put(Sent::Binary, &bytes[..taken])?;
-        // The rest goes out when the stream is flushed.
+        // The rest is sent when the stream is flushed.
         if let Poll::Ready(Err(error)) = this.poll_drain(cx) {
             return Poll::Ready(Err(error));
         }
@@ -175,7 +174,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocket<S> {
         self.get_mut().poll_drain(cx)
     }
 
-    /// Says Close and leaves it to the server to close the network connection (RFC 6455, 7.1.1).
+    /// Sends Close, and leaves it to the server to close the network connection (RFC 6455, 7.1.1).
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         this.put_close(Some(CLOSE_NORMAL))?;
