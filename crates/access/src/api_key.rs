@@ -19,7 +19,7 @@ pub const API_KEYS_MAX: usize = 1000;
 const NAME_BYTES_MAX: usize = 64;
 const TOPICS_MAX: usize = 32;
 const TOPIC_BYTES_MAX: usize = 256;
-/// Tells a key from the API token, and lets secret scanners find one.
+/// Distinguishes a key from the API token, and lets secret scanners find one.
 const SECRET_PREFIX: &str = "magpie_";
 
 /// An API key, without its secret.
@@ -81,8 +81,8 @@ impl ApiKey {
         self.expires_ms.is_some_and(|end| end <= now_ms)
     }
 
-    /// The time that is left if the key expires soon: within 14 days, and in the last quarter of its life. A key that was made for less than
-    /// a day is meant to expire.
+    /// The remaining time if the key expires soon: within 14 days, and in the last quarter of its lifetime. A key with a lifetime of less than a day is
+    /// meant to expire, and never counts.
     #[must_use]
     pub fn expires_soon_in_ms(&self, now_ms: u64) -> Option<u64> {
         const DAY_MS: u64 = 86_400_000;
@@ -199,7 +199,7 @@ impl Snapshot {
 }
 
 impl Tables {
-    /// Also deletes the keys that had expired when this one was created, which frees their names and places.
+    /// Adds a key. It also deletes the keys that had expired when this one was created, which frees their names and their slots under the limit.
     pub(crate) fn add_api_key(
         &mut self,
         key: ApiKey,

@@ -1,6 +1,6 @@
-//! Bans: who may not come at all.
+//! Bans, which keep clients, users and addresses from connecting.
 
-// The addresses of `core` are plain numbers: there is no socket there.
+// The address types of `core` are plain numbers, and involve no socket.
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::fmt;
 use std::str::FromStr;
@@ -13,39 +13,39 @@ use crate::name::check_name;
 /// A ban with a longer reason is refused.
 pub(crate) const REASON_BYTES_MAX: usize = 256;
 
-/// Why somebody is banned, and for how long.
+/// The reason and duration of a ban.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ban {
-    /// For operators; clients do not see it.
+    /// The reason, for operators. Clients do not see it.
     pub reason: String,
-    /// Milliseconds since 1970 from which on it is over; `None`: never.
+    /// The Unix time in milliseconds at which the ban expires, or `None` for a permanent ban.
     pub until_ms: Option<u64>,
 }
 
-/// Who is banned. As text `client:ID`, `user:NAME`, `address:IP`, `network:IP/BITS`.
+/// The target of a ban. Its text form is `client:ID`, `user:NAME`, `address:IP` or `network:IP/BITS`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub enum BanTarget {
-    /// Whoever has this client id.
+    /// Any client with this client id.
     Client(String),
-    /// Whoever proves to be this user.
+    /// Any client that authenticates as this user.
     User(String),
-    /// Whoever comes from this address. An IPv4 address that is written as IPv6 is the IPv4 address.
+    /// Any client from this address. An IPv4-mapped IPv6 address counts as the IPv4 address.
     Address(IpAddr),
-    /// Whoever comes from this network.
+    /// Any client from this network.
     Network(Network),
 }
 
-/// The addresses that begin with the same bits.
+/// An IP network: all addresses with a common prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Network {
-    /// All further bits are zero.
+    /// The bits after the prefix are zero.
     address: IpAddr,
     bits: u8,
 }
 
 impl Ban {
-    /// Whether it still holds at `now_ms`.
+    /// Whether the ban is still in effect at `now_ms`.
     #[must_use]
     pub fn holds(&self, now_ms: u64) -> bool {
         self.until_ms.is_none_or(|until| now_ms < until)
@@ -53,7 +53,7 @@ impl Ban {
 }
 
 impl Network {
-    /// The network of that many leading bits that `address` is in; `None` if the address has fewer bits.
+    /// The network with a prefix length of `bits` that contains `address`. `None` if the address has fewer bits.
     #[must_use]
     pub fn of(address: IpAddr, bits: u8) -> Option<Self> {
         let address = match address {
@@ -69,7 +69,7 @@ impl Network {
         Some(Self { address, bits })
     }
 
-    /// Number of leading bits.
+    /// The prefix length in bits.
     #[must_use]
     pub const fn bits(&self) -> u8 {
         self.bits
@@ -126,7 +126,7 @@ impl FromStr for BanTarget {
                 let (begin, bits) = what.split_once('/').ok_or_else(wrong)?;
                 let bits = bits.parse().map_err(|_| wrong())?;
                 let begin = address(begin)?;
-                // As addresses are looked up: what is IPv4 in IPv6 is IPv4.
+                // Convert an IPv4-mapped network to IPv4, as the lookup does with addresses.
                 let (begin, bits) = match begin.to_canonical() {
                     canonical if canonical == begin => (begin, bits),
                     canonical if bits >= 96 => (canonical, bits - 96),

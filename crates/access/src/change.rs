@@ -1,92 +1,92 @@
-//! What operators do to the tables.
+//! The changes that operators make to the tables.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{ApiKey, Ban, BanTarget, Limits, PasswordHash, Rule, RuleId, ScramVerifier, User};
 
-/// A change of the tables. Repeating one does no harm: the answer to it may get lost.
+/// A change to the tables. It is safe to retry, because its response may get lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Adds a user, or sets all of one.
+    /// Adds a user, or replaces all fields of an existing one.
     SetUser {
         /// The user name.
         name: String,
-        /// What is to be known.
+        /// The user's data.
         user: User,
-        /// Whether there may be one of this name.
+        /// Whether a user with this name may already exist.
         expect: UserIs,
     },
-    /// Sets the password of a user, nothing else.
+    /// Sets only the password of a user.
     SetPassword {
         /// The user name.
         name: String,
         /// The new hash.
         password: PasswordHash,
-        /// Keys for SCRAM of the same password; without, the user cannot use SCRAM any more.
+        /// The SCRAM keys of the same password. With `None`, the user can no longer use SCRAM.
         scram: Option<ScramVerifier>,
     },
-    /// Puts a hash of ours in the place of one that another broker made, if it is still the user's. Since version 3 of the data.
+    /// Replaces an imported hash with a native one, if the user still has the imported hash. Since data format 3.
     RenewPassword {
         /// The user name.
         name: String,
-        /// The hash that the password was compared with.
+        /// The hash that the password was verified against.
         was: PasswordHash,
-        /// Of the same password.
+        /// The new hash of the same password.
         password: PasswordHash,
     },
-    /// Sets whether rules apply to a user, nothing else.
+    /// Sets only the superuser flag of a user.
     SetSuperuser {
         /// The user name.
         name: String,
-        /// They do not.
+        /// Whether the user is exempt from ACL rules.
         is_superuser: bool,
     },
-    /// Sets the limits of a user, nothing else. Since data format 3.
+    /// Sets only the limits of a user. Since data format 3.
     SetLimits {
         /// The user name.
         name: String,
-        /// All of them.
+        /// The new limits, which replace all previous ones.
         limits: Limits,
     },
-    /// Removes a user. Rules about the name stay.
+    /// Removes a user. ACL rules that name the user remain.
     RemoveUser {
         /// The user name.
         name: String,
     },
-    /// Adds a rule; an equal one is not added again.
+    /// Adds an ACL rule, unless an equal one exists.
     AddRule {
-        /// Its number comes back in [`Changed::Rule`].
+        /// The rule. Its number is returned in [`Changed::Rule`].
         rule: Rule,
     },
-    /// Adds all of these or none, so that nobody is judged by a part of them. Since data format 3.
+    /// Adds several ACL rules atomically, so that no client is checked against only some of them. Since data format 3.
     AddRules {
-        /// Their numbers come back in [`Changed::Rules`], in this order.
+        /// The rules. Their numbers are returned in [`Changed::Rules`], in this order.
         rules: Vec<Rule>,
     },
-    /// Removes a rule; one that was removed before counts as removed.
+    /// Removes an ACL rule. Removing it again also succeeds.
     RemoveRule {
         /// The number that the rule got when it was added.
         id: RuleId,
     },
-    /// Bans somebody, or changes the reason or the end of a ban.
+    /// Adds a ban, or changes the reason or the expiry of an existing one.
     AddBan {
         /// A target has at most one ban.
         target: BanTarget,
-        /// Why and how long.
+        /// The reason and duration.
         ban: Ban,
-        /// Milliseconds since 1970: bans that are over are taken away.
+        /// The current Unix time in milliseconds. Bans that have expired by then are removed.
         now_ms: u64,
     },
-    /// Takes a ban away.
+    /// Removes a ban.
     RemoveBan {
         /// Must equal the target that the ban was added with.
         target: BanTarget,
-        /// Milliseconds since 1970: bans that are over are taken away.
+        /// The current Unix time in milliseconds. Bans that have expired by then are removed.
         now_ms: u64,
     },
     /// Adds an API key, and deletes those that have expired. Since data format 4.
     AddApiKey {
-        /// Its name must be free.
+        /// The key, whose name must not be in use.
         key: ApiKey,
     },
     /// Revokes an API key. Since data format 4.
@@ -96,21 +96,21 @@ pub enum Change {
     },
 }
 
-/// What [`Change::SetUser`] expects.
+/// The precondition of [`Change::SetUser`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UserIs {
-    /// A user of this name would be somebody else.
+    /// No other user may have this name.
     New,
-    /// It does not matter.
+    /// An existing user with this name is replaced.
     NewOrKnown,
 }
 
-/// What came of a change that was understood.
+/// The result of a valid change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Changed {
-    /// It is so now.
+    /// The change is in effect.
     Done,
-    /// The rule has this number now, or had it before.
+    /// The number of the rule, whether it is new or already existed.
     Rule(RuleId),
     /// The rules have these numbers, in the order in which they were given.
     Rules(Vec<RuleId>),

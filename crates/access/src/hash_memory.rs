@@ -10,7 +10,7 @@ use argon2::{Algorithm, Argon2, Block, Params, Version};
 pub struct HashMemory(Vec<Block>);
 
 impl HashMemory {
-    /// Computes an argon2id hash. `None` if argon2 does not take the salt or the parameters.
+    /// Computes an argon2id hash. `None` if argon2 rejects the salt or the parameters.
     pub(crate) fn hash(
         &mut self,
         version: Version,
@@ -19,7 +19,7 @@ impl HashMemory {
         salt: &[u8],
     ) -> Option<Output> {
         let count = params.block_count();
-        // An imported hash may need more than ours, which is not kept.
+        // An imported hash may need more memory than a native one. That larger allocation is not kept.
         let mut larger = Vec::new();
         let blocks = match count > Params::DEFAULT.block_count() {
             true => &mut larger,

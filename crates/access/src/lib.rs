@@ -1,8 +1,8 @@
-//! Who may do what: the users, rules, bans and API keys that operators set, and the policy that is compiled from them.
+//! Access control: the users, ACL rules, bans and API keys that operators set, and the policy that is compiled from them.
 //!
-//! This crate is pure: it knows no socket, clock, task, lock or disk, and draws no random number; salts and the time come in. [`Tables`]
-//! are replicated in the control group and changed by [`Change`]; every node compiles a [`Policy`] of them, which answers for a
-//! [`Subject`] without a lookup elsewhere. Who a connection *is* (authentication) is found out by others, with the hashes of this crate.
+//! This crate is pure: it uses no socket, clock, task, lock, disk or random numbers, so callers pass in salts and the time. [`Tables`] are replicated in
+//! the control group and modified by a [`Change`]. Every node compiles them into a [`Policy`], which checks a [`Subject`] without any remote lookup. Other
+//! crates authenticate connections, using the hashes from this crate.
 
 mod api_key;
 mod ban;
@@ -42,19 +42,19 @@ pub use subject::Subject;
 pub use tables::{BANS_MAX, RULES_MAX, Snapshot, Tables, USERS_MAX};
 pub use user::User;
 
-/// Why something is not taken.
+/// Why a change or a value is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// A user name or client id.
+    /// A user name or client id is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// A pattern of a rule.
+    /// The pattern of an ACL rule is invalid.
     #[error(transparent)]
     Pattern(#[from] PatternError),
-    /// A password or a hash of one.
+    /// A password or a password hash is invalid.
     #[error(transparent)]
     Password(#[from] PasswordError),
-    /// Text that stands for no subject of a rule.
+    /// The text is not a valid subject of an ACL rule.
     #[error(
         "{0:?} is not one of everybody, anonymous, user:NAME, client:ID, user-prefix:TEXT or client-prefix:TEXT"
     )]
@@ -62,16 +62,16 @@ pub enum Error {
     /// A rule for all or for anonymous clients is marked as a prefix.
     #[error("`prefix` needs a `who` of user:TEXT or client:TEXT")]
     PrefixWithoutName,
-    /// Text that stands for nothing that can be banned.
+    /// The text is not a valid ban target.
     #[error("{0:?} is not one of client:ID, user:NAME, address:IP or network:IP/BITS")]
     BanTarget(String),
-    /// The words for the operators.
+    /// The reason of a ban is too long.
     #[error("the reason has more than {} bytes", ban::REASON_BYTES_MAX)]
     Reason,
-    /// Another operator was first.
+    /// A user with this name already exists.
     #[error("a user with this name already exists")]
     UserExists,
-    /// The name or the topics of an API key.
+    /// The name or the topics of an API key are invalid.
     #[error("{0}")]
     ApiKey(String),
     /// The name is taken by a key that has not expired.

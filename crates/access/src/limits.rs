@@ -1,21 +1,21 @@
-//! What one user may take of the cluster, where that differs from the configuration.
+//! Per-user limits, which override the configuration.
 
 use serde::{Deserialize, Serialize};
 
-/// Limits of a user. They have the names of the settings that they replace. `None`: as it is configured; 0: no bound.
+/// The limits of a user, named after the settings that they override. `None` uses the configured value, and 0 means no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
-    /// PUBLISH packets per second of one client.
+    /// The PUBLISH packets per second that each client may send.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publish_rate: Option<u32>,
-    /// Payload bytes per second of one client.
+    /// The payload bytes per second that each client may send.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publish_bytes_rate: Option<u64>,
-    /// Bytes of the largest packet that a client may send.
+    /// The size in bytes of the largest packet that a client may send.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_packet_size: Option<u32>,
-    /// Sessions of the user in the whole cluster.
+    /// The number of sessions that the user may have in the whole cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user_sessions_max: Option<u32>,
 }
@@ -24,7 +24,7 @@ pub struct Limits {
 const PACKET_SIZES: std::ops::RangeInclusive<u32> = 1 << 10..=8 << 20;
 
 impl Limits {
-    /// No bound at all.
+    /// Disables all limits.
     pub const EXEMPT: Self = Self {
         publish_rate: Some(0),
         publish_bytes_rate: Some(0),
@@ -32,13 +32,13 @@ impl Limits {
         user_sessions_max: Some(0),
     };
 
-    /// Whether the configuration holds for all.
+    /// Whether no limit is overridden.
     #[must_use]
     pub fn are_usual(&self) -> bool {
         *self == Self::default()
     }
 
-    /// What cannot be set, as the name of the field and a sentence.
+    /// The name of an invalid field and a description of the problem, if there is one.
     #[must_use]
     pub fn problem(&self) -> Option<(&'static str, &'static str)> {
         let size = self.max_packet_size.filter(|size| *size > 0);
@@ -49,7 +49,7 @@ impl Limits {
         ))
     }
 
-    /// The largest packet in bytes; `usual`: as it is configured.
+    /// The largest packet in bytes. `usual` is the configured value.
     #[must_use]
     pub fn packet_bytes_max(&self, usual: u32) -> u32 {
         match self.max_packet_size {

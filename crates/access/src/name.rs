@@ -2,10 +2,10 @@
 
 use magpie_codec::{Text, TextError};
 
-/// Longest user name or client id that a rule, a ban or a user can have; longer ones of clients match none of them.
+/// The longest user name or client id in an ACL rule, a ban or a user. A client with a longer name never matches one exactly.
 pub const NAME_BYTES_MAX: usize = 1024;
 
-/// Why a text is no name.
+/// Why a text is not a valid name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// The text has no characters.
@@ -14,15 +14,15 @@ pub enum NameError {
     /// More than [`NAME_BYTES_MAX`].
     #[error("a name must have at most {NAME_BYTES_MAX} bytes")]
     TooLong,
-    /// No client can have it.
+    /// The text is not a valid MQTT string, so no client can have this name.
     #[error("no client can have this name: {0}")]
     NotMqtt(#[from] TextError),
 }
 
-/// Whether it is the name of a user, or a client id, that tables take.
+/// Checks that the tables can store this user name or client id.
 ///
 /// # Errors
-/// What no client could be called, or is longer than we keep.
+/// The name is empty, too long, or not a valid MQTT string.
 pub fn check_name(name: &str) -> Result<(), NameError> {
     if name.is_empty() {
         return Err(NameError::Empty);

@@ -22,8 +22,8 @@ pub struct OwnRule {
     pub action: Action,
     /// The topics that the rule applies to.
     pub pattern: Pattern,
-    /// Whether the wildcards of the pattern stand for themselves. An allow then matches only this very filter. A deny also matches wider
-    /// filters, which would receive the same messages.
+    /// Whether the pattern's wildcards are compared literally. An allow then matches only the identical filter. A deny also matches wider filters, which
+    /// would receive the same messages.
     pub is_exact: bool,
     /// The QoS levels and RETAIN flags that the rule applies to. The RETAIN flag is ignored for subscriptions.
     pub modes: Modes,
@@ -34,9 +34,9 @@ pub struct OwnRule {
 /// A range of publication times, in Unix milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Period {
-    /// The first time in it.
+    /// The start of the range, inclusive.
     pub from_ms: u64,
-    /// The first time after it.
+    /// The end of the range, exclusive.
     pub until_ms: u64,
 }
 

@@ -63,7 +63,7 @@ impl PasswordHash {
     /// Hashes a password. `salt` is random.
     ///
     /// # Errors
-    /// An empty or too long password.
+    /// The password is empty or too long.
     pub fn of(password: &[u8], salt: [u8; SALT_BYTES]) -> Result<Self, PasswordError> {
         if password.is_empty() {
             return Err(PasswordError::Empty);
@@ -71,7 +71,7 @@ impl PasswordHash {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(PasswordError::TooLong);
         }
-        // As OWASP recommends it: 19 MiB, two passes, one lane.
+        // These are the parameters that OWASP recommends: 19 MiB, two passes, one lane.
         Self::with(Params::DEFAULT, password, salt)
     }
 
@@ -128,7 +128,7 @@ impl PasswordHash {
         Self::with(params.map_err(|_| PasswordError::Unknown)?, password, salt)
     }
 
-    /// Changes with the password, and not when the hash is [renewed](Self::renewed).
+    /// A fingerprint that changes with the password, but not when the hash is [renewed](Self::renewed).
     #[must_use]
     pub fn mark(&self) -> [u8; 8] {
         let params = argon2::PasswordHash::new(&self.0).and_then(|it| Params::try_from(&it));

@@ -12,15 +12,15 @@ use serde::{Deserialize, Serialize};
 use crate::Subject;
 pub(crate) use template::Template;
 
-/// Longest text of a pattern.
+/// The maximum length of a pattern in bytes.
 pub const PATTERN_BYTES_MAX: usize = 4096;
-/// Most levels of a pattern.
+/// The maximum number of levels in a pattern.
 pub const PATTERN_LEVELS_MAX: usize = 128;
 
 /// A topic filter in whose levels `%u` stands for the subject's user name and `%c` for its client id.
 ///
-/// A level with a name in it is compared as a whole, character by character: nothing in a name acts as a wildcard or as the end of a
-/// level. A pattern with `%u` matches nothing for a subject without a user name.
+/// A level with a placeholder is compared literally and as a whole: no character of a name acts as a wildcard or a level separator. A pattern with `%u`
+/// matches nothing for a subject without a user name.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Pattern {
@@ -34,7 +34,7 @@ pub struct Pattern {
 pub(crate) enum Level {
     /// Matches exactly this text.
     Literal(Box<str>),
-    /// Exactly this, once the names are filled in.
+    /// Matches exactly this text, after the names are substituted.
     Template(Template),
     /// `+`
     Any,
@@ -42,10 +42,10 @@ pub(crate) enum Level {
     Rest,
 }
 
-/// Why a text is no pattern.
+/// Why a text is not a valid pattern.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PatternError {
-    /// Its wildcards are not where they may be, or it is empty.
+    /// The pattern is empty or has a misplaced wildcard.
     #[error("the pattern is not a valid topic filter: {0}")]
     Topic(#[from] TopicError),
     /// More than [`PATTERN_BYTES_MAX`].
@@ -54,13 +54,13 @@ pub enum PatternError {
     /// More than [`PATTERN_LEVELS_MAX`].
     #[error("a pattern must have at most {PATTERN_LEVELS_MAX} levels")]
     TooDeep,
-    /// Rules look at the filter behind the share name.
+    /// The pattern starts with `$share/`. ACL rules apply to the filter after the share name.
     #[error("write the pattern without $share/NAME/: ACL rules also apply to shared subscriptions")]
     Shared,
 }
 
 impl Pattern {
-    /// As the operator wrote it.
+    /// The pattern as the operator wrote it.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.text
@@ -128,7 +128,7 @@ impl Pattern {
         &self.levels
     }
 
-    /// Whether every topic that `filter` matches is matched by this pattern of a rule that allows. A topic is a filter without wildcards.
+    /// Whether this pattern, as an allow, matches every topic that `filter` matches. A topic counts as a filter without wildcards.
     pub(crate) fn covers(&self, filter: &str, subject: &Subject) -> bool {
         let left = self.walk(filter, |level, asked, is_first| match level {
             Level::Any | Level::Rest => true,
@@ -214,7 +214,7 @@ impl Level {
     /// Whether a wildcard of a filter can stand for this level.
     pub(crate) fn is_met_by_wildcard(&self, subject: &Subject, is_first: bool) -> bool {
         match self {
-            // Section 4.7.2: not for topics that begin with `$`.
+            // Section 4.7.2: a leading wildcard does not match topics that begin with `$`.
             Self::Literal(literal) => !(is_first && literal.starts_with('$')),
             Self::Template(template) => {
                 template.exists(subject) && !(is_first && template.is_dollar(subject))

@@ -38,7 +38,7 @@ impl Policy {
         Self::default().followed_by(tables.snapshot())
     }
 
-    /// Compiles what has changed since this policy.
+    /// Returns the policy for newer tables. The rules are recompiled only if they have changed.
     #[must_use]
     pub fn followed_by(&self, tables: Snapshot) -> Self {
         let is_same = Arc::ptr_eq(&tables.rules, &self.tables.rules)
@@ -86,7 +86,7 @@ impl Policy {
         self.tables.user(name)
     }
 
-    /// A ban of this client, this authenticated user, or this address, that holds at `now_ms` (milliseconds since 1970).
+    /// Finds a ban of this client, authenticated user or address that is in effect at `now_ms` (milliseconds since 1970).
     #[must_use]
     pub fn ban_of(
         &self,
@@ -99,7 +99,7 @@ impl Policy {
             .or_else(|| self.address_ban(address, now_ms))
     }
 
-    /// A ban of this client or this user that holds at `now_ms`.
+    /// Finds a ban of this client or user that is in effect at `now_ms`.
     #[must_use]
     pub fn name_ban(&self, client_id: &str, username: Option<&str>, now_ms: u64) -> Option<&Ban> {
         if self.tables.ban_count() == 0 {
@@ -110,7 +110,7 @@ impl Policy {
             .or_else(|| self.ban(&user?, now_ms))
     }
 
-    /// A ban of this address or of a network that it is in, that holds at `now_ms`: needs no CONNECT.
+    /// Finds a ban of this address, or of a network that contains it, that is in effect at `now_ms`. This check can run before CONNECT.
     #[must_use]
     pub fn address_ban(&self, address: IpAddr, now_ms: u64) -> Option<&Ban> {
         if self.tables.ban_count() == 0 {
@@ -206,8 +206,8 @@ impl Policy {
         matching.map(|rule| rule.period).collect()
     }
 
-    /// The modes of an action that no rule denies, of the cluster or of the subject's own. A permission from elsewhere, such as a topic
-    /// membership, holds in these modes.
+    /// The modes of an action that neither the cluster's rules nor the subject's own deny. A permission from elsewhere, such as a topic membership,
+    /// applies in these modes.
     #[must_use]
     pub fn undenied(&self, subject: &Subject, action: Action, filter: &str) -> Modes {
         if subject.is_superuser {

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{BanTarget, RuleId, Tables};
 
-/// Names a row.
+/// The key of a row.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Key {
-    /// The numbers that go with the tables.
+    /// The revision counters and the last rule number.
     Counters,
     /// A user, by name.
     User(String),
@@ -21,12 +21,12 @@ pub enum Key {
     ApiKey(String),
 }
 
-/// A row that no version up to this one writes.
+/// The row is not in a format that this version or an earlier one writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a row of users, rules or bans")]
 pub struct RowError;
 
-/// First bytes of keys. Part of the stored format.
+/// The first byte of each kind of key. These values are part of the stored format.
 mod kind {
     pub(super) const COUNTERS: u8 = b'c';
     pub(super) const USER: u8 = b'u';
@@ -59,7 +59,7 @@ impl Key {
     /// The reverse of [`encode`](Self::encode).
     ///
     /// # Errors
-    /// Bytes that it does not give.
+    /// The bytes are not an encoded key.
     pub fn decode(bytes: &[u8]) -> Result<Self, RowError> {
         let (kind, rest) = bytes.split_first().ok_or(RowError)?;
         let text = || std::str::from_utf8(rest).map_err(|_| RowError);
@@ -78,7 +78,7 @@ impl Key {
 }
 
 impl Tables {
-    /// The keys of all rows, in no order.
+    /// The keys of all rows, in arbitrary order.
     pub fn keys(&self) -> impl Iterator<Item = Key> {
         let counters = (self.now.revision > 0).then_some(Key::Counters);
         let users = self.now.users.iter();
@@ -91,7 +91,7 @@ impl Tables {
             .chain(self.now.api_keys.keys().cloned().map(Key::ApiKey))
     }
 
-    /// The present value of a row; `None` when it is gone.
+    /// The current value of a row, or `None` if the row does not exist.
     #[must_use]
     pub fn value(&self, key: &Key) -> Option<Vec<u8>> {
         match key {
@@ -109,10 +109,10 @@ impl Tables {
         }
     }
 
-    /// Takes a row in, while the tables are being built.
+    /// Loads a row while the tables are being built.
     ///
     /// # Errors
-    /// A value that no version up to this one writes.
+    /// The value is not in a format that this version or an earlier one writes.
     pub fn load(&mut self, key: Key, value: &[u8]) -> Result<(), RowError> {
         match key {
             Key::Counters => {

@@ -1,4 +1,4 @@
-//! Rules: who may, or may not, do what to which topics.
+//! ACL rules, which allow or deny actions on topics to clients.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 use crate::name::check_name;
 use crate::{Error, Pattern, Subject};
 
-/// One line of the access control list. The order of rules means nothing: any deny that matches wins over any allow.
+/// One entry of the access control list. The order of rules is irrelevant: any matching deny wins over any allow.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "Fields", try_from = "Fields")]
 pub struct Rule {
-    /// What follows from it.
+    /// Whether the rule allows or denies.
     pub effect: Effect,
-    /// What it is about.
+    /// The action that the rule applies to.
     pub action: Action,
-    /// Whom it is about.
+    /// The clients that the rule applies to.
     pub who: Who,
     /// The topics that the rule applies to.
     pub pattern: Pattern,
@@ -33,30 +33,30 @@ struct Fields {
     pattern: Pattern,
 }
 
-/// Number of a rule, given when it is added and never used again.
+/// The number of a rule. It is assigned when the rule is added, and never reused.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(transparent)]
 pub struct RuleId(pub u64);
 
-/// What follows from a rule that matches.
+/// The effect of a matching rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Effect {
-    /// Yes, unless a deny matches too.
+    /// Allows the action, unless a deny also matches.
     Allow,
-    /// No, whatever others say.
+    /// Denies the action, regardless of other rules.
     Deny,
 }
 
-/// What a rule is about.
+/// The action that a rule applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Action {
-    /// Sending messages, a will included.
+    /// Publishing messages, including a Will Message.
     Publish,
-    /// Subscribing, and reading what was stored or retained.
+    /// Subscribing, and receiving stored or retained messages.
     Subscribe,
     /// Publishing and subscribing.
     All,
@@ -64,7 +64,7 @@ pub enum Action {
     History,
 }
 
-/// Whom a rule is about. As text `everybody`, `anonymous`, `user:NAME`, `client:ID`, `user-prefix:TEXT`, `client-prefix:TEXT`.
+/// The clients that a rule applies to. The text form is `everybody`, `anonymous`, `user:NAME`, `client:ID`, `user-prefix:TEXT` or `client-prefix:TEXT`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub enum Who {
@@ -72,7 +72,7 @@ pub enum Who {
     Everybody,
     /// The clients of this user.
     User(String),
-    /// The client with this id, whoever it is. Clients choose their ids: without users, this holds nobody back.
+    /// Any client with this id. Clients choose their own ids, so without users, this restricts no one.
     Client(String),
     /// Clients without a user name.
     Anonymous,
@@ -83,7 +83,7 @@ pub enum Who {
 }
 
 impl Rule {
-    /// Whether it is about this subject.
+    /// Whether the rule applies to this subject.
     pub(crate) fn is_about(&self, subject: &Subject) -> bool {
         match &self.who {
             Who::Everybody => true,
@@ -103,7 +103,7 @@ impl Rule {
 }
 
 impl Who {
-    /// Whether it matches the start of names, and not one name.
+    /// Whether it matches names by prefix instead of exactly.
     #[must_use]
     pub const fn is_prefix(&self) -> bool {
         matches!(self, Self::UserPrefix(_) | Self::ClientPrefix(_))

@@ -1,4 +1,4 @@
-//! What a server keeps to check SCRAM-SHA-256 (RFC 5802, RFC 7677) without the password.
+//! The data that a server stores to verify SCRAM-SHA-256 (RFC 5802, RFC 7677) without the password.
 
 use std::fmt;
 
@@ -10,31 +10,31 @@ use sha2::{Digest, Sha256};
 
 use crate::{PASSWORD_BYTES_MAX, PasswordError, SALT_BYTES};
 
-/// Rounds of PBKDF2 that the client does at every login; RFC 7677 asks for 4096 at least.
+/// The PBKDF2 iterations that the client computes at every login. RFC 7677 asks for at least 4096.
 pub const SCRAM_ITERATIONS: u32 = 15_000;
 
-/// The keys derived from a password. Secret: with them, one can pretend to be the server, and try passwords.
+/// The keys derived from a password. They are secret: an attacker who has them can impersonate the server and test guessed passwords.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScramVerifier {
-    /// Told to the client.
+    /// The salt, which is sent to the client.
     #[serde(with = "as_base64")]
     pub salt: [u8; SALT_BYTES],
-    /// Told to the client.
+    /// The iteration count, which is sent to the client.
     pub iterations: u32,
-    /// The hash of the client's key: what its proof is checked with.
+    /// The hash of the client key, which verifies the client's proof.
     #[serde(with = "as_base64")]
     pub stored_key: [u8; 32],
-    /// What the server proves itself with.
+    /// The key with which the server authenticates itself.
     #[serde(with = "as_base64")]
     pub server_key: [u8; 32],
 }
 
 impl ScramVerifier {
-    /// Derives the keys; `salt` is random. Takes some milliseconds. The password is taken byte by byte as it is: clients that normalize
-    /// (SASLprep) arrive at the same for ASCII.
+    /// Derives the keys, which takes a few milliseconds; `salt` is random. The password is not normalized. For an ASCII password, clients that apply
+    /// SASLprep derive the same keys.
     ///
     /// # Errors
-    /// An empty or too long password.
+    /// The password is empty or too long.
     pub fn of(
         password: &[u8],
         salt: [u8; SALT_BYTES],

@@ -1,4 +1,4 @@
-//! A map in pieces that are shared with whoever took a copy, so that a copy costs next to nothing and a change copies one piece.
+//! A copy-on-write map that is split into shards. A clone shares them, so cloning is cheap and a change copies only one shard.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 
-/// Enough that a million entries make pieces of some thousands.
+/// With a million entries, each shard has a few thousand.
 const SHARDS: usize = 256;
 
-/// A map of many entries. Which piece an entry is in is nobody's business, and not kept.
+/// A map for many entries. The assignment of entries to shards is internal, and is never stored.
 #[derive(Debug, Clone)]
 pub(crate) struct Shards<K, V> {
     shards: Arc<[Arc<BTreeMap<K, V>>]>,
@@ -40,22 +40,22 @@ impl<K: Ord + Hash + Clone, V: Clone> Shards<K, V> {
     where
         K: std::borrow::Borrow<Q>,
     {
-        // Nothing is copied for what is not there.
+        // Do not copy a shard for a key that is absent.
         self.get(key)?;
         let removed = self.shard_mut(shard_of(key)).remove(key);
         self.len -= usize::from(removed.is_some());
         removed
     }
 
-    /// In no order.
+    /// Iterates in arbitrary order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.shards.iter().flat_map(|shard| shard.iter())
     }
 
-    /// The first entries behind `after`, in order, at most `limit`.
+    /// Returns up to `limit` entries that follow `after`, in key order.
     pub(crate) fn page(&self, after: Option<&K>, limit: usize) -> Vec<(&K, &V)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        // Each piece is in order: only their next keys are compared.
+        // Each shard is sorted, so the merge compares only their next keys.
         let mut pieces: Vec<_> = self
             .shards
             .iter()

@@ -1,4 +1,4 @@
-//! What operators have set, replicated to every node.
+//! The access control tables, which operators edit and which are replicated to every node.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -8,30 +8,30 @@ use crate::name::check_name;
 use crate::shards::Shards;
 use crate::{ApiKey, Ban, BanTarget, Change, Changed, Error, Key, Rule, RuleId, User, UserIs};
 
-/// Most users in a cluster; one more is refused with [`Error::Full`].
+/// The maximum number of users in a cluster. A further one is refused with [`Error::Full`].
 pub const USERS_MAX: usize = 1_000_000;
-/// Most rules in a cluster; a change that would exceed it adds none.
+/// The maximum number of ACL rules in a cluster. A change that would exceed it adds none.
 pub const RULES_MAX: usize = 10_000;
-/// Most bans in a cluster; at the limit, existing ones can still be changed.
+/// The maximum number of bans in a cluster. At the limit, existing ones can still be changed.
 pub const BANS_MAX: usize = 100_000;
 
 /// Users, rules, bans and API keys. Equal on all nodes that applied the same changes.
 #[derive(Debug, Default)]
 pub struct Tables {
     pub(crate) now: Snapshot,
-    /// The last number that a rule was given.
+    /// The most recently assigned rule number.
     pub(crate) last_rule: RuleId,
-    /// Bans that end, by their end.
+    /// The temporary bans, ordered by expiry.
     ban_ends: BTreeSet<(u64, BanTarget)>,
 }
 
-/// What the tables were at some time: costs next to nothing to take, and does not change.
+/// An immutable view of the tables at one point in time. It is cheap to take.
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
     pub(crate) users: Shards<String, Arc<User>>,
     pub(crate) rules: Arc<BTreeMap<RuleId, Rule>>,
     pub(crate) bans: Shards<BanTarget, Ban>,
-    /// How many networks of a family and a number of bits are banned.
+    /// The number of banned networks per address family and prefix length.
     pub(crate) networks: Arc<BTreeMap<(bool, u8), usize>>,
     pub(crate) api_keys: Arc<BTreeMap<String, Arc<ApiKey>>>,
     pub(crate) revision: u64,
@@ -39,22 +39,22 @@ pub struct Snapshot {
 }
 
 impl Tables {
-    /// How often anything has changed.
+    /// The number of changes that have modified the tables.
     #[must_use]
     pub const fn revision(&self) -> u64 {
         self.now.revision
     }
 
-    /// The tables as they are.
+    /// Takes a snapshot of the current tables.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         self.now.clone()
     }
 
-    /// Does a change, and adds to `touched` which rows differ now.
+    /// Applies a change, and adds the keys of the modified rows to `touched`.
     ///
     /// # Errors
-    /// A change that breaks a rule or a limit; nothing was changed then.
+    /// The change is invalid or exceeds a limit. The tables are then unchanged.
     pub fn apply(&mut self, change: Change, touched: &mut Vec<Key>) -> Result<Changed, Error> {
         let before = touched.len();
         let changed = match change {
@@ -124,7 +124,7 @@ impl Tables {
     ) -> Result<Changed, Error> {
         check_name(&name)?;
         match self.now.users.get(&name) {
-            // The same with the same salt: the answer to it was lost.
+            // An identical user, including the salt, means a retry after a lost response.
             Some(known) if **known == user => return Ok(Changed::Done),
             Some(_) if expect == UserIs::New => return Err(Error::UserExists),
             None if self.now.users.len() >= USERS_MAX => {
@@ -154,7 +154,7 @@ impl Tables {
         done(touched, Key::User(name))
     }
 
-    /// Adds all or none. An equal one is not added again.
+    /// Adds all rules or none. A rule that already exists is not added again.
     fn add_rules(&mut self, rules: &[Rule], touched: &mut Vec<Key>) -> Result<Vec<RuleId>, Error> {
         let there = self.now.rules.iter();
         let mut known: HashMap<&Rule, RuleId> = there.map(|(id, rule)| (rule, *id)).collect();
@@ -183,7 +183,7 @@ impl Tables {
 
     fn remove_rule(&mut self, id: RuleId, touched: &mut Vec<Key>) -> Changed {
         if !self.now.rules.contains_key(&id) {
-            // Numbers are not given again: one that was given is of a rule that is removed, whoever asks for it once more.
+            // Numbers are never reused, so an assigned number without a rule belongs to a removed one. Removing it again succeeds.
             return match RuleId(1) <= id && id <= self.last_rule {
                 true => Changed::Done,
                 false => Changed::Absent,
@@ -207,7 +207,7 @@ impl Tables {
         }
         self.drop_ended_bans(now_ms, touched);
         if !ban.holds(now_ms) {
-            // Over before it begins: what is left of the one that it replaces.
+            // The new ban has already expired, so it only removes the ban that it replaces.
             if self.drop_ban(&target) {
                 touched.push(Key::Ban(target));
             }
@@ -268,7 +268,7 @@ impl Tables {
 }
 
 impl Snapshot {
-    /// How often anything had changed.
+    /// The revision of the tables when the snapshot was taken.
     #[must_use]
     pub const fn revision(&self) -> u64 {
         self.revision
@@ -280,7 +280,7 @@ impl Snapshot {
         self.users.len()
     }
 
-    /// How many bans there are, those that have ended but were not taken away yet included.
+    /// The number of bans, including expired ones that have not been removed yet.
     #[must_use]
     pub const fn ban_count(&self) -> usize {
         self.bans.len()
@@ -292,7 +292,7 @@ impl Snapshot {
         self.users.get(name).map(|user| &**user)
     }
 
-    /// The first users behind `after` by name, at most `limit`.
+    /// Returns up to `limit` users that follow `after`, ordered by name.
     #[must_use]
     pub fn users_after(&self, after: Option<&str>, limit: usize) -> Vec<(&str, &User)> {
         let after = after.map(str::to_owned);
@@ -308,10 +308,10 @@ impl Snapshot {
         &self.rules
     }
 
-    /// The tables as they would be with these rules, and without those of these numbers.
+    /// The tables as they would be with the rules in `added`, and without those in `removed`.
     ///
     /// # Errors
-    /// More rules than there may be.
+    /// The result would exceed the limit on rules.
     pub fn with_rules(
         &self,
         added: impl IntoIterator<Item = Rule>,
@@ -345,7 +345,7 @@ impl Snapshot {
         Ok((changed != Changed::Absent).then_some(tables.now))
     }
 
-    /// The first bans behind `after` in the order of targets, at most `limit`, those that have ended but were not taken away yet included.
+    /// Returns up to `limit` bans that follow `after`, ordered by target. It includes expired bans that have not been removed yet.
     #[must_use]
     pub fn bans_after(&self, after: Option<&BanTarget>, limit: usize) -> Vec<(&BanTarget, &Ban)> {
         self.bans.page(after, limit)

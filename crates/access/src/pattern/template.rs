@@ -20,7 +20,7 @@ enum Part {
 }
 
 impl Template {
-    /// `None` for a level without names.
+    /// Returns `None` for a level without placeholders.
     pub(crate) fn parse(level: &str) -> Option<Self> {
         let mut parts = SmallVec::new();
         let mut rest = level;
@@ -49,7 +49,7 @@ impl Template {
         Some(Self { parts })
     }
 
-    /// Whether the subject has all the names that occur.
+    /// Whether the subject has a name for every placeholder.
     pub(crate) fn exists(&self, subject: &Subject) -> bool {
         self.parts.iter().all(|part| part.text(subject).is_some())
     }
@@ -74,18 +74,18 @@ impl Template {
         (!level.contains(['+', '#'])).then_some(level)
     }
 
-    /// Whether the names can be trusted to be one level of a topic and nothing more. Only then may a rule allow something by them: a client
-    /// that calls itself `+` or `$SYS` gets nothing by it.
+    /// Whether the substituted names stay within one literal topic level. Only then may a rule allow access through them, so a client that calls itself
+    /// `+` or `$SYS` gains nothing.
     pub(crate) fn is_safe(&self, subject: &Subject, is_first: bool) -> bool {
         let names = self.parts.iter().filter(|part| part.is_name());
         let mut names = names.filter_map(|part| part.text(subject));
         let is_literal = names.all(|name| !name.contains(['+', '#', '/', '\0']));
-        // A `$` that the operator wrote is meant.
+        // A `$` that the operator wrote is intentional.
         let is_meant = matches!(self.parts.first(), Some(Part::Literal(_)));
         is_literal && (!is_first || is_meant || !self.is_dollar(subject))
     }
 
-    /// Whether it begins with `$`.
+    /// Whether the level begins with `$` after substitution.
     pub(crate) fn is_dollar(&self, subject: &Subject) -> bool {
         let mut texts = self.parts.iter().filter_map(|part| part.text(subject));
         texts
@@ -108,7 +108,7 @@ impl Part {
     }
 }
 
-/// Two bytes from `at` on, or fewer.
+/// Up to two bytes, starting at `at`.
 fn rest_of(level: &str, at: usize) -> &[u8] {
     let bytes = &level.as_bytes()[at..];
     &bytes[..bytes.len().min(2)]

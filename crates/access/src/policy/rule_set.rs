@@ -1,4 +1,4 @@
-//! The rules by whom they are about, each as a trie.
+//! The ACL rules, grouped into one trie per subject that they apply to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use hashbrown::HashMap;
 use super::trie::{Effects, Trie};
 use crate::{Action, Effect, Rule, RuleId, Subject, Who};
 
-/// All rules of the cluster, so arranged that a subject is only held against those about it.
+/// All ACL rules of the cluster, indexed so that a subject is checked only against the rules that apply to it.
 #[derive(Debug, Default)]
 pub(super) struct RuleSet {
     everybody: Trie,
@@ -55,7 +55,7 @@ impl RuleSet {
         let is_exact = !filter.bytes().any(|byte| matches!(byte, b'+' | b'#'));
         let mut is_allowed = false;
         for trie in self.about(subject) {
-            // Without wildcards, to be covered and to be touched are the same: one walk finds both.
+            // For a filter without wildcards, covering and overlapping are the same, so one walk finds both.
             let asked = if is_exact { allow | deny } else { allow };
             let found = trie.covering(filter, subject, asked, deny);
             let is_denied = found.has(deny) || (!is_exact && trie.overlaps(filter, subject, deny));

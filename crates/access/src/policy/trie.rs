@@ -1,4 +1,4 @@
-//! Patterns by their levels.
+//! A trie of patterns, indexed by topic level.
 
 use std::ops::BitOr;
 
@@ -12,35 +12,35 @@ use crate::{Action, Effect, Pattern, Subject};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Effects(u8);
 
-/// A trie of patterns. Walking it costs what the matching branches have in levels, however many rules there are.
+/// A trie of patterns. The cost of a walk depends on the levels of the matching branches, not on the number of rules.
 #[derive(Debug)]
 pub(super) struct Trie {
-    /// The first is the root.
+    /// The first node is the root.
     nodes: Vec<Node>,
 }
 
-/// Where patterns with the same first levels meet. Child 0 is none: the root is nobody's child.
+/// The node for all patterns with the same leading levels. A child index of 0 means no child, because the root is never a child.
 #[derive(Debug, Default)]
 struct Node {
     literals: HashMap<Box<str>, u32, RandomState>,
     /// `+`
     any: u32,
     templates: Vec<(Template, u32)>,
-    /// Of patterns that end here.
+    /// The effects of the patterns that end here.
     here: Effects,
-    /// Of patterns that end here with `#`.
+    /// The effects of the patterns that end here with `#`.
     rest: Effects,
-    /// Of all patterns that come by here.
+    /// The effects of all patterns that end here or below.
     within: Effects,
 }
 
-/// A walk for one question.
+/// The state of one query.
 struct Walk<'a> {
     nodes: &'a [Node],
     subject: &'a Subject,
-    /// The asked filter begins with `$`.
+    /// The queried filter begins with `$`.
     is_dollar: bool,
-    /// Whatever else is found, this settles it.
+    /// The effects that decide the query, whatever else is found.
     deny: Effects,
     found: Effects,
 }
@@ -65,7 +65,7 @@ impl Trie {
         self.nodes[0].within.has(any)
     }
 
-    /// The child for a level, made if need be.
+    /// Returns the child for a level, and creates it if necessary.
     fn child(&mut self, at: usize, level: &Level) -> usize {
         let new = u32::try_from(self.nodes.len()).expect("10,000 rules of 128 levels");
         let node = &mut self.nodes[at];
@@ -94,7 +94,7 @@ impl Trie {
         child as usize
     }
 
-    /// Which of the `asked` effects patterns have that match every topic of `filter`; all but some, if one of `deny` is among them.
+    /// Returns the `asked` effects of the patterns that match every topic of `filter`. The result may be incomplete once it contains one of `deny`.
     pub(super) fn covering(
         &self,
         filter: &str,
@@ -113,7 +113,7 @@ impl Trie {
         walk.found
     }
 
-    /// Whether a pattern of an effect in `deny` matches some topic of `filter`.
+    /// Whether a pattern with an effect in `deny` matches some topic of `filter`.
     pub(super) fn overlaps(&self, filter: &str, subject: &Subject, deny: Effects) -> bool {
         let walk = Walk {
             nodes: &self.nodes,
@@ -127,7 +127,7 @@ impl Trie {
 }
 
 impl Walk<'_> {
-    /// Recursion is as deep as the deepest pattern, which has a limit.
+    /// The recursion depth is bounded by the limit on a pattern's levels.
     fn cover(&mut self, at: u32, rest: Option<&str>, asked: Effects) {
         let node = &self.nodes[at as usize];
         if !node.within.has(asked) {
@@ -194,7 +194,7 @@ impl Walk<'_> {
                 .chain(templates.map(|(_, child)| *child))
                 .any(|child| self.meets(child, next));
         }
-        // `#` is there again at the next level, and stands for none too.
+        // `#` also applies at the next level, and matches zero levels too.
         let next = if is_rest { Some("#") } else { next };
         (is_rest && node.here.has(self.deny))
             || any.is_some_and(|child| self.meets(child, next))
@@ -231,7 +231,7 @@ impl Effects {
         }
     }
 
-    /// Whether any of these is among them.
+    /// Whether the two sets intersect.
     pub(super) const fn has(self, any: Self) -> bool {
         self.0 & any.0 != 0
     }
