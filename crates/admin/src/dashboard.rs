@@ -17,7 +17,7 @@ macro_rules! files {
     };
 }
 
-/// What the page consists of, below `/dashboard/`.
+/// The files of the dashboard, served below `/dashboard/`.
 const FILES: &[(&str, &str)] = &files![
     "style.css",
     "main.js",

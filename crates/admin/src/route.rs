@@ -128,7 +128,7 @@ impl Route {
     }
 }
 
-/// What the signature of the handler does not say.
+/// These methods document the facts that the handler's signature does not show.
 impl Route {
     /// Sets the operation id, which generated clients use as a name, and the text: a summary, and optionally ". " and details.
     pub(crate) fn doc(mut self, id: &'static str, text: &'static str) -> Self {
