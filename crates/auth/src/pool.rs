@@ -1,4 +1,4 @@
-//! Work that costs processor time: on threads of its own, few at a time, and so many that wait.
+//! Runs CPU-intensive work on blocking threads, with limits on concurrency and on the length of the queue.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;

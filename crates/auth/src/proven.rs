@@ -10,7 +10,7 @@ use sha2::Sha256;
 /// A keyed hash. The key is random, and of this process.
 pub(crate) type Key = [u8; 32];
 
-/// What was proven, and until when that holds.
+/// A cache of verified credentials, each with its expiry.
 #[derive(Debug)]
 pub(crate) struct Proven<T> {
     secret: [u8; 32],

@@ -34,7 +34,7 @@ pub struct Scram {
     /// The client's header on channel binding, which its proof covers.
     gs2_header: String,
     nonce: String,
-    /// What both have said so far.
+    /// The messages that client and server have exchanged so far.
     transcript: String,
 }
 
@@ -106,7 +106,7 @@ impl Scram {
         Ok((self.username, Bytes::from(answer)))
     }
 
-    /// Who it says it is: not proven yet.
+    /// The user name that the client claims. It is not verified yet.
     #[must_use]
     pub const fn claimed(&self) -> &Text {
         &self.username
@@ -137,7 +137,7 @@ impl<'a> ClientFirst<'a> {
         if nonce.is_empty() || !nonce.bytes().all(|byte| byte.is_ascii_graphic()) {
             return None;
         }
-        // To act as somebody else is not offered.
+        // Acting as another user is not supported.
         let acts_as = match authzid {
             "" => None,
             authzid => Some(name(authzid.strip_prefix("a=")?)?),
@@ -202,7 +202,7 @@ fn name(escaped: &str) -> Option<String> {
     (!name.is_empty()).then_some(name)
 }
 
-/// What stands in for the keys of a user that is not there: the same at each try, and on each node.
+/// Dummy keys for an unknown user. They are the same on every attempt and on every node.
 fn nobody(secret: &[u8; 32], username: &str) -> ScramVerifier {
     let derive = |label: &str| hmac(secret, format!("{label}:{username}").as_bytes());
     let salt = derive("scram salt");

@@ -1,4 +1,4 @@
-//! Whom the chain lets in, as far as that is known without credentials: for operators who ask before they change something.
+//! Predicts, without credentials, which clients the chain accepts. Operators use this to preview a change.
 
 use magpie_access::Policy;
 use serde::Serialize;
@@ -17,12 +17,12 @@ pub enum AnonymousAccess {
     Refused,
 }
 
-/// What becomes of a client that connects with the right credentials for its user name, or without a name.
+/// The outcome for a client that connects with the right credentials for its user name, or without a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Login {
-    /// It is let in; or a token, a certificate or the web service decides.
+    /// The client is accepted, or a token, a certificate or the HTTP authenticator decides.
     Possible,
-    /// It is let in without its name, since nobody could check that.
+    /// The client is accepted as anonymous, because no authenticator could verify its name.
     Nameless,
     /// Nobody knows the name.
     UnknownUser,
@@ -31,7 +31,7 @@ pub enum Login {
 }
 
 impl Authenticator {
-    /// Of a listener. `allow_anonymous` and `is_loopback` are as in a [`Request`](super::Request).
+    /// The anonymous access of a listener. `allow_anonymous` and `is_loopback` are as in a [`Request`](super::Request).
     #[must_use]
     pub fn anonymous_access(
         &self,
@@ -48,7 +48,7 @@ impl Authenticator {
         }
     }
 
-    /// What [`authenticate`](Self::authenticate) would say at best.
+    /// The best outcome that [`authenticate`](Self::authenticate) could return.
     #[must_use]
     pub fn login(&self, policy: &Policy, user: Option<&str>, anonymous: AnonymousAccess) -> Login {
         let takes_anonymous = anonymous != AnonymousAccess::Refused;
