@@ -26,7 +26,7 @@ const ROUND_TRIPS: usize = 10;
 const PAGES: usize = 256;
 /// Pause between two syncs beside the load: seldom enough not to be one.
 const BESIDE_EVERY: Duration = Duration::from_millis(20);
-/// What is written before each sync: a page, as a log does.
+/// The bytes written before each sync: one page, as a log writes.
 const PAGE: usize = 4096;
 
 /// Medians, in milliseconds.
@@ -150,7 +150,7 @@ impl Probe {
         Ok(())
     }
 
-    /// Of one byte.
+    /// Measures the round trip of one byte.
     fn round_trip(&mut self) -> std::io::Result<()> {
         let started = Instant::now();
         self.stream.write_all(&[0])?;

@@ -30,7 +30,7 @@ impl Flow {
     }
 }
 
-/// What concerns all tasks.
+/// The state that all tasks share.
 pub(super) struct Board {
     start: Instant,
     /// Publishers send nothing more.

@@ -241,7 +241,7 @@ mod tests {
         }
     }
 
-    /// What is patched is what the codec would have encoded, and what a broker would decode.
+    /// A patched frame equals the codec's encoding, and a broker can decode it.
     #[test]
     fn patched_frames_are_packets() {
         for version in VERSIONS {
@@ -278,7 +278,7 @@ mod tests {
         assert_eq!(frames.slots(), 1);
     }
 
-    /// What the codec encodes is read, cut at any byte it is incomplete, and nothing panics.
+    /// The reader parses the codec's output, reports a packet that is cut at any byte as incomplete, and never panics.
     #[test]
     fn incoming_packets_are_read_in_place() {
         let topic = TopicName::from_static("a/b");

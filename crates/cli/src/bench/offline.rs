@@ -95,7 +95,7 @@ struct Servers {
     resident_bytes: u64,
 }
 
-/// What one session saw when it was back.
+/// The observations of one session after it reconnected.
 struct Back {
     session_present: bool,
     sequence: Sequence,
@@ -361,7 +361,7 @@ async fn publish_all(
             let room = (window - (sent - acked)).min(messages - sent) as usize;
             let count = room.min(frames.slots());
             for slot in 0..count {
-                // Identifiers from 1 on, each used anew long after it was acknowledged.
+                // Identifiers start at 1, and each is reused only long after it was acknowledged.
                 let packet_id = u16::try_from(sent % 60_000)? + 1;
                 let stamp = Stamp {
                     publisher,

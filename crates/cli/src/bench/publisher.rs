@@ -47,7 +47,7 @@ struct Progress {
     given_up: u64,
     /// One bit for each Packet Identifier, set while it is in use.
     in_use: Vec<u64>,
-    /// By Packet Identifier, when a message was sent; empty without a pace, since then it tells of the window's length only.
+    /// The send time of each message, by Packet Identifier. It is empty in an unpaced run, where the latency would only reflect the window size.
     sent_ns: Vec<u64>,
     /// PUBRELs to send.
     answers: Vec<u8>,
@@ -251,7 +251,7 @@ impl Progress {
     }
 }
 
-/// What a DISCONNECT of the server means.
+/// Describes a DISCONNECT from the server.
 pub(super) fn disconnect_sentence(reason: u8) -> String {
     let words =
         ReasonCode::from_u8(reason).map_or("unknown reason", magpie_client::reason_in_words);

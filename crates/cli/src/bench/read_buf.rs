@@ -56,7 +56,7 @@ impl ReadBuf {
         Ok(())
     }
 
-    /// What waits to be understood.
+    /// The bytes that have not been parsed yet.
     pub(super) fn unread(&self) -> &[u8] {
         &self.bytes[self.start..self.end]
     }

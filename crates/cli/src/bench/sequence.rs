@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// What one subscriber has seen of one publisher.
+/// Tracks the messages that one subscriber has received from one publisher.
 #[derive(Debug, Default)]
 pub(super) struct Sequence {
     /// One more than the highest number seen.

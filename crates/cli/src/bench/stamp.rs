@@ -1,7 +1,7 @@
 //! What a bench message carries at the front of its payload, so that its receiver can tell loss, repetition, disorder
 //! and age.
 
-/// Who sent it, which it is of theirs, and when.
+/// The publisher, sequence number and send time of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
     pub(super) publisher: u32,

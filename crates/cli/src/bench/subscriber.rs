@@ -28,12 +28,12 @@ pub(super) struct Subscriber {
     pub(super) hears: Range<usize>,
     /// A member of a shared subscription receives only some of a publisher's messages.
     pub(super) is_shared: bool,
-    /// Of all publishers.
+    /// The flows of all publishers.
     pub(super) flows: Arc<[Arc<Flow>]>,
     pub(super) board: Arc<Board>,
 }
 
-/// What a subscriber saw, for each publisher that it hears.
+/// The messages that a subscriber received, for each of its publishers.
 pub(super) struct Seen {
     pub(super) hears: Range<usize>,
     pub(super) sequences: Vec<Sequence>,

@@ -82,7 +82,7 @@ enum Spread {
 /// A connection after its handshake.
 pub(super) struct Established {
     pub(super) stream: TcpStream,
-    /// What came behind the last answer.
+    /// The bytes that arrived after the last response.
     pub(super) read: BytesMut,
     /// The server's Receive Maximum.
     pub(super) receive_maximum: u16,
@@ -299,8 +299,8 @@ impl Target {
         outcome
     }
 
-    /// Ends the sessions under these names, each with a server to ask first, so many at a time. One that cannot be ended holds up no other; what is left
-    /// is told on standard error, since it is not what was measured.
+    /// Deletes the named sessions, `at_a_time` at once, each starting with the given server. A failure does not block the others. Remaining sessions are
+    /// reported on standard error, because they are not part of the measurement.
     pub(super) async fn forget_all(
         &self,
         sessions: impl Iterator<Item = (usize, String)>,

@@ -16,7 +16,7 @@ use crate::node_http::{NodeHttp, segment};
 /// Added to the duration of the trace, for the last lines to arrive.
 const GRACE: Duration = Duration::from_secs(15);
 
-/// What to trace.
+/// The arguments of `trace`.
 #[derive(Args, Debug)]
 #[group(id = "traced", required = true, multiple = true, args = ["client", "topic"])]
 pub(super) struct TraceArgs {

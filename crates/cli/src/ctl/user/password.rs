@@ -74,7 +74,7 @@ fn first_line(text: &str) -> &str {
     text.lines().next().unwrap_or_default()
 }
 
-/// What is typed is not shown as long as this lives.
+/// Disables terminal echo until it is dropped.
 struct Silence(Termios);
 
 impl Silence {
