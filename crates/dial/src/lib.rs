@@ -1,7 +1,7 @@
 //! The TCP sockets of a node, and how its connections to other machines begin.
 //!
-//! A name server that is dead costs each look-up some seconds, until the system asks the next one. So the time to connect begins when the
-//! addresses are known, and those that were found last serve until the system answers. Several addresses of a name are tried, up to four.
+//! A dead DNS server delays each lookup by seconds, until the system asks the next one. The connect timeout therefore starts when the addresses are known,
+//! and the last known addresses are used until the system answers. Up to four addresses of a name are tried.
 
 mod connector;
 mod names;
@@ -22,7 +22,7 @@ impl Names {
     /// A connection to `HOST:PORT`.
     ///
     /// # Errors
-    /// What the system said of the first address, with its kind.
+    /// The system's error for the first address, with its kind.
     pub async fn connect(&self, address: &str, within: Duration) -> io::Result<TcpStream> {
         let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
         // An address of IPv6 may stand without brackets.

@@ -17,7 +17,7 @@ use tower::Service;
 
 /// When a name's last addresses are known, the system has so long to say something newer.
 const PROMPT: Duration = Duration::from_millis(100);
-/// Addresses that no name server has confirmed for so long are not used any more.
+/// Addresses that DNS has not confirmed for this long are no longer used.
 const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
 /// Names remembered at once.
 const NAMES_MAX: usize = 1024;
@@ -74,7 +74,7 @@ impl Names {
     pub async fn found(&self, host: &str) {
         let is_known = |name: &Known| name.last_addresses().is_some();
         if !self.known.lock().get(host).is_some_and(is_known) {
-            // Whoever needs the addresses is told what is wrong.
+            // The error is reported to the caller that later needs the addresses.
             drop(self.look_up(host).await);
         }
     }
