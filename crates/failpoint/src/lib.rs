@@ -6,12 +6,12 @@
 //!
 //! ```text
 //! log.written 706870686f6e65 2 kill        at the second hit that is about these bytes (in hexadecimal), the process kills itself
-//! read 706870686f6e65 1 panic              at the first, whoever comes there panics, as a bug would
+//! read 706870686f6e65 1 panic              at the first, the thread that gets there panics, as a bug would
 //! log.written - 1 sleep 300                from the first hit on, whatever it is about, each hit takes 300 ms longer
 //! digest - 1 lie                           what is computed there is wrong, as if the memory were
 //! ```
 //!
-//! Whoever comes to such a hit renames the file to `….hit`: of several processes that watch the same file, one dies.
+//! The process that reaches such a hit renames the file to `….hit`, so only one of several processes that watch the same file dies.
 
 #[cfg(debug_assertions)]
 mod armed;
