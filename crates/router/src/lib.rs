@@ -1,9 +1,8 @@
 //! Who gets a message: topic filters, their subscribers, and shared-subscription groups.
 //!
-//! Three tables stand on one [`FilterMap`]: the [`Router`] knows the subscribers of this node, the [`RouteTable`]
-//! knows which nodes have subscribers at all (the direct class), and whoever needs something else per filter (the
-//! interests of a tail, access rules) puts it into a map of its own. A [`MatchCache`] keeps what a task found for the
-//! topics it publishes to.
+//! Three tables are built on [`FilterMap`]. The [`Router`] knows the subscribers of this node, and the [`RouteTable`] knows which nodes have subscribers
+//! at all (the direct class). A caller that needs other data per filter (the interests of a tail, ACL rules) keeps it in its own map. A [`MatchCache`]
+//! caches a task's matches for the topics that it publishes to.
 //!
 //! What this crate does not know: sessions, packets, connections, and what is done with a match. It reads no clock,
 //! holds no lock and does no I/O; what a caller shares between threads, the caller guards.

@@ -28,7 +28,7 @@ pub struct CacheLimits {
     pub bytes_max: usize,
 }
 
-/// What an entry costs beside topic and value.
+/// The memory overhead of an entry, excluding its topic and value.
 pub const ENTRY_BYTES: usize = 64;
 
 #[derive(Debug)]
@@ -54,8 +54,8 @@ impl<T> MatchCache<T> {
         }
     }
 
-    /// What was found for a topic at this `generation` of the table, or what `find` finds now. `find` also weighs it:
-    /// the bytes that the value owns.
+    /// Returns the cached value for a topic at this `generation` of the table, or else calls `find`. `find` also returns the number of bytes that the
+    /// value owns.
     pub fn get_or_find(
         &mut self,
         topic: &str,

@@ -43,7 +43,7 @@ pub struct Router<K, O> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(u32);
 
-/// What the router keeps per filter: goes when it has neither subscribers nor groups.
+/// The router's state for one filter. It is removed when it has neither subscribers nor groups.
 #[derive(Clone, Debug)]
 struct Row<K, O> {
     subscribers: Subscribers<K, O>,

@@ -18,7 +18,7 @@ const LEVELS_FREE: u32 = 16;
 pub(super) struct Shape(u128);
 
 impl Shape {
-    /// Of a filter with at most 128 levels.
+    /// Returns the shape of a filter with at most 128 levels.
     pub(super) fn of(filter: &str) -> Self {
         let bit = |(at, level)| if level == "+" { 1_u128 << at } else { 0 };
         Self(

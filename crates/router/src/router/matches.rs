@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use super::{GroupId, NONE, Router};
 use crate::{FilterId, ShareGroup, Subscribers};
 
-/// The filters and share groups that match a topic. Small, whoever many subscribe: the subscribers stay in the router.
+/// The filters and share groups that match a topic. It stays small for any number of subscribers, because they stay in the router.
 ///
 /// Good until [`Router::filter_generation`] changes; subscribers that come to a filter or leave it are seen.
 #[derive(Clone, Debug, Default)]
@@ -62,7 +62,7 @@ impl<K: Copy + Ord, O> Router<K, O> {
         self.filters.any_match(topic)
     }
 
-    /// The plain subscribers as they are kept: a row per matching filter. Somebody with two matching filters is in two.
+    /// The non-shared subscribers as they are stored: one row per matching filter. A subscriber with two matching filters is in two rows.
     ///
     /// # Panics
     /// When `matches` is of another [`filter_generation`](Self::filter_generation).
