@@ -43,7 +43,7 @@ pub enum Error {
         file: PathBuf,
         /// Where in the file the damage starts, in bytes; 0 if it concerns the whole file.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the damage.
         reason: &'static str,
     },
     /// An append that does not follow the last entry of its group, or whose own indexes have a gap.

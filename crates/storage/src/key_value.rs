@@ -47,7 +47,7 @@ pub trait KeyValue: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Whether a write found the disk full, although room was kept for it. Nothing works any more until the store is opened anew.
+    /// Whether a write found the disk full, although space was reserved for it. All operations then fail until the store is reopened.
     fn has_found_no_room(&self) -> bool;
 
     /// The disk usage as of the last second; all zero for a store without files. Does not block.

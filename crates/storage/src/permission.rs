@@ -4,7 +4,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// What to do about an error on `path`, to be put behind it; empty if it is not about permissions.
+/// Advice to append to the message of an error on `path`. It is empty if the error is not about permissions.
 pub(crate) fn advice(path: &Path, error: &io::Error) -> String {
     let user = rustix::process::geteuid().as_raw();
     match error.kind() {

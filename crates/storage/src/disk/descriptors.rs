@@ -1,6 +1,6 @@
 //! File descriptors kept back for the node's files, for when connections have taken all others.
 //!
-//! Each is open on nothing of use. Whoever needs one closes it and opens a file in its place. A process has one table of descriptors, hence one
+//! Each is open on `/dev/null`. A caller that needs one closes it and opens a file in its place. A process has one table of descriptors, and therefore one
 //! reserve.
 
 use std::fs::File;

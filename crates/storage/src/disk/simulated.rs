@@ -345,7 +345,7 @@ impl DiskFile for SimulatedFile {
         let mut inner = self.disk.inner.lock();
         inner.operate()?;
         if inner.failing_syncs.remove(&self.file) {
-            // As Linux does: the error is told once, and the pages count as clean afterwards.
+            // As on Linux, the error is reported once, and the pages count as clean afterwards.
             inner.files[self.file].dirty.clear();
             return Err(io::Error::other("simulated sync failure"));
         }

@@ -23,7 +23,7 @@ struct Trees {
     trees: BTreeMap<String, Content>,
     /// As of the last flush.
     durable: BTreeMap<String, Content>,
-    /// What happened since, in order.
+    /// The changes since the last flush, in order.
     since: Vec<Change>,
 }
 

@@ -19,7 +19,7 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 
 const FILL_BYTES: usize = 256 << 10;
-/// Of the length of a segment: so much of the disk is left to others.
+/// A new segment must leave free disk space of at least its own length divided by this.
 const LEFT_FRACTION: u32 = 16;
 /// How long the keeper rests without being called: how soon it sees room on a full disk.
 const REST: Duration = Duration::from_millis(200);

@@ -35,7 +35,7 @@ pub struct TornTail {
     pub offset: u64,
 }
 
-/// What was found on disk.
+/// The state that recovery found on disk.
 #[derive(Debug)]
 pub(super) struct Found {
     pub(super) groups: HashMap<u32, Group, foldhash::fast::RandomState>,

@@ -9,7 +9,7 @@ use crate::error::Error;
 
 const WINDOW_BYTES: usize = 512 << 10;
 
-/// What one segment holds.
+/// The contents of one segment.
 #[derive(Debug)]
 pub(super) struct Scan {
     pub(super) records: Vec<Scanned>,

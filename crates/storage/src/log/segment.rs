@@ -1,7 +1,7 @@
 //! One file of the log, and the table of those that hold records.
 //!
-//! A file begins with a page of its own: magic, format, segment number, a salt drawn anew for each
-//! life of the file, its length, and a checksum. Records follow from [`DATA_START`] on.
+//! A file begins with a header page: magic, format, segment number, a salt that is regenerated each time the file is reused, the file's length, and a
+//! checksum. Records follow from [`DATA_START`] on.
 
 use std::collections::VecDeque;
 use std::io;
@@ -148,7 +148,7 @@ impl Segment {
         disk.rename(from, &path)
             .map_err(Error::io("rename", from))?;
         if let Err(error) = disk.sync_dir(dir) {
-            // Whoever tries again for want of room finds the file where it was.
+            // Undo the rename, so that a retry after a full disk finds the file in its old place.
             let _ = disk.rename(&path, from);
             return Err(Error::io("sync", dir)(error));
         }

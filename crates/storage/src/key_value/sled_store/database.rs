@@ -182,8 +182,8 @@ fn remove_unfinished(dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// A store that was dropped keeps its lock until sled's own threads have ended the work that they were
-/// given, soon after the drop; so a lock is waited for, and only one that stays belongs to somebody else.
+/// A dropped store keeps its lock until sled's threads have finished their pending work, soon after the drop. This function therefore waits for the lock,
+/// and concludes that it has another owner only if it stays locked.
 fn open_unlocked(config: &sled::Config) -> sled::Result<sled::Db> {
     let began = Instant::now();
     loop {

@@ -1,8 +1,7 @@
 //! Room on the disk for the store's file, before the store needs it.
 //!
-//! sled does not get over a write that found the disk full: from then on everything fails until it is opened anew. So a change begins only
-//! when more than it can take is set aside: blocks behind the end of the file, where the file grows. They survive restarts, and are invisible
-//! to readers of the file.
+//! sled does not recover from a write that found the disk full: everything fails until it is reopened. A change therefore starts only when more space than
+//! it can need is reserved, as blocks after the end of the file, where the file grows. They survive restarts, and are invisible to readers of the file.
 //!
 //! And nothing is changed or flushed before all that made the file longer is durable. sled writes over old parts of its file as soon as newer
 //! ones are on disk, but it waits for their content only (`sync_file_range`), not for the length of the file. A loss of power could take the
