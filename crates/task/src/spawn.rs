@@ -1,7 +1,7 @@
 //! Starting tasks.
 //!
-//! Tokio's task code is compiled anew for each type of future, closure and result, which took a good part of the build of `cluster`. So they are
-//! boxed here.
+//! Tokio's task code is compiled again for each type of future, closure and result, which took a large part of the build time of `cluster`. They are
+//! therefore boxed here.
 
 use std::any::Any;
 
