@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::DefaultBodyLimit;
+use axum::extract::{DefaultBodyLimit, Request};
 use axum::http::{Method, StatusCode};
-use axum::middleware::{from_fn, from_fn_with_state};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::Response;
 use axum::routing::get;
-use axum::{extract::Request, middleware::Next, response::Response};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -22,6 +22,7 @@ use magpie_audit::Audit;
 use magpie_broker::Node;
 use magpie_cluster::Cluster;
 use magpie_dial::{TcpListener, TcpStream};
+use magpie_task::Backoff;
 use magpie_transport::Https;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
@@ -30,19 +31,15 @@ use tower::ServiceExt as _;
 use tracing::{debug, warn};
 
 use crate::access::{self, Access};
-use crate::api;
 use crate::caller::Caller;
 use crate::connections::{self, Connection, Connections};
 use crate::error::ApiError;
 use crate::reload::ReloadRequest;
 use crate::state::{SharedState, State};
-use crate::{Config, Metrics, background, dashboard, health, peer_service};
+use crate::{Config, Metrics, api, background, dashboard, health, peer_service};
 
 /// The largest request body, unless a route sets its own limit.
 const BODY_BYTES_MAX: usize = 64 << 10;
-
-/// How long a failed accept, which means that descriptors or memory ran out, is not repeated.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Erasing a user takes as long as there are sessions and retained messages, and an erasure may wait for the disks.
 const ERASE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -276,7 +273,7 @@ impl Listener {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     warn!(%error, "an HTTP connection was not accepted");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    Backoff::Background.pause().await;
                     continue;
                 }
             };

@@ -33,11 +33,10 @@ use magpie_state::{
     ClientId, MembershipChange, MembershipStart, PartitionId, Position, Record, TopicMembership,
     TopicMembershipRecord, Version, partition_of, partitions_of,
 };
+use magpie_task::Backoff;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// The pause before a step is retried.
-const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// How long the local replica gets to catch up before the leader is asked.
 const LOCAL_WITHIN: Duration = Duration::from_millis(200);
 /// The timeout of one read from another node.
@@ -305,7 +304,7 @@ impl TopicMemberships {
                 self.confirmed(partition, index).await;
                 return Ok(outcomes);
             }
-            tokio::time::sleep(RETRY_AFTER).await;
+            Backoff::Prompt.pause().await;
         }
     }
 
@@ -345,7 +344,7 @@ impl TopicMemberships {
             .await
             .is_none()
         {
-            tokio::time::sleep(RETRY_AFTER).await;
+            Backoff::Prompt.pause().await;
         }
     }
 

@@ -30,6 +30,7 @@ use magpie_failpoint::wall_ms;
 use magpie_partitions::Partitions;
 use magpie_state::NodeId;
 use magpie_state::control::{ControlCommand, ControlState};
+use magpie_task::Backoff;
 use tokio::sync::{mpsc, watch};
 
 use crate::Error;
@@ -43,8 +44,6 @@ pub use base::BackupBase;
 
 /// How often the rows are collected before the backup fails.
 const ATTEMPTS_MAX: usize = 5;
-/// The delay before another attempt, during which leaders are elected and the failed node is found unreachable.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The interval of progress notes.
 const NOTE_EVERY: Duration = Duration::from_millis(500);
 /// A client that reads nothing for this long loses its backup, so that it cannot keep the spool file and block other backups.
@@ -287,7 +286,7 @@ impl Backup {
             tracing::info!(%error, "backup starts again");
             // Closing the sources releases their pauses and pins.
             self.sources = Sources::default();
-            tokio::time::sleep(RETRY_AFTER).await;
+            Backoff::Slow.pause().await;
             self.sources = Sources::open(&self.backups).await?;
         }
     }

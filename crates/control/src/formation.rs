@@ -26,7 +26,7 @@ use magpie_router::NODES_MAX;
 use magpie_rpc::{PeerChannel, Purpose};
 use magpie_state::control::{Member, Settings};
 use magpie_state::{ClusterId, NodeId, Version};
-use magpie_task::OpaqueArc;
+use magpie_task::{Backoff, OpaqueArc};
 
 use crate::follow::Follower;
 use crate::identity_file::{Founding, draw};
@@ -39,9 +39,8 @@ use crate::throttled_log::ThrottledLog;
 
 const LOG: &str = "magpie_cluster::control::formation";
 
-/// The initial and maximum pause between rounds.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_millis(1000);
+/// The longest pause between rounds.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A join waits for a commit, perhaps through an election.
 const JOIN_WITHIN: Duration = Duration::from_secs(12);
 /// More voters make each commit of the control group slower.
@@ -100,7 +99,7 @@ impl Formation {
             .iter()
             .map(|seed| (seed.clone(), self.node.channels.stranger(seed)))
             .collect();
-        let mut pause = PAUSE_MIN;
+        let mut retries = 0;
         while self.node.file.cluster().is_none() {
             let next = if seeds.is_empty() {
                 Next::Found(vec![self.node.member()], self.node.newest())
@@ -128,8 +127,8 @@ impl Formation {
                 Ok(()) => return,
                 Err(why) => self.waiting.say(&why),
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 3 / 2).min(PAUSE_MAX);
+            tokio::time::sleep(Backoff::Background.after(retries, PAUSE_MAX)).await;
+            retries = retries.saturating_add(1);
         }
     }
 
@@ -345,7 +344,7 @@ impl Formation {
             if let Err(error) = control.initialize(&voters).await {
                 self.waiting
                     .say(&format!("cannot initialize the control group: {error}"));
-                tokio::time::sleep(PAUSE_MIN).await;
+                Backoff::Background.pause().await;
             }
         }
     }
@@ -393,7 +392,7 @@ impl Formation {
                 let names: Vec<_> = open.keys().map(ToString::to_string).collect();
                 self.waiting
                     .say(&format!("waiting for founders: {}", names.join(", ")));
-                tokio::time::sleep(PAUSE_MIN).await;
+                Backoff::Background.pause().await;
             }
         }
     }

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use magpie_partitions::{Error, Fatal, Upgrade, UpgradeBlocker};
 use magpie_state::control::{ControlAnswer, ControlCommand, MemberState, Raise};
 use magpie_state::{NodeId, Version};
-use magpie_task::OpaqueArc;
+use magpie_task::{Backoff, OpaqueArc};
 use tokio::time::Instant;
 
 use crate::access::Access;
@@ -25,8 +25,6 @@ use crate::this_node::ThisNode;
 
 const LOG: &str = "magpie_cluster::control::versions";
 
-/// The pause before another attempt to write the format.
-const PAUSE: Duration = Duration::from_millis(500);
 /// The interval at which the preparation is proposed again, in case a member that could confirm has missed it.
 const REPEAT_EVERY: Duration = Duration::from_secs(2);
 /// How long an operator's request waits for the upgrade to complete.
@@ -78,7 +76,7 @@ impl Formats {
             let again = async {
                 match is_done {
                     true => std::future::pending().await,
-                    false => tokio::time::sleep(PAUSE).await,
+                    false => Backoff::Slow.pause().await,
                 }
             };
             tokio::select! {

@@ -26,15 +26,12 @@ use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_partitions::stream::Done;
 use magpie_partitions::{Committed, Error, Partitions, ShareMember};
 use magpie_state::{PartitionId, Record, ShareSession, Version};
+use magpie_task::Backoff;
 
 use crate::queued::Queued;
 use crate::tail::Feeds;
 
-pub use assignments::serve_assignments;
-pub use assignments::{AssignedMessage, AssignmentTail};
-
-/// The pause before a failed commit is retried.
-const RETRY_AFTER: Duration = Duration::from_millis(100);
+pub use assignments::{AssignedMessage, AssignmentTail, serve_assignments};
 
 /// Joins share groups, and reads and acknowledges what they assign to this node's connections. Cheap to clone.
 #[derive(Clone)]
@@ -127,7 +124,7 @@ impl Shares {
                 }
                 tokio::select! {
                     () = self.partitions.stop.cancelled() => return Err(Error::Stopping),
-                    () = tokio::time::sleep(RETRY_AFTER) => {}
+                    () = Backoff::Background.pause() => {}
                 }
             }
         })

@@ -20,6 +20,7 @@ use magpie_partitions::interface::group_ids::group_of;
 use magpie_partitions::leaders::Leaders;
 use magpie_rpc::Channels;
 use magpie_state::{LogMessage, NodeId, NodeIncarnation, PartitionId};
+use magpie_task::Backoff;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -31,9 +32,6 @@ pub(crate) use interest::Interest;
 pub(crate) use reader::{Read, Reader};
 
 const LOG: &str = "magpie_cluster::tail";
-
-/// Delay before the leader is retried.
-const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// The single consumer of a partition's log on this node.
 pub struct Tail {
@@ -176,7 +174,7 @@ impl Tail {
                     Some(chunk) => self.take_chunk(chunk),
                     None => {
                         self.source = Source::None;
-                        tokio::time::sleep(RETRY_AFTER).await;
+                        Backoff::Prompt.pause().await;
                     }
                 }
             }
@@ -218,7 +216,7 @@ impl Tail {
         tokio::select! {
             () = changes.next() => {}
             _ = self.moved.changed() => {}
-            () = tokio::time::sleep(RETRY_AFTER) => {}
+            () = Backoff::Prompt.pause() => {}
         }
     }
 

@@ -12,6 +12,7 @@ use magpie_admin::{Metrics, Server};
 use magpie_audit::Audit;
 use magpie_broker::Node as Broker;
 use magpie_cluster::{Cluster, Events, Readiness, StartError};
+use magpie_task::Backoff;
 use magpie_transport::{Https, Stream};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -20,8 +21,8 @@ use tracing::{debug, error, info, warn};
 
 use crate::config::NodeConfig;
 use crate::handle::Channels;
-use crate::reload::{Reloader, Started};
-use crate::{Addresses, Error, Handle, Status, Stop, reload};
+use crate::reload::{self, Reloader, Started};
+use crate::{Addresses, Error, Handle, Status, Stop};
 
 /// Time for transferring leaderships. Together with [`CLIENTS_DEADLINE`] and the clients' last packets, it stays below the ten seconds after which
 /// container runtimes kill a process.
@@ -40,8 +41,6 @@ const STOP_DEADLINE: Duration = Duration::from_secs(5);
 const AUDIT_DEADLINE: Duration = Duration::from_secs(1);
 /// The pause between attempts to start on a full disk. Each attempt reads the log.
 const DISK_FULL_PAUSE: Duration = Duration::from_secs(5);
-/// The pause between attempts to open the MQTT listeners again after a drain.
-const LISTEN_PAUSE: Duration = Duration::from_secs(1);
 
 /// One node. After [`bind`](Self::bind) it answers health checks; [`run`](Self::run) does everything else.
 pub struct Node {
@@ -277,7 +276,7 @@ async fn listen_when_ready(
             Err(error) if addresses.borrow().is_none() => return Error::start(error),
             Err(error) => error!("{error}; retrying"),
         }
-        tokio::time::sleep(LISTEN_PAUSE).await;
+        Backoff::Slow.pause().await;
     }
     std::future::pending().await
 }

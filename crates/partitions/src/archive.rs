@@ -24,6 +24,7 @@ use magpie_state::partition::{
     HistoryExtent, PartitionCommand, PartitionState, SeriesSpec, Skip, queueable,
 };
 use magpie_state::{Archived, HistoryRule, PartitionId, Position, Version};
+use magpie_task::Backoff;
 
 use crate::replica_task::Partition;
 use crate::sink_notes::SinkNotes;
@@ -34,8 +35,6 @@ const LOG: &str = "magpie_cluster::partitions::archive";
 const READ_BYTES: Size<usize> = Size::new(1 << 20, "log read", 300);
 /// Entries that are applied within this time are archived together.
 const LINGER: Duration = Duration::from_millis(200);
-/// The pause while a snapshot takes the log's place.
-const RETRY_AFTER: Duration = Duration::from_millis(10);
 /// The memory for unflushed messages on one node, shared by its partitions.
 const BUFFER_BYTES: Size<usize> = Size::new(32 << 20, "history file", 500);
 /// The least share of one partition.
@@ -243,7 +242,7 @@ impl Archive {
             }));
         }
         if range.next == next {
-            tokio::time::sleep(RETRY_AFTER).await;
+            Backoff::Prompt.pause().await;
         }
         Ok(Box::new(move || {
             append(&rules, &entries, Position::end_of(range.next - 1));

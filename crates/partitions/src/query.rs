@@ -9,6 +9,7 @@ use magpie_codec::TopicFilter;
 use magpie_raft::GroupId;
 use magpie_rpc::{Channels, PeerChannel};
 use magpie_state::{NodeId, PartitionId};
+use magpie_task::Backoff;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
@@ -17,9 +18,6 @@ use crate::groups::Groups;
 use crate::interface::group_ids::group_of;
 use crate::leaders::{Changes, Leaders};
 use crate::replica_task::Partition;
-
-/// The pause before a retry, unless a leader changes first.
-const RETRY_AFTER: Duration = Duration::from_millis(30);
 
 /// A caller stops waiting for a leader that has not been confirmed for this long.
 pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(3);
@@ -188,7 +186,7 @@ pub async fn committed<T>(
     let silence = async {
         tokio::time::sleep(SILENT_AFTER).await;
         while leaders.confirmed_within(group, SILENT_AFTER) {
-            tokio::time::sleep(RETRY_AFTER).await;
+            Backoff::Prompt.pause().await;
         }
     };
     tokio::select! {
@@ -212,7 +210,7 @@ impl RetryPause {
     pub async fn pause(&mut self) {
         tokio::select! {
             () = self.0.next() => {}
-            () = tokio::time::sleep(RETRY_AFTER) => {}
+            () = Backoff::Prompt.pause() => {}
         }
     }
 }

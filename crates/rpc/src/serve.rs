@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_dial::{TcpListener, TcpStream};
+use magpie_task::Backoff;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -33,8 +34,6 @@ const OPENING_MAX: usize = 64;
 const FIRST_BYTE_WITHIN: Duration = Duration::from_secs(5);
 /// The first byte of a TLS handshake. The HTTP/2 preface begins with `P`.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// The delay after a failed accept.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The limit on concurrent HTTP/2 streams per connection.
 const STREAMS_MAX: u32 = 4096;
 /// The largest gRPC message between nodes. Services pass it to `max_decoding_message_size`, because tonic's default is lower.
@@ -83,7 +82,7 @@ async fn accept(
         };
         let Ok((stream, remote)) = accepted else {
             // The usual cause is a lack of file descriptors.
-            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+            Backoff::Background.pause().await;
             continue;
         };
         let (tls, sender) = (tls.clone(), sender.clone());

@@ -1,15 +1,17 @@
 //! Type-erased tasks and shared handles, which keep the build of `rpc`, `raft`, `cluster` and their users short, timers that share
-//! their wake-ups, threads with a low priority, and the pacing of long work.
+//! their wake-ups, the retry policy, threads with a low priority, and the pacing of long work.
 //!
 //! This crate knows nothing about MQTT or the cluster.
 
 mod background;
+mod backoff;
 mod long_work;
 mod opaque_arc;
 mod spawn;
 mod ticks;
 
 pub use background::spawn_background;
+pub use backoff::Backoff;
 pub use long_work::{WAKES_PER_STEP, give_way, off_worker};
 pub use opaque_arc::OpaqueArc;
 pub use spawn::{spawn, spawn_blocking};

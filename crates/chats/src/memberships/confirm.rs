@@ -15,10 +15,11 @@ use magpie_partitions::{Event, proto};
 use magpie_rpc::Purpose;
 use magpie_state::partition::{PartitionCommand, PartitionState};
 use magpie_state::{NodeId, PartitionId};
+use magpie_task::Backoff;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::{RETRY_AFTER, TopicMemberships};
+use super::TopicMemberships;
 
 /// The minimum interval between checks of a partition, so that a stream of messages wakes the task only so often.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
@@ -101,7 +102,7 @@ impl TopicMemberships {
                 return;
             }
         }
-        tokio::time::sleep(RETRY_AFTER).await;
+        Backoff::Prompt.pause().await;
     }
 
     /// Returns whether the node has updated the connections of these users.

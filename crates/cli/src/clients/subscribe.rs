@@ -13,6 +13,7 @@ use magpie_codec::{
     PacketId, QoS, ReasonCode, RetainHandling, SubAck, Subscribe, SubscriptionOptions, TopicFilter,
     Unsubscribe,
 };
+use magpie_task::Backoff;
 use tokio::time::Instant;
 
 use super::connect_args::{ConnectArgs, Connector, DefaultVersion, parse_qos, parse_seconds};
@@ -135,7 +136,7 @@ impl SubArgs {
             self.connect
                 .report("sub", &format_args!("{error}; reconnecting"));
             tokio::select! {
-                () = tokio::time::sleep(RECONNECT_WAIT) => {}
+                () = Backoff::Slow.pause() => {}
                 stopped = stop.wait() => break self.stopped(stopped, true, &stop),
             }
         };
@@ -160,7 +161,6 @@ impl SubArgs {
 
 /// The exit code of `mosquitto_sub` when `-W` expires.
 pub(crate) const TIMED_OUT: u8 = 27;
-const RECONNECT_WAIT: Duration = Duration::from_secs(1);
 
 /// The external reasons to stop: a signal, or the deadline of `-W`.
 struct Stop {

@@ -13,13 +13,12 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use magpie_admin::api::reload::Reloaded;
 use magpie_node::Handle;
+use magpie_task::Backoff;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 use tracing::warn;
 
-/// The pause after a failed accept, which means that descriptors or memory ran out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The time for writing a response.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The largest response.
@@ -37,7 +36,7 @@ pub(super) async fn serve(node: Handle) {
     let own_user = rustix::process::geteuid().as_raw();
     loop {
         let Ok((mut stream, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
+            Backoff::Background.pause().await;
             continue;
         };
         if stream

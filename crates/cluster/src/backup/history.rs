@@ -10,6 +10,7 @@ use magpie_history::Span;
 use magpie_partitions::proto::{HistoryExportReply, HistoryExportRequest, HistorySeries};
 use magpie_state::partition::SinkProgress;
 use magpie_state::{NodeId, PartitionId, Version};
+use magpie_task::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -20,7 +21,6 @@ use crate::backup::Backups;
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 /// How long a page is retried, while replicas restart or repair a file. Clients give up after 60 s of silence.
 const RETRY_FOR: Duration = Duration::from_secs(25);
-const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The series that a backup has yet to copy.
 pub(super) struct Export {
@@ -139,7 +139,7 @@ impl Export {
                     return Ok(reply);
                 }
             }
-            tokio::time::sleep(RETRY_AFTER).await;
+            Backoff::Background.pause().await;
         }
         Err(BackupError::Unavailable(format!(
             "no reachable replica has all history and sink backlogs of partition {partition}"

@@ -12,6 +12,7 @@ use magpie_archive::history::maintain::collect_garbage;
 use magpie_partitions::archive::Archive;
 use magpie_partitions::replica_task::Partition;
 use magpie_state::Position;
+use magpie_task::Backoff;
 use tokio::time::Instant;
 
 use super::Eraser;
@@ -20,8 +21,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const IDLE_LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Replicas that are ready wait at most this long for the others.
 const GATHER_WITHIN: Duration = Duration::from_secs(5);
-/// The pause after a failure.
-const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// A replica whose log and checkpoint no longer have the messages of the erasures up to a position.
 type Ready = (Partition, Arc<Archive>, Position);
@@ -54,7 +53,7 @@ impl Eraser {
                     error,
                     "cannot remove erased messages from the disk; they stay hidden, and the node retries"
                 );
-                tokio::time::sleep(RETRY_AFTER).await;
+                Backoff::Rare.pause().await;
             }
         }
     }

@@ -8,7 +8,7 @@ use magpie_raft::Registry;
 use magpie_rpc::{PeerChannel, Purpose};
 use magpie_state::NodeId;
 use magpie_state::control::{ControlAnswer, ControlCommand};
-use magpie_task::OpaqueArc;
+use magpie_task::{Backoff, OpaqueArc};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -19,8 +19,7 @@ use crate::proto::{self, to_json};
 use crate::this_node::ThisNode;
 use crate::throttled_log::ThrottledLog;
 
-/// The initial and maximum pause between rounds of attempts.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
+/// The longest pause between rounds of attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The timeout of a call to one member, after which the next is tried.
 const CALL_WITHIN: Duration = Duration::from_secs(3);
@@ -46,15 +45,15 @@ impl Announcer {
     /// Announces this incarnation, and again whenever another node rejects it.
     pub(crate) async fn announce(self) {
         let mut channels = HashMap::new();
-        let mut pause = PAUSE_MIN;
+        let mut retries = 0;
         loop {
             tokio::select! {
                 () = self.node.stop.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(Backoff::Prompt.after(retries, PAUSE_MAX)) => {}
             }
-            pause = (pause * 2).min(PAUSE_MAX);
+            retries = retries.saturating_add(1);
             if self.node.groups.control().is_none() {
-                pause = PAUSE_MIN;
+                retries = 0;
                 continue;
             }
             match self.announce_once(&mut channels).await {
@@ -65,7 +64,7 @@ impl Announcer {
                     channels.clear();
                     tokio::select! {
                         () = self.node.stop.cancelled() => return,
-                        () = self.incarnation_rejected.notified() => pause = PAUSE_MIN,
+                        () = self.incarnation_rejected.notified() => retries = 0,
                     }
                 }
                 Some(ControlAnswer::Fenced { newest }) => return self.node.fenced(newest),
@@ -74,7 +73,7 @@ impl Announcer {
                 // Not a member yet: a founder can get here before the cluster's first command is committed.
                 Some(ControlAnswer::Refused(why)) => {
                     self.waiting.say(&format!("not announced: {why}"));
-                    pause = pause.min(PAUSE_MIN * 4);
+                    retries = retries.min(3);
                 }
                 Some(
                     ControlAnswer::RoutesRefused { .. }
@@ -113,7 +112,7 @@ impl Announcer {
             tokio::select! {
                 () = self.node.stop.cancelled() => return,
                 _ = announced.wait_for(Option::is_some) => break,
-                () = tokio::time::sleep(PAUSE_MIN) => {}
+                () = Backoff::Prompt.pause() => {}
             }
         }
         if !self.node.fatal.is_tripped() {

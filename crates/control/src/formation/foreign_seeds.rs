@@ -14,7 +14,7 @@ use magpie_partitions::ForeignSeed;
 use magpie_rpc::Peer;
 use magpie_state::control::ControlState;
 use magpie_state::{ClusterId, NodeIncarnation};
-use magpie_task::OpaqueArc;
+use magpie_task::{Backoff, OpaqueArc};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -25,9 +25,8 @@ use crate::members::hello::NodeInfo;
 use crate::this_node::ThisNode;
 use crate::throttled_log::ThrottledLog;
 
-/// The pause between two rounds of requests, at least and at most.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The interval between rounds of requests, unless a caller starts one.
+const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 /// The results of asking the seeds for their identity.
 #[derive(Default)]
@@ -111,7 +110,7 @@ impl SeedCheck {
                 let is_informed = self.node.file.founding().is_some()
                     || self.control.state(|state| state.cluster().is_some());
                 if !is_informed || self.node.identity.cluster().is_none() {
-                    tokio::time::sleep(PAUSE_MIN).await;
+                    Backoff::Background.pause().await;
                     continue;
                 }
                 // This node's own address is asked too, because a copy may have been given the same settings.
@@ -124,9 +123,9 @@ impl SeedCheck {
                 if let Some(problem) = self.split_problem() {
                     check.logged.warn(&problem);
                 }
-                tokio::time::sleep(PAUSE_MIN).await;
+                Backoff::Background.pause().await;
                 if check.is_done.load(Ordering::Acquire) || !self.control.is_only_member() {
-                    let _ = tokio::time::timeout(PAUSE_MAX, check.wake.notified()).await;
+                    let _ = tokio::time::timeout(CHECK_EVERY, check.wake.notified()).await;
                 }
             }
         };

@@ -5,11 +5,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use magpie_state::NodeId;
 use magpie_state::control::MemberState;
+use magpie_task::Backoff;
 
 use super::ControlGroup;
 
-/// The pause before a call is retried.
-const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// The first timeout for a node to apply a change.
 const UPDATE_WITHIN: Duration = Duration::from_secs(6);
 
@@ -29,7 +28,7 @@ impl ControlGroup {
         let calls = nodes.into_iter().map(|node| async move {
             let down = async {
                 while is_up(node) {
-                    tokio::time::sleep(RETRY_AFTER).await;
+                    Backoff::Prompt.pause().await;
                 }
             };
             tokio::select! {
@@ -48,7 +47,7 @@ async fn until_done<F: Future<Output = bool>>(call: impl Fn() -> F) {
     loop {
         match tokio::time::timeout(within, call()).await {
             Ok(true) => return,
-            Ok(false) => tokio::time::sleep(RETRY_AFTER).await,
+            Ok(false) => Backoff::Prompt.pause().await,
             Err(_) => within = within.saturating_mul(2),
         }
     }

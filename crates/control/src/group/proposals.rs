@@ -10,13 +10,11 @@ use magpie_raft::ProposeError;
 use magpie_rpc::{MESSAGE_BYTES_MAX, Purpose};
 use magpie_state::NodeId;
 use magpie_state::control::{ControlAnswer, ControlCommand};
+use magpie_task::Backoff;
 
 use super::ControlGroup;
 use crate::proto;
 use crate::proto::membership_client::MembershipClient;
-
-/// The pause before a retry.
-const PAUSE: Duration = Duration::from_millis(30);
 
 impl ControlGroup {
     /// Proposes a command, and retries until it is committed or the publish deadline passes. Every control command is idempotent. The
@@ -36,7 +34,7 @@ impl ControlGroup {
                 if let Some(answer) = self.attempt(command.clone(), &was_sent).await {
                     return answer;
                 }
-                tokio::time::sleep(PAUSE).await;
+                Backoff::Prompt.pause().await;
             }
         };
         tokio::select! {
@@ -136,7 +134,7 @@ impl ControlGroup {
             if let Ok(Some(index)) = attempt.await {
                 return index;
             }
-            tokio::time::sleep(PAUSE).await;
+            Backoff::Prompt.pause().await;
         }
     }
 

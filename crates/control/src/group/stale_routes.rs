@@ -5,6 +5,7 @@ use std::time::Duration;
 use magpie_codec::TopicFilter;
 use magpie_state::control::{ControlAnswer, ControlCommand, ControlState, RouteChange};
 use magpie_state::{NodeId, StateMachine};
+use magpie_task::Backoff;
 
 use super::ControlGroup;
 
@@ -13,8 +14,6 @@ const PAGE_FILTERS: u32 = 200;
 /// The filter bytes at which a command is full, and the most changes in it.
 const COMMAND_BYTES: usize = 1 << 20;
 const COMMAND_CHANGES: usize = 2000;
-/// The pause before the routes are checked again, and between commands while a checkpoint is due.
-const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 impl ControlGroup {
     /// The next plain routes of a node, as many as fit into a command. Start with `Some(0)`; `from` is `None` after the last ones.
@@ -39,7 +38,7 @@ impl ControlGroup {
             while applied.changed().await.is_ok() {
                 while let Some(node) = self.node_with_stale_routes() {
                     self.withdraw_routes_of(node).await;
-                    tokio::time::sleep(RETRY_AFTER).await;
+                    Backoff::Background.pause().await;
                 }
             }
         };
@@ -76,7 +75,7 @@ impl ControlGroup {
             }
             // A checkpoint blocks `apply` while it collects the changed rows, so they must not accumulate faster than it writes them.
             if self.state(ControlState::wants_checkpoint) {
-                tokio::time::sleep(RETRY_AFTER).await;
+                Backoff::Background.pause().await;
             }
         }
     }

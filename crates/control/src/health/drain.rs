@@ -9,6 +9,7 @@ use magpie_raft::RaftGroup;
 use magpie_state::StateMachine;
 
 use super::Health;
+use magpie_task::Backoff;
 
 const LOG: &str = "magpie_cluster::control::operations";
 
@@ -63,7 +64,7 @@ impl Health {
                 }
             }
             if group.is_leader() {
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                Backoff::Prompt.pause().await;
             }
         }
     }

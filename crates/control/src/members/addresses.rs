@@ -15,6 +15,7 @@ use magpie_partitions::interface::group_ids::CONTROL;
 use magpie_rpc::PeerChannel;
 use magpie_state::NodeId;
 use magpie_state::control::Member;
+use magpie_task::Backoff;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -23,8 +24,7 @@ use super::hello::{NodeInfo, hello};
 use crate::proto;
 use crate::throttled_log::ThrottledLog;
 
-/// The initial and maximum pause between discovery rounds.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
+/// The longest pause between discovery rounds.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// After this long without a quorum, the node logs the unreachable members.
 const WARN_AFTER: Duration = Duration::from_secs(10);
@@ -118,7 +118,8 @@ impl Members {
     /// Searches for unreachable members until the node stops.
     pub(crate) async fn look_for_members(self) {
         let mut channels = BTreeMap::new();
-        let mut pause = PAUSE_MIN;
+        let mut retries = 0;
+        let pause = |retries| Backoff::Background.after(retries, PAUSE_MAX);
         let mut missed = BTreeSet::new();
         loop {
             let missing = match self.node.groups.control() {
@@ -133,19 +134,19 @@ impl Members {
                     () = self.ask_around(&mut channels) => {}
                 }
                 // Warns only after several rounds, because all members look unreachable to a node that has just stalled.
-                if pause == PAUSE_MAX {
+                if pause(retries) == PAUSE_MAX {
                     self.warn_of(&missing);
                 }
             }
             let missing: BTreeSet<NodeId> = missing.into_keys().collect();
-            pause = match missing.is_empty() || missing != missed {
-                true => PAUSE_MIN,
-                false => (pause * 2).min(PAUSE_MAX),
+            retries = match missing.is_empty() || missing != missed {
+                true => 0,
+                false => retries.saturating_add(1),
             };
             missed = missing;
             tokio::select! {
                 () = self.node.stop.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(pause(retries)) => {}
             }
         }
     }

@@ -16,6 +16,7 @@ use magpie_state::control::{
     ControlAnswer, ControlCommand, ControlState, MemberState, RouteChange,
 };
 use magpie_state::{NodeId, NodeIncarnation};
+use magpie_task::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -31,8 +32,6 @@ const CHANGES_BYTES: usize = 1 << 20;
 const VISIBLE_WITHIN: Duration = Duration::from_millis(200);
 /// The pause between pages of a previous incarnation's routes.
 const LEFTOVERS_EVERY: Duration = Duration::from_millis(50);
-/// Delay before a command is retried.
-const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// This node's subscribed filters, and the routes announced for them. Cheap to clone.
 #[derive(Clone)]
@@ -172,7 +171,7 @@ impl Routes {
                 }
                 None => {
                     self.mark_dirty(changes);
-                    tokio::time::sleep(RETRY_AFTER).await;
+                    Backoff::Background.pause().await;
                 }
             }
         }

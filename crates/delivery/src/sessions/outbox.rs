@@ -29,6 +29,7 @@ use magpie_state::partition::{
     AppendAnswer, OutboxBatch, PartitionAnswer, PartitionCommand, PartitionState,
 };
 use magpie_state::{Epoch, NodeId, NodeIncarnation, PartitionId, Publish, Record};
+use magpie_task::Backoff;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -47,8 +48,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 const BATCHES_MAX: usize = 48;
 /// A round also ends with the batch that reaches this size.
 const BYTES_MAX: usize = 1 << 20;
-/// Delay before a target is retried.
-const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// Timeout for opening a call, after which it is retried.
 const OPEN_WITHIN: Duration = Duration::from_secs(3);
 
@@ -144,7 +143,7 @@ impl Outbox {
         loop {
             if committed > 0 && !self.parts.pause.is_on() {
                 if !self.remove_upto(committed).await {
-                    tokio::time::sleep(RETRY_AFTER).await;
+                    Backoff::Prompt.pause().await;
                 }
                 committed = 0;
                 continue;
@@ -173,7 +172,7 @@ impl Outbox {
                 let mut leaders = self.parts.leaders.changes();
                 tokio::select! {
                     () = leaders.next() => {}
-                    () = tokio::time::sleep(RETRY_AFTER) => {}
+                    () = Backoff::Prompt.pause() => {}
                 }
             }
         }

@@ -54,7 +54,7 @@ use magpie_state::partition::Superseded;
 use magpie_state::{
     ClientId, CloseKind, Epoch, NodeIncarnation, PartitionId, Record, SessionProgress,
 };
-use magpie_task::OpaqueArc;
+use magpie_task::{Backoff, OpaqueArc};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tonic::{Request, Status};
@@ -67,8 +67,6 @@ use pending::{Attaching, Pending};
 const CONFIRM_WITHIN: Duration = Duration::from_millis(500);
 /// How long the reply to a Supersede waits for an older attach on this node. Shorter than [`CONFIRM_WITHIN`], so that it arrives in time.
 const THROUGH_WITHIN: Duration = Duration::from_millis(300);
-/// Delay before an unconfirmed Supersede or release is retried.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long a node may take to close superseded connections. After that, they count as not confirmed.
 const CLOSE_WITHIN: Duration = Duration::from_secs(15);
 /// Maximum attempts per partition to release an ended session again. This bounds the tasks that wait for a partition without a leader.
@@ -330,7 +328,7 @@ impl Takeover {
                     if let Ok(Done::Taken { .. }) | Err(_) = stream.commit(&record).await {
                         return;
                     }
-                    tokio::time::sleep(RETRY_AFTER).await;
+                    Backoff::Slow.pause().await;
                 }
             });
             futures::future::join_all(releases).await;
@@ -353,7 +351,7 @@ impl Takeover {
             *result = Some(first.await);
         }
         while result.as_ref().is_some_and(|result| !result.is_gone) {
-            tokio::time::sleep(RETRY_AFTER).await;
+            Backoff::Slow.pause().await;
             let again = self.send_supersede(client, epoch, holder, false).await;
             let before = result.take().and_then(|result| result.left);
             *result = Some(SupersedeResult {
@@ -421,7 +419,7 @@ impl Takeover {
             }
             tokio::select! {
                 () = parts.partitions.stop.cancelled() => return,
-                () = tokio::time::sleep(RETRY_AFTER) => {}
+                () = Backoff::Slow.pause() => {}
             }
         }
     }

@@ -13,6 +13,7 @@ use magpie_partitions::replica_task::Partition;
 use magpie_rpc::MESSAGE_BYTES_MAX;
 use magpie_state::partition::{Assigned, PartitionState};
 use magpie_state::{JoinId, LogMessage, NodeId, NodeIncarnation, PartitionId, Position};
+use magpie_task::Backoff;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
@@ -29,10 +30,6 @@ const CHUNK_BYTES: usize = 1 << 20;
 const ASSIGNMENT_BYTES: usize = 56;
 /// The most chunks that are buffered for a remote reader.
 const CHUNKS_MAX: usize = 4;
-/// The pause before a failed request is retried.
-const RETRY_AFTER: Duration = Duration::from_millis(50);
-/// The pause after a response that could not be decoded.
-const UNREADABLE_RETRY_AFTER: Duration = Duration::from_secs(5);
 /// The timeout for opening a stream to the leader.
 const OPEN_WITHIN: Duration = Duration::from_secs(2);
 
@@ -112,7 +109,7 @@ impl AssignmentTail {
                 Some(chunk) => return Some(chunk),
                 None => {
                     self.remote = None;
-                    tokio::time::sleep(RETRY_AFTER).await;
+                    Backoff::Prompt.pause().await;
                 }
             }
         }
@@ -141,7 +138,7 @@ impl AssignmentTail {
                 let read = from_chunk(chunk.ok()??);
                 if read.is_none() {
                     tracing::warn!(target: LOG, partition = %self.partition, %leader, "invalid share group assignment from the leader, retrying");
-                    tokio::time::sleep(UNREADABLE_RETRY_AFTER).await;
+                    Backoff::Rare.pause().await;
                 }
                 read
             }
@@ -182,7 +179,7 @@ impl AssignmentTail {
                 Ok(fetched) => return fetched.items,
                 Err(error) => {
                     tracing::debug!(target: LOG, partition = %self.partition, %error, "fetching assigned messages failed, retrying");
-                    tokio::time::sleep(RETRY_AFTER).await;
+                    Backoff::Prompt.pause().await;
                 }
             }
         }

@@ -10,6 +10,7 @@ use magpie_failpoint::Size;
 use magpie_raft::Stored;
 use magpie_state::partition::{PartitionCommand, Skip, queueable};
 use magpie_state::{Position, published_ms};
+use magpie_task::Backoff;
 
 use super::PartitionIndex;
 use super::topic_index::{Found, TopicIndex};
@@ -20,8 +21,6 @@ const LOG: &str = "magpie_cluster::partitions::index::follow";
 const READ_BYTES: Size<usize> = Size::new(1 << 20, "log read", 300);
 /// What is applied meanwhile is read together.
 const LINGER: Duration = Duration::from_millis(100);
-/// Pause after a failure, and while a snapshot takes its place.
-const RETRY_AFTER: Duration = Duration::from_millis(10);
 
 /// An index, and how far it has read.
 #[derive(Default)]
@@ -106,7 +105,7 @@ impl PartitionIndex {
             }
             if range.next == next {
                 // A snapshot is just taking the log's place.
-                tokio::time::sleep(RETRY_AFTER).await;
+                Backoff::Prompt.pause().await;
                 continue;
             }
             let skipped: Vec<Option<Vec<u32>>> = self.group.with_state(|state| {
@@ -141,7 +140,7 @@ impl PartitionIndex {
         let applied = self.group.applied();
         if applied > 0 && log.end <= applied {
             // A snapshot was installed, and the log is not yet the one behind it.
-            tokio::time::sleep(RETRY_AFTER).await;
+            Backoff::Prompt.pause().await;
             return Ok(());
         }
         // The state after the log's range: what the log has lost by then has a row, and the state knows of it.

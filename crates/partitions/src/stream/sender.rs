@@ -15,6 +15,7 @@ use std::time::Duration;
 use magpie_failpoint::fail_point;
 use magpie_state::partition::{AppendAnswer, PartitionAnswer};
 use magpie_state::{NodeId, PartitionId};
+use magpie_task::Backoff;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tonic::Streaming;
@@ -34,8 +35,6 @@ const WINDOW: usize = 8;
 const _: () = assert!((WINDOW as u64) < magpie_state::partition::ANSWERS_KEPT);
 /// Interval between deadline checks.
 const DEADLINES_EVERY: Duration = Duration::from_millis(200);
-/// Delay before a retry when there is no leader, or the last attempt failed.
-const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// Timeout for opening a link, after which it is retried.
 const OPEN_WITHIN: Duration = Duration::from_secs(3);
 
@@ -123,7 +122,7 @@ impl Sender {
                     tokio::select! {
                         () = stop.cancelled() => break,
                         () = leaders.next() => {}
-                        () = tokio::time::sleep(RETRY_AFTER) => {}
+                        () = Backoff::Prompt.pause() => {}
                     }
                 }
             }

@@ -16,8 +16,7 @@ use crate::tls::NodeTls;
 
 /// The timeout of a TCP connect, not counting the DNS lookup.
 pub(super) const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-/// The backoff after the first failed dial. It doubles up to [`BACKOFF_MAX`]. Calls fail immediately during a backoff.
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
+/// The backoff doubles with each failed dial, up to this. Calls fail immediately during it.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 type Address = Box<dyn Fn() -> Option<String> + Send + Sync>;
@@ -100,7 +99,7 @@ impl Dialler {
             Err(error) => Backoff {
                 error: error.to_string(),
                 ..Backoff::after(
-                    (backoff.length * 2).clamp(BACKOFF_MIN, BACKOFF_MAX),
+                    (backoff.length * 2).clamp(magpie_task::Backoff::Prompt.first(), BACKOFF_MAX),
                     address,
                 )
             },

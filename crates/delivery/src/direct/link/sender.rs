@@ -11,6 +11,7 @@ use magpie_codec::QoS;
 use magpie_partitions::{DirectOutcome, proto};
 use magpie_rpc::Channels;
 use magpie_state::NodeId;
+use magpie_task::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
@@ -34,8 +35,6 @@ const MESSAGE_OVERHEAD_BYTES: usize = 128;
 const DELAYED_BYTES_MAX: usize = 16 << 10;
 /// Timeout for opening the call, after which it is retried.
 const OPEN_WITHIN: Duration = Duration::from_secs(2);
-/// Delay before a broken link is reopened.
-const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// Interval between deadline checks.
 const DEADLINES_EVERY: Duration = Duration::from_millis(200);
 
@@ -186,7 +185,7 @@ impl LinkQueue {
             };
             if driven.is_none() {
                 self.expire_deadlines();
-                tokio::time::sleep(RETRY_AFTER).await;
+                Backoff::Prompt.pause().await;
             }
         }
         self.close(DirectOutcome::Unknown);
