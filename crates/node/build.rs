@@ -25,7 +25,7 @@ const SECTIONS: [(&str, &str, &str); 11] = [
     (
         "cluster",
         "ClusterSettings",
-        "src/config/cluster_settings.rs",
+        "../partitions/src/config/settings.rs",
     ),
     ("http", "Limits", "../admin/src/config.rs"),
 ];

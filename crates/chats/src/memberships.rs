@@ -132,13 +132,13 @@ impl TopicMemberships {
     /// Whether `cluster.chats` is set on this node.
     #[must_use]
     pub fn has_chats(&self) -> bool {
-        self.partitions.config.chats
+        self.partitions.config.settings.chats
     }
 
     /// The filters whose push events name members.
     #[must_use]
     pub fn member_push_filters(&self) -> &[String] {
-        &self.partitions.config.member_push_filters
+        &self.partitions.config.settings.member_push_filters
     }
 
     /// Checks that the data format has markers.

@@ -61,12 +61,18 @@ pub async fn run(partitions: Partitions, control: ControlGroup, access: Access, 
     };
     let (filters, member_filters) = (
         parse(&config.all_push_filters()),
-        parse(&config.member_push_filters),
+        parse(&config.settings.member_push_filters),
     );
     if filters.is_empty() {
         return;
     }
-    let pace = |_| Pace::new(config.push_interval, config.push_delay, Instant::now());
+    let pace = |_| {
+        Pace::new(
+            config.settings.push_interval,
+            config.settings.push_delay,
+            Instant::now(),
+        )
+    };
     let push = Arc::new(Push {
         paces: partitions.all().map(pace).map(Mutex::new).collect(),
         partitions,
@@ -184,9 +190,14 @@ impl Leader<'_> {
             None => pace.due(Instant::now())?.max(after),
         };
         let index = self.push.partitions.groups.index(self.partition)?;
-        let mut round = Round::new(self.push.config.push_payload_bytes, cursor.round.is_some());
-        (round.skips_quiet, round.member_filters) =
-            (self.push.config.chats, self.push.member_filters().to_vec());
+        let mut round = Round::new(
+            self.push.config.settings.push_payload_bytes.as_u64() as usize,
+            cursor.round.is_some(),
+        );
+        (round.skips_quiet, round.member_filters) = (
+            self.push.config.settings.chats,
+            self.push.member_filters().to_vec(),
+        );
         let upto = self.read(&mut round, &index, after, upto).await?;
         if round.is_empty() && cursor.round.is_none() {
             self.searched = upto;
@@ -239,7 +250,7 @@ impl Leader<'_> {
         let (summaries, mut after) = round.remaining(cursor.round.as_ref());
         let mut rest: &[Summary] = &summaries;
         let wait_until = Instant::now() + config.down_after + PROGRESS_SLACK;
-        let bytes_max = STEP_BYTES_MAX.min(config.outbox_bytes_max / 4) as usize;
+        let bytes_max = STEP_BYTES_MAX.min(config.settings.outbox_bytes_max.as_u64() / 4) as usize;
         loop {
             self.lag.set([wall_ms().saturating_sub(oldest_ms) / 1000]);
             let (is_current, has_room) = self.group.with_state(|state| {

@@ -43,12 +43,12 @@ pub use magpie_delivery::{
     Subscriptions, Tail, TailBatch, TailLost, Tailed,
 };
 pub use magpie_partitions::{
-    Attach, Attached, CONTROL, Committed, Config, ConfigError, ConsistencyCheck, Detach, Direct,
-    DirectOutcome, Error, Event, Events, Exception, Fatal, ForeignId, ForeignSeed, GroupStatus,
-    Handover, HistoryRange, HistoryWindow, LogStatus, Mark, MemberStatus, PartitionContents,
-    Readiness, RetentionRule, SecretMatch, SecretRefusals, ShareMember, ShareTarget, StartError,
-    Status, Submission, Submitted, Timing, TopicRoutes, Upgrade, UpgradeBlocker, Watch, ZoneStatus,
-    archived_of, entry_of, erasure_filter, expiry_of, group_of, history_dir,
+    Attach, Attached, CONTROL, ClusterSettings, Committed, Config, ConfigError, ConsistencyCheck,
+    Detach, Direct, DirectOutcome, Error, Event, Events, Exception, Fatal, ForeignId, ForeignSeed,
+    GroupStatus, Handover, HistoryRange, HistoryWindow, LogStatus, Mark, MemberStatus,
+    PartitionContents, Readiness, RetentionRule, SecretMatch, SecretRefusals, ShareMember,
+    ShareTarget, StartError, Status, Submission, Submitted, TopicRoutes, Upgrade, UpgradeBlocker,
+    Watch, ZoneStatus, archived_of, entry_of, erasure_filter, expiry_of, group_of, history_dir,
 };
 pub use magpie_rpc::TlsFiles;
 pub use magpie_storage::holder as data_dir_holder;

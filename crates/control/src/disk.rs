@@ -48,8 +48,8 @@ impl Limits {
         (replicas > 0).then(|| Self {
             replicas: replicas as u64,
             partitions: state.placement().len() as u64,
-            log_retain_bytes: config.log_retain_bytes,
-            message_hold_bytes: config.message_hold_bytes,
+            log_retain_bytes: config.settings.log_retain_bytes.as_u64(),
+            message_hold_bytes: config.settings.message_hold_bytes.as_u64(),
             budget_bytes: rules.chain(sinks).fold(0, u64::saturating_add),
         })
     }

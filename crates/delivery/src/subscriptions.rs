@@ -42,7 +42,7 @@ impl Subscriptions {
                 partitions.local,
                 plane.control.clone(),
                 partitions.channels.clone(),
-                partitions.config.route_linger,
+                partitions.config.settings.route_linger,
                 partitions.stop.clone(),
             ),
             interest: Interest::default(),

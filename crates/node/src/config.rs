@@ -3,7 +3,6 @@
 //! The struct `Settings` and its sections declare everything that can be set. Flags, environment variables, `--help` and the configuration reference
 //! are derived from them. `magpie start` and `magpie check-config` both call [`NodeConfig::load`], which reports all problems at once.
 
-mod cluster_settings;
 mod comparison;
 mod effective;
 mod entry;

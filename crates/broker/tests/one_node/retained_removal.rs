@@ -35,8 +35,9 @@ async fn try_retain(writer: &mut TestClient, topic: &str) -> ReasonCode {
 
 #[tokio::test]
 async fn an_expired_message_frees_its_place() {
-    let limit =
-        |cluster: &mut magpie_cluster::Config| (cluster.partitions, cluster.retained_max) = (1, 2);
+    let limit = |cluster: &mut magpie_cluster::Config| {
+        (cluster.partitions, cluster.settings.retained_max) = (1, 2)
+    };
     let node = TestNode::start_limited(limit, |_| {}).await;
     node.limited().await;
     let mut writer = TestClient::connect(node.address, "writer").await;

@@ -15,8 +15,8 @@ const RARE: &str = "weather";
 
 /// What waits is out of the log soon.
 fn hasty(cluster: &mut magpie_cluster::Config) {
-    cluster.log_retain = Duration::from_millis(800);
-    cluster.log_retain_bytes = 64 << 20;
+    cluster.settings.log_retain = Duration::from_millis(800);
+    cluster.settings.log_retain_bytes.0 = 64 << 20;
     cluster.partitions = 2;
 }
 
@@ -60,7 +60,7 @@ async fn beyond_the_room_of_a_partition_the_oldest_go_and_their_sessions_are_tol
         |cluster| {
             hasty(cluster);
             // 62 of them, and not 63.
-            cluster.message_hold_bytes = 65_000;
+            cluster.settings.message_hold_bytes.0 = 65_000;
         },
         |_| {},
     )
@@ -93,7 +93,7 @@ async fn what_nobody_waits_for_takes_no_room_from_what_waits() {
         |cluster| {
             hasty(cluster);
             cluster.partitions = 1;
-            cluster.message_hold_bytes = 64 << 10;
+            cluster.settings.message_hold_bytes.0 = 64 << 10;
         },
         |_| {},
     )
@@ -112,15 +112,15 @@ async fn what_nobody_waits_for_takes_no_room_from_what_waits() {
 
 #[tokio::test]
 async fn limits_of_topics_take_what_is_old_or_too_much_of_those_alone() {
-    let rule = |filter: &str, age, bytes| magpie_cluster::RetentionRule {
+    let rule = |filter: &str, age, bytes: Option<u64>| magpie_cluster::RetentionRule {
         filter: filter.to_owned(),
         age,
-        bytes,
+        bytes: bytes.map(bytesize::ByteSize),
     };
     let node = TestNode::start_limited(
         |cluster| {
             hasty(cluster);
-            cluster.retention = vec![
+            cluster.settings.retention = vec![
                 rule("short/+", Some(Duration::from_secs(2)), None),
                 rule("big", None, Some(32 << 10)),
             ];
@@ -160,13 +160,13 @@ async fn what_one_limit_has_taken_is_no_longer_too_much_for_the_next() {
     let rule = |filter: &str| magpie_cluster::RetentionRule {
         filter: filter.to_owned(),
         age: None,
-        bytes: Some(32 << 10),
+        bytes: Some(bytesize::ByteSize::kib(32)),
     };
     let node = TestNode::start_limited(
         |cluster| {
             hasty(cluster);
             cluster.partitions = 1;
-            cluster.retention = vec![rule("big/#"), rule("big/+")];
+            cluster.settings.retention = vec![rule("big/#"), rule("big/+")];
         },
         |_| {},
     )
@@ -191,7 +191,7 @@ async fn what_is_too_old_for_the_cluster_goes() {
     let node = TestNode::start_limited(
         |cluster| {
             hasty(cluster);
-            cluster.message_hold_age = Duration::from_secs(2);
+            cluster.settings.message_hold_age = Duration::from_secs(2);
         },
         |_| {},
     )
@@ -233,7 +233,8 @@ async fn inboxes_are_filled(limit: impl FnOnce(&mut magpie_cluster::Config)) -> 
 #[tokio::test]
 async fn what_is_too_old_is_counted_however_many_topics_it_has() {
     let node =
-        inboxes_are_filled(|cluster| cluster.message_hold_age = Duration::from_secs(2)).await;
+        inboxes_are_filled(|cluster| cluster.settings.message_hold_age = Duration::from_secs(2))
+            .await;
     assert_eq!(node.lost_at_least("archive", 400).await, 400);
     let mut archive = TestClient::resume(node.address, "archive").await;
     archive.hears_nothing().await;
@@ -243,7 +244,7 @@ async fn what_is_too_old_is_counted_however_many_topics_it_has() {
 async fn what_has_no_room_is_counted_however_many_topics_it_has() {
     let node = inboxes_are_filled(|cluster| {
         cluster.partitions = 1;
-        cluster.message_hold_bytes = 64 << 10;
+        cluster.settings.message_hold_bytes.0 = 64 << 10;
     })
     .await;
     // There is room for 62 at most. The last steps of the removal may still be under way.

@@ -188,10 +188,8 @@ fn a_round_waits_for_the_delay_and_for_the_interval_of_any_leader() {
 #[test]
 fn filters_that_match_events_are_refused() {
     let problems = |filter: &str| {
-        let config = Config {
-            push_filters: vec![filter.to_owned()],
-            ..Config::default()
-        };
+        let mut config = Config::default();
+        config.settings.push_filters = vec![filter.to_owned()];
         config.problems().len()
     };
     let filters = ["#", "chat/+", "$events/#", "$share/g/chat", "chat/#/x", ""];

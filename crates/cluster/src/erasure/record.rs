@@ -25,8 +25,14 @@ impl Eraser {
     /// Trims the partition's record during one term.
     pub(super) async fn trim_record(self, partition: PartitionId, group: Partition) {
         let gauges = LeaderGauges::new(partition, &["magpie_erasure_record_bytes"]);
-        let age_ms = u64::try_from(self.partitions.config.erasure_record_age.as_millis())
-            .unwrap_or(u64::MAX);
+        let age_ms = u64::try_from(
+            self.partitions
+                .config
+                .settings
+                .erasure_record_age
+                .as_millis(),
+        )
+        .unwrap_or(u64::MAX);
         loop {
             gauges.set([group.with_state(PartitionState::erasure_record_bytes)]);
             // The clock is read before the sleep, so that the other nodes have had time to contradict it.
@@ -37,7 +43,13 @@ impl Eraser {
                 .state(|state| state.settings().partitions.max(1));
             let limits = RecordLimits {
                 from_ms,
-                bytes_max: self.partitions.config.erasure_record_bytes / u64::from(partitions),
+                bytes_max: self
+                    .partitions
+                    .config
+                    .settings
+                    .erasure_record_bytes
+                    .as_u64()
+                    / u64::from(partitions),
             };
             if !self.members.has_wrong_clock()
                 && group.with_state(|state| state.exceeds_erasure_record(limits))

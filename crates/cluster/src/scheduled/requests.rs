@@ -18,8 +18,9 @@ impl Scheduler {
     pub fn delay_max(&self) -> Option<Duration> {
         self.partitions
             .config
+            .settings
             .delayed
-            .then_some(self.partitions.config.delay_max)
+            .then_some(self.partitions.config.settings.delay_max)
     }
 
     /// The limits for a record that schedules a message.
@@ -30,12 +31,12 @@ impl Scheduler {
         });
         ScheduleLimits {
             all: ScheduleSize {
-                messages: share(config.delayed_max),
-                bytes: share(config.delayed_bytes_max),
+                messages: share(config.settings.delayed_max),
+                bytes: share(config.settings.delayed_bytes_max.as_u64()),
             },
             user: ScheduleSize {
-                messages: config.user_delayed_max,
-                bytes: config.user_delayed_bytes_max,
+                messages: config.settings.user_delayed_max,
+                bytes: config.settings.user_delayed_bytes_max.as_u64(),
             },
         }
     }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use GONE as _;
 use magpie_codec::{QoS, TopicFilter, TopicName};
 use magpie_raft::{Config, GroupParts, RaftGroup, Registry};
 use magpie_state::{PartitionId, Position};

@@ -199,7 +199,7 @@ async fn sessions_and_retained_messages_are_read_from_nodes_without_a_replica() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_has_no_more_sessions_than_one_may_have_on_all_nodes() {
-    let nodes = nodes_with(2, |config| config.user_sessions_max = 4).await;
+    let nodes = nodes_with(2, |config| config.settings.user_sessions_max = 4).await;
     let of = |owner: &str, number: usize, session_expiry_s| Attach {
         owner: Some(Text::try_from(owner.to_owned()).unwrap()),
         ..attach(&format!("{owner}-{number}"), session_expiry_s)

@@ -121,9 +121,9 @@ async fn each_message_is_dealt_to_one_member_and_again_when_that_one_goes() {
 async fn messages_wait_for_a_session_and_its_window_bounds_what_it_has() {
     // One without a replica of each partition.
     let mut nodes = nodes_with(4, |config| {
-        config.share_window = 5;
-        config.log_retain = Duration::from_secs(1);
-        config.log_retain_bytes = 1;
+        config.settings.share_window = 5;
+        config.settings.log_retain = Duration::from_secs(1);
+        config.settings.log_retain_bytes.0 = 1;
     })
     .await;
     join(&nodes[0], 1, session("worker", 1)).await;

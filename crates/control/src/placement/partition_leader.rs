@@ -124,7 +124,7 @@ impl PartitionLeader {
 
     /// Switches session events on or off as this node is configured, and publishes the pending ones in one batch per round.
     async fn publish_events(&self, group: &Partition) {
-        let is_on = self.node.config.events && self.control.allows(Version::SECOND);
+        let is_on = self.node.config.settings.events && self.control.allows(Version::SECOND);
         let (is_so, has_untold) =
             group.with_state(|state| (state.emits_events() == is_on, state.has_pending_events()));
         let command = match (is_so, has_untold) {

@@ -43,8 +43,8 @@ pub(crate) fn raft_config(config: &Config) -> magpie_raft::Config {
         call_within: config.election_timeout,
         read_within: config.election_timeout * 4,
         append_within: config.election_timeout * 10,
-        log_retain_bytes: config.log_retain_bytes,
-        log_retain: config.log_retain,
+        log_retain_bytes: config.settings.log_retain_bytes.as_u64(),
+        log_retain: config.settings.log_retain,
         ..magpie_raft::Config::default()
     }
 }

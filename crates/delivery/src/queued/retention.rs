@@ -131,7 +131,7 @@ impl Retention {
 
     /// The interval between rounds of retention and of the per-session limit.
     pub(super) fn round_every(&self) -> Duration {
-        let every = self.partitions.config.log_retain / ROUNDS_PER_RETENTION;
+        let every = self.partitions.config.settings.log_retain / ROUNDS_PER_RETENTION;
         every.clamp(ROUND_MIN, ROUND_MAX)
     }
 
@@ -176,8 +176,8 @@ impl Retention {
             awaits_reports: false,
         };
         let settled = group.settled(
-            self.partitions.config.log_retain_bytes,
-            self.partitions.config.log_retain,
+            self.partitions.config.settings.log_retain_bytes.as_u64(),
+            self.partitions.config.settings.log_retain,
         );
         let settled = settled.unwrap_or(0).min(group.applied());
         let mut batches = 0;
@@ -266,7 +266,7 @@ async fn enforce_hold_bytes(
     is_stuck: bool,
     is_swept: bool,
 ) -> Option<()> {
-    let limit = evictor.config.message_hold_bytes;
+    let limit = evictor.config.settings.message_hold_bytes.as_u64();
     let kept_bytes = index.kept_bytes_of(None).await.ok()?;
     let held = evictor.group.settled(limit, Duration::MAX).unwrap_or(0);
     let (upto, topics) = if is_stuck && held > evictor.group.with_state(PartitionState::trimmed) {

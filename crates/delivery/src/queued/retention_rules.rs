@@ -87,7 +87,7 @@ pub(super) async fn exceeds_bytes(
 ) -> Option<bool> {
     let rules = rules(config, partition, partitions).into_iter();
     let limits = rules.filter_map(|rule| Some((rule.filter, rule.bytes?)));
-    for (filter, limit) in limits.chain([(None, config.message_hold_bytes)]) {
+    for (filter, limit) in limits.chain([(None, config.settings.message_hold_bytes.as_u64())]) {
         if index.kept_bytes_of(filter.as_ref()).await.ok()? > limit {
             return Some(true);
         }
@@ -98,14 +98,14 @@ pub(super) async fn exceeds_bytes(
 /// The rules that apply to a partition, with its share of each size limit.
 fn rules(config: &Config, partition: PartitionId, partitions: u16) -> Vec<Rule> {
     let mut rules = Vec::new();
-    if !config.message_hold_age.is_zero() {
+    if !config.settings.message_hold_age.is_zero() {
         rules.push(Rule {
             filter: None,
-            age: Some(config.message_hold_age),
+            age: Some(config.settings.message_hold_age),
             bytes: None,
         });
     }
-    for rule in &config.retention {
+    for rule in &config.settings.retention {
         // The filters were validated at startup.
         let Ok(filter) = TopicFilter::try_from(rule.filter.as_str()) else {
             continue;
@@ -124,7 +124,7 @@ fn rules(config: &Config, partition: PartitionId, partitions: u16) -> Vec<Rule> 
         rules.push(Rule {
             filter: Some(filter),
             age: rule.age,
-            bytes: rule.bytes.map(|bytes| bytes.div_ceil(share)),
+            bytes: rule.bytes.map(|bytes| bytes.as_u64().div_ceil(share)),
         });
     }
     rules

@@ -36,7 +36,7 @@ impl Retention {
         partition: PartitionId,
         group: &Partition,
     ) -> Option<()> {
-        let limit = self.partitions.config.session_bytes_max;
+        let limit = self.partitions.config.settings.session_bytes_max.as_u64();
         let partitions = self.control.settings().borrow().as_ref()?.partitions;
         if self
             .bytes_held(partitions)

@@ -143,10 +143,10 @@ fn value(key: Key, merged: &Merged, settings: &Value) -> Value {
                 .map(serde_json::from_value::<ByteSize>);
             size.and_then(Result::ok).map(|it| it.as_u64()).into()
         }
-        "RetentionSetting" => {
+        "RetentionRule" => {
             let rules = merged.settings.cluster.retention.iter();
-            let exact = |it: RetentionRule| json!({ "filter": it.filter, "age_s": it.age.map(|it| it.as_secs_f64()), "bytes": it.bytes });
-            rules.map(|it| exact(it.rule())).collect()
+            let exact = |it: &RetentionRule| json!({ "filter": it.filter, "age_s": it.age.map(|it| it.as_secs_f64()), "bytes": it.bytes.map(|it| it.as_u64()) });
+            rules.map(exact).collect()
         }
         _ => key.find_in(settings).unwrap_or_default(),
     }

@@ -89,7 +89,7 @@ pub fn effective_settings(layers: &Layers, config: &NodeConfig) -> String {
         let value = key.value_in(&effective);
         let is_changed = value != key.value_in(&merged.settings);
         // Formatting a size rounds it to one decimal.
-        let has_size = matches!(key.value_type, "ByteSize" | "RetentionSetting");
+        let has_size = matches!(key.value_type, "ByteSize" | "RetentionRule");
         let value = value.map(|value| merged.written(&path).filter(|_| has_size).unwrap_or(value));
         let adjusted = if is_changed { ", adjusted" } else { "" };
         let origin = match merged.origin(&path) {

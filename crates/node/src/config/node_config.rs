@@ -8,8 +8,8 @@ use std::sync::Arc;
 use magpie_auth::AuthConfig;
 use magpie_cluster::ConfigError;
 
-use super::cluster_settings::ClusterSettings;
 use super::comparison::{self, StartValues};
+use super::keys;
 use super::layers::{self, Layers, Merged};
 use super::log_level;
 use super::problem::{Problem, Problems};
@@ -174,9 +174,10 @@ impl NodeConfig {
             expire_within: settings.history.expire_within,
             verify_every: settings.history.verify_every,
             verify_bytes_per_s: settings.history.verify_rate.as_u64(),
+            settings: settings.cluster.clone(),
             ..magpie_cluster::Config::default()
         };
-        let adjusted = settings.cluster.apply(&mut cluster);
+        let adjusted = cluster.derive_timeouts();
         cluster.newest.0 += formats_ahead();
         let config = Self {
             cluster,
@@ -216,10 +217,8 @@ impl NodeConfig {
     fn problems(&self, settings: &Settings, merged: &Merged) -> Vec<Problem> {
         let mut problems = Vec::new();
         for problem in self.cluster.problems() {
-            let key = match ClusterSettings::has(problem.key) {
-                true => format!("cluster.{}", problem.key),
-                false => problem.key.to_owned(),
-            };
+            let in_section = keys::find(&format!("cluster.{}", problem.key));
+            let key = in_section.map_or_else(|| problem.key.to_owned(), |it| it.path());
             problems.push(merged.locate(&key, problem.problem));
         }
         for problem in self.broker.problems() {

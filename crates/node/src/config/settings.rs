@@ -5,8 +5,6 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::cluster_settings::ClusterSettings;
-
 /// The settings of one node. A key without a section is also a flag of `magpie start`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -85,7 +83,7 @@ pub(crate) struct Settings {
     pub(crate) history: magpie_broker::HistoryConfig,
     pub(crate) sys_topics: magpie_broker::SysTopicsConfig,
     pub(crate) websocket: magpie_broker::WebSocketConfig,
-    pub(crate) cluster: ClusterSettings,
+    pub(crate) cluster: magpie_cluster::ClusterSettings,
     pub(crate) http: magpie_admin::Limits,
 }
 
@@ -142,7 +140,7 @@ impl Default for Settings {
             history: magpie_broker::HistoryConfig::default(),
             sys_topics: magpie_broker::SysTopicsConfig::default(),
             websocket: magpie_broker::WebSocketConfig::default(),
-            cluster: ClusterSettings::default(),
+            cluster: cluster.settings,
             http: magpie_admin::Limits::default(),
         }
     }

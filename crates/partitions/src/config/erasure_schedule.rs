@@ -26,7 +26,7 @@ impl Config {
 
     /// The time within which erased and deleted messages leave the disks.
     pub fn erasure_deadline(&self) -> Duration {
-        self.erase_within.min(self.expire_within)
+        self.settings.erase_within.min(self.expire_within)
     }
 
     /// When the batches rewrite the files of a series whose messages can be deleted for `edit_within_s`.
@@ -53,7 +53,11 @@ impl Config {
 
     fn due_erasures_at(&self, state: &PartitionState, now_ms: u64) -> Option<Position> {
         let (progress, period_ms) = (state.erasure_progress(), self.erasure_period_ms());
-        let delay_ms = self.log_retain.as_millis().min(u128::from(period_ms / 2)) as u64;
+        let delay_ms = self
+            .settings
+            .log_retain
+            .as_millis()
+            .min(u128::from(period_ms / 2)) as u64;
         let end_ms = self.erasure_period_at(now_ms.saturating_sub(delay_ms));
         // Waiting would fill the list. While a batch is open, for example because a node is down, another one would free nothing.
         let is_crowded = state.erasure_bytes() > ERASURE_BYTES_MAX / 4

@@ -1,6 +1,6 @@
 //! Cluster timeouts. They depend on each other, and all derive from `pause_max`: the longest stall that the environment may cause.
 //!
-//! [`Timing::apply`] writes them into a [`Config`] before the node starts. This module reads no clock.
+//! [`Config::derive_timeouts`] runs before the node starts. This module reads no clock.
 
 use std::time::Duration;
 
@@ -15,37 +15,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Upper bound on the derived heartbeat interval. A heartbeat needs no disk write, so slow disks are no reason to lengthen it.
 const HEARTBEAT_MAX: Duration = Duration::from_millis(200);
 
-/// The configured timeouts, before the missing ones are derived.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Timing {
-    /// The longest stall of a disk, the network or a machine that does not count as a failure. Clamped to between 50 ms and 60 s. Default
-    /// 500 ms.
-    pub pause_max: Duration,
-    /// Overrides the heartbeat interval derived from `pause_max`.
-    pub heartbeat: Option<Duration>,
-    /// Overrides the derived election timeout; raised if it is too short for the heartbeat.
-    pub election_timeout: Option<Duration>,
-    /// Overrides the derived time without a confirmed leader after which the quorum counts as lost.
-    pub quorum_lost_after: Option<Duration>,
-    /// Overrides the derived time after which an unresponsive member is declared down.
-    pub down_after: Option<Duration>,
-}
-
-impl Default for Timing {
-    fn default() -> Self {
-        Self {
-            pause_max: Duration::from_millis(500),
-            heartbeat: None,
-            election_timeout: None,
-            quorum_lost_after: None,
-            down_after: None,
-        }
-    }
-}
-
-impl Timing {
-    /// Writes the timeouts into `config`. A configured timeout that is too short for the others is raised; returns one warning for each.
-    pub fn apply(&self, config: &mut Config) -> Vec<ConfigError> {
+impl Config {
+    /// Sets the timeouts from the settings. A configured timeout that is too short for the others is raised; returns one warning for each.
+    pub fn derive_timeouts(&mut self) -> Vec<ConfigError> {
         let mut longer = Vec::new();
         // The configured or derived value, but at least what the other timeouts require.
         let mut time = |key, set: Option<Duration>, follows: Duration, needed: Duration| {
@@ -60,15 +32,16 @@ impl Timing {
             }
             time
         };
-        let pause = self.pause_max.clamp(PAUSE_MIN, PAUSE_MAX);
+        let pause = self.settings.pause_max.clamp(PAUSE_MIN, PAUSE_MAX);
         let heartbeat = self
+            .settings
             .heartbeat
             .map(|set| set.clamp(HEARTBEAT_MIN, PAUSE_MAX));
         // Tolerates two late heartbeats.
         let election_needed = heartbeat.unwrap_or_default() * 5 / 2;
         let election = time(
             "election_timeout",
-            self.election_timeout.map(|set| set.min(PAUSE_MAX)),
+            self.settings.election_timeout.map(|set| set.min(PAUSE_MAX)),
             pause,
             election_needed.max(PAUSE_MIN),
         );
@@ -76,26 +49,24 @@ impl Timing {
         // A leader's confirmation can be two heartbeats old, and pings are two heartbeats apart.
         let quorum_lost = time(
             "quorum_lost_after",
-            self.quorum_lost_after,
+            self.settings.quorum_lost_after,
             election * 3,
             (heartbeat * 5).max(election * 2),
         );
         // Clients are disconnected after half of `down_after`, and replacing an unresponsive leader takes up to four election timeouts.
         let down = time(
             "down_after",
-            self.down_after,
+            self.settings.down_after,
             election * 20,
             (quorum_lost * 5).max(election * 15),
         );
-        config.heartbeat = heartbeat;
-        config.election_timeout = election;
-        config.quorum_lost_after = quorum_lost;
-        config.down_after = down;
+        self.heartbeat = heartbeat;
+        self.election_timeout = election;
+        self.quorum_lost_after = quorum_lost;
+        self.down_after = down;
         longer
     }
-}
 
-impl Config {
     /// The longest time that a partition may be without a leader after its leader becomes unresponsive. An operation with a shorter
     /// deadline can fail during a failover.
     #[must_use]
@@ -107,11 +78,15 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ClusterSettings;
 
     /// Heartbeat, election timeout, loss of readiness, declared down, in milliseconds; and what was made longer.
-    fn check(timing: &Timing, expected: [u128; 4], longer: &[&str]) {
-        let mut config = Config::default();
-        let raised = timing.apply(&mut config);
+    fn check(timing: &ClusterSettings, expected: [u128; 4], longer: &[&str]) {
+        let mut config = Config {
+            settings: timing.clone(),
+            ..Config::default()
+        };
+        let raised = config.derive_timeouts();
         let times = [
             config.heartbeat,
             config.election_timeout,
@@ -123,8 +98,8 @@ mod tests {
         assert_eq!(raised, longer, "{timing:?}");
     }
 
-    fn set(change: impl FnOnce(&mut Timing)) -> Timing {
-        let mut timing = Timing::default();
+    fn set(change: impl FnOnce(&mut ClusterSettings)) -> ClusterSettings {
+        let mut timing = ClusterSettings::default();
         change(&mut timing);
         timing
     }
@@ -135,7 +110,7 @@ mod tests {
 
     #[test]
     fn all_times_follow_from_the_longest_pause() {
-        check(&Timing::default(), [200, 500, 1500, 10_000], &[]);
+        check(&ClusterSettings::default(), [200, 500, 1500, 10_000], &[]);
         check(
             &set(|it| it.pause_max = ms(2000)),
             [200, 2000, 6000, 40_000],
@@ -170,12 +145,13 @@ mod tests {
 
     #[test]
     fn what_contradicts_the_others_is_made_longer_and_told() {
-        let contradictory = Timing {
+        let contradictory = ClusterSettings {
             pause_max: ms(500),
             heartbeat: Some(ms(1000)),
             election_timeout: Some(ms(500)),
             quorum_lost_after: Some(ms(1500)),
             down_after: Some(ms(10_000)),
+            ..ClusterSettings::default()
         };
         check(
             &contradictory,
@@ -187,15 +163,19 @@ mod tests {
     #[test]
     fn no_value_is_too_absurd() {
         for time in [Duration::ZERO, Duration::MAX] {
-            let absurd = Timing {
+            let absurd = ClusterSettings {
                 pause_max: time,
                 heartbeat: Some(time),
                 election_timeout: Some(time),
                 quorum_lost_after: Some(time),
                 down_after: Some(time),
+                ..ClusterSettings::default()
             };
-            let mut config = Config::default();
-            absurd.apply(&mut config);
+            let mut config = Config {
+                settings: absurd,
+                ..Config::default()
+            };
+            config.derive_timeouts();
             assert!(config.heartbeat * 2 < config.election_timeout, "{config:?}");
             assert!(config.election_timeout < config.quorum_lost_after);
             assert!(config.quorum_lost_after < config.down_after);

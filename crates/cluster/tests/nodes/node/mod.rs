@@ -125,9 +125,9 @@ async fn form(count: usize, change: impl Fn(&mut Config), takes_tails: bool) -> 
             },
             cluster_secret: Some("secret".to_owned()),
             partitions: 3,
-            route_linger: Duration::from_millis(200),
             ..Config::default()
         };
+        config.settings.route_linger = Duration::from_millis(200);
         change(&mut config);
         start(Arc::new(dir), config, takes_tails)
     });

@@ -62,7 +62,7 @@ impl Takeover {
         match is_led {
             // The whole attach has a deadline.
             true => FINISH_WITHIN
-                .max(parts.partitions.config.will_wait + COMMIT_WITHIN)
+                .max(parts.partitions.config.settings.will_wait + COMMIT_WITHIN)
                 .min(parts.partitions.config.publish_deadline / 2),
             false => Duration::ZERO,
         }
