@@ -16,8 +16,8 @@ use magpie_state::{LogExcerpt, NodeId, StateMachine, Version};
 use magpie_storage::{GroupId, Log};
 use magpie_task::OpaqueArc;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::errors::Fatal;
-use openraft::{Instant as _, ServerState};
+use openraft::errors::{Fatal, RaftError};
+use openraft::{ConfigError, Instant as _, ServerState};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, Span, debug_span};
@@ -119,7 +119,7 @@ impl<M: StateMachine> Clone for RaftGroup<M> {
 
 pub(super) struct RunningGroup<M: StateMachine> {
     group: GroupId,
-    node: NodeId,
+    pub(super) node: NodeId,
     pub(super) raft: Raft,
     pub(super) candidacy: Arc<Candidacy>,
     pub(super) span: Span,
@@ -548,7 +548,7 @@ fn start_raft(
     transport: Transport,
     store: LogStore,
     driver: AnyDriver,
-) -> BoxFuture<'static, Result<Raft, Fatal<Types>>> {
+) -> BoxFuture<'static, Result<Raft, RaftError<Types, ConfigError>>> {
     Box::pin(Raft::new(node.0, config, transport, store, driver))
 }
 

@@ -32,7 +32,7 @@ impl Members {
     pub(super) fn new(membership: &Membership, index: Option<u64>) -> Self {
         Self {
             voters: membership.voter_ids().map(NodeId).collect(),
-            learners: membership.learner_ids().map(NodeId).collect(),
+            learners: membership.non_write_voter_ids().map(NodeId).collect(),
             is_joint: membership.get_joint_config().len() > 1,
             index: index.unwrap_or(0),
         }
@@ -203,8 +203,9 @@ impl<M: StateMachine> RaftGroup<M> {
     /// rejected meanwhile.
     ///
     /// # Errors
-    /// [`MembersError::NotLeader`]; [`MembersError::Refused`] if there is no new leader after `within`. This node then steps down and
-    /// starts an election, so that the group stays available, and waits up to `within` again for the result.
+    /// [`MembersError::NotLeader`]; [`MembersError::Refused`] if no other node has taken over after `within`, or after an election
+    /// timeout if that is shorter. This node then starts an election, so that the group stays available, and waits up to `within` again for
+    /// the result.
     pub async fn transfer_leader(&self, to: NodeId, within: Duration) -> Result<(), MembersError> {
         let before = self.leadership();
         if before.leader == Some(to) {
@@ -220,11 +221,13 @@ impl<M: StateMachine> RaftGroup<M> {
         let transfer = async move {
             let requested = group.inner.raft.trigger().transfer_leader(to.0).await;
             requested.map_err(|_| MembersError::Stopped)?;
-            if group.has_leader_after(before.term, within).await? {
+            if !group.has_leader_after(before.term, within).await? {
+                group.end_transfer(before.term, to).await;
+                group.has_leader_after(before.term, within).await?;
+            } else if !group.is_leader() {
+                // Otherwise openraft has given up before `within`, and this node was elected again.
                 return Ok(());
             }
-            group.end_transfer(before.term, to).await;
-            group.has_leader_after(before.term, within).await?;
             Err(MembersError::Refused(format!(
                 "the leadership transfer to node {to} timed out"
             )))
@@ -246,14 +249,14 @@ impl<M: StateMachine> RaftGroup<M> {
 
     /// Ends this node's leadership of `term` after a failed transfer, and starts an election.
     ///
-    /// openraft would reject proposals forever, while its heartbeats prevent an election (ADR 19). It steps down only for a higher vote, so
-    /// this node votes for `to` in the next term. That is safe: the vote counts only if `to` requests it, and openraft compares the logs
-    /// then.
+    /// openraft would reject proposals for a whole election timeout, which may be longer than the caller allows (ADR 43). Until then it steps
+    /// down only for a higher vote, so this node votes for `to` in the next term. That is safe: the vote counts only if `to` requests it, and
+    /// openraft compares the logs then.
     async fn end_transfer(&self, term: u64, to: NodeId) {
         let request = VoteRequest {
             vote: Vote::new(term.saturating_add(1), to.0),
             last_log_id: Some(entry::log_id(term, u64::MAX)),
-            leadership_transfer: true,
+            leadership_transfer_from: Some(Vote::new_committed(term, self.inner.node.0)),
         };
         // An error means that the group is stopped.
         let _ = self.inner.raft.vote(request).await;

@@ -13,11 +13,11 @@ use futures::stream::{self, BoxStream, StreamExt as _};
 use magpie_rpc::{Guard, MESSAGE_BYTES_MAX, MemberGuard};
 use magpie_state::StateMachine;
 use magpie_storage::GroupId;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
-use parking_lot::{Mutex, RwLock};
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::raft::{AppendEntriesRequest, AppendResult};
+use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
 use tokio::task::coop::unconstrained;
-use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status, Streaming};
@@ -106,7 +106,6 @@ impl Registry {
             shared,
             config,
             leadership,
-            heard: Mutex::default(),
             span,
         };
         self.groups.write().insert(group.0, Arc::new(handler));
@@ -160,12 +159,12 @@ async fn run_timer(groups: Weak<Handlers>, heartbeats: Arc<Heartbeats>, every: D
 trait Handler: Send + Sync {
     fn span(&self) -> Span;
     fn heartbeat_every(&self) -> Duration;
-    /// Starts a leader's heartbeats, and runs openraft's own timer only while that has something to do.
+    /// Starts a leader's heartbeats, and runs openraft's heartbeat timer only while that fails.
     fn on_timer(&self);
     fn stream_append(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<Types>>,
-    ) -> BoxStream<'static, Result<StreamAppendResult<Types>, Status>>;
+    ) -> BoxStream<'static, Result<AppendResult<Types>, Status>>;
     fn heartbeat(&self, request: AppendRequest) -> BoxFuture<'_, Result<AppendReply, Status>>;
     fn vote(&self, request: VoteRequest, pre: bool) -> BoxFuture<'_, Result<VoteReply, Status>>;
     fn transfer(&self, request: TransferRequest) -> BoxFuture<'_, Result<TransferReply, Status>>;
@@ -181,8 +180,6 @@ struct GroupHandler<M: StateMachine> {
     shared: Arc<AppliedState<M>>,
     config: Arc<Config>,
     leadership: watch::Receiver<Leadership>,
-    /// When this replica last accepted a heartbeat.
-    heard: Mutex<Option<Instant>>,
     span: Span,
 }
 
@@ -216,7 +213,7 @@ async fn commit_from_log(raft: &Raft, vote: Vote, last: Option<LogId>) -> Result
         entries: Vec::new(),
         leader_commit: last,
     });
-    Ok(commit.await.map_err(stopped)?.is_success())
+    Ok(commit.await.map_err(stopped)?.is_ok())
 }
 
 impl<M: StateMachine> Handler for GroupHandler<M> {
@@ -230,26 +227,22 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
 
     fn on_timer(&self) {
         self.candidacy.review();
-        let is_leader = self.leadership.borrow().is_here;
-        let needs_timer = if is_leader {
-            // This fails if the group's queue is full. openraft's timer has another.
-            unconstrained(self.raft.trigger().heartbeat())
+        // The trigger fails if the group's queue is full. openraft's heartbeat timer does not use that queue.
+        let needs_timer = self.leadership.borrow().is_here
+            && unconstrained(self.raft.trigger().heartbeat())
                 .now_or_never()
-                .is_none()
-        } else {
-            // The timer then runs at most 2.5 intervals after the last heartbeat, which is before an election can be due.
-            let silence_max = self.config.heartbeat_every * 3 / 2;
-            self.heard
-                .lock()
-                .is_none_or(|at| at.elapsed() > silence_max)
-        };
-        self.raft.runtime_config().tick(needs_timer);
+                .is_none();
+        // Setting the switch wakes the group's task, even if the value is the same.
+        let switches = self.raft.runtime_config();
+        if switches.is_tick_enabled() != needs_timer {
+            switches.tick(needs_timer);
+        }
     }
 
     fn stream_append(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<Types>>,
-    ) -> BoxStream<'static, Result<StreamAppendResult<Types>, Status>> {
+    ) -> BoxStream<'static, Result<AppendResult<Types>, Status>> {
         let candidacy = Arc::clone(&self.candidacy);
         let requests = requests.inspect(move |it| candidacy.receive_entries(&it.entries));
         let answers = self.raft.stream_append(requests.boxed());
@@ -261,9 +254,7 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
             let request = wire::to_append(request)?;
             self.candidacy.receive_entries(&request.entries);
             let (vote, prev) = (request.vote, request.prev_log_id);
-            let arrived = Instant::now();
             let is_empty = request.entries.is_empty();
-            let last = request.entries.last().map(|entry| entry.log_id).or(prev);
             // openraft replies only when all earlier entries are durable, so a slow disk would end the leader's lease (ADR 19). A heartbeat
             // reply confirms only the vote and `prev`, so we can send it ourselves if those two are durable.
             let is_confirmed = async {
@@ -274,19 +265,17 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
             };
             let answer = tokio::select! {
                 biased;
-                answer = self.raft.append_entries(request) => answer.map_err(stopped)?.into_stream_result(prev, last),
+                answer = self.raft.append_entries(request) => answer.map_err(stopped)?,
                 true = is_confirmed, if is_empty => Ok(prev),
             };
-            if answer.is_ok() {
-                *self.heard.lock() = Some(arrived);
-            }
             Ok(wire::append_reply(answer))
         })
     }
 
     fn vote(&self, request: VoteRequest, pre: bool) -> BoxFuture<'_, Result<VoteReply, Status>> {
         Box::pin(async move {
-            let request = wire::to_vote_request(request)?;
+            let own = self.raft.server_metrics().borrow_watched().vote;
+            let request = wire::to_vote_request(request, own)?;
             let reply = if pre {
                 self.raft.pre_vote(request).await
             } else {

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -20,7 +21,7 @@ use openraft::network::{
     RaftNetworkFactory,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{LogIdOptionExt as _, OptionalSend};
@@ -170,22 +171,27 @@ fn unreachable(status: Status) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::new(&status))
 }
 
-type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+type AppendResults<'s> = BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>;
 
 impl NetStreamAppend<Types> for MemberClient {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<'s, Result<AppendResults<'s>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         if self.follower.is_some() {
             // openraft sends each heartbeat as a stream of one request, for which a unary call is enough.
-            let this = &*self;
+            // It sends no other heartbeat until this one has ended, so a lost reply must not be awaited beyond the deadline.
+            let (this, within) = (&*self, option.hard_ttl());
             let results = input.then(move |request| async move {
-                let reply = this.heartbeat(wire::append(request)).await?;
+                let reply = tokio::time::timeout(within, this.heartbeat(wire::append(request)))
+                    .await
+                    .map_err(|_| {
+                        unreachable(Status::deadline_exceeded("the heartbeat timed out"))
+                    })??;
                 wire::to_append_result(reply).map_err(unreachable)
             });
             return Box::pin(async { Ok(results.boxed()) });
@@ -219,8 +225,16 @@ impl NetStreamAppend<Types> for MemberClient {
     }
 }
 
-/// The number of entries in each request that has no reply yet, oldest first.
-type Unanswered = Arc<Mutex<VecDeque<usize>>>;
+type Unanswered = Arc<Mutex<Pending>>;
+
+/// The replies that an append stream still waits for.
+#[derive(Default)]
+struct Pending {
+    /// The number of entries in each request that has no reply yet, oldest first.
+    requests: VecDeque<usize>,
+    /// Whether the requests have ended, so that the follower must end the replies. openraft waits for that without a timeout.
+    has_ended: bool,
+}
 
 /// Encodes the requests of an append stream, and records each in `unanswered`.
 ///
@@ -232,8 +246,13 @@ fn requests(
     log: LogStore,
     unanswered: Unanswered,
 ) -> impl Stream<Item = AppendRequest> {
+    let pending = Arc::clone(&unanswered);
+    let end = stream::poll_fn(move |_| {
+        pending.lock().has_ended = true;
+        Poll::Ready(None)
+    });
     input
-        .inspect(move |request| unanswered.lock().push_back(request.entries.len()))
+        .inspect(move |request| unanswered.lock().requests.push_back(request.entries.len()))
         .enumerate()
         .take_while(move |(number, request)| {
             // A stream that only reports the commit index has one empty request, which may name any entry.
@@ -241,16 +260,17 @@ fn requests(
             std::future::ready(is_report || request.prev_log_id.next_index() >= log.range().start)
         })
         .map(|(_, request)| wire::append(request))
+        .chain(end)
 }
 
-/// Decodes the replies of an append stream. Fails if requests are pending and no reply arrives for `within`, because a dead connection can
-/// look open.
+/// Decodes the replies of an append stream. Fails if a reply or the end of the stream is due and does not arrive for `within`, because a
+/// dead connection can look open.
 fn append_results(
     replies: Streaming<AppendReply>,
     unanswered: Unanswered,
     ended: DropGuard,
     within: Duration,
-) -> impl Stream<Item = Result<StreamAppendResult<Types>, RPCError<Types>>> + Send {
+) -> impl Stream<Item = Result<AppendResult<Types>, RPCError<Types>>> + Send {
     struct State {
         replies: Streaming<AppendReply>,
         unanswered: Unanswered,
@@ -281,8 +301,8 @@ fn append_results(
                         state.waiting = None;
                         let is_next_empty = {
                             let mut unanswered = state.unanswered.lock();
-                            unanswered.pop_front();
-                            unanswered.front() == Some(&0)
+                            unanswered.requests.pop_front();
+                            unanswered.requests.front() == Some(&0)
                         };
                         match wire::to_append_result(reply) {
                             // openraft would also count this reply for the next request, which ends at the same entry. It could then
@@ -294,14 +314,17 @@ fn append_results(
                         }
                     }
                     // The follower closed the stream with requests pending. Report an error, so that openraft backs off.
-                    Ok(None) if !state.unanswered.lock().is_empty() => {
+                    Ok(None) if !state.unanswered.lock().requests.is_empty() => {
                         break Status::unavailable("the follower closed the append stream");
                     }
                     Ok(None) => return None,
                     Err(status) => break status,
                 },
                 now = state.check.tick() => {
-                    let has_pending = !state.unanswered.lock().is_empty();
+                    let has_pending = {
+                        let pending = state.unanswered.lock();
+                        pending.has_ended || !pending.requests.is_empty()
+                    };
                     let since = *state.waiting.get_or_insert(now);
                     if !has_pending {
                         state.waiting = None;

@@ -3,8 +3,8 @@
 //! Functions named `to_*` decode. Their input comes from another node, so they return an error for malformed input and never panic.
 
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use tonic::Status;
 
@@ -92,23 +92,25 @@ pub(super) fn to_append(
     })
 }
 
-pub(super) fn append_reply(result: StreamAppendResult<Types>) -> proto::AppendReply {
+pub(super) fn append_reply(result: AppendResult<Types>) -> proto::AppendReply {
     let mut reply = proto::AppendReply::default();
     match result {
         Ok(matched) => reply.matched = matched.as_ref().map(log_id),
-        Err(StreamAppendError::Conflict(at)) => reply.conflict = Some(log_id(&at)),
-        Err(StreamAppendError::HigherVote(higher)) => reply.higher_vote = Some(vote(&higher)),
+        // The reply has no field for the hint, which only shortens the search for the last common entry.
+        Err(AppendError::Conflict { log_id: at, .. }) => reply.conflict = Some(log_id(&at)),
+        Err(AppendError::HigherVote(higher)) => reply.higher_vote = Some(vote(&higher)),
     }
     reply
 }
 
-pub(super) fn to_append_result(
-    reply: proto::AppendReply,
-) -> Result<StreamAppendResult<Types>, Status> {
+pub(super) fn to_append_result(reply: proto::AppendReply) -> Result<AppendResult<Types>, Status> {
     Ok(if reply.higher_vote.is_some() {
-        Err(StreamAppendError::HigherVote(to_vote(reply.higher_vote)?))
+        Err(AppendError::HigherVote(to_vote(reply.higher_vote)?))
     } else if let Some(at) = reply.conflict {
-        Err(StreamAppendError::Conflict(to_log_id(at)))
+        Err(AppendError::Conflict {
+            log_id: to_log_id(at),
+            hint: None,
+        })
     } else {
         Ok(reply.matched.map(to_log_id))
     })
@@ -118,15 +120,24 @@ pub(super) fn vote_request(request: &VoteRequest<Types>) -> proto::VoteRequest {
     proto::VoteRequest {
         vote: Some(vote(&request.vote)),
         last_log: request.last_log_id.as_ref().map(log_id),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
+        transfer_from: request.leadership_transfer_from.as_ref().map(vote),
     }
 }
 
-pub(super) fn to_vote_request(request: proto::VoteRequest) -> Result<VoteRequest<Types>, Status> {
+/// `own` is the receiver's vote. Releases up to 0.4.0 flag a transfer without naming the leader, which then counts as the receiver's.
+pub(super) fn to_vote_request(
+    request: proto::VoteRequest,
+    own: Vote,
+) -> Result<VoteRequest<Types>, Status> {
+    let leadership_transfer_from = match request.transfer_from {
+        None => request.leadership_transfer.then_some(own),
+        from => Some(to_vote(from)?),
+    };
     Ok(VoteRequest {
         vote: to_vote(request.vote)?,
         last_log_id: request.last_log.map(to_log_id),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer_from,
     })
 }
 

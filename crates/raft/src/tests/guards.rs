@@ -15,18 +15,20 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{RaftLogStorage as _, RaftSnapshotBuilder as _, RaftStateMachine as _};
 use tonic::{Code, Request, Status};
 
-use super::harness::{GROUP, Node, Nodes, SOON, Tally, eventually, steady};
+use super::harness::{GROUP, Node, Nodes, SOON, Tally, eventually, quick, steady};
 use super::peer::{self, PEER};
-use crate::MembersError;
 use crate::driver::Driver;
 use crate::entry::{Command, Entry, LogId, Membership, Payload, SnapshotMeta, Types, Vote, log_id};
 use crate::log_store::LogStore;
 use crate::proto::raft_client::RaftClient;
 use crate::proto::snapshot_part::Part;
-use crate::proto::{AppendReply, AppendRequest, SnapshotHead, SnapshotPart, SnapshotTail};
+use crate::proto::{
+    AppendReply, AppendRequest, SnapshotHead, SnapshotPart, SnapshotTail, VoteRequest,
+};
 use crate::transport::{self, MemberClient, Transport};
 use crate::wire;
 use crate::wire::Client;
+use crate::{Config, MembersError};
 
 /// The vote of the mock as the leader of term 1.
 fn vote() -> Vote {
@@ -105,7 +107,11 @@ fn other_log(node: &Node) -> LogStore {
 
 /// A replication link from the node to the mock.
 async fn link(node: &Node) -> MemberClient {
-    let (channels, config) = (node.channels.clone(), Arc::new(steady()));
+    link_with(node, steady()).await
+}
+
+async fn link_with(node: &Node, config: Config) -> MemberClient {
+    let (channels, config) = (node.channels.clone(), Arc::new(config));
     let mut transport = Transport::new(
         GROUP,
         channels,
@@ -235,6 +241,53 @@ fn requests_are_not_polled_after_the_replies_are_dropped() {
 }
 
 #[test]
+fn a_stream_ends_although_the_follower_keeps_it_open() {
+    let nodes = Nodes::start(1, steady());
+    let node = nodes.node(1);
+    let mut streams = peer::start(node);
+    node.block_on(async {
+        let mut link = link_with(node, quick()).await;
+        let answers = link.stream_append(stream::empty(), RPCOption::new(SOON));
+        let answers = answers.await.unwrap();
+        let _open = streams.recv().await.unwrap();
+        let failed = answers.map(|answer| answer.is_err());
+        assert_eq!(failed.collect::<Vec<_>>().await, [true]);
+    });
+}
+
+#[test]
+fn a_transfer_overrides_the_lease_of_the_leader_that_it_names_or_of_any_if_it_names_none() {
+    let is_granted = |leadership_transfer, from: Option<Vote>| {
+        let nodes = Nodes::start(2, steady());
+        send(&nodes, wire::append(append(0..2, None)));
+        eventually("a leader", || nodes.node(1).group.leader());
+        let request = VoteRequest {
+            vote: Some(wire::vote(&Vote::new(2, 2))),
+            last_log: Some(wire::log_id(&log_id(1, 1))),
+            leadership_transfer,
+            transfer_from: from.as_ref().map(wire::vote),
+        };
+        let call = async { client(&nodes).vote(to_group(request)).await };
+        nodes.node(2).block_on(call).unwrap().get_ref().granted
+    };
+    assert!(!is_granted(false, None));
+    assert!(is_granted(true, None), "as release 0.4.0 sends it");
+    assert!(is_granted(true, Some(vote())));
+    assert!(!is_granted(true, Some(Vote::new_committed(0, 2))));
+}
+
+#[test]
+fn a_transfer_sets_the_flag_that_older_releases_read() {
+    let sent = wire::vote_request(&openraft::raft::VoteRequest {
+        vote: Vote::new(2, 2),
+        last_log_id: None,
+        leadership_transfer_from: Some(vote()),
+    });
+    assert!(sent.leadership_transfer);
+    assert_eq!(sent.transfer_from, Some(wire::vote(&vote())));
+}
+
+#[test]
 fn a_reply_does_not_confirm_a_later_request() {
     let nodes = Nodes::start(1, steady());
     let node = nodes.node(1);
@@ -338,6 +391,20 @@ fn the_group_continues_after_a_failed_transfer() {
     nodes.put("c", "3");
     nodes.start_node(gone.0);
     nodes.agree(3);
+}
+
+#[test]
+fn a_leader_that_is_elected_again_reports_a_failed_transfer() {
+    let mut nodes = Nodes::formed(quick());
+    nodes.put("a", "1");
+    nodes.agree(1);
+    let gone = nodes.follower().id;
+    nodes.kill(gone.0);
+    // The other follower may win the election instead.
+    let leader = nodes.leader();
+    let outcome = leader.block_on(leader.group.transfer_leader(gone, SOON));
+    assert_eq!(outcome.is_err(), leader.group.is_leader(), "{outcome:?}");
+    nodes.put("b", "2");
 }
 
 #[test]
