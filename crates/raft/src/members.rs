@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use magpie_state::{NodeId, StateMachine};
+use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
-use openraft::{ChangeMembers, Precondition};
 use tracing::Instrument as _;
 
 use super::entry::{self, Membership, Vote};
@@ -149,26 +149,16 @@ impl<M: StateMachine> RaftGroup<M> {
         change: ChangeMembers<u64, ()>,
         retain: bool,
     ) -> Result<(), MembersError> {
-        // A leader may change the membership only after it has committed an entry in its own term. Until then, an earlier leader's
-        // uncommitted change can still win an election with a disjoint majority. openraft does not check this (ADR 19).
-        let raft = &self.inner.raft;
-        let committed = raft.with_raft_state(|state| state.cluster_committed().copied());
-        let committed = committed.await.map_err(|_| MembersError::Stopped)?;
-        let committed = committed.unwrap_or_else(|| entry::log_id(0, 0));
-        let has_committed = Precondition::CommittedLeaderId {
-            committed_leader_id: *committed.committed_leader_id(),
-        };
-        match raft
-            .change_membership_if(change, retain, [has_committed])
-            .await
-        {
+        match self.inner.raft.change_membership(change, retain).await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(error)) => Err(match error {
                 ClientWriteError::ForwardToLeader(forward) => MembersError::NotLeader {
                     leader: forward.leader_id.map(NodeId),
                 },
-                ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))
-                | ClientWriteError::PreconditionFailed(_) => MembersError::InProgress,
+                ClientWriteError::ChangeMembershipError(
+                    ChangeMembershipError::InProgress(_)
+                    | ChangeMembershipError::UncommittedLeaderLog(_),
+                ) => MembersError::InProgress,
                 ClientWriteError::ChangeMembershipError(error) => {
                     MembersError::Refused(error.to_string())
                 }

@@ -187,16 +187,6 @@ fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
-/// Whether this node's vote is still `vote`, and that leader's log is durable here through `last`.
-async fn follows_durably(raft: Raft, vote: Vote, last: Option<LogId>) -> bool {
-    let flushed = raft.watch_log_progress().get();
-    flushed.is_some_and(|flushed| flushed.vote == vote && flushed.last_log_id >= last)
-        && raft
-            .with_raft_state(move |state| *state.vote_ref() == vote)
-            .await
-            == Ok(true)
-}
-
 /// If the log already contains a snapshot's last entry, commits through that entry and returns `true`: the snapshot is not needed.
 ///
 /// openraft must not install such a snapshot. It would move its log position back, and could apply entries ahead of the snapshot (ADR 19).
@@ -253,22 +243,8 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
         Box::pin(async move {
             let request = wire::to_append(request)?;
             self.candidacy.receive_entries(&request.entries);
-            let (vote, prev) = (request.vote, request.prev_log_id);
-            let is_empty = request.entries.is_empty();
-            // openraft replies only when all earlier entries are durable, so a slow disk would end the leader's lease (ADR 19). A heartbeat
-            // reply confirms only the vote and `prev`, so we can send it ourselves if those two are durable.
-            let is_confirmed = async {
-                tokio::time::sleep(self.config.heartbeat_every / 4).await;
-                // In a task, because openraft logs an error if its query is cancelled.
-                let follows = magpie_task::spawn(follows_durably(self.raft.clone(), vote, prev));
-                follows.await.unwrap_or(false)
-            };
-            let answer = tokio::select! {
-                biased;
-                answer = self.raft.append_entries(request) => answer.map_err(stopped)?,
-                true = is_confirmed, if is_empty => Ok(prev),
-            };
-            Ok(wire::append_reply(answer))
+            let answer = self.raft.append_entries(request).await;
+            Ok(wire::append_reply(answer.map_err(stopped)?))
         })
     }
 
