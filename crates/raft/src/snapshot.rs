@@ -78,7 +78,7 @@ pub(super) async fn send(
     )?))
 }
 
-/// Rejects a snapshot whose last entry has a later term than the sender's vote. openraft would panic on it (ADR 19).
+/// Rejects a snapshot whose last entry has a later term than the sender's vote. openraft would panic on it (ADR 43).
 fn check_term(vote: &Vote, meta: &SnapshotMeta) -> Result<(), Status> {
     match meta
         .last_log_id

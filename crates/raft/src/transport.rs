@@ -196,8 +196,8 @@ impl NetStreamAppend<Types> for MemberClient {
             });
             return Box::pin(async { Ok(results.boxed()) });
         }
-        // The connection's task keeps polling the requests after openraft has dropped the replies. It would then steal requests from
-        // openraft's next stream, which shares state with this one (ADR 19). So end the requests together with the replies.
+        // The connection's task keeps polling the requests after openraft has dropped the replies, so end both together. openraft 0.10.2
+        // also does this (ADR 43).
         let ended = CancellationToken::new();
         let input = input.take_until(ended.clone().cancelled_owned());
         let ended = ended.drop_guard();
@@ -238,9 +238,9 @@ struct Pending {
 
 /// Encodes the requests of an append stream, and records each in `unanswered`.
 ///
-/// openraft may purge entries that a stream is still reading (ADR 19). The read then begins at a later entry, which the follower would
-/// store under the wrong index. Such a request ends the stream and stays unanswered, so that openraft sees an error and restarts
-/// replication.
+/// A read of purged entries would begin at a later entry, which the follower would store under the wrong index. openraft 0.10.2 delays
+/// purges for its readers, and this is a second check (ADR 43). Such a request ends the stream and stays unanswered, so that openraft sees
+/// an error and restarts replication.
 fn requests(
     input: impl Stream<Item = AppendEntriesRequest<Types>>,
     log: LogStore,
@@ -305,9 +305,8 @@ fn append_results(
                             unanswered.requests.front() == Some(&0)
                         };
                         match wire::to_append_result(reply) {
-                            // openraft would also count this reply for the next request, which ends at the same entry. It could then
-                            // confirm a read with a reply that is older than the read (ADR 19). Skip it: the next reply reports the same
-                            // entry.
+                            // The next request ends at the same entry, and this older reply must not confirm a read for it. openraft
+                            // 0.10.2 also ensures that (ADR 43). Skip it: the next reply reports the same entry.
                             Ok(Ok(_)) if is_next_empty => {}
                             Ok(result) => return Some((Ok(result), state)),
                             Err(status) => break status,

@@ -43,8 +43,9 @@ pub(super) fn to_log_id(id: proto::LogId) -> LogId {
 
 /// Whether the leader with this vote can know that the entry is committed, which requires that the entry is not from a later term.
 ///
-/// A stalled sender can pair its old vote with a later commit index or checkpoint (ADR 19). A follower that accepted the pair would apply
-/// entries that a later leader has replaced. Both sender and receiver check this, because nodes of release 0.2.0 do not.
+/// A stalled node of an older release can pair its old vote with a later commit index, and any node can pair it with a later checkpoint
+/// (ADR 43). A follower that accepted the pair would apply entries that a later leader has replaced. Both sender and receiver check this,
+/// because nodes of release 0.2.0 do not.
 pub(super) fn is_known_to(vote: &Vote, committed: &LogId) -> bool {
     entry::term_of(committed) <= vote.leader_id.term
 }
