@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Upgrades a cluster under load, node by node: from the last release to this version, back, and on to the next one. Nothing acknowledged is missing,
-doubled or out of order. History, chats, edits, scheduled messages, a sink and a bridge are in use throughout.
+doubled or out of order. History, chats, edits, scheduled messages, a sink and a bridge are in use throughout. Leaderships are transferred from the
+release to this version, and the other way.
 
     tests/outer/released.py                                       # builds the release, once
     tests/outer/rolling.py --magpie target/debug/magpie [--seed N]
@@ -23,13 +24,15 @@ from durable import show, trial
 from durable_faults import kill, kill_one
 from durable_rig import Rig
 from nodes import Cluster
-from report import Suite, check, wait_until
+from report import Suite, check, say, wait_until
 from rolling_backlog import Backlog
 from rolling_features import Chat
 from stored_features import SETTINGS
 
 # The exit code of a node that finds data of a newer format.
 NEWER_DATA = 72
+# A leader logs this when it has returned a partition to its preferred node.
+TRANSFERRED = re.compile(r"leadership transfer to the preferred node.*partition=(\w+) to=(\w+) outcome=Ok")
 
 
 class Version:
@@ -53,6 +56,22 @@ def exchange(cluster, nodes, version):
         node.stop()
         version.start_on(node)
         cluster.wait_ready()
+
+
+def exchange_alone(cluster, node, version):
+    """Restarts one node with a version that the others do not run, and waits until they have transferred a leadership to it."""
+    others = cluster.others(node)
+    node.stop()
+    logged = [other.log.stat().st_size for other in others]
+    version.start_on(node)
+    cluster.wait_ready()
+
+    def has_taken_over():
+        logs = "".join(other.log.read_bytes()[start:].decode(errors="replace") for other, start in zip(others, logged, strict=True))
+        led = {(group["group"], group["leader"]) for group in node.status()["groups"] if group["leading"]}
+        return led.intersection(TRANSFERRED.findall(logs))
+
+    wait_until(f"a leadership is transferred to {node.name}, which alone runs {version}", 60, has_taken_over, every=0.5)
 
 
 class Formats:
@@ -97,9 +116,9 @@ def measured(rig, since, told):
 def begin(first, this):
     """One node is upgraded, and one is killed while the versions are mixed."""
     def fault(rig):
-        exchange(rig.cluster, [first], this)
+        exchange_alone(rig.cluster, first, this)
         figures = kill_one(rig)
-        return {**figures, "told": f"{first.name} was upgraded, {figures['told']} killed"}
+        return {**figures, "told": f"{first.name} was upgraded and was handed a leadership, {figures['told']} killed"}
 
     return fault
 
@@ -111,10 +130,10 @@ def finish(others, before, this, backlog):
         exchange(rig.cluster, others, this)
         backlog.add()
         back = rig.random.choice(rig.cluster.nodes)
-        exchange(rig.cluster, [back], before)
+        exchange_alone(rig.cluster, back, before)
         backlog.drain(back, "early")
         exchange(rig.cluster, [back], this)
-        return measured(rig, began, f"{back.name} went back")
+        return measured(rig, began, f"{back.name} went back and was handed a leadership")
 
     return fault
 
@@ -182,8 +201,22 @@ def scenario(suite, before, this, following):
     cluster = Cluster(before.magpie)
     for node in cluster.nodes:
         node.environment = before.environment
-    if not suite.step(f"three nodes of {before} start", lambda: cluster.__enter__() and None):
-        return
+
+    def logged_step(*arguments):
+        """Prints the end of each node's log if the step fails."""
+        has_passed = suite.step(*arguments)
+        if not has_passed:
+            for node in cluster.nodes:
+                if node.log.exists():
+                    say(f"-- the last lines of {node.name}\n{node.log_tail(40)}")
+        return has_passed
+
+    with cluster.keeping_home():
+        if logged_step(f"three nodes of {before} start", lambda: cluster.__enter__() and None):
+            upgrade(suite, logged_step, cluster, before, this, following)
+
+
+def upgrade(suite, logged_step, cluster, before, this, following):
     rig = Rig(cluster, None, suite.random, suite.seed)
     chat = Chat(cluster, before.magpie)
     backlog = Backlog(cluster)
@@ -198,10 +231,10 @@ def scenario(suite, before, this, following):
     }
     try:
         setup = {"a chat gets history, a member, a sink and a bridge": chat.start, "sessions get a backlog": backlog.start, "clients start and subscribe": rig.start}
-        if all(suite.step(*it) for it in setup.items()):
+        if all(logged_step(*it) for it in setup.items()):
             for name, fault in steps.items():
-                suite.step(name, step, rig, chat, name, fault, rows)
-            suite.step("the backlog of all versions arrives", backlog.drain, first, "late")
+                logged_step(name, step, rig, chat, name, fault, rows)
+            logged_step("the backlog of all versions arrives", backlog.drain, first, "late")
     finally:
         rig.stop()
         chat.stop()
