@@ -2,6 +2,21 @@
 //!
 //! Each replica's archive in `magpie_partitions` writes the files, in the format of `magpie_history`. This crate expires, repairs and reads
 //! them, and sends the backlogs through `magpie_sink`. It knows no session.
+//!
+//! ```text
+//!  control group ── rules ──► partition: rules, floors ─── filter ───────────────┐
+//!                                                                                ▼
+//!  applied log ── archive ──► memtable ── flush ──► runs ── merge ──► runs ──► pages
+//!                                                    ▲
+//!  another replica ───────── repair of a hole ───────┘
+//! ```
+//!
+//! A rule's history begins where the partition's leader copies the rule into its log. Every missing message is below the floor or in a gap, and both are
+//! replicated, so any replica can report them. A read takes a read index, and the replica that serves it first archives up to that index. One merge or
+//! copy runs at a time on a node.
+//!
+//! A sink's backlog is one more series in the same files. The leader sends the page that follows the sink's cursor, without expired and erased messages.
+//! One command then moves the cursor and puts any dead letter into the outbox, and the replicas delete the files below the cursor.
 
 pub mod history;
 pub mod sinks;

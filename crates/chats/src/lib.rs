@@ -2,6 +2,10 @@
 //!
 //! This crate has the steps that involve several partitions or nodes. The replicated state is in `magpie_state`, and the requests under
 //! `$chats/` are in `magpie_broker`.
+//!
+//! A membership and its marker are stored once, in the partition of the user name. The outbox turns a membership into subscriptions of the user's stored
+//! sessions. A connection begins such a subscription a little later than its stored session, so it commits its own start before it delivers anything
+//! more.
 
 pub mod memberships;
 pub mod push;

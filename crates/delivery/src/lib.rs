@@ -11,6 +11,22 @@
 //! | `retained` | [`Retained`] | retained messages |
 //! | `share` | [`Shares`] | shared subscriptions |
 //! | `sessions` | [`Sessions`] | takeovers, wills, and records that travel between partitions |
+//!
+//! A message stays in the partition of its topic, and a session in that of its client id. The client's node connects the two:
+//!
+//! ```text
+//!  topic partition                          session partition                        the client's node
+//!  log ──────────── tail ──────────────────────────────────────────────────────────► lane ─┬─► mailbox ─► client
+//!    │  └────────── read through the topic index ──────────────────────────────────► lane ─┘      │
+//!    │ Trim                                                                                       │ acknowledged
+//!    ▼                                      cursors  ◄─────── Progress, once a second ────────────┤
+//!  kept rows ─────── what is undelivered? ► QoS 2 packet ids ◄─ Bind, Received ───────────────────┤
+//!                                           subscriptions ◄── Subscribe ──────────────────────────┤
+//!  will, published ◄─── outbox ──────────── will, clock   ◄── Attach, Detach ─────────────────────┘
+//! ```
+//!
+//! A tail whose replica has installed a snapshot reads the gap from the leader. If those messages have left the log, persistent sessions read the kept
+//! rows, and other subscribers are disconnected.
 
 pub mod direct;
 pub mod queued;

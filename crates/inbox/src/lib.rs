@@ -14,6 +14,11 @@
 //! The [`Queue`] decides whether a message is accepted now or left in the log. The [`Inbox`] passes messages to the session, and requests retained
 //! messages and those left in the log. [`Inbox::close`] and [`Inbox::restore`] carry both from one connection of a session to the next. During a
 //! replay of history, deliveries go from the queue to the inbox through [`Inbox::sift`].
+//!
+//! A delivery comes from a lane, an assignment of a share group, a copy of a retained message, a replay, or the direct class. Cursors count only the
+//! first kind. A lane that is behind has `floor ≤ handed < missed`: everything up to `floor` is done, everything up to `handed` was given to the
+//! connection or does not match, and `missed` is the last message that the lane could not take. Such lanes are read in turn, while the queue has
+//! capacity. A non-persistent session does not hold back the log, and is disconnected if its unread messages are trimmed.
 
 mod assignments;
 mod grant;

@@ -2,6 +2,9 @@
 //!
 //! It is the lowest crate of the cluster, so it also has the settings, the gRPC messages and the plain types that all others share. It does
 //! not know where replicas should run, and knows no feature. [`Partitions`] is its handle.
+//!
+//! Three readers follow a replica's log: the topic `index`, the `archive`, and the tail in `magpie_delivery`. Only they hold the `RawAccess` that
+//! unfiltered reads need, so a new reader cannot overlook erasures. The index is in memory only; it looks up exact filters, and scans for wildcards.
 
 /// For the kit, which other crates include.
 #[cfg(test)]

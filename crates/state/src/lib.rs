@@ -1,8 +1,19 @@
 //! The replicated state machines: the commands of the control group and of the partitions, and their deterministic application.
 //!
 //! This crate is pure. It uses no socket, clock, task, lock, disk or random number, so the same commands in the same order give the same state on
-//! every replica. `cluster` replicates the commands with Raft and acts on the results of `apply`. Side effects, such as closing a superseded
+//! every replica. The cluster's crates replicate the commands with Raft and act on the results of `apply`. Side effects, such as closing a superseded
 //! connection or ending a dead node's streams, are derived from the state by leaders, and never happen inside `apply`.
+//!
+//! A message is queued for a session if it is above the `since` of a matching subscription, above the floor of the session's cursor, and not listed as
+//! done. Positions of different partitions cannot be compared. Up to `trimmed`, the log may be purged, and only the kept messages remain:
+//!
+//! ```text
+//!  kept … kept  ≤  trimmed  ≤  applied  ≤  committed
+//! ```
+//!
+//! A partition adopts a new data format by its leader's command or with the first record of that format, whichever comes first. Session expiry and Will
+//! delays use the partition's own clock. Message expiry and schedules use the wall clock, which a leader puts into a command only while its node is
+//! ready.
 
 pub mod control;
 mod covering;
