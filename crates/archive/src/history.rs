@@ -8,7 +8,6 @@
 //! | `verify` | every node | finds damaged files |
 //! | `repair` | every replica | fills holes from other replicas |
 //! | `read` | any complete replica | serves pages and counts |
-//! | `completeness` | any complete replica | works out which messages a reader may miss |
 //! | `export` | any complete replica | serves backups |
 
 mod clock;

@@ -271,13 +271,10 @@ impl TopicMemberships {
                 .map(|at| self.record(&changes[*at], since, based_on));
             let records: Vec<_> = records.collect();
             let done = self.partitions.stream(partition).commit(&records).await;
-            let committed = match done? {
-                Done::Taken { committed, .. } => committed,
-                Done::NotProposed => {
-                    return Err(Error::NotProposed("a user's partition has no leader"));
-                }
-                Done::Unknown => return Err(Error::Unknown("a user's partition did not answer")),
-            };
+            let committed = done?.or(
+                "a user's partition has no leader",
+                "a user's partition did not answer",
+            )?;
             for (ordinal, at) in (0..).zip(std::mem::take(&mut open)) {
                 let exception = committed
                     .exceptions

@@ -46,16 +46,8 @@ impl Retained {
             partitions: partitions.clone(),
             control: plane.control.clone(),
             members: plane.members.clone(),
-            arrivals: Arc::new(RetainedFlush::new(
-                partitions.channels.clone(),
-                partitions.config.retained_wait(),
-                partitions.stop.clone(),
-            )),
-            settle_calls: Arc::new(SettleCalls::new(
-                partitions.channels.clone(),
-                partitions.config.retained_wait(),
-                partitions.stop.clone(),
-            )),
+            arrivals: Arc::new(RetainedFlush::new(partitions)),
+            settle_calls: Arc::new(SettleCalls::new(partitions)),
             newest: Arc::default(),
         }
     }

@@ -79,14 +79,7 @@ impl Sessions {
 
     /// Starts the tasks of the partitions' leaders, once the cluster has formed.
     pub fn form(&self, access: &Access, feeds: &Feeds, subscriptions: &Subscriptions) {
-        let Partitions {
-            local,
-            groups,
-            leaders,
-            channels,
-            stop,
-            ..
-        } = &self.partitions;
+        let Partitions { groups, stop, .. } = &self.partitions;
         groups.lead(
             stop,
             (self.partitions.clone(), feeds.clone()),
@@ -103,16 +96,8 @@ impl Sessions {
         );
         self.takeover.form();
         let outbox = OutboxParts {
-            node: local.node,
-            groups: groups.clone(),
-            leaders: leaders.clone(),
-            channels: channels.clone(),
-            sent: self.sent.clone(),
-            pause: self.pause.clone(),
-            forwarder: self.forwarder.clone(),
+            sessions: self.clone(),
             barrier: subscriptions.barrier().clone(),
-            events: self.events.clone(),
-            stop: stop.clone(),
         };
         groups.lead(stop, Arc::new(outbox), outbox::lead);
     }
@@ -225,11 +210,14 @@ impl Sessions {
 
     async fn commit_part(&self, client: &ClientId, record: Record) -> Result<bool, Error> {
         let stream = self.partitions.stream(self.partitions.of_client(client));
-        match stream.commit(&[record]).await? {
-            Done::Taken { committed, .. } => Ok(committed.is_whole()),
-            Done::NotProposed => Err(Error::NotProposed("the client's partition has no leader")),
-            Done::Unknown => Err(Error::Unknown("the client's partition did not answer")),
-        }
+        stream
+            .commit(&[record])
+            .await?
+            .or(
+                "the client's partition has no leader",
+                "the client's partition did not answer",
+            )
+            .map(|it| it.is_whole())
     }
 
     /// Queues a step of a session's QoS 2 deliveries ([`Record::Bind`], [`Record::Received`]) for its partition. Like
@@ -269,11 +257,12 @@ impl Sessions {
                 true => self.partitions.bulk.run(commit).await,
                 false => commit.await,
             };
-            match done? {
-                Done::Taken { .. } => Ok(()),
-                Done::NotProposed => Err(Error::NotProposed("the partition has no leader")),
-                Done::Unknown => Err(Error::Unknown("the partition did not answer")),
-            }
+            done?
+                .or(
+                    "the partition has no leader",
+                    "the partition did not answer",
+                )
+                .map(drop)
         })
     }
 

@@ -18,7 +18,6 @@ mod pending;
 mod sweep;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use magpie_codec::{QoS, TopicFilter};

@@ -14,7 +14,7 @@ use tonic::Status;
 use crate::Tail;
 use crate::direct::routes::Routes;
 use crate::tail::barrier::{AdaptiveTimeout, TailBarrier};
-use crate::tail::{Feeds, Interest, TailParts};
+use crate::tail::{Feeds, Interest};
 
 /// The tails of all partitions, indexed by partition.
 struct Tails {
@@ -38,13 +38,7 @@ impl Subscriptions {
     pub fn new(partitions: &Partitions, plane: &ControlPlane, feeds: Feeds) -> Self {
         Self {
             partitions: partitions.clone(),
-            routes: Routes::start(
-                partitions.local,
-                plane.control.clone(),
-                partitions.channels.clone(),
-                partitions.config.settings.route_linger,
-                partitions.stop.clone(),
-            ),
+            routes: Routes::start(partitions, plane.control.clone()),
             interest: Interest::default(),
             feeds,
             tails: Arc::default(),
@@ -73,26 +67,9 @@ impl Subscriptions {
     #[must_use]
     pub fn take_tail(&self, partition: PartitionId) -> Tail {
         let passed = self.tails().untaken.lock()[usize::from(partition.0)].take();
-        let Partitions {
-            local,
-            groups,
-            leaders,
-            channels,
-            stop,
-            ..
-        } = self.partitions.clone();
+        let passed = passed.expect("a tail has one consumer");
         let (feeds, interest) = (self.feeds.clone(), self.interest.clone());
-        let parts = TailParts {
-            partition,
-            local,
-            groups,
-            leaders,
-            channels,
-            feeds,
-            interest,
-            stop,
-        };
-        Tail::new(parts, passed.expect("a tail has one consumer"))
+        Tail::new(partition, self.partitions.clone(), feeds, interest, passed)
     }
 
     /// Registers this node's interest in `filters`: with the leaders that serve its remote tails and, for the direct class, with every

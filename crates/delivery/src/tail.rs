@@ -13,16 +13,11 @@ mod reader;
 mod remote;
 mod serve;
 
-use std::time::Duration;
-
-use magpie_partitions::groups::Groups;
+use magpie_partitions::Partitions;
 use magpie_partitions::interface::group_ids::group_of;
-use magpie_partitions::leaders::Leaders;
-use magpie_rpc::Channels;
-use magpie_state::{LogMessage, NodeId, NodeIncarnation, PartitionId};
+use magpie_state::{LogMessage, NodeId, PartitionId};
 use magpie_task::Backoff;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use remote::RemoteTail;
 
@@ -35,7 +30,10 @@ const LOG: &str = "magpie_cluster::tail";
 
 /// The single consumer of a partition's log on this node.
 pub struct Tail {
-    parts: TailParts,
+    partition: PartitionId,
+    partitions: Partitions,
+    feeds: Feeds,
+    interest: Interest,
     source: Source,
     /// Index up to which everything was read into `ready`; `None` until the first source reports where it starts.
     position: Option<u64>,
@@ -54,19 +52,6 @@ enum Source {
     Local(Reader),
     /// A remote tail, with the leader that serves it.
     Remote(Box<RemoteTail>, NodeId),
-}
-
-/// The dependencies of a tail.
-pub(crate) struct TailParts {
-    pub(crate) partition: PartitionId,
-    /// This node and its incarnation.
-    pub(crate) local: NodeIncarnation,
-    pub(crate) groups: Groups,
-    pub(crate) leaders: Leaders,
-    pub(crate) channels: Channels,
-    pub(crate) feeds: Feeds,
-    pub(crate) interest: Interest,
-    pub(crate) stop: CancellationToken,
 }
 
 /// The next item of a tail.
@@ -100,10 +85,19 @@ pub struct TailBatch {
 }
 
 impl Tail {
-    pub(crate) fn new(parts: TailParts, passed: watch::Sender<u64>) -> Self {
+    pub(crate) fn new(
+        partition: PartitionId,
+        partitions: Partitions,
+        feeds: Feeds,
+        interest: Interest,
+        passed: watch::Sender<u64>,
+    ) -> Self {
         Self {
-            moved: parts.groups.changed(),
-            parts,
+            moved: partitions.groups.changed(),
+            partition,
+            partitions,
+            feeds,
+            interest,
             source: Source::None,
             position: None,
             passed,
@@ -114,7 +108,7 @@ impl Tail {
 
     /// Waits for the next entry with messages, or the next gap. Returns `None` when the node stops. A dedicated task calls this in a loop.
     pub async fn next(&mut self) -> Option<Tailed> {
-        let stop = self.parts.stop.clone();
+        let stop = self.partitions.stop.clone();
         loop {
             if let Some(tailed) = self.ready.pop_front() {
                 return Some(tailed);
@@ -157,7 +151,7 @@ impl Tail {
                 match read {
                     Read::Entries { entries, upto } => self.take(entries, upto),
                     Read::Gap { upto } => {
-                        tracing::info!(target: LOG, partition = %self.parts.partition, upto, "a snapshot skipped messages, reading them from the leader");
+                        tracing::info!(target: LOG, partition = %self.partition, upto, "a snapshot skipped messages, reading them from the leader");
                         self.gap_upto = Some(upto);
                         self.source = Source::None;
                     }
@@ -167,8 +161,8 @@ impl Tail {
             Source::Remote(remote, leader) => {
                 let read = tokio::select! {
                     read = remote.next() => read,
-                    () = self.parts.groups.has_current(self.parts.partition), if self.gap_upto.is_none() => None,
-                    () = self.parts.leaders.is_another(group_of(self.parts.partition), *leader) => None,
+                    () = self.partitions.groups.has_current(self.partition), if self.gap_upto.is_none() => None,
+                    () = self.partitions.leaders.is_another(group_of(self.partition), *leader) => None,
                 };
                 match read {
                     Some(chunk) => self.take_chunk(chunk),
@@ -182,27 +176,27 @@ impl Tail {
     }
 
     async fn find_source(&mut self) {
-        let partition = self.parts.partition;
-        let local = self.parts.groups.current(partition);
+        let partition = self.partition;
+        let local = self.partitions.groups.current(partition);
         if let Some(group) = local.filter(|_| self.gap_upto.is_none()) {
-            let feed = self.parts.feeds.of(partition);
+            let feed = self.feeds.of(partition);
             let position = *self.position.get_or_insert_with(|| group.applied());
             self.source = Source::Local(Reader::new(group, feed, position));
-            self.parts.interest.set_local(partition);
+            self.interest.set_local(partition);
             return;
         }
         let everything = self.gap_upto.is_some();
         if !everything {
-            self.parts.interest.set_remote(partition, None);
+            self.interest.set_remote(partition, None);
         }
         let from = self.position.map_or(0, |position| position + 1);
-        let (leaders, group) = (&self.parts.leaders, group_of(partition));
+        let (leaders, group) = (&self.partitions.leaders, group_of(partition));
         let leader = leaders.leader(group);
-        let elsewhere = leader.filter(|leader| *leader != self.parts.local.node);
+        let elsewhere = leader.filter(|leader| *leader != self.partitions.local.node);
         // Only a leader on another node can be asked. If this node leads, a gap cannot be filled; if no leader is known, wait.
         if let Some(leader) = elsewhere {
-            let channel = self.parts.channels.forwarding(leader);
-            let interest = self.parts.interest.clone();
+            let channel = self.partitions.channels.forwarding(leader);
+            let interest = self.interest.clone();
             let opening = RemoteTail::open(channel, partition, from, everything, interest);
             if let Some(Some(remote)) = leaders.while_led_by(group, leader, opening).await {
                 self.source = Source::Remote(Box::new(remote), leader);
@@ -240,10 +234,10 @@ impl Tail {
 
     fn take(&mut self, entries: Vec<Entry>, upto: u64) {
         for entry in entries {
-            let items = entry::items(self.parts.partition, &entry);
+            let items = entry::items(self.partition, &entry);
             if !items.is_empty() {
                 self.ready.push_back(Tailed::Batch(TailBatch {
-                    partition: self.parts.partition,
+                    partition: self.partition,
                     index: entry.index,
                     items,
                 }));
@@ -257,7 +251,7 @@ impl Tail {
         let after = self.position.unwrap_or(0);
         if upto > after {
             self.ready.push_back(Tailed::Lost(TailLost {
-                partition: self.parts.partition,
+                partition: self.partition,
                 after,
                 upto,
             }));

@@ -16,8 +16,8 @@ use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::leaders::Leaders;
 use crate::query::{Query, QueryContext, ReadContext, RetryPause};
 use crate::read_index::{self, ReadIndexes};
-use crate::stream::{Stream, StreamParts};
-use crate::{Config, Error, Fatal};
+use crate::stream::Stream;
+use crate::{Config, Error};
 
 /// The longest wait for a read index, and for a replica to apply it, if a stale result is better than none.
 pub const FRESH_WITHIN: Duration = Duration::from_secs(1);
@@ -67,21 +67,11 @@ impl Partitions {
 
     /// Starts the streams and read indexes. Called once, when the number of partitions is known.
     pub fn form(&self, count: u16, format: ClusterFormat, fatal: FatalSwitch) {
-        let why = "a partition declared this incarnation of the node down";
-        let streams = StreamParts {
-            local: self.local,
-            groups: self.groups.clone(),
-            leaders: self.leaders.clone(),
-            channels: self.channels.clone(),
-            format,
-            queue_bytes: self.config.queue_bytes,
-            deadline: self.config.publish_deadline,
-            ended: Arc::new(move || fatal.trip(Fatal::Down(why.to_owned()))),
-            stop: self.stop.clone(),
-        };
         let all = || (0..count).map(PartitionId);
         self.formed.get_or_init(|| Formed {
-            streams: all().map(|it| Stream::start(it, streams.clone())).collect(),
+            streams: all()
+                .map(|it| Stream::start(it, self.clone(), format.clone(), fatal.clone()))
+                .collect(),
             read_indexes: all()
                 .map(|it| ReadIndexes::start(it, self.clone()))
                 .collect(),

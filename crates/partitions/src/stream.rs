@@ -2,7 +2,7 @@
 //!
 //! Submitted records are grouped into numbered batches, and the partition accepts each number once and in order. So a retry, a leader
 //! change or a lost response causes neither duplicates nor reordering. [`sender`] sends the batches to the current leader, where
-//! `services/partitions.rs` receives them and [`append`] proposes them. The stream reports outcomes; the broker decides what to
+//! `cluster/services/partitions.rs` receives them and [`append`] proposes them. The stream reports outcomes; the broker decides what to
 //! acknowledge.
 
 mod append;
@@ -15,16 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_raft::ClusterFormat;
-use magpie_rpc::Channels;
 use magpie_state::partition::{Attached, Rejection};
-use magpie_state::{ClientId, EncodedRecords, NodeIncarnation, PartitionId, Record};
+use magpie_state::{ClientId, EncodedRecords, PartitionId, Record};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
-use crate::groups::Groups;
-use crate::leaders::Leaders;
-use crate::{Committed, Exception, Submitted};
+use crate::interface::status::fatal_switch::FatalSwitch;
+use crate::{Committed, Error, Exception, Partitions, Submitted};
 use held::Held;
 use overdue::Overdue;
 
@@ -73,6 +70,20 @@ pub enum Done {
     Unknown,
 }
 
+impl Done {
+    /// The results of the records, for a caller that does not retry.
+    ///
+    /// # Errors
+    /// `NotProposed` with the text `no_leader`, or `Unknown` with `no_answer`.
+    pub fn or(self, no_leader: &'static str, no_answer: &'static str) -> Result<Committed, Error> {
+        match self {
+            Self::Taken { committed, .. } => Ok(committed),
+            Self::NotProposed => Err(Error::NotProposed(no_leader)),
+            Self::Unknown => Err(Error::Unknown(no_answer)),
+        }
+    }
+}
+
 /// Called once with the outcome, usually from another task; must not block.
 pub type OnDone = Box<dyn FnOnce(Done) + Send>;
 
@@ -113,29 +124,11 @@ struct Batches {
     answered: u64,
 }
 
-/// The dependencies of a stream.
-#[derive(Clone)]
-pub(crate) struct StreamParts {
-    /// This node and its incarnation.
-    pub(crate) local: NodeIncarnation,
-    pub(crate) groups: Groups,
-    pub(crate) leaders: Leaders,
-    pub(crate) channels: Channels,
-    pub(crate) format: ClusterFormat,
-    /// Limit on the bytes that are queued or in flight.
-    pub(crate) queue_bytes: usize,
-    /// Timeout for a commit.
-    pub(crate) deadline: Duration,
-    /// Called when a partition reports that this incarnation is over.
-    pub(crate) ended: Arc<dyn Fn() + Send + Sync>,
-    pub(crate) stop: CancellationToken,
-}
-
 /// The node is stopping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stopping;
 
-impl From<Stopping> for crate::Error {
+impl From<Stopping> for Error {
     fn from(_: Stopping) -> Self {
         Self::Stopping
     }
@@ -143,13 +136,26 @@ impl From<Stopping> for crate::Error {
 
 impl Stream {
     /// Starts the stream into `partition`.
-    pub(crate) fn start(partition: PartitionId, parts: StreamParts) -> Self {
+    pub(crate) fn start(
+        partition: PartitionId,
+        partitions: Partitions,
+        format: ClusterFormat,
+        fatal: FatalSwitch,
+    ) -> Self {
         let overdue = Arc::new(Overdue::new());
         let (queue, queued) = mpsc::channel(QUEUED_MAX);
         let (progress, batches) = watch::channel(Batches::default());
-        let (bytes_max, format) = (parts.queue_bytes, parts.format.clone());
+        let bytes_max = partitions.config.queue_bytes;
         magpie_task::spawn(
-            sender::Sender::new(partition, parts, queued, Arc::clone(&overdue), progress).run(),
+            sender::Sender::new(
+                partition,
+                partitions,
+                fatal,
+                queued,
+                Arc::clone(&overdue),
+                progress,
+            )
+            .run(),
         );
         Self {
             queue,

@@ -1,6 +1,6 @@
 //! Log compaction: the task that decides when a group writes a checkpoint and how far its log is purged.
 //!
-//! Both policies go by bytes and time, and openraft carries them out. Which messages are still needed is decided in `cluster`, and arrives
+//! Both policies go by bytes and time, and openraft carries them out. Which messages are still needed is decided in `delivery`, and arrives
 //! here only as the state machine's purge bound and the readers' hold.
 
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! The timeouts and limits of a Raft group, and the openraft configuration derived from them.
 //!
-//! These are internal values. `cluster` sets some of them from the operator's settings.
+//! These are internal values. `control` sets some of them from the operator's settings.
 
 use std::sync::Arc;
 use std::time::Duration;

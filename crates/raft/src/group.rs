@@ -1,7 +1,7 @@
 //! [`RaftGroup`], the handle to one Raft group on this node: start and stop, proposals, reads, and leadership.
 //!
 //! Starting a group connects openraft to the log store, the state machine driver and the transport. Membership changes are in `membership`.
-//! A group does not know what it replicates or where its replicas belong; `cluster` decides both.
+//! A group does not know what it replicates or where its replicas belong; `control` decides both.
 
 use std::io;
 use std::ops::Range;

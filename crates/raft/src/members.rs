@@ -1,6 +1,6 @@
 //! Membership changes, elections and leadership transfer of one group.
 //!
-//! This module only carries out changes. `cluster` decides which nodes should be members and which should lead.
+//! This module only carries out changes. `control` decides which nodes should be members and which should lead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! A point-in-time view of a group's term, log positions and replication progress, without openraft's types.
 //!
-//! `cluster` uses it for status reports and membership decisions. This module exports nothing to Prometheus itself.
+//! `control` uses it for status reports and membership decisions. This module exports nothing to Prometheus itself.
 
 use std::time::Duration;
 

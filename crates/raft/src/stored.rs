@@ -1,6 +1,6 @@
 //! Direct reads of a replica's log and checkpoint rows. All of them may block on the disk.
 //!
-//! `cluster` reads queued messages through [`Stored`], and `driver` copies records from the log into a checkpoint through [`ReadBack`].
+//! `partitions` reads queued messages through [`Stored`], and `driver` copies records from the log into a checkpoint through [`ReadBack`].
 //! Unlike `read_log`, this module does not check that an entry is applied.
 
 use std::io;

@@ -44,8 +44,8 @@ use super::wire::Client;
 /// Metadata key of the group id, a decimal number.
 pub(super) const GROUP: &str = "magpie-group";
 
-/// The backoff between attempts to reach a member. The last value repeats.
-const BACKOFF_MS: [u64; 4] = [50, 100, 200, 400];
+/// The longest backoff between attempts to reach a member.
+const BACKOFF_MAX: Duration = Duration::from_millis(400);
 
 /// Creates the state machine's [`LogExcerpt`]; each snapshot needs a new one.
 type NewExcerpt = fn() -> Box<dyn LogExcerpt>;
@@ -124,7 +124,7 @@ pub(super) struct MemberClient {
     log: LogStore,
     config: Arc<Config>,
     /// The number of consecutive failures to open an append stream.
-    failures: usize,
+    failures: u32,
     excerpt: NewExcerpt,
 }
 
@@ -163,8 +163,8 @@ impl MemberClient {
 }
 
 /// The backoff after `failures` earlier failures in a row.
-fn backoff_after(failures: usize) -> Duration {
-    Duration::from_millis(BACKOFF_MS[failures.min(BACKOFF_MS.len() - 1)])
+fn backoff_after(failures: u32) -> Duration {
+    magpie_task::Backoff::Prompt.after(failures, BACKOFF_MAX)
 }
 
 fn unreachable(status: Status) -> RPCError<Types> {
@@ -407,8 +407,6 @@ impl NetSnapshot<Types> for MemberClient {
 
 impl NetBackoff<Types> for MemberClient {
     fn backoff(&self) -> Option<Backoff> {
-        let last = BACKOFF_MS[BACKOFF_MS.len() - 1];
-        let delays = BACKOFF_MS.into_iter().chain(std::iter::repeat(last));
-        Some(Backoff::new(delays.map(Duration::from_millis)))
+        Some(Backoff::new((0..u32::MAX).map(backoff_after)))
     }
 }

@@ -1,5 +1,5 @@
 //! Background work on a replica's checkpoint: it compacts payload files, and clears the staging slot after a start or a failed transfer.
-//! `cluster` decides when to repair and to scrub.
+//! The cluster's crates decide when to repair and to scrub.
 
 use std::io;
 use std::sync::Arc;

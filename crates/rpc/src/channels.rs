@@ -1,7 +1,7 @@
 //! The client side: a pool of gRPC channels, with one HTTP/2 connection per node and [`Purpose`].
 //!
 //! A channel connects at its first call and reconnects on demand, with exponential backoff. Each attempt takes the address from the
-//! [`Directory`] and resolves it again. The pool does not know which nodes are members or alive: `cluster` reports that to it.
+//! [`Directory`] and resolves it again. The pool does not know which nodes are members or alive: `control` reports that to it.
 
 mod dialler;
 

@@ -1,6 +1,6 @@
 //! The address directory, which maps node ids to advertised addresses.
 //!
-//! `cluster` fills it from the membership, and `channels` reads it before each dial.
+//! `control` fills it from the membership, and `channels` reads it before each dial.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

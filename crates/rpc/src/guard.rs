@@ -1,6 +1,6 @@
 //! Authentication of incoming calls: server interceptors that check the metadata written by `identity`.
 //!
-//! An accepted call carries its [`Peer`] to the handler. This module does not know the membership; `cluster` adds that check with
+//! An accepted call carries its [`Peer`] to the handler. This module does not know the membership; `control` adds that check with
 //! [`Guard::set_doorkeeper`].
 
 use std::collections::{BTreeMap, HashSet};
@@ -56,7 +56,7 @@ pub struct PeerSecrets {
     pub has_second: bool,
 }
 
-/// An additional check of members, with which `cluster` rejects superseded incarnations. The error is the reason.
+/// An additional check of members, with which `control` rejects superseded incarnations. The error is the reason.
 type Doorkeeper = Box<dyn Fn(&Peer) -> Result<(), String> + Send + Sync>;
 
 /// Authenticates incoming calls, through the interceptors that it creates. Cheap to clone.

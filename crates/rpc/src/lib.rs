@@ -1,6 +1,6 @@
 //! gRPC between nodes: node identity, the address directory, pooled client channels, the server, and mTLS.
 //!
-//! All traffic between nodes passes through this crate, but it defines no service and knows neither Raft nor MQTT: `raft` and `cluster`
+//! All traffic between nodes passes through this crate, but it defines no service and knows neither Raft nor MQTT: `raft` and the cluster's crates
 //! bring their own services. The client side ([`Channels`]) adds [`Credentials`] to every call, and the server side ([`serve()`]) runs
 //! services that check them with a [`Guard`].
 

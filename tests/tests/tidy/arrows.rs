@@ -34,18 +34,96 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("rpc", &["dial", "state", "task", "tls"]),
     ("raft", &["failpoint", "rpc", "state", "storage", "task"]),
     (
-        "cluster",
+        "partitions",
         &[
-            "access",
-            "backup",
             "codec",
-            "dial",
+            "config",
             "failpoint",
             "history",
             "raft",
+            "rpc",
+            "state",
+            "storage",
+            "task",
+        ],
+    ),
+    (
+        "control",
+        &[
+            "access",
+            "codec",
+            "failpoint",
+            "history",
+            "partitions",
+            "raft",
             "router",
             "rpc",
+            "state",
+            "storage",
+            "task",
+        ],
+    ),
+    (
+        "archive",
+        &[
+            "codec",
+            "control",
+            "failpoint",
+            "history",
+            "partitions",
+            "rpc",
             "sink",
+            "state",
+            "task",
+        ],
+    ),
+    (
+        "delivery",
+        &[
+            "access",
+            "codec",
+            "control",
+            "failpoint",
+            "partitions",
+            "raft",
+            "router",
+            "rpc",
+            "state",
+            "storage",
+            "task",
+        ],
+    ),
+    (
+        "chats",
+        &[
+            "access",
+            "archive",
+            "codec",
+            "control",
+            "delivery",
+            "failpoint",
+            "partitions",
+            "rpc",
+            "state",
+            "task",
+        ],
+    ),
+    (
+        "cluster",
+        &[
+            "access",
+            "archive",
+            "backup",
+            "chats",
+            "codec",
+            "control",
+            "delivery",
+            "dial",
+            "failpoint",
+            "history",
+            "partitions",
+            "raft",
+            "rpc",
             "state",
             "storage",
             "task",
@@ -95,6 +173,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "failpoint",
             "sink",
             "state",
+            "task",
             "transport",
         ],
     ),
@@ -107,6 +186,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "broker",
             "cluster",
             "config",
+            "task",
             "tls",
             "transport",
         ],
@@ -124,13 +204,24 @@ const ARROWS: &[(&str, &[&str])] = &[
             "config",
             "failpoint",
             "node",
-            "tls",
             "repository",
             "restore",
             "state",
+            "task",
+            "tls",
         ],
     ),
     ("tests", &["client", "codec"]),
+];
+
+/// The crates that make up the cluster.
+pub(super) const CLUSTER: [&str; 6] = [
+    "partitions",
+    "control",
+    "archive",
+    "delivery",
+    "chats",
+    "cluster",
 ];
 
 /// The crates without clock, socket, task, lock and disk.
@@ -175,10 +266,10 @@ fn each_crate_uses_what_the_design_says() {
                 "{krate} does not use {used} any more: take the arrow away"
             ));
         }
-        // Tests may use what the code uses, and the kit; those of `node` also need an MQTT client.
+        // Tests may use what the code uses, and the kit; those of `node` also need an MQTT client, and those of `cluster` a sink's destination.
         for used in ours(&dependencies(krate, "dev-dependencies")).difference(&expected) {
             let is_client = krate == "node" && ["client", "codec"].contains(&used.as_str());
-            if used != "tests" && !is_client {
+            if used != "tests" && !is_client && (krate, used.as_str()) != ("cluster", "sink") {
                 wrong.push(format!("the tests of {krate} must not use {used}"));
             }
         }

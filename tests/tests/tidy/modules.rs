@@ -5,10 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::arrows::CLUSTER;
 use super::tree::{File, fail_on, sources};
-
-/// The top level of `cluster` fits on a screen.
-const CLUSTER_MODULES_MAX: usize = 20;
 
 /// The most top-level modules that one cycle may have in any other crate.
 const CYCLE_MAX: usize = 5;
@@ -17,29 +15,22 @@ const CYCLE_MAX: usize = 5;
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 #[test]
-fn cluster_has_few_top_level_modules() {
-    let modules: Vec<String> = graph_of("cluster").into_keys().collect();
+fn the_crates_above_partitions_have_no_import_cycle() {
+    let (crates, mut found) = (crates(), Vec::new());
     assert!(
-        modules.len() <= CLUSTER_MODULES_MAX,
-        "put one into the folder of its subject: {modules:?}"
-    );
-}
-
-#[test]
-fn cluster_has_no_import_cycle() {
-    let graph = graph_of("cluster");
-    assert!(
-        graph["api"].contains("control"),
+        graph(&crates["control"])["health"].contains("group"),
         "the imports were not found"
     );
-    let found: Vec<String> = cycles(&graph)
-        .iter()
-        .map(|cycle| describe(&graph, cycle))
-        .collect();
-    fail_on(
-        &found,
-        "see the order of the modules in crates/cluster/src/lib.rs",
-    );
+    // In `partitions`, the handle starts the streams and the read indexes, which use it.
+    for krate in &CLUSTER[1..] {
+        let graph = graph(&crates[*krate]);
+        found.extend(
+            cycles(&graph)
+                .iter()
+                .map(|cycle| format!("{krate}: {}", describe(&graph, cycle))),
+        );
+    }
+    fail_on(&found, "see the order of the modules in the crate's lib.rs");
 }
 
 #[test]
@@ -107,10 +98,6 @@ fn crates() -> BTreeMap<String, Vec<File>> {
             .push(File { path, text });
     }
     crates
-}
-
-fn graph_of(krate: &str) -> Graph {
-    graph(&crates()[krate])
 }
 
 fn graph(files: &[File]) -> Graph {

@@ -1,6 +1,6 @@
 //! What the source must not contain, and how its files are made.
 
-use super::arrows::PURE;
+use super::arrows::{CLUSTER, PURE};
 use super::tree::{File, fail_on, files, sources};
 
 /// Above this, a file surely has a seam that nobody looked for.
@@ -45,6 +45,36 @@ fn there_is_one_wall_clock() {
         .flat_map(|file| file.with_any(&["SystemTime::now", "UNIX_EPOCH.elapsed"]))
         .collect();
     fail_on(&found, "use `magpie_failpoint::wall_clock` or `wall_ms`");
+}
+
+/// Released log filters name `magpie_cluster` and its former modules, so a log's target must not be the path of its module.
+#[test]
+fn the_lower_crates_of_the_cluster_log_under_its_name() {
+    let is_lower = |file: &File| {
+        CLUSTER[..5]
+            .iter()
+            .any(|krate| file.path.starts_with(&format!("crates/{krate}/")))
+    };
+    let mut found = Vec::new();
+    for file in sources().filter(is_lower) {
+        let code: String = file.code().map(|(_, line)| line).collect();
+        let has_log = code.contains("const LOG: &str = \"magpie_cluster::");
+        for name in [
+            "error!(", "warn!(", "info!(", "debug!(", "trace!(", "_span!(",
+        ] {
+            for rest in code.split(name).skip(1) {
+                if !(has_log && rest.starts_with("target: LOG,")
+                    || rest.starts_with("target: \"magpie_cluster::"))
+                {
+                    found.push(format!("{}: {name}", file.path));
+                }
+            }
+        }
+    }
+    fail_on(
+        &found,
+        "begin with `target: LOG`, a constant that starts with `magpie_cluster::`",
+    );
 }
 
 #[test]

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use magpie_codec::Text;
-use magpie_partitions::stream::Done;
 use magpie_partitions::{Error, Event, Exception, Mark, proto};
 use magpie_rpc::Purpose;
 use magpie_state::{
@@ -48,13 +47,15 @@ impl TopicMemberships {
                 read: mark.read.unwrap_or(Position::START),
                 muted_until_ms: mark.muted_until_ms,
             }));
-            let committed = match self.partitions.stream(partition).commit(&[record]).await? {
-                Done::Taken { committed, .. } => committed,
-                Done::NotProposed => {
-                    return Err(Error::NotProposed("the user's partition has no leader"));
-                }
-                Done::Unknown => return Err(Error::Unknown("the user's partition did not answer")),
-            };
+            let committed = self
+                .partitions
+                .stream(partition)
+                .commit(&[record])
+                .await?
+                .or(
+                    "the user's partition has no leader",
+                    "the user's partition did not answer",
+                )?;
             let exception = committed.exceptions.first().map(|it| it.1);
             if exception == Some(Exception::Refused) {
                 return Ok(None);

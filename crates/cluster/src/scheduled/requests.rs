@@ -5,7 +5,6 @@ use std::time::Duration;
 use futures::future::{BoxFuture, try_join_all};
 use magpie_codec::{MessageId, Text};
 use magpie_partitions::interface::message_id::position_of;
-use magpie_partitions::stream::Done;
 use magpie_state::{PartitionId, ScheduleLimits, ScheduleRecord, ScheduleSize, Version};
 
 use super::Scheduler;
@@ -104,19 +103,16 @@ impl Scheduler {
         &self,
         records: Vec<(PartitionId, ScheduleRecord)>,
     ) -> Result<bool, Error> {
-        let commit = async |(partition, record): (_, ScheduleRecord)| match self
-            .partitions
-            .stream(partition)
-            .commit(&[record.into()])
-            .await?
-        {
-            Done::Taken { committed, .. } => Ok(committed.is_whole()),
-            Done::NotProposed => Err(Error::NotProposed(
-                "a partition has no leader; repeat the request",
-            )),
-            Done::Unknown => Err(Error::Unknown(
-                "a partition did not confirm the cancellation; repeat the request",
-            )),
+        let commit = async |(partition, record): (_, ScheduleRecord)| {
+            self.partitions
+                .stream(partition)
+                .commit(&[record.into()])
+                .await?
+                .or(
+                    "a partition has no leader; repeat the request",
+                    "a partition did not confirm the cancellation; repeat the request",
+                )
+                .map(|it| it.is_whole())
         };
         Ok(
             try_join_all(Vec::from_iter(records.into_iter().map(commit)))

@@ -39,8 +39,45 @@ pub(crate) struct PartitionService {
 
 type Answers<T> = Pin<Box<dyn FutureStream<Item = Result<T, Status>> + Send>>;
 
-#[tonic::async_trait]
-impl proto::partitions_server::Partitions for PartitionService {
+/// Implements the service. Each listed call is a [`Query`], which the feature that serves it has declared; the items after them are taken as they are.
+macro_rules! service {
+    (queries { $($call:ident($request:ident) -> $reply:ident;)* } $($streams:tt)*) => {
+        #[tonic::async_trait]
+        impl proto::partitions_server::Partitions for PartitionService {
+            $(async fn $call(&self, request: Request<proto::$request>) -> Result<Response<proto::$reply>, Status> {
+                request.into_inner().answer(&self.groups).await.map(Response::new)
+            })*
+            $($streams)*
+        }
+    };
+}
+
+service! {
+    queries {
+        read_index(ReadIndexRequest) -> ReadIndexReply;
+        retained(RetainedRequest) -> RetainedReply;
+        topic_memberships(TopicMembershipsRequest) -> TopicMembershipsReply;
+        unreleased(UnreleasedRequest) -> UnreleasedReply;
+        needed(NeededRequest) -> NeededReply;
+        fetch(FetchRequest) -> FetchReply;
+        queued_copies(QueuedCopiesRequest) -> QueuedCopiesReply;
+        history_read(HistoryReadRequest) -> HistoryReadReply;
+        history_copy(HistoryCopyRequest) -> HistoryCopyReply;
+        history_export(HistoryExportRequest) -> HistoryExportReply;
+        history_status(HistoryStatusRequest) -> HistoryStatusReply;
+        first_attempt(FirstAttemptRequest) -> FirstAttemptReply;
+        scheduled(ScheduledRequest) -> ScheduledReply;
+        sink_skips(SinkSkipsRequest) -> SinkSkipsReply;
+        sink_status(SinkStatusRequest) -> SinkStatusReply;
+        skip_message(SkipMessageRequest) -> SkipMessageReply;
+        erasure_record(ErasureRecordRequest) -> ErasureRecordReply;
+        erasure_status(ErasureStatusRequest) -> ErasureStatusReply;
+        weigh(WeighRequest) -> WeighReply;
+        subscribed(SubscribedRequest) -> SubscribedReply;
+        r#await(AwaitRequest) -> AwaitReply;
+        recipients(RecipientsRequest) -> RecipientsReply;
+    }
+
     type AppendStream = Answers<proto::AppendAnswer>;
     type TailStream = Answers<proto::TailChunk>;
     type DealtStream = Answers<proto::DealtChunk>;
@@ -56,160 +93,6 @@ impl proto::partitions_server::Partitions for PartitionService {
                 .take_batches(stream, request.into_inner(), answers),
         );
         Ok(Response::new(Box::pin(ReceiverStream::new(answered))))
-    }
-
-    async fn read_index(
-        &self,
-        request: Request<proto::ReadIndexRequest>,
-    ) -> Result<Response<proto::ReadIndexReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn retained(
-        &self,
-        request: Request<proto::RetainedRequest>,
-    ) -> Result<Response<proto::RetainedReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn topic_memberships(
-        &self,
-        request: Request<proto::TopicMembershipsRequest>,
-    ) -> Result<Response<proto::TopicMembershipsReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn unreleased(
-        &self,
-        request: Request<proto::UnreleasedRequest>,
-    ) -> Result<Response<proto::UnreleasedReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn needed(
-        &self,
-        request: Request<proto::NeededRequest>,
-    ) -> Result<Response<proto::NeededReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn fetch(
-        &self,
-        request: Request<proto::FetchRequest>,
-    ) -> Result<Response<proto::FetchReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn queued_copies(
-        &self,
-        request: Request<proto::QueuedCopiesRequest>,
-    ) -> Result<Response<proto::QueuedCopiesReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn history_read(
-        &self,
-        request: Request<proto::HistoryReadRequest>,
-    ) -> Result<Response<proto::HistoryReadReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn history_copy(
-        &self,
-        request: Request<proto::HistoryCopyRequest>,
-    ) -> Result<Response<proto::HistoryCopyReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn history_export(
-        &self,
-        request: Request<proto::HistoryExportRequest>,
-    ) -> Result<Response<proto::HistoryExportReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn history_status(
-        &self,
-        request: Request<proto::HistoryStatusRequest>,
-    ) -> Result<Response<proto::HistoryStatusReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn first_attempt(
-        &self,
-        request: Request<proto::FirstAttemptRequest>,
-    ) -> Result<Response<proto::FirstAttemptReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn scheduled(
-        &self,
-        request: Request<proto::ScheduledRequest>,
-    ) -> Result<Response<proto::ScheduledReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn sink_skips(
-        &self,
-        request: Request<proto::SinkSkipsRequest>,
-    ) -> Result<Response<proto::SinkSkipsReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn sink_status(
-        &self,
-        request: Request<proto::SinkStatusRequest>,
-    ) -> Result<Response<proto::SinkStatusReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn skip_message(
-        &self,
-        request: Request<proto::SkipMessageRequest>,
-    ) -> Result<Response<proto::SkipMessageReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn erasure_record(
-        &self,
-        request: Request<proto::ErasureRecordRequest>,
-    ) -> Result<Response<proto::ErasureRecordReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn erasure_status(
-        &self,
-        request: Request<proto::ErasureStatusRequest>,
-    ) -> Result<Response<proto::ErasureStatusReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn weigh(
-        &self,
-        request: Request<proto::WeighRequest>,
-    ) -> Result<Response<proto::WeighReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn subscribed(
-        &self,
-        request: Request<proto::SubscribedRequest>,
-    ) -> Result<Response<proto::SubscribedReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn r#await(
-        &self,
-        request: Request<proto::AwaitRequest>,
-    ) -> Result<Response<proto::AwaitReply>, Status> {
-        self.answer(request).await
-    }
-
-    async fn recipients(
-        &self,
-        request: Request<proto::RecipientsRequest>,
-    ) -> Result<Response<proto::RecipientsReply>, Status> {
-        self.answer(request).await
     }
 
     async fn dealt(
@@ -243,17 +126,6 @@ impl proto::partitions_server::Partitions for PartitionService {
 }
 
 impl PartitionService {
-    async fn answer<O, Q: Query<O>>(
-        &self,
-        request: Request<Q>,
-    ) -> Result<Response<Q::Answer>, Status> {
-        request
-            .into_inner()
-            .answer(&self.groups)
-            .await
-            .map(Response::new)
-    }
-
     /// Proposes one sender's batches in order, until either side closes the call.
     async fn take_batches(
         self,

@@ -1,7 +1,5 @@
 //! Withdraws the routes of nodes that are down or removed. A node that has restarted withdraws its own, in `direct/routes.rs`.
 
-use std::time::Duration;
-
 use magpie_codec::TopicFilter;
 use magpie_state::control::{ControlAnswer, ControlCommand, ControlState, RouteChange};
 use magpie_state::{NodeId, StateMachine};

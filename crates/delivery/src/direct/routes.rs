@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use magpie_codec::TopicFilter;
 use magpie_control::ControlGroup;
-use magpie_partitions::proto;
+use magpie_partitions::{Partitions, proto};
 use magpie_rpc::{Channels, Purpose};
 use magpie_state::control::{
     ControlAnswer, ControlCommand, ControlState, MemberState, RouteChange,
@@ -20,7 +20,6 @@ use magpie_task::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 const LOG: &str = "magpie_cluster::direct::routes";
 
@@ -78,18 +77,12 @@ struct Route {
 }
 
 impl Routes {
-    pub(crate) fn start(
-        local: NodeIncarnation,
-        control: ControlGroup,
-        channels: Channels,
-        linger: Duration,
-        stop: CancellationToken,
-    ) -> Self {
+    pub(crate) fn start(partitions: &Partitions, control: ControlGroup) -> Self {
         let inner = RouteAnnouncer {
-            local,
+            local: partitions.local,
             control,
-            channels,
-            linger,
+            channels: partitions.channels.clone(),
+            linger: partitions.config.settings.route_linger,
             table: Mutex::default(),
             more: Notify::new(),
             announced: watch::Sender::default(),
@@ -98,7 +91,7 @@ impl Routes {
         let routes = Self {
             inner: Arc::new(inner),
         };
-        let task = routes.clone();
+        let (task, stop) = (routes.clone(), partitions.stop.clone());
         magpie_task::spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
 use magpie_partitions::Error;
-use magpie_partitions::stream::Done;
 use magpie_state::{LogMessage, PartitionId, Publish, Record, Version};
 
 use super::Retained;
@@ -121,10 +120,13 @@ impl Retained {
     /// Returns false if the partition refused the record.
     async fn commit_removal(&self, topic: &TopicName, record: Record) -> Result<bool, Error> {
         let stream = self.partitions.stream(self.partitions.of_topic(topic));
-        match stream.commit(&[record]).await? {
-            Done::Taken { committed, .. } => Ok(committed.is_whole()),
-            Done::NotProposed => Err(Error::NotProposed("the topic's partition has no leader")),
-            Done::Unknown => Err(Error::Unknown("the topic's partition did not answer")),
-        }
+        stream
+            .commit(&[record])
+            .await?
+            .or(
+                "the topic's partition has no leader",
+                "the topic's partition did not answer",
+            )
+            .map(|it| it.is_whole())
     }
 }

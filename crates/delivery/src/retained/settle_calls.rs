@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use magpie_codec::TopicFilter;
-use magpie_partitions::proto;
+use magpie_partitions::{Partitions, proto};
 use magpie_rpc::Channels;
 use magpie_state::{NodeId, PartitionId};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
-use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request};
 
 use crate::direct::rounds::Rounds;
@@ -40,7 +39,9 @@ pub(crate) struct SettleCalls {
 }
 
 impl SettleCalls {
-    pub(crate) fn new(channels: Channels, within: Duration, stop: CancellationToken) -> Self {
+    pub(crate) fn new(partitions: &Partitions) -> Self {
+        let (channels, stop) = (partitions.channels.clone(), partitions.stop.clone());
+        let within = partitions.config.retained_wait();
         let shared = channels.clone();
         let rounds = Rounds::new(SHARED_MAX, stop, move |node, questions| {
             Box::pin(call_for_all(

@@ -18,23 +18,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_failpoint::wall_ms;
-use magpie_partitions::groups::Groups;
 use magpie_partitions::interface::group_ids::group_of;
-use magpie_partitions::leaders::Leaders;
 use magpie_partitions::replica_task::{Partition, propose, uncancelled};
 use magpie_partitions::stream::{Appended, propose_append};
-use magpie_partitions::{Event, proto, query};
-use magpie_rpc::Channels;
+use magpie_partitions::{proto, query};
 use magpie_state::partition::{
     AppendAnswer, OutboxBatch, PartitionAnswer, PartitionCommand, PartitionState,
 };
 use magpie_state::{Epoch, NodeId, NodeIncarnation, PartitionId, Publish, Record};
 use magpie_task::Backoff;
-use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
-use crate::direct::forwarder::Forwarder;
+use super::Sessions;
 use crate::tail::barrier::TailBarrier;
 
 pub use pause::OutboxPause;
@@ -52,21 +47,13 @@ const BYTES_MAX: usize = 1 << 20;
 const OPEN_WITHIN: Duration = Duration::from_secs(3);
 
 /// The dependencies of the outbox tasks.
-pub(crate) struct OutboxParts {
-    pub(crate) node: NodeId,
-    pub(crate) groups: Groups,
-    pub(crate) leaders: Leaders,
-    pub(crate) channels: Channels,
-    pub(crate) sent: OutboxProgress,
-    pub(crate) pause: OutboxPause,
-    pub(crate) forwarder: Forwarder,
-    pub(crate) barrier: TailBarrier,
-    pub(crate) events: mpsc::Sender<Event>,
-    pub(crate) stop: CancellationToken,
+pub(super) struct OutboxParts {
+    pub(super) sessions: Sessions,
+    pub(super) barrier: TailBarrier,
 }
 
 /// Sends a partition's outbox during one term, with one task per target.
-pub(crate) async fn lead(parts: Arc<OutboxParts>, source: PartitionId, group: Partition) {
+pub(super) async fn lead(parts: Arc<OutboxParts>, source: PartitionId, group: Partition) {
     let mut applied = group.watch_applied();
     let (mut sending, mut targets) = (JoinSet::new(), HashSet::new());
     loop {
@@ -99,7 +86,7 @@ pub(crate) async fn lead(parts: Arc<OutboxParts>, source: PartitionId, group: Pa
         }
         tokio::select! {
             () = tokio::time::sleep(LOOK_EVERY) => {}
-            () = parts.sent.is_awaited(source) => {}
+            () = parts.sessions.sent.is_awaited(source) => {}
         }
     }
 }
@@ -141,7 +128,7 @@ impl Outbox {
         // The last batch that the target has committed and that is still in the outbox, or 0.
         let mut committed = 0;
         loop {
-            if committed > 0 && !self.parts.pause.is_on() {
+            if committed > 0 && !self.parts.sessions.pause.is_on() {
                 if !self.remove_upto(committed).await {
                     Backoff::Prompt.pause().await;
                 }
@@ -161,7 +148,7 @@ impl Outbox {
             };
             let first = first.seq;
             // Only the sender of an accepted batch delivers its QoS 0 wills to share groups; the next leader's copy is a duplicate.
-            let (this, stop) = (self.clone(), self.parts.stop.clone());
+            let (this, stop) = (self.clone(), self.parts.sessions.partitions.stop.clone());
             let sending = stop.run_until_cancelled_owned(async move { this.send(batches).await });
             let confirmed = uncancelled(sending).await.unwrap_or_default();
             if confirmed.seq >= first {
@@ -169,7 +156,7 @@ impl Outbox {
                 self.wake_attaches(&confirmed).await;
                 committed = confirmed.seq;
             } else {
-                let mut leaders = self.parts.leaders.changes();
+                let mut leaders = self.parts.sessions.partitions.leaders.changes();
                 tokio::select! {
                     () = leaders.next() => {}
                     () = Backoff::Prompt.pause() => {}
@@ -197,6 +184,7 @@ impl Outbox {
                 .await;
         }
         self.parts
+            .sessions
             .sent
             .record_committed(self.source, self.target, confirmed.seq);
     }
@@ -205,7 +193,7 @@ impl Outbox {
     async fn send(&self, batches: Vec<OutboxBatch>) -> Confirmed {
         let mut confirmed = Confirmed::default();
         let id = group_of(self.target);
-        let Some(leader) = self.parts.leaders.leader(id) else {
+        let Some(leader) = self.parts.sessions.partitions.leaders.leader(id) else {
             return confirmed;
         };
         let batches = batches.into_iter().map(|batch| proto::AppendBatch {
@@ -217,13 +205,13 @@ impl Outbox {
             outbox_of: None,
         });
         let batches: Vec<_> = batches.collect();
-        let result = if leader == self.parts.node {
+        let result = if leader == self.parts.sessions.partitions.local.node {
             self.send_here(&batches, &mut confirmed).await
         } else {
             self.send_there(leader, &batches, &mut confirmed).await
         };
         if let Err(SendError::NotLeader(Some(hint))) = result {
-            self.parts.leaders.hint(id, hint);
+            self.parts.sessions.partitions.leaders.hint(id, hint);
         }
         confirmed
     }
@@ -235,6 +223,8 @@ impl Outbox {
     ) -> Result<(), SendError> {
         let group = self
             .parts
+            .sessions
+            .partitions
             .groups
             .partition(self.target)
             .ok_or(SendError::Broken)?;
@@ -250,7 +240,10 @@ impl Outbox {
             answers.push(answered);
         }
         for (batch, answered) in batches.iter().zip(answers) {
-            match self.committed(self.parts.node, answered).await {
+            match self
+                .committed(self.parts.sessions.partitions.local.node, answered)
+                .await
+            {
                 Some(Ok(Ok(Appended {
                     index,
                     answer: PartitionAnswer::Append(answer),
@@ -271,7 +264,7 @@ impl Outbox {
         batches: &[proto::AppendBatch],
         confirmed: &mut Confirmed,
     ) -> Result<(), SendError> {
-        let channel = self.parts.channels.forwarding(leader);
+        let channel = self.parts.sessions.partitions.channels.forwarding(leader);
         let mut client = proto::partitions_client::PartitionsClient::new(channel);
         // The first message only names both partitions. Real batches are numbered from 1.
         let hello = proto::AppendBatch {
@@ -284,7 +277,10 @@ impl Outbox {
             .collect();
         let call = client.append(tokio_stream::iter(sent));
         let opening = tokio::time::timeout(OPEN_WITHIN, call);
-        let (leaders, target) = (&self.parts.leaders, group_of(self.target));
+        let (leaders, target) = (
+            &self.parts.sessions.partitions.leaders,
+            group_of(self.target),
+        );
         let mut answers = match leaders.while_led_by(target, leader, opening).await {
             Some(Ok(Ok(response))) => response.into_inner(),
             _ => return Err(SendError::Broken),
@@ -311,7 +307,13 @@ impl Outbox {
 
     /// Waits for the target leader's response to a batch.
     async fn committed<T>(&self, leader: NodeId, answer: impl Future<Output = T>) -> Option<T> {
-        query::committed(&self.parts.leaders, group_of(self.target), leader, answer).await
+        query::committed(
+            &self.parts.sessions.partitions.leaders,
+            group_of(self.target),
+            leader,
+            answer,
+        )
+        .await
     }
 
     /// Records the target's response to a batch. Success confirms all batches up to it.
@@ -331,8 +333,7 @@ impl Outbox {
                 confirmed.has_messages |= !messages.is_empty();
                 confirmed.has_will |= messages.iter().any(|it| it.epoch != Epoch::default());
                 if let AppendAnswer::Accepted(_) = answer {
-                    at_most_once::hand_over(&self.parts.forwarder, &self.parts.events, &messages)
-                        .await;
+                    self.parts.sessions.hand_over(&messages).await;
                 }
                 Ok(())
             }

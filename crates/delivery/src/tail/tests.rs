@@ -12,9 +12,10 @@ use magpie_state::{PartitionId, Record};
 
 use super::feed::{Fed, Feed};
 use super::reader::{Read, Reader};
-use super::{Source, Tail, TailParts};
+use super::{Source, Tail};
 use crate::kit::replicas::{self, Replicas, publish};
 use crate::kit::silent_leader::SilentLeader;
+use magpie_partitions::Partitions;
 
 fn message() -> Record {
     let payload = Bytes::from(vec![b'x'; 100_000]);
@@ -100,17 +101,10 @@ fn what_is_no_message_is_no_gap_either() {
 async fn a_silent_leader_is_given_up_as_source_when_another_is_elected() {
     let partition = PartitionId(0);
     let leader = SilentLeader::of(partition);
-    let parts = TailParts {
-        partition,
-        local: leader.local,
-        groups: Default::default(),
-        leaders: leader.leaders.clone(),
-        channels: leader.channels.clone(),
-        feeds: Default::default(),
-        interest: Default::default(),
-        stop: Default::default(),
-    };
-    let mut tail = Tail::new(parts, Default::default());
+    let mut partitions = Partitions::new(leader.local, Arc::default(), leader.channels.clone());
+    partitions.leaders = leader.leaders.clone();
+    let (feeds, interest, passed) = Default::default();
+    let mut tail = Tail::new(partition, partitions, feeds, interest, passed);
     leader.replace_during(tail.find_source()).await;
     assert!(matches!(tail.source, Source::None));
 }

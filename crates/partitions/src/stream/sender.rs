@@ -23,10 +23,12 @@ use tonic::Streaming;
 use super::append::{Appended, PendingWill, propose_append};
 use super::batch::{Batch, Member};
 use super::overdue::Overdue;
-use super::{Batches, Done, Item, StreamParts};
+use super::{Batches, Done, Item};
 use crate::interface::group_ids::group_of;
+use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::proto;
 use crate::query::SILENT_AFTER;
+use crate::{Fatal, Partitions};
 
 const LOG: &str = "magpie_cluster::stream::sender";
 
@@ -41,7 +43,8 @@ const OPEN_WITHIN: Duration = Duration::from_secs(3);
 /// The task behind a [`Stream`](super::Stream).
 pub(super) struct Sender {
     partition: PartitionId,
-    parts: StreamParts,
+    partitions: Partitions,
+    fatal: FatalSwitch,
     queued: mpsc::Receiver<Item>,
     /// Submissions that left the queue but are in no batch yet, and so were certainly not proposed.
     waiting: VecDeque<Item>,
@@ -89,14 +92,16 @@ enum LinkEnd {
 impl Sender {
     pub(super) fn new(
         partition: PartitionId,
-        parts: StreamParts,
+        partitions: Partitions,
+        fatal: FatalSwitch,
         queued: mpsc::Receiver<Item>,
         overdue: Arc<Overdue>,
         progress: watch::Sender<Batches>,
     ) -> Self {
         Self {
             partition,
-            parts,
+            partitions,
+            fatal,
             queued,
             waiting: VecDeque::new(),
             unanswered: VecDeque::new(),
@@ -107,7 +112,7 @@ impl Sender {
     }
 
     pub(super) async fn run(mut self) {
-        let stop = self.parts.stop.clone();
+        let stop = self.partitions.stop.clone();
         let mut deadlines = magpie_task::ticks(DEADLINES_EVERY);
         loop {
             let end = match self.connect().await {
@@ -118,7 +123,7 @@ impl Sender {
                 LinkEnd::Stopping => break,
                 LinkEnd::Retry { pause: false } => {}
                 LinkEnd::Retry { pause: true } => {
-                    let mut leaders = self.parts.leaders.changes();
+                    let mut leaders = self.partitions.leaders.changes();
                     tokio::select! {
                         () = stop.cancelled() => break,
                         () = leaders.next() => {}
@@ -136,10 +141,10 @@ impl Sender {
 
     /// Opens a link to the leader, if one is known and reachable.
     async fn connect(&mut self) -> Option<(NodeId, Link)> {
-        let (leaders, id) = (&self.parts.leaders, group_of(self.partition));
+        let (leaders, id) = (&self.partitions.leaders, group_of(self.partition));
         let leader = leaders.leader(id)?;
-        if leader == self.parts.local.node {
-            let group = self.parts.groups.partition(self.partition)?;
+        if leader == self.partitions.local.node {
+            let group = self.partitions.groups.partition(self.partition)?;
             let (answers, answered) = mpsc::channel(2 * WINDOW);
             return Some((
                 leader,
@@ -150,8 +155,9 @@ impl Sender {
                 },
             ));
         }
-        let mut client =
-            proto::partitions_client::PartitionsClient::new(self.parts.channels.forwarding(leader));
+        let mut client = proto::partitions_client::PartitionsClient::new(
+            self.partitions.channels.forwarding(leader),
+        );
         let (batches, requests) = mpsc::channel(2 * WINDOW);
         // The first message only names the partition. Real batches are numbered from 1.
         let hello = proto::AppendBatch {
@@ -182,8 +188,8 @@ impl Sender {
         mut link: Link,
         deadlines: &mut tokio::time::Interval,
     ) -> LinkEnd {
-        let stop = self.parts.stop.clone();
-        let mut leaders = self.parts.leaders.changes();
+        let stop = self.partitions.stop.clone();
+        let mut leaders = self.partitions.leaders.changes();
         // Start again at the oldest unanswered batch. The partition drops duplicates.
         let mut sent = 0;
         let mut items = Vec::new();
@@ -200,7 +206,8 @@ impl Sender {
                     Err(_) if stop.is_cancelled() => return LinkEnd::Stopping,
                     Err(_) => {
                         self.expire_deadlines();
-                        if self.parts.leaders.leader(group_of(self.partition)) != Some(leader) {
+                        if self.partitions.leaders.leader(group_of(self.partition)) != Some(leader)
+                        {
                             return LinkEnd::Retry { pause: false };
                         }
                         continue;
@@ -223,7 +230,7 @@ impl Sender {
                     self.waiting.extend(items.drain(..));
                 }
                 () = leaders.next() => {
-                    if self.parts.leaders.leader(group_of(self.partition)) != Some(leader) {
+                    if self.partitions.leaders.leader(group_of(self.partition)) != Some(leader) {
                         return LinkEnd::Retry { pause: false };
                     }
                 }
@@ -242,7 +249,7 @@ impl Sender {
     /// proposal, and resending would add to its load.
     fn is_stalled(&self) -> bool {
         let oldest = self.unanswered.front();
-        let leaders = &self.parts.leaders;
+        let leaders = &self.partitions.leaders;
         oldest.is_some_and(|batch| batch.sent.elapsed() > SILENT_AFTER)
             && !leaders.confirmed_within(group_of(self.partition), SILENT_AFTER)
     }
@@ -277,7 +284,7 @@ impl Sender {
             Link::Remote { batches, .. } => batches.send(message).await.is_ok(),
             Link::Local { group, answers, .. } => {
                 let (seq, answers) = (message.seq, answers.clone());
-                propose_append(group, self.parts.local, message, move |outcome| {
+                propose_append(group, self.partitions.local, message, move |outcome| {
                     let answer = match outcome {
                         Ok(Appended {
                             index,
@@ -322,12 +329,15 @@ impl Sender {
                 return Err(LinkEnd::Retry { pause: false });
             }
             LinkAnswer::Answer(_, AppendAnswer::Ended, _) => {
-                (self.parts.ended)();
+                let why = "a partition declared this incarnation of the node down";
+                self.fatal.trip(Fatal::Down(why.to_owned()));
                 return Err(LinkEnd::Stopping);
             }
             LinkAnswer::NotLeader(leader) => {
                 if let Some(leader) = leader {
-                    self.parts.leaders.hint(group_of(self.partition), leader);
+                    self.partitions
+                        .leaders
+                        .hint(group_of(self.partition), leader);
                 }
                 return Err(LinkEnd::Retry { pause: true });
             }
@@ -350,7 +360,7 @@ impl Sender {
     /// Fails the submissions that are past their deadline: as not proposed if they are in no batch yet, otherwise as unknown. Their batches
     /// are still sent, because sequence numbers must have no gaps.
     fn expire_deadlines(&mut self) {
-        let deadline = self.parts.deadline;
+        let deadline = self.partitions.config.publish_deadline;
         let has_expired = |item: &mut Item| item.queued.elapsed() > deadline;
         while let Some(item) = self.waiting.pop_front_if(has_expired) {
             (item.done)(Done::NotProposed);
@@ -421,13 +431,11 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
     use magpie_rpc::{Channels, Directory, Identity, Secret};
-    use magpie_state::{EncodedRecords, Incarnation, NodeIncarnation, Record, Version};
+    use magpie_state::{EncodedRecords, Incarnation, NodeIncarnation, Record};
     use tokio::sync::Semaphore;
     use tokio::time::sleep;
-    use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::groups::Groups;
     use crate::kit::silent_leader::SilentLeader;
     use crate::leaders::Leaders;
     use crate::stream::Records;
@@ -444,21 +452,14 @@ mod tests {
             },
         };
         let identity = Identity::new(local.node, local.incarnation, Secret::new(b"secret"));
-        let parts = StreamParts {
-            local,
-            groups: Groups::default(),
-            leaders,
-            channels: Channels::new(identity, Directory::default()),
-            format: magpie_raft::ClusterFormat::new(Version::NEWEST),
-            queue_bytes: 1,
-            deadline: Duration::from_secs(10),
-            ended: Arc::new(|| ()),
-            stop: CancellationToken::new(),
-        };
+        let channels = Channels::new(identity, Directory::default());
+        let mut partitions = Partitions::new(local, Arc::default(), channels);
+        partitions.leaders = leaders;
         let (_, queued) = mpsc::channel(1);
         let mut sender = Sender::new(
             PARTITION,
-            parts,
+            partitions,
+            FatalSwitch::default(),
             queued,
             Arc::new(Overdue::new()),
             watch::Sender::default(),
@@ -477,7 +478,7 @@ mod tests {
     async fn a_link_to_a_silent_leader_is_given_up_when_another_is_elected() {
         let leader = SilentLeader::of(PARTITION);
         let mut sender = sender(leader.leaders.clone());
-        sender.parts.channels = leader.channels.clone();
+        sender.partitions.channels = leader.channels.clone();
         let link = leader.replace_during(sender.connect()).await;
         assert!(link.is_none());
     }

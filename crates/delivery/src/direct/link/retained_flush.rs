@@ -7,12 +7,11 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use magpie_partitions::proto;
+use magpie_partitions::{Partitions, proto};
 use magpie_rpc::Channels;
 use magpie_state::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
 use crate::direct::rounds::Rounds;
@@ -28,7 +27,9 @@ pub(crate) struct RetainedFlush {
 }
 
 impl RetainedFlush {
-    pub(crate) fn new(channels: Channels, within: Duration, stop: CancellationToken) -> Self {
+    pub(crate) fn new(partitions: &Partitions) -> Self {
+        let (channels, stop) = (partitions.channels.clone(), partitions.stop.clone());
+        let within = partitions.config.retained_wait();
         let rounds = Rounds::new(WAITING_MAX, stop, move |node, waiters| {
             Box::pin(call(node, channels.clone(), within, waiters))
         });
