@@ -1,6 +1,6 @@
 //! Finds and verifies the backups that a restore needs: an incremental one, its base, and so on back to a full one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::{self, Read};
 use std::path::PathBuf;
@@ -60,7 +60,7 @@ pub struct ChainError {
     pub path: PathBuf,
     /// The cause.
     pub error: Error,
-    /// The newest earlier backup whose chain is intact.
+    /// The newest backup before the requested one whose chain is intact, or else after it.
     pub restorable: Option<Name>,
 }
 
@@ -71,6 +71,7 @@ type Visit<'a> = &'a mut dyn FnMut(&mut Reader<Box<dyn Read + Send>>) -> Result<
 struct Search<'a> {
     repository: &'a dyn Repository,
     intact: BTreeMap<String, Link>,
+    damaged: BTreeSet<String>,
 }
 
 impl Chain {
@@ -86,13 +87,17 @@ impl Chain {
         let mut search = Search {
             repository,
             intact: BTreeMap::new(),
+            damaged: BTreeSet::new(),
         };
         search.chain(name, visit).map_err(|(broken, error)| {
+            // It may be intact, but stand in the place of another backup.
+            search.intact.remove(&broken);
+            search.damaged.insert(broken.clone());
             Box::new(ChainError {
                 path: repository.path(&broken),
-                restorable: Name::parse(&broken)
+                restorable: Name::parse(name)
                     .filter(|_| error.is_damage())
-                    .and_then(|it| search.intact_before(it)),
+                    .and_then(|it| search.intact_beside(it)),
                 error,
             })
         })
@@ -147,6 +152,10 @@ impl Search<'_> {
         if let Some(link) = self.intact.get(name) {
             return Ok(link.clone());
         }
+        // It stays in the set unless it is read to its end. The caller has the real error from the first attempt.
+        if !self.damaged.insert(name.to_owned()) {
+            return Err(Error::NotABackup);
+        }
         let mut reader = Reader::open(self.repository.open(name).map_err(Error::Open)?)?;
         reader.check_data_format()?;
         visit(&mut reader)?;
@@ -157,26 +166,20 @@ impl Search<'_> {
             manifest,
             bytes: reader.offset(),
         };
+        self.damaged.remove(name);
         self.intact.insert(link.name.clone(), link.clone());
         Ok(link)
     }
 
-    fn intact_before(&mut self, broken: Name) -> Option<Name> {
+    fn intact_beside(&mut self, requested: Name) -> Option<Name> {
         let mut names = self.repository.list().ok()?;
-        let drop_from =
-            |names: &mut Vec<Name>, broken: Name| match names.iter().position(|it| *it == broken) {
-                Some(at) => names.truncate(at),
-                None => names.retain(|it| it.time < broken.time),
-            };
-        drop_from(&mut names, broken);
-        while let Some(name) = names.pop() {
+        let at = names.iter().position(|it| *it == requested);
+        let at = at.unwrap_or_else(|| names.iter().take_while(|it| **it < requested).count());
+        names.rotate_left(at);
+        for name in names.into_iter().rev() {
             match self.chain(&name.to_string(), &mut |_| Ok(())) {
                 Ok(_) => return Some(name),
-                Err((other, error)) if error.is_damage() => {
-                    if let Some(other) = Name::parse(&other).filter(|it| *it != name) {
-                        drop_from(&mut names, other);
-                    }
-                }
+                Err((_, error)) if error.is_damage() => {}
                 Err(_) => return None,
             }
         }

@@ -62,7 +62,8 @@ pub enum Error {
 
 impl Error {
     /// Whether the file itself is at fault, as opposed to the way to it, a key, or this release.
-    pub(crate) fn is_damage(&self) -> bool {
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
         match self {
             Self::Newer { .. } => false,
             Self::Open(error) | Self::Io { error, .. } => matches!(

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::ctl::question::{can_be_asked, confirm};
 use crate::ctl::table::Table;
-use crate::stored_backup::{now, parse_cluster};
+use crate::stored_backup::{now, parse_cluster, warn_of_unidentified};
 
 pub(crate) const VERSIONS_STAY: &str = "magpie: warning: the bucket has versioning, so removed backups keep their space and their erased \
     messages until a lifecycle rule expires noncurrent versions";
@@ -88,8 +88,22 @@ impl RemoveArgs {
         }
         let unidentified = catalog.unidentified().iter().map(|it| it.name);
         doomed.extend(unidentified.filter(|it| self.names.contains(it)));
+        if self.cluster.is_some() {
+            warn_of_unidentified(catalog, &self.place, "this does not remove");
+        }
+        for unknown in catalog.unidentified() {
+            let base = doomed.iter().filter(|it| unknown.may_continue(**it)).max();
+            if let Some(base) = base.filter(|_| !doomed.contains(&unknown.name)) {
+                eprintln!(
+                    "magpie: warning: {} is unidentified, and stays. If it continues {base} or another of these, it can no longer be restored",
+                    unknown.name
+                );
+            }
+        }
         let Some(any) = doomed.first() else {
-            bail!("{place} has no backup of that cluster; `magpie backups list` shows its backups");
+            bail!(
+                "{place} has no backup that is known to be of that cluster; `magpie backups list` shows its backups"
+            );
         };
         if !self.yes {
             doomed.iter().rev().for_each(|it| eprintln!("{it}"));
@@ -130,7 +144,7 @@ fn print_table(catalog: &Catalog) {
             &first.cluster,
             &first.name,
             &last.name,
-            &chain.links.len(),
+            &chain.links.iter().filter(|it| it.bytes > 0).count(),
             &bytes,
             &state,
         ]);

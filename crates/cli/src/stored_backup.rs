@@ -136,6 +136,12 @@ impl ChoiceArgs {
         let chosen = match catalog.choose(self.cluster, self.at) {
             Ok(entry) => Some(entry),
             Err(NoChoice::None) => None,
+            Err(NoChoice::Disordered(names)) => {
+                let question = format!("{}. Name the file that you mean", disorder(names));
+                ensure!(purpose == Purpose::Inspect, question);
+                eprintln!("magpie: warning: {question}");
+                catalog.entries().find(|it| it.name == names[1])
+            }
             Err(NoChoice::Ambiguous(clusters)) => {
                 let question = format!(
                     "{} has backups of several clusters. Name the one that you mean with --cluster ID:{}",
@@ -144,9 +150,8 @@ impl ChoiceArgs {
                 );
                 ensure!(purpose == Purpose::Inspect, question);
                 eprintln!("magpie: warning: {question}");
-                let newest = clusters
-                    .iter()
-                    .flat_map(|it| catalog.choose(Some(*it), self.at));
+                let newest = (clusters.iter().flat_map(|it| catalog.of(*it)))
+                    .filter(|it| is_in_time(&it.name));
                 newest.max_by_key(|it| it.name)
             }
         };
@@ -160,7 +165,7 @@ impl ChoiceArgs {
         let chosen = chosen.ok_or_else(|| self.nothing_fits(catalog, place))?;
         warn_of_unidentified(catalog, place, "this ignores");
         if purpose == Purpose::Restore {
-            warn_of_copies(catalog, chosen.cluster);
+            warn_of_omitted_erasures(catalog, chosen.cluster, chosen.cluster);
         }
         Ok(chosen.name)
     }
@@ -182,7 +187,7 @@ impl ChoiceArgs {
             entry.cluster
         );
         warn_of_unidentified(catalog, place, "this ignores");
-        warn_of_copies(catalog, meant);
+        warn_of_omitted_erasures(catalog, entry.cluster, meant);
         Ok(())
     }
 
@@ -292,7 +297,20 @@ pub(crate) fn describe(catalog: &Catalog, cluster: ClusterId) -> String {
 }
 
 fn list(catalog: &Catalog, clusters: &[ClusterId]) -> String {
-    let line = |it: &ClusterId| format!("\n  {}", describe(catalog, *it));
+    let line = |cluster: &ClusterId| {
+        let first = clusters.iter().find(|it| it.is_related_to(*cluster));
+        let relation = match first.filter(|it| *it != cluster) {
+            Some(first) if catalog.line(*first).contains(cluster) => {
+                format!(": it has succeeded {first} after a restore")
+            }
+            Some(first) => {
+                format!(": it is related to {first} by a restore, and may have run beside it")
+            }
+            None if *cluster != clusters[0] => ": it is unrelated to those above".to_owned(),
+            None => String::new(),
+        };
+        format!("\n  {}{relation}", describe(catalog, *cluster))
+    };
     clusters.iter().map(line).collect()
 }
 
@@ -316,8 +334,18 @@ pub(crate) fn quoted(path: &Path) -> String {
 
 /// Names the backups whose cluster is unknown. `effect` is the subject and verb of each sentence.
 pub(crate) fn warn_of_unidentified(catalog: &Catalog, place: &Path, effect: &str) {
-    let (unknown, place) = (catalog.unidentified(), quoted(place));
-    for Unidentified { name, why } in unknown.iter().take(WARNINGS_MAX) {
+    let place = quoted(place);
+    let (unreadable, unknown): (Vec<_>, Vec<_>) = catalog
+        .unidentified()
+        .iter()
+        .partition(|it| it.is_unreadable);
+    if let Some(Unidentified { name, why, .. }) = unreadable.last() {
+        eprintln!(
+            "magpie: warning: {effect} the backups that it cannot read, {} in all, such as {name}: {why}",
+            unreadable.len()
+        );
+    }
+    for Unidentified { name, why, .. } in unknown.iter().take(WARNINGS_MAX) {
         eprintln!(
             "magpie: warning: {effect} {name}, whose cluster is unknown: {why}. If it is not needed, run `magpie backups remove {place} {name}`"
         );
@@ -329,10 +357,32 @@ pub(crate) fn warn_of_unidentified(catalog: &Catalog, place: &Path, effect: &str
     }
 }
 
-fn warn_of_copies(catalog: &Catalog, meant: ClusterId) {
-    for copy in catalog.copies(meant) {
+/// Describes the result of [`Catalog::disorder`].
+fn disorder([ahead, later]: [Name; 2]) -> String {
+    format!(
+        "{later} began after {ahead}, but ends earlier in the log: the cluster's data was rolled back in between, or its clock was wrong"
+    )
+}
+
+/// Warns if a cluster's times and log positions disagree. `effect` is a sentence.
+pub(crate) fn warn_of_disorder(catalog: &Catalog, cluster: ClusterId, effect: &str) {
+    if let Some(pair) = catalog.disorder(cluster) {
         eprintln!(
-            "magpie: warning: the erasures of {} are not applied, because it ran beside this one. To apply them, name the backup's file and pass --cluster {copy}",
+            "magpie: warning: {}. {effect}",
+            disorder(pair.map(|it| it.name))
+        );
+    }
+}
+
+fn warn_of_omitted_erasures(catalog: &Catalog, own: ClusterId, meant: ClusterId) {
+    warn_of_disorder(
+        catalog,
+        own,
+        "A backup's erasures apply only if it is newer than the chosen one by both time and position",
+    );
+    for copy in catalog.copies(own, meant) {
+        eprintln!(
+            "magpie: warning: the erasures of {} are not applied, because it may have run beside this one. To apply them, name the backup's file and pass --cluster {copy}",
             describe(catalog, copy)
         );
     }

@@ -130,7 +130,7 @@ impl Bucket {
         let size = self
             .runtime
             .block_on(store.head(&key))
-            .map_err(|error| failed(&error))?
+            .map_err(|error| denied(&error, "s3:GetObject"))?
             .size;
         let runtime = self.runtime.handle().clone();
         // Each in a task of its own, so that it arrives while the previous one is processed.
@@ -144,7 +144,7 @@ impl Bucket {
         });
         let parts = parts
             .buffered(PARTS_IN_FLIGHT)
-            .map(|part| part?.map_err(|error| failed(&error)));
+            .map(|part| part?.map_err(|error| denied(&error, "s3:GetObject")));
         let download = Download {
             parts: parts.boxed(),
             part: Bytes::new(),
@@ -160,7 +160,8 @@ impl Bucket {
         let read = self
             .runtime
             .block_on(self.store.get_range(&self.key(name), range));
-        read.map(Vec::from).map_err(|error| failed(&error))
+        read.map(Vec::from)
+            .map_err(|error| denied(&error, "s3:GetObject"))
     }
 
     pub(crate) fn has_version(&self, name: &str) -> bool {
@@ -196,7 +197,7 @@ impl Bucket {
     pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
         self.runtime
             .block_on(self.store.delete(&self.key(name)))
-            .map_err(|error| failed(&error))
+            .map_err(|error| denied(&error, "s3:DeleteObject"))
     }
 
     fn key(&self, name: &str) -> Path {
@@ -264,6 +265,17 @@ fn from_environment() -> io::Result<AmazonS3Builder> {
         Some(_) => "AWS_ENDPOINT_URL must begin with https:// or http://",
     };
     Err(io::Error::new(io::ErrorKind::InvalidInput, problem))
+}
+
+/// As [`failed`], but a 403 names the permission in place of the server's XML.
+fn denied(error: &object_store::Error, permission: &str) -> io::Error {
+    match error {
+        object_store::Error::PermissionDenied { .. } => io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            format!("403 Forbidden: check that the credentials have {permission}"),
+        ),
+        _ => failed(error),
+    }
 }
 
 /// The library's message, with the innermost cause, such as a refused connection, which it leaves out.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
 
 use jiff::Timestamp;
 use magpie_backup::{Group, Manifest, Name, Reader};
@@ -34,6 +35,8 @@ pub struct Entry {
     pub bytes: u64,
     /// Whether its file is known to be there to its end. Only a restore or `inspect` finds other damage.
     pub is_complete: bool,
+    /// Whether message history was left out.
+    pub omits_history: bool,
     /// The backup that it continues.
     pub(crate) base: Option<Name>,
     /// For each partition, the log index at which it ends.
@@ -49,6 +52,8 @@ pub struct Unidentified {
     pub name: Name,
     /// Why neither its sidecar nor its header can be used.
     pub why: String,
+    /// Whether a read has failed that may succeed later, or with other permissions. The backup may then be intact.
+    pub is_unreadable: bool,
 }
 
 impl Catalog {
@@ -60,6 +65,9 @@ impl Catalog {
                 from_header(listing, name, identities).map_err(|of_header| Unidentified {
                     name,
                     why: format!("{of_sidecar}, and {of_header}"),
+                    is_unreadable: [of_sidecar, of_header]
+                        .iter()
+                        .any(|it| !matches!(it.kind(), NotFound | InvalidData | UnexpectedEof)),
                 })
             })
         };
@@ -109,6 +117,24 @@ impl Catalog {
     pub fn unidentified(&self) -> &[Unidentified] {
         &self.unidentified
     }
+
+    /// Two backups of a cluster, of which the second began later, but ends earlier in a log. The cluster's data was then rolled back between
+    /// them, or its clock was wrong.
+    #[must_use]
+    pub fn disorder(&self, cluster: ClusterId) -> Option<[&Entry; 2]> {
+        let mut dated = Vec::from_iter(self.of(cluster).iter().filter(|it| !it.is_misdated));
+        dated.sort_by_key(|it| it.recency());
+        let mut pairs = dated.windows(2).map(|it| [it[0], it[1]]);
+        pairs.rfind(|[earlier, later]| earlier.is_ahead_of(later))
+    }
+}
+
+impl Unidentified {
+    /// Whether `backup` may be in its chain. No job continues a chain that is dated in the future.
+    #[must_use]
+    pub fn may_continue(&self, backup: Name) -> bool {
+        self.name.is_incremental && !is_misdated(backup.time, self.name.time)
+    }
 }
 
 impl Entry {
@@ -119,33 +145,52 @@ impl Entry {
         Timestamp::from_millisecond(started_ms).unwrap_or(Timestamp::MAX)
     }
 
-    /// Orders the backups of one cluster. Log indexes only grow, whatever any clock says, so times decide only while the cluster is idle.
+    /// Orders the backups of one cluster. Log indexes grow unless its data is rolled back, so times decide only while it is idle.
     pub(crate) fn order(&self) -> (u128, Option<u64>, Name) {
         let position = self.indexes.iter().map(|it| u128::from(*it)).sum();
         let started_ms = (!self.is_misdated).then_some(self.started_ms);
         (position, started_ms, self.name)
     }
+
+    /// Orders them by time instead, with those first that are dated in the future.
+    pub(crate) fn recency(&self) -> (Option<u64>, u128, Name) {
+        let (position, started_ms, name) = self.order();
+        (started_ms, position, name)
+    }
+
+    /// Whether it is older by both its log indexes and its time, unless that time is evidently wrong.
+    pub(crate) fn precedes(&self, other: &Self) -> bool {
+        self.order() < other.order()
+            && (self.is_misdated || self.started_ms <= other.started_ms)
+            && !self.is_ahead_of(other)
+    }
+
+    /// Whether it ends later than `other` in any partition's log.
+    pub(crate) fn is_ahead_of(&self, other: &Self) -> bool {
+        (self.indexes.iter().zip(&other.indexes)).any(|(own, other)| own > other)
+    }
 }
 
-fn from_sidecar(listing: &Listing<'_>, name: Name) -> Result<Entry, String> {
+fn from_sidecar(listing: &Listing<'_>, name: Name) -> io::Result<Entry> {
     let file = sidecar_of(name);
-    let size = listing
-        .size(&file)
-        .ok_or_else(|| format!("{file} is missing"))?;
-    let sidecar = Sidecar::read(listing.location, &file, size);
-    let sidecar = sidecar.map_err(|error| format!("{file} cannot be read ({error})"))?;
+    let unusable = |kind, why: &str| io::Error::new(kind, format!("{file} {why}"));
+    let size = listing.size(&file);
+    let size = size.ok_or_else(|| unusable(NotFound, "is missing"))?;
+    let sidecar = Sidecar::read(listing.location, &file, size)
+        .map_err(|error| unusable(error.kind(), &format!("cannot be read ({error})")))?;
     let bytes = listing.size(&name.to_string());
     // The file may have been replaced by that of another cluster.
     if bytes.is_some_and(|it| it != sidecar.bytes) {
-        return Err(format!("{file} has another size for it"));
+        return Err(unusable(InvalidData, "has another size for it"));
     }
     let cluster = ClusterId::parse(&sidecar.cluster_id);
     Ok(Entry {
         name,
-        cluster: cluster.ok_or_else(|| format!("{file} has no valid cluster_id"))?,
+        cluster: cluster.ok_or_else(|| unusable(InvalidData, "has no valid cluster_id"))?,
         started_ms: sidecar.started_ms,
         bytes: bytes.unwrap_or(0),
         is_complete: bytes.is_some(),
+        omits_history: sidecar.omits_history,
         base: sidecar.base.as_deref().and_then(Name::parse),
         indexes: sidecar.indexes.clone(),
         sidecar: Some(sidecar),
@@ -153,19 +198,23 @@ fn from_sidecar(listing: &Listing<'_>, name: Name) -> Result<Entry, String> {
     })
 }
 
-fn from_header(listing: &Listing<'_>, name: Name, keys: &Identities) -> Result<Entry, String> {
+fn from_header(listing: &Listing<'_>, name: Name, keys: &Identities) -> io::Result<Entry> {
     if name.is_encrypted && keys.is_empty() {
-        return Err("the backup is encrypted".to_owned());
+        return Err(io::Error::new(InvalidData, "the backup is encrypted"));
     }
+    let invalid = |error: magpie_backup::Error| match error.is_damage() {
+        true => io::Error::new(InvalidData, error),
+        false => io::Error::other(error),
+    };
     let read = || {
         let file = name.to_string();
         let (input, bytes) = listing.location.read(&file)?;
-        let mut reader = Reader::open(keys.decrypt(input)?).map_err(io::Error::other)?;
+        let mut reader = Reader::open(keys.decrypt(input)?).map_err(invalid)?;
         let end = bytes.saturating_sub(Manifest::FRAME_BYTES_MAX)..bytes;
         let manifest = Manifest::at_end_of(&listing.location.read_range(&file, end)?);
         let mut indexes = manifest.as_ref().map_or_else(Vec::new, Manifest::indexes);
         while manifest.is_none()
-            && let Some(section) = reader.next_section().map_err(io::Error::other)?
+            && let Some(section) = reader.next_section().map_err(invalid)?
         {
             indexes.extend((section.group != Group::Control).then_some(section.index));
             if indexes.len() == usize::from(reader.header().partitions) {
@@ -179,11 +228,14 @@ fn from_header(listing: &Listing<'_>, name: Name, keys: &Identities) -> Result<E
             started_ms: header.started_ms,
             bytes,
             is_complete: manifest.is_some(),
+            omits_history: header.omits_history,
             base: header.base.as_ref().and_then(|it| Name::parse(&it.name)),
             indexes,
             sidecar: None,
             is_misdated: false,
         })
     };
-    read().map_err(|error: io::Error| format!("the backup cannot be read ({error})"))
+    read().map_err(|error: io::Error| {
+        io::Error::new(error.kind(), format!("the backup cannot be read ({error})"))
+    })
 }

@@ -54,7 +54,8 @@ impl Catalog {
         firsts.into_iter().map(follow).collect()
     }
 
-    /// The backup that an incremental one continues: the cluster's newest one with the same keys and the same choice of history.
+    /// The backup that an incremental one continues: the cluster's newest one with the same keys and the same choice of history. Time decides,
+    /// because a backup from before a rollback has higher log indexes.
     ///
     /// # Errors
     /// The reason why a full backup is needed.
@@ -62,13 +63,13 @@ impl Catalog {
         let last_named = self.entries().max_by_key(|it| it.name);
         let cluster = wanted.cluster.or_else(|| last_named.map(|it| it.cluster));
         let own = cluster.map_or(&[][..], |it| self.of(it));
-        let same_job = own.iter().rev().find_map(|entry| {
+        let same_job = own.iter().filter_map(|entry| {
             let sidecar = entry.sidecar.as_ref()?;
             (sidecar.recipients == wanted.recipients
                 && sidecar.omits_history == wanted.omits_history)
                 .then_some((entry, sidecar))
         });
-        let Some((newest, sidecar)) = same_job else {
+        let Some((newest, sidecar)) = same_job.max_by_key(|it| it.0.recency()) else {
             return Err(match (own.last(), self.unidentified().last()) {
                 (
                     Some(Entry {
@@ -107,7 +108,8 @@ impl Catalog {
         })
     }
 
-    /// The chains of `cluster` after whose end `keep` complete chains of that cluster have begun. The chain of `written` is never among them.
+    /// The chains of `cluster` after whose end `keep` complete chains of that cluster have begun, which have history if they have. The chain of
+    /// `written` is never among them, and neither is one that an unidentified backup may continue.
     #[must_use]
     pub fn obsolete(
         &self,
@@ -115,23 +117,28 @@ impl Catalog {
         keep: NonZeroUsize,
         written: Name,
     ) -> Vec<StoredChain<'_>> {
+        let newest = self.of(cluster).iter().find(|it| it.name == written);
         let mut chains = self.chains(cluster);
-        let complete = chains.iter().rev().filter(|it| it.is_complete());
-        // A decrypted copy beside a backup does not count twice.
-        let mut counted = BTreeSet::new();
-        let mut fulls = complete
+        let complete = chains.iter().filter(|it| it.is_complete());
+        // A backup that is ahead of the newest one may be from before a rollback.
+        let fulls = complete
             .map(|it| it.links[0])
-            .filter(|it| counted.insert((it.started_ms, &it.indexes)));
-        let oldest_kept = fulls
-            .nth(keep.get() - 1)
-            .map(|it| (it.order(), it.name.twin()));
+            .filter(|it| newest.is_some_and(|newest| !it.is_ahead_of(newest)));
+        let fulls = Vec::from_iter(fulls);
         chains.retain(|chain| {
-            oldest_kept.is_some_and(|(order, twin)| {
-                chain
-                    .links
-                    .iter()
-                    .all(|it| it.order() < order && it.name != twin)
-            }) && !chain.has(written)
+            let replacing = fulls.iter().filter(|full| {
+                chain.links.iter().all(|it| {
+                    it.precedes(full)
+                        && it.name != full.name.twin()
+                        && (it.omits_history || !full.omits_history)
+                })
+            });
+            // A decrypted copy beside a backup does not count twice.
+            let replacing = BTreeSet::from_iter(replacing.map(|it| (it.started_ms, &it.indexes)));
+            let first = chain.links[0].name;
+            replacing.len() >= keep.get()
+                && !chain.has(written)
+                && !self.unidentified().iter().any(|it| it.may_continue(first))
         });
         chains
     }

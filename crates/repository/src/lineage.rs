@@ -3,11 +3,16 @@
 //! A restore makes a related cluster. If the old one took no backup afterwards, the new one has *succeeded* it. Otherwise the two ran side by
 //! side, as after a rehearsal, and only the operator knows which one counts.
 
+use std::cmp::Reverse;
+
 use jiff::Timestamp;
 use magpie_backup::{Name, restored_at_ms};
 use magpie_state::ClusterId;
 
 use crate::{Catalog, Entry};
+
+/// The tolerance for correct clocks, and for the whole seconds of names.
+const CLOCKS_DIFFER_MS: u64 = 2000;
 
 /// Why no backup can be chosen.
 #[derive(Debug, PartialEq, Eq)]
@@ -16,6 +21,8 @@ pub enum NoChoice {
     None,
     /// There are backups of unrelated clusters, or of clusters that ran side by side. The operator must name one of these.
     Ambiguous(Vec<ClusterId>),
+    /// The first of these is the newest by its log indexes, and the second by its time. See [`Catalog::disorder`].
+    Disordered([Name; 2]),
 }
 
 impl Catalog {
@@ -31,14 +38,23 @@ impl Catalog {
     ///
     /// # Errors
     /// See [`NoChoice`].
-    pub fn choose(
-        &self,
+    pub fn choose<'a>(
+        &'a self,
         cluster: Option<ClusterId>,
         at: Option<Timestamp>,
-    ) -> Result<&Entry, NoChoice> {
-        let newest = |of| (self.of(of).iter()).rfind(|it| at.is_none_or(|at| it.name.time <= at));
+    ) -> Result<&'a Entry, NoChoice> {
+        let in_time =
+            |of| (self.of(of).iter()).filter(move |it| at.is_none_or(|at| it.name.time <= at));
+        let newest = |of| in_time(of).next_back();
+        let checked =
+            |chosen: &'a Entry| match in_time(chosen.cluster).max_by_key(|it| it.recency()) {
+                Some(latest) if latest.name != chosen.name && !latest.precedes(chosen) => {
+                    Err(NoChoice::Disordered([chosen.name, latest.name]))
+                }
+                _ => Ok(chosen),
+            };
         if let Some(cluster) = cluster {
-            return newest(cluster).ok_or(NoChoice::None);
+            return checked(newest(cluster).ok_or(NoChoice::None)?);
         }
         let mut clusters = self.clusters();
         let chosen = clusters.iter().rev().find_map(|it| newest(*it));
@@ -49,7 +65,7 @@ impl Catalog {
         });
         match clusters.iter().any(|it| *it != chosen.cluster) {
             true => Err(NoChoice::Ambiguous(clusters)),
-            false => Ok(chosen),
+            false => checked(chosen),
         }
     }
 
@@ -65,35 +81,51 @@ impl Catalog {
         line
     }
 
-    /// The related clusters that were made after `first`, and are not in its [line](Self::line).
+    /// The related clusters that were made after `own`, and whose erasures do not apply if the operator means the cluster `meant`.
     #[must_use]
-    pub fn copies(&self, first: ClusterId) -> Vec<ClusterId> {
-        let (line, mut copies) = (self.line(first), self.clusters());
+    pub fn copies(&self, own: ClusterId, meant: ClusterId) -> Vec<ClusterId> {
+        let (line, mut copies) = (self.line(meant), self.clusters());
         copies.retain(|it| {
-            it.is_related_to(first)
-                && !line.contains(it)
-                && self.began_ms(*it) > self.began_ms(first)
+            it.is_related_to(own) && !line.contains(it) && self.began_ms(*it) > self.began_ms(own)
         });
         copies
     }
 
-    /// For each cluster in the [line](Self::line) of `meant`, its backups after `chosen`, newest first.
+    /// The backups after `chosen` of its own cluster, and those of each cluster in the [line](Self::line) of `meant`. Each list has the newest
+    /// first. After a rollback, a cluster has two lists, since the backups on either side of it have different erasures.
     #[must_use]
     pub fn later(&self, chosen: &Entry, meant: ClusterId) -> Vec<Vec<Name>> {
-        let after = |cluster| {
+        let (mut others, mut lists) = (self.line(meant), Vec::new());
+        others.retain(|it| *it != chosen.cluster);
+        for cluster in std::iter::once(chosen.cluster).chain(others) {
+            // An erasure has log positions, which mean other messages on the other side of a rollback.
             let entries = self.of(cluster).iter().rev();
-            let later = entries.take_while(|it| it.name != chosen.name);
-            later.map(|it| it.name).collect()
-        };
-        self.line(meant).into_iter().map(after).collect()
+            let mut later = Vec::from_iter(
+                entries.filter(|it| cluster != chosen.cluster || chosen.precedes(it)),
+            );
+            lists.push(later.iter().map(|it| it.name).collect());
+            if self.disorder(cluster).is_some() {
+                later.sort_by_key(|it| Reverse(it.recency()));
+                lists.push(later.iter().map(|it| it.name).collect());
+            }
+        }
+        lists
     }
 
     fn succeeds(&self, new: ClusterId, old: ClusterId) -> bool {
-        let last_ms = self.of(old).iter().map(|it| it.started_ms).max();
-        new != old && new.is_related_to(old) && last_ms.is_some_and(|it| it <= self.began_ms(new))
+        let began_ms = self.began_ms(new);
+        // A backup from before the restore shows that a clock was wrong, so the time of the restore is unknown.
+        let is_plausible = |it: &Entry| {
+            let named_ms = it.name.time.as_millisecond().unsigned_abs();
+            began_ms <= it.started_ms.min(named_ms) + CLOCKS_DIFFER_MS
+        };
+        new != old
+            && new.is_related_to(old)
+            && self.of(old).iter().all(|it| it.started_ms <= began_ms)
+            && self.of(new).iter().all(is_plausible)
     }
 
-    /// About when a restore made the cluster, or long ago if none did.
+    /// About when a restore made the cluster, by the clock of the machine that ran it. It is long ago if none did.
     fn began_ms(&self, cluster: ClusterId) -> u64 {
         let indexes = self.of(cluster).iter().flat_map(|it| &it.indexes);
         restored_at_ms(indexes.copied().min().unwrap_or(0))

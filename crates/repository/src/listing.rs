@@ -50,6 +50,14 @@ impl<'a> Listing<'a> {
         &self.backups
     }
 
+    /// Whether the file of a backup is there, encrypted or not.
+    #[must_use]
+    pub fn has(&self, name: Name) -> bool {
+        [name, name.twin()]
+            .iter()
+            .any(|it| self.size(&it.to_string()).is_some())
+    }
+
     /// Whether any backup has a sidecar.
     #[must_use]
     pub fn has_sidecars(&self) -> bool {

@@ -3,6 +3,7 @@
 
 mod lineage;
 mod pruning;
+mod rollback;
 
 use std::io::{Read as _, Write as _};
 use std::time::Duration;
@@ -134,6 +135,17 @@ impl Directory {
             &Listing::of(&self.location).unwrap(),
             &Identities::default(),
             at(hour),
+        )
+    }
+
+    /// The hours of the full backups whose chains `--keep` removes.
+    fn obsolete(&self, keep: usize, written: Name, hour: i64) -> Vec<i64> {
+        let catalog = self.catalog(hour);
+        let chains = catalog.obsolete(CLUSTER, keep.try_into().unwrap(), written);
+        Vec::from_iter(
+            chains
+                .iter()
+                .map(|it| it.links[0].name.time.duration_since(at(0)).as_hours()),
         )
     }
 

@@ -114,7 +114,9 @@ def chains_end(operator: Operator, s3: S3) -> None:
     with operator.cluster(1, CLUSTER__ERASURE_RECORD_BYTES="0") as cluster:
         keep_history(node := cluster.nodes[0])
         taken = [operator.backup(node, place, "--keep", "2", *flags) for flags in ([], [], ["--full-every", "0s"], [], ["--no-history"])]
-        check([it["base"] is None for it in taken] == [True, False, True, False, True], f"{taken}")
+        check(taken[0]["name"] in s3.names("ending"), "a backup without history has replaced one with history")
+        taken.append(operator.backup(node, place, "--keep", "2", "--full-every", "0s"))
+        check([it["base"] is None for it in taken] == [True, False, True, False, True, True], f"{taken}")
         check(s3.names("ending") == sorted(it["name"] + suffix for it in taken[2:] for suffix in ("", ".json")), f"left: {s3.names('ending')}")
         call(node, "DELETE", "/messages/chat%2Fa?wait=true")
         wait_until("the record drops the erasure", 40, lambda: '"topic"' not in operator.ctl(node, "erasure", "export").stdout, 1)

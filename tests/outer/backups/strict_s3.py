@@ -26,6 +26,7 @@ class Bucket:
     """With a lock, it has versions and demands checksums. Without, it refuses them."""
 
     has_lock: bool
+    is_readable: bool = True
     bytes_per_s: float = float("inf")
     objects: dict[str, bytes] = field(default_factory=dict)
     uploads: dict[str, dict[int, bytes]] = field(default_factory=dict)
@@ -93,6 +94,8 @@ def handler(bucket: Bucket) -> type[http.server.BaseHTTPRequestHandler]:
         def read(self, key: str) -> None:
             if (data := bucket.objects.get(key)) is None:
                 return self.reply(404, "<Error><Code>NoSuchKey</Code></Error>")
+            if not bucket.is_readable:
+                return self.reply(403, "<Error><Code>AccessDenied</Code></Error>")
             if wanted := self.headers.get("Range"):
                 first, last = map(int, wanted.removeprefix("bytes=").split("-"))
                 return self.reply(206, data[first:last + 1], Content_Range=f"bytes {first}-{last}/{len(data)}")
@@ -122,6 +125,9 @@ def demands(operator: Operator, _: S3) -> None:
                 check(("noncurrent versions" in taken[1]["notes"]) == bucket.has_lock, taken[1]["notes"])
                 bucket.objects["magpie.backup"] = bucket.objects[key]
                 operator.run("inspect", "s3://bucket/magpie.backup", **variables)
+                bucket.is_readable = False
+                notes = operator.backup(cluster.nodes[0], PLACE, "--keep", "1", **variables)["notes"]
+                check("s3:GetObject" in notes and "<" not in notes and "backups remove" not in notes and key in bucket.objects, notes)
 
 
 def slow_link(operator: Operator, _: S3) -> None:

@@ -5,6 +5,7 @@ mod download;
 mod prune;
 mod transfer;
 
+use std::fmt;
 use std::io;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -14,7 +15,7 @@ use anyhow::{Context as _, anyhow};
 use bytesize::ByteSize;
 use clap::Args;
 use magpie_admin::api::backup::{BaseBackup, LastBackup, StoredBackup};
-use magpie_backup::Name;
+use magpie_backup::{Header, Manifest, Name};
 use magpie_repository::{
     Catalog, Identities, Listing, Location, Output, Recipient, Sidecar, Upload, Wanted, is_misdated,
 };
@@ -41,7 +42,7 @@ pub(super) struct BackupArgs {
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// In a directory or S3: keep this cluster's newest COUNT full backups, each with its incremental ones, and remove its older ones
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", value_parser = parse_keep)]
     keep: Option<NonZeroUsize>,
     /// In a directory or S3: leave out the history that this cluster's newest backup there has. Takes a full backup if that cannot be continued
     #[arg(long)]
@@ -65,6 +66,16 @@ struct Job<'a> {
     recipients: Vec<Recipient>,
     interrupt: Interrupt,
     started: Instant,
+}
+
+/// Why an incremental backup that the node has sent could not be restored.
+#[derive(Debug)]
+struct BrokenChain(String);
+
+impl fmt::Display for BrokenChain {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
 }
 
 impl BackupArgs {
@@ -99,7 +110,11 @@ impl BackupArgs {
 impl Job<'_> {
     /// Takes a full backup, and returns its summary.
     fn take_as(&self, upload: Box<dyn Upload>, path: PathBuf) -> anyhow::Result<String> {
-        let stored = transfer::copy(self.download(None), |_, _| self.output(Ok(upload), path))?;
+        let stored = transfer::copy(
+            self.download(None),
+            |_, _| self.output(Ok(upload), path),
+            |_, _| Ok(()),
+        )?;
         Ok(self.report(&stored))
     }
 
@@ -109,9 +124,12 @@ impl Job<'_> {
             (error.downcast_ref::<io::Error>())
                 .is_some_and(|it| it.kind() == io::ErrorKind::AlreadyExists)
         };
-        let mut collisions = 0;
+        let (mut collisions, mut broken) = (0, None);
         let (name, cluster) = loop {
-            match self.add_to(location) {
+            match self.add_to(location, broken.as_ref()) {
+                Err(error) if error.is::<BrokenChain>() && broken.is_none() => {
+                    broken = error.downcast().ok()
+                }
                 Err(error) if is_collision(&error) && collisions < COLLISIONS_MAX => {
                     eprintln!(
                         "magpie: another job has written a backup of the same name, so this one starts again"
@@ -128,8 +146,12 @@ impl Job<'_> {
             .context("the backup is complete, but older ones cannot be removed")
     }
 
-    /// Takes a backup, and returns its name and its cluster.
-    fn add_to(&self, location: &Location) -> anyhow::Result<(Name, ClusterId)> {
+    /// Takes a backup, and returns its name and its cluster. It is a full one if the chain is `broken`.
+    fn add_to(
+        &self,
+        location: &Location,
+        broken: Option<&BrokenChain>,
+    ) -> anyhow::Result<(Name, ClusterId)> {
         let args = self.args;
         let listing = Listing::of(location)
             .with_context(|| format!("{} cannot be listed", args.file.display()))?;
@@ -137,6 +159,7 @@ impl Job<'_> {
         let mut recipients = Vec::from_iter(self.recipients.iter().map(Recipient::to_string));
         recipients.sort_unstable();
         let base = match args.incremental {
+            true if let Some(why) = broken => Some(Err(why.to_string())),
             true => {
                 let last = self.node.get_if_supported::<LastBackup>("/backup/last")?;
                 let wanted = Wanted {
@@ -172,9 +195,12 @@ impl Job<'_> {
         };
 
         let offered = base.as_ref().and_then(|it| it.as_ref().ok());
-        let stored = transfer::copy(self.download(offered), |header, bytes| {
+        let open = |header: &Header, bytes| {
             let name = name(header.base.is_some()).to_string();
             self.output(location.create(&name, bytes), location.path(&name))
+        };
+        let stored = transfer::copy(self.download(offered), open, |header, manifest| {
+            check_base(location, header, manifest)
         })?;
         let (name, continued) = (
             name(stored.header.base.is_some()),
@@ -277,6 +303,27 @@ impl Stored {
     }
 }
 
+/// Runs just before a backup is stored, which may be hours after its base was chosen.
+fn check_base(location: &Location, header: &Header, manifest: &Manifest) -> anyhow::Result<()> {
+    let Some(base) = &header.base else {
+        return Ok(());
+    };
+    let listing = Listing::of(location).context("the backups cannot be listed")?;
+    let why = if (base.indexes.iter().zip(manifest.indexes())).any(|(base, own)| *base > own) {
+        "has later log positions than the cluster, whose data must have been rolled back"
+    } else if !Name::parse(&base.name).is_some_and(|it| listing.has(it)) {
+        "was removed while this job was continuing it"
+    } else {
+        return Ok(());
+    };
+    Err(anyhow!(BrokenChain(format!("{} {why}", base.name))))
+}
+
+fn parse_keep(text: &str) -> Result<NonZeroUsize, &'static str> {
+    text.parse()
+        .map_err(|_| "it must be a number from 1 on; omit --keep to keep all backups")
+}
+
 /// Why the node has not continued the chain that it was offered.
 fn why_refused(base: &Sidecar, stored: &Stored) -> &'static str {
     if base.cluster_id != stored.header.cluster.to_string() {
@@ -285,5 +332,45 @@ fn why_refused(base: &Sidecar, stored: &Stored) -> &'static str {
         "incremental backups need data format 5: run `magpie ctl upgrade` once all nodes have this release"
     } else {
         "the record of erasures does not reach back to the last full one. If this repeats, raise cluster.erasure_record_bytes or cluster.erasure_record_age"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn an_incremental_backup_is_not_stored_once_its_base_is_removed() {
+        let (dir, name) = (
+            tempfile::tempdir().unwrap(),
+            "magpie-20261229T170000Z.backup",
+        );
+        let header = Header {
+            release: String::new(),
+            data_format: magpie_state::Version::FIFTH,
+            cluster: ClusterId(1),
+            partitions: 0,
+            started_ms: 0,
+            omits_history: false,
+            base: Some(magpie_backup::Base {
+                name: name.to_owned(),
+                indexes: Vec::new(),
+            }),
+        };
+        let location = Location::open(dir.path()).unwrap();
+        let check = || {
+            check_base(
+                &location,
+                &header,
+                &Manifest {
+                    sections: Vec::new(),
+                },
+            )
+        };
+        assert!(check().unwrap_err().is::<BrokenChain>());
+        std::fs::write(location.path(name), "").unwrap();
+        check().unwrap();
     }
 }

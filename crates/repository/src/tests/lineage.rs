@@ -32,7 +32,7 @@ fn a_successor_is_meant_and_its_erasures_apply() {
         later,
         [vec![name(2, true)], vec![name(5, true), name(4, false)]]
     );
-    assert_eq!(catalog.copies(CLUSTER), []);
+    assert_eq!(catalog.copies(CLUSTER, CLUSTER), []);
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn a_copy_makes_the_operator_choose_and_its_erasures_do_not_apply() {
     }
     assert_eq!(chosen(&catalog, Some(CLUSTER), 9), Ok(at(2)));
     assert_eq!(
-        (catalog.line(CLUSTER), catalog.copies(CLUSTER)),
+        (catalog.line(CLUSTER), catalog.copies(CLUSTER, CLUSTER)),
         (vec![CLUSTER], vec![RELATED])
     );
 
@@ -68,4 +68,30 @@ fn an_empty_cluster_is_not_taken_for_the_lost_one() {
     let catalog = dir.catalog(9);
     assert!(matches!(chosen(&catalog, None, 9), Err(NoChoice::Ambiguous(it)) if it.len() == 2));
     assert_eq!(chosen(&catalog, None, 1), Ok(at(0)));
+}
+
+#[test]
+fn the_erasures_of_a_backups_own_cluster_apply_whichever_is_meant() {
+    let dir = Directory::new();
+    dir.store_chain(CLUSTER, 0, &[0, 3]);
+    dir.store_chain(RELATED, restored_at(1), &[2]);
+    let catalog = dir.catalog(9);
+    assert_eq!(
+        catalog.later(&catalog.of(CLUSTER)[0], RELATED),
+        [[name(3, true)], [name(2, false)]]
+    );
+    assert_eq!(catalog.copies(CLUSTER, RELATED), []);
+}
+
+#[test]
+fn a_restore_under_a_fast_clock_makes_no_successor() {
+    let dir = Directory::new();
+    dir.store_chain(CLUSTER, 0, &[0, 1]);
+    dir.store_chain(RELATED, restored_at(5), &[2]);
+    let catalog = dir.catalog(9);
+    assert!(matches!(
+        chosen(&catalog, None, 9),
+        Err(NoChoice::Ambiguous(_))
+    ));
+    assert_eq!(catalog.copies(CLUSTER, CLUSTER), [RELATED]);
 }

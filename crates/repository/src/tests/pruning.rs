@@ -112,6 +112,35 @@ fn prune(mut runs: Vec<Run>, last_is_incremental: bool, keep: usize) -> Vec<(Run
     )
 }
 
+#[test]
+fn a_chain_stays_while_an_unreadable_backup_may_continue_it() {
+    let dir = Directory::new();
+    for hours in [&[0_i64, 1][..], &[2], &[3]] {
+        dir.store_chain(CLUSTER, hours[0].unsigned_abs(), hours);
+    }
+    for suffix in ["", ".json"] {
+        damage(
+            &dir,
+            &format!("{}{suffix}", name(1, true)),
+            Fault::Unreadable,
+        );
+    }
+    assert!(dir.catalog(4).unidentified()[0].is_unreadable);
+    assert_eq!(dir.obsolete(1, name(3, false), 4), [2]);
+}
+
+#[test]
+fn a_backup_without_history_replaces_none_with_history() {
+    let dir = Directory::new();
+    for hour in 0..3_i64 {
+        dir.store_chain(CLUSTER, hour.unsigned_abs(), &[hour]);
+        let path = dir.location.path(&format!("{}.json", name(hour, false)));
+        let text = std::fs::read_to_string(&path).unwrap();
+        std::fs::write(path, text.replace("false", &(hour > 0).to_string())).unwrap();
+    }
+    assert_eq!(dir.obsolete(1, name(2, false), 3), [1]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 512, rng_seed: RngSeed::Fixed(66), failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -137,7 +166,9 @@ proptest! {
 
     #[test]
     fn a_job_keeps_exactly_its_newest_chains(runs in runs(&[Fault::None]), last_is_incremental: bool, keep in 1..4_usize) {
-        let all = prune(runs, last_is_incremental, keep);
+        // A date in the past looks like a rollback.
+        let runs = runs.into_iter().map(|it| Run { skew: it.skew.max(0), ..it });
+        let all = prune(runs.collect(), last_is_incremental, keep);
         let mut fulls = 0;
         for (_, backup, is_removed) in all.iter().rev().filter(|it| it.1.cluster == CLUSTER) {
             prop_assert_eq!(*is_removed, fulls >= keep);

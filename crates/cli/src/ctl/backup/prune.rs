@@ -8,7 +8,7 @@ use magpie_backup::Name;
 use magpie_repository::{Catalog, Identities, Listing, Location, StoredChain};
 use magpie_state::ClusterId;
 
-use crate::stored_backup::{describe, now, quoted, warn_of_unidentified};
+use crate::stored_backup::{describe, now, quoted, warn_of_disorder, warn_of_unidentified};
 
 /// Prunes `location`, which the operator calls `place`, after the backup `written`.
 pub(super) fn run(
@@ -33,15 +33,37 @@ pub(super) fn run(
             describe(&catalog, other)
         );
     }
+    let (own, unknown) = (catalog.of(cluster), catalog.unidentified());
+    let lacks_history = own.iter().any(|it| it.name == written && it.omits_history);
     for chain in catalog.chains(cluster) {
         let first = chain.links[0].name;
-        if !chain.is_complete() && !obsolete.iter().any(|it| it.has(first)) {
-            eprintln!(
-                "magpie: warning: --keep does not count the chain of {first}, because one of its files is missing, truncated or unreadable. \
-                 It stays until {keep} newer ones are complete, or you run `{remove} {first}`"
-            );
-        }
+        let why = if obsolete.iter().any(|it| it.has(first)) {
+            continue;
+        } else if let Some(later) = unknown.iter().find(|it| it.may_continue(first)) {
+            format!(
+                "does not remove the chain of {first}, because {} may continue it",
+                later.name
+            )
+        } else if !chain.is_complete() {
+            format!(
+                "does not count the chain of {first}, because one of its files is missing, truncated or unreadable. It stays until enough newer ones are complete"
+            )
+        } else if lacks_history && !chain.links[0].omits_history {
+            format!(
+                "does not remove the chain of {first} for backups without history. If it is not needed, run `{remove} {first}`"
+            )
+        } else {
+            continue;
+        };
+        eprintln!("magpie: warning: --keep {why}");
     }
+    warn_of_disorder(
+        &catalog,
+        cluster,
+        &format!(
+            "--keep removes a chain only for others that are newer by both; `{remove} NAME` removes any"
+        ),
+    );
     warn_of_unidentified(&catalog, place, "--keep does not remove");
     for name in obsolete.iter().flat_map(StoredChain::newest_first) {
         listing.remove(name)?;

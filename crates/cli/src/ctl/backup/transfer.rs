@@ -23,10 +23,12 @@ pub(super) struct Stored {
     pub(super) sha256: String,
 }
 
-/// Copies the backup, and verifies all checksums. `open` gets its header and its estimated size, and returns where it goes.
+/// Copies the backup, and verifies all checksums. `open` gets its header and its estimated size, and returns where it goes. If `check`
+/// fails, the backup is not stored.
 pub(super) fn copy(
     download: Download,
     open: impl FnOnce(&Header, u64) -> anyhow::Result<(Output, PathBuf)>,
+    check: impl FnOnce(&Header, &Manifest) -> anyhow::Result<()>,
 ) -> anyhow::Result<Stored> {
     let mut tee = Tee {
         download,
@@ -41,6 +43,7 @@ pub(super) fn copy(
         (None, Err(error @ Error::Failed(_))) => return Err(error.into()),
         (None, Err(error)) => return Err(anyhow!("the node sent an unusable backup: {error}")),
     };
+    check(&header, &manifest)?;
     let (output, path) = tee.output.expect("the header has opened it");
     let (bytes, sha256) = output.commit().with_context(|| cannot_write(&path))?;
     Ok(Stored {

@@ -120,3 +120,45 @@ fn an_empty_cluster_removes_no_backup_of_a_lost_one() {
     let (code, said) = sh(home, "magpie restore backups --data-dir restored");
     assert!(code == 1 && said.contains(&own), "{said}");
 }
+
+#[test]
+fn a_rollback_ends_the_chain_and_makes_the_operator_choose() {
+    let home = scratch_dir();
+    let home = home.path();
+    fs::create_dir(home.join("backups")).unwrap();
+    let start = || Node::at(home, "data", &[]).started();
+    drop(start());
+    assert_eq!(sh(home, "cp -a data snapshot").0, 0);
+    let node = start();
+    for _ in 0..20 {
+        node.prints("pub -q 1 -t chat/a -m lost");
+    }
+    ok(&node, HOURLY);
+    drop(node);
+    assert_eq!(sh(home, "rm -r data && mv snapshot data").0, 0);
+    let node = start();
+    let said = ok(&node, HOURLY);
+    assert!(
+        said.contains("a full backup") && said.contains("rolled back"),
+        "{said}"
+    );
+    ok(&node, HOURLY);
+    assert_eq!(chains(&node, &id_of(&node)), [2, 1]);
+    let (code, said) = sh(home, "magpie restore backups --data-dir restored");
+    assert!(code == 1 && said.contains("Name the file"), "{said}");
+
+    // The error names a backup that is ahead of the broken one, and a removal warns of what it cannot identify.
+    let all = names(&home.join("backups"));
+    let (old, base, incremental) = (&all[0], &all[2], &all[4]);
+    let (code, said) = sh(
+        home,
+        &format!("rm backups/{base}* && magpie inspect backups/{incremental}"),
+    );
+    assert!(
+        code == 1 && said.contains(&format!("restored is {old}")),
+        "{said}"
+    );
+    let remove =
+        format!("echo > backups/{incremental} && magpie backups remove backups {old} --yes");
+    assert!(ok(&node, &remove).contains("can no longer be restored"));
+}
