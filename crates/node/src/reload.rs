@@ -22,6 +22,9 @@ pub(crate) use part::Started;
 use part::{Outcome, Part};
 use watch::{Change, Watch};
 
+/// The settings that the cluster stores when it forms.
+const FIXED: [&str; 3] = ["direct_filters", "partitions", "replication_factor"];
+
 /// The pause between two reads of the watched files.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 
@@ -140,11 +143,20 @@ impl Reloader {
     async fn compare_settings(&self, report: &mut Reloaded) {
         let start_values = Arc::clone(&self.start_values);
         match tokio::task::spawn_blocking(move || start_values.changed()).await {
-            Ok(Ok(changed)) if !changed.is_empty() => {
-                warn!(
-                    settings = changed.join(", "),
-                    "changed settings take effect only after a restart"
-                );
+            Ok(Ok(mut changed)) => {
+                for setting in changed.extract_if(.., |it| FIXED.contains(&it.as_str())) {
+                    let message =
+                        "is fixed when the cluster forms, so not even a restart applies the change"
+                            .to_owned();
+                    warn!("{setting} {message}");
+                    report.warnings.push(FileProblem { setting, message });
+                }
+                if !changed.is_empty() {
+                    warn!(
+                        settings = changed.join(", "),
+                        "changed settings take effect only after a restart"
+                    );
+                }
                 report.needs_restart = changed;
             }
             Ok(Err(problems)) => report.warnings.extend(problems.iter().map(|problem| {
@@ -155,7 +167,7 @@ impl Reloader {
                 }
             })),
             // The task fails only when the runtime is shutting down.
-            Ok(Ok(_)) | Err(_) => {}
+            Err(_) => {}
         }
     }
 }

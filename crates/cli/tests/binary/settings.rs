@@ -49,6 +49,13 @@ fn a_reload_names_the_settings_that_need_a_restart() {
         node.prints("ctl reload")
             .contains("only after a restart: cluster.events")
     );
+    node.write(
+        "magpie.toml",
+        "direct_filters = ['a']\n[cluster]\nerase_within = '1h'\n",
+    );
+    let reloaded = node.ctl("reload");
+    assert_eq!(reloaded["needs_restart"], json!([]));
+    assert_eq!(reloaded["warnings"][0]["setting"], "direct_filters");
     node.write("magpie.toml", "[cluster]\nevnts = true\n");
     let (code, _, warning) = node.run("ctl reload");
     assert!(

@@ -24,7 +24,7 @@ Durations are strings like `\"10s\"` or `\"250ms\"`, and sizes are strings like 
 variables and flags.
 
 A changed setting takes effect at the next start. Those marked ≡ must be equal on all nodes: `magpie ctl alarms` names each that differs, with its nodes.
-Of `publish_check.url`, only whether it is set is compared.
+Of `publish_check.url`, only whether it is set is compared. The settings of nodes that run 0.4.0 or earlier are not compared.
 
 Secrets are never flags. Set `MAGPIE_CLUSTER_SECRET` and `MAGPIE_API_TOKEN` in the environment, or name files with `cluster_secret_file` and
 `api_token_file`. A leading byte order mark and trailing line ends are not part of a secret.
