@@ -96,7 +96,7 @@ enum Command {
     History(history::HistoryArgs),
     /// Erase a message or a topic, or follow and force the removal of erased messages from the disks
     Erasure(erasure::ErasureArgs),
-    /// Add, change, list, pause, resume or remove sinks, which send messages to a webhook or to Kafka
+    /// Add, change, list, pause, resume or remove sinks, which send messages to a webhook, to Kafka or to another MQTT broker
     Sink(Box<sink::SinkArgs>),
     /// Add, change, remove or list users
     User(user::UserArgs),

@@ -27,6 +27,7 @@ use kafka_protocol::records::Record;
 use self::brokers::{Brokers, Leaders};
 pub(crate) use self::record::record;
 pub(crate) use self::target::Target;
+use crate::link::Defect;
 use crate::outcome::{Accepted, within};
 use crate::{Compression, Destination, Event, Failure, Invalid};
 
@@ -206,8 +207,9 @@ fn no_leader() -> Failure {
     failure::of(ResponseError::LeaderNotAvailable).before_sending()
 }
 
-pub(crate) fn suspicion(event: &Event) -> Option<&'static str> {
-    let is_large = event.message.bytes() > SUSPECT_MESSAGE_BYTES_MIN
-        && record::bytes(&record(event)) > SUSPECT_BYTES;
-    is_large.then_some("is larger than the 1,046,528 bytes that Azure Event Hubs allows")
+pub(crate) fn defect(event: &Event) -> Option<Defect> {
+    let bytes = (event.message.bytes() > SUSPECT_MESSAGE_BYTES_MIN)
+        .then(|| record::bytes(&record(event)))?;
+    let text = "is larger than the 1,046,528 bytes that Azure Event Hubs allows";
+    (bytes > SUSPECT_BYTES).then_some(Defect { text, bytes })
 }

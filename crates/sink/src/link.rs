@@ -8,9 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_codec::MessageId;
+use magpie_failpoint::wall_clock;
 use parking_lot::Mutex;
 
 use self::suspect::Case;
+pub(crate) use self::suspect::{Defect, Precedents};
 use crate::http::Webhook;
 use crate::kafka::{self, Producer};
 use crate::mqtt::{self, Session};
@@ -23,6 +25,9 @@ const CLOSES_MAX: u32 = 3;
 /// The most witnesses that are remembered until their turn comes. An older one is sent again.
 const WITNESSES_MAX: usize = 1024;
 const CLOSES: &str = "the receiver closes each connection without a reason";
+const RATE: &str = "if it has a rate limit, set --rate below that";
+/// A receiver that asks to wait with one event for longer than this may never take it.
+const THROTTLED_MAX: Duration = Duration::from_secs(65);
 
 /// The way from one partition to a receiver.
 pub struct Link {
@@ -34,6 +39,7 @@ pub struct Link {
     witnesses: VecDeque<MessageId>,
     /// Set while connections are closed on the next event.
     case: Option<Case>,
+    precedents: Arc<Precedents>,
 }
 
 pub(crate) enum Route {
@@ -45,13 +51,14 @@ pub(crate) enum Route {
 }
 
 impl Link {
-    pub(crate) fn new(route: Route, timeout: Duration) -> Self {
+    pub(crate) fn new(route: Route, timeout: Duration, precedents: Arc<Precedents>) -> Self {
         Self {
             route,
             timeout,
             ahead: Accepted::new(),
             witnesses: VecDeque::new(),
             case: None,
+            precedents,
         }
     }
 
@@ -66,14 +73,24 @@ impl Link {
         let case = self.case.take();
         if let (Some(next), Some(failure)) = (next, &mut failure) {
             let case = case.filter(|it| it.id == next.id);
-            let case = self.case.insert(case.unwrap_or(Case::new(next.id)));
+            let case = self.case.insert(case.unwrap_or_else(|| Case::new(next.id)));
             case.closes += u32::from(failure.kind == FailureKind::Closed);
+            if let Some(pause) = failure.retry_after {
+                failure.may_concern_message |= case.began_at.elapsed() > THROTTLED_MAX;
+                if !pause.is_zero() {
+                    let until = humantime::format_rfc3339_seconds(wall_clock() + pause);
+                    failure.reason = format!(
+                        "{}; its Retry-After holds back message {} until {until}",
+                        failure.reason, next.id
+                    );
+                }
+            }
             if failure.kind == FailureKind::Closed
                 && case.closes >= CLOSES_MAX
                 && !self.suspects(next)
             {
                 *failure = FailureKind::Refused.because(format!(
-                    "{CLOSES}; check its log, its limits, and the sink's permissions"
+                    "{CLOSES}; check its log, its limits, and the sink's permissions; {RATE}"
                 ));
             }
         }
@@ -84,7 +101,7 @@ impl Link {
     #[must_use]
     pub fn suspects(&self, event: &Event) -> bool {
         let case = self.case.as_ref().filter(|it| it.id == event.id);
-        case.is_some_and(|it| it.closes >= CLOSES_MAX) && self.route.suspicion(event).is_some()
+        case.is_some_and(|it| it.closes >= CLOSES_MAX) && self.suspicion(event).is_some()
     }
 
     /// Makes one attempt to deliver the [suspect](Self::suspects) `backlog[0]`, and may first send one of the other events, which must follow
@@ -94,7 +111,7 @@ impl Link {
     /// a row.
     pub async fn examine(&mut self, backlog: &[Event]) -> Outcome {
         let suspect = &backlog[0];
-        let mut case = self.case.take().unwrap_or(Case::new(suspect.id));
+        let mut case = self.case.take().unwrap_or_else(|| Case::new(suspect.id));
         let failure = self.next_trial(&mut case, backlog).await.err();
         self.case = failure.is_some().then_some(case);
         self.outcome(&backlog[..1], failure)
@@ -116,13 +133,23 @@ impl Link {
 
     async fn next_trial(&mut self, case: &mut Case, backlog: &[Event]) -> Result<(), Failure> {
         let suspect = &backlog[0];
-        let defect = self.route.suspicion(suspect).unwrap_or_default();
+        // Another partition may have delivered such a message just now.
+        let Some(defect) = self.suspicion(suspect) else {
+            return self.attempt(&[suspect]).await;
+        };
+        let text = defect.text;
+        let is_early = case.is_early() && !self.precedents.has_rejected(defect);
         let counts = !case.needs_witness() || self.send_witness(case, backlog).await;
         match self.attempt(&[suspect]).await {
+            Err(failure) if failure.kind == FailureKind::Closed && is_early => {
+                return Err(FailureKind::Temporary.because(format!(
+                    "{CLOSES}; {RATE}. The message {text}, and is given up if it keeps failing for a minute"
+                )));
+            }
             Err(failure) if failure.kind == FailureKind::Closed && counts => case.fail_trial(),
             Err(failure) if failure.kind == FailureKind::Closed => {
                 return Err(FailureKind::Refused.because(format!(
-                    "{CLOSES}. The message {defect}, but it is given up only if the receiver accepts others meanwhile"
+                    "{CLOSES}; {RATE}. The message {text}, but it is given up only if the receiver accepts others meanwhile"
                 )));
             }
             other => return other,
@@ -135,9 +162,16 @@ impl Link {
             let checked = Box::pin(session.rule_out_takeovers(self.timeout)).await;
             checked.inspect_err(|_| case.lose_witness())?;
         }
+        self.precedents.reject(defect);
         Err(FailureKind::RejectedEvent.because(format!(
-            "the receiver accepts other messages, and closes the connection on this one, which {defect}"
+            "the receiver accepts other messages, and closes the connection on this one, which {text}"
         )))
+    }
+
+    /// A defect of the event that the receiver has not accepted in any other.
+    fn suspicion(&self, event: &Event) -> Option<Defect> {
+        let mut defects = self.route.defects(event).into_iter();
+        defects.find(|it| !self.precedents.has_accepted(*it))
     }
 
     /// Returns whether the receiver has accepted a witness on the connection that the suspect will use.
@@ -147,7 +181,7 @@ impl Link {
         if let Route::Kafka(producer, _) = &self.route {
             Box::pin(producer.retain_same_broker(&backlog[0], &mut candidates, self.timeout)).await;
         }
-        candidates.sort_by_cached_key(|it| self.route.suspicion(it).is_some());
+        candidates.sort_by_cached_key(|it| self.suspicion(it).is_some());
         let Some(witness) = case.choose(&candidates) else {
             return false;
         };
@@ -168,7 +202,7 @@ impl Link {
     /// Without a failure, the receiver has accepted at least the first event.
     async fn attempt(&mut self, due: &[&Event]) -> Result<(), Failure> {
         let (ahead, timeout) = (&mut self.ahead, self.timeout);
-        match &mut self.route {
+        let result = match &mut self.route {
             _ if due.is_empty() => Ok(()),
             Route::Http(webhook, pace) => {
                 Box::pin(webhook.send(paced(due, pace).await, ahead, timeout)).await
@@ -177,7 +211,13 @@ impl Link {
                 Box::pin(producer.send(paced(due, pace).await, ahead, timeout)).await
             }
             Route::Mqtt(session) => Box::pin(session.send(due, ahead, timeout)).await,
+        };
+        for event in due.iter().filter(|it| self.ahead.contains(&it.id)) {
+            for defect in self.route.defects(event) {
+                self.precedents.accept(defect);
+            }
         }
+        result
     }
 
     fn outcome(&mut self, events: &[Event], failure: Option<Failure>) -> Outcome {
@@ -191,11 +231,11 @@ impl Link {
 
 impl Route {
     /// Why some receivers of this kind close the connection on the event, and give no reason.
-    fn suspicion(&self, event: &Event) -> Option<&'static str> {
+    fn defects(&self, event: &Event) -> Vec<Defect> {
         match self {
-            Self::Http(..) => None,
-            Self::Kafka(..) => kafka::suspicion(event),
-            Self::Mqtt(_) => mqtt::suspicion(event),
+            Self::Http(..) => Vec::new(),
+            Self::Kafka(..) => Vec::from_iter(kafka::defect(event)),
+            Self::Mqtt(_) => mqtt::defects(event),
         }
     }
 }

@@ -20,11 +20,11 @@ use std::num::NonZeroU32;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use magpie_codec::{ProtocolVersion, Text};
+use magpie_codec::{ProtocolVersion, Text, TopicFilter};
 use tokio::time::Instant;
 
 use self::connection::{Connection, Greeting};
-pub(crate) use self::message::suspicion;
+pub(crate) use self::message::defects;
 use self::sessions::Evidence;
 pub(crate) use self::target::Target;
 use crate::outcome::{Accepted, within};
@@ -106,9 +106,33 @@ impl Bridge {
         result
     }
 
+    /// See [`Sender::loops`](crate::Sender::loops). Only MQTT 5 can ask a broker for its name.
+    pub(crate) async fn loops(&self, filters: &[String], timeout: Duration) -> bool {
+        let sent = TopicFilter::try_from(format!("{}#", self.target.topic_prefix));
+        let mut filters = filters
+            .iter()
+            .flat_map(|it| TopicFilter::try_from(it.as_str()));
+        let matches_again = sent.is_ok_and(|sent| filters.any(|it| it.overlaps(&sent)));
+        if self.target.version != MqttVersion::V3_1_1 || !matches_again {
+            return false;
+        }
+        let (server, client_id) = (&self.target.servers[0], self.client_id("probe"));
+        let opening = self.negotiate(server, ProtocolVersion::V5, &client_id);
+        let Ok(Some(connection)) = within(timeout, opening).await else {
+            return false;
+        };
+        let is_own = connection.terms.cluster.as_ref() == Some(&self.cluster);
+        connection.disconnect().await;
+        is_own
+    }
+
+    fn client_id(&self, suffix: &str) -> Text {
+        Text::try_from(format!("{}{suffix}", self.client_id_prefix))
+            .expect("a sink's name is a short text")
+    }
+
     async fn connect(&self, server: &str, suffix: &str) -> Result<Connection, Failure> {
-        let client_id = Text::try_from(format!("{}{suffix}", self.client_id_prefix))
-            .expect("a sink's name is a short text");
+        let client_id = self.client_id(suffix);
         // Only an explicit answer leads to MQTT 3.1.1. A broker that has merely failed must not get messages without their properties.
         let versions: &[_] = match self.target.version {
             MqttVersion::Auto => &[ProtocolVersion::V5, ProtocolVersion::V3_1_1],

@@ -28,7 +28,7 @@ pub struct Failure {
     pub kind: FailureKind,
     /// One short line. It quotes no secret, no message and no text of the receiver.
     pub reason: String,
-    /// The time for which the receiver has asked all senders to wait, at most an hour.
+    /// The time for which the receiver has asked all senders to wait, at most an hour. It is zero if it has asked without naming one.
     pub retry_after: Option<Duration>,
     /// False if no message can be the cause, as for a failed login or a rate limit.
     pub may_concern_message: bool,

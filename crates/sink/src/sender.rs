@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::http::Webhook;
 use crate::kafka::Producer;
-use crate::link::Route;
+use crate::link::{Precedents, Route};
 use crate::mqtt::{Bridge, Session};
 use crate::pace::Pace;
 use crate::protocol::Protocol;
@@ -29,6 +29,7 @@ pub struct Sender {
     batch_max: usize,
     timeout: Duration,
     rate: Option<NonZeroU32>,
+    precedents: Arc<Precedents>,
 }
 
 /// The sink that a sender works for.
@@ -78,6 +79,7 @@ impl Sender {
             batch_max: destination.batch.unwrap_or(batch_default) as usize,
             timeout: Duration::from_millis(destination.effective_timeout_ms().into()),
             rate: destination.rate,
+            precedents: Arc::default(),
         })
     }
 
@@ -97,13 +99,21 @@ impl Sender {
                 Route::Mqtt(Box::new(Session::new(bridge, partition, self.rate)))
             }
         };
-        Link::new(route, self.timeout)
+        Link::new(route, self.timeout, Arc::clone(&self.precedents))
     }
 
     /// Learns Kafka's brokers before the first message is due, by when the servers of the URL may be down.
     pub async fn prepare(&self) {
         if let Client::Kafka(producer, _) = &self.client {
             Box::pin(producer.discover(self.timeout)).await;
+        }
+    }
+
+    /// Whether it is known to be a bridge with MQTT 3.1.1 to its own cluster, whose messages would match the sink's `filters` again.
+    pub async fn loops(&self, filters: &[String]) -> bool {
+        match &self.client {
+            Client::Mqtt(bridge) => Box::pin(bridge.loops(filters, PROBE_TIMEOUT_MAX / 2)).await,
+            Client::Http(_) | Client::Kafka(..) => false,
         }
     }
 

@@ -98,13 +98,20 @@ async fn deliver(link: &mut Link, events: &mut &[Event]) -> Result<(), Failure> 
 
 /// Delivers as a sink does, until an attempt ends in something else than a closed connection.
 async fn insist(link: &mut Link, events: &mut &[Event]) -> Result<(), Failure> {
-    for _ in 0..30 {
+    for _ in 0..40 {
         match deliver(link, events).await {
             Err(failure) if failure.kind == FailureKind::Closed => {}
+            Err(failure) if failure.reason.ends_with("for a minute") => pass(10).await,
             result => return result,
         }
     }
     panic!("the link comes to no result");
+}
+
+async fn pass(seconds: u64) {
+    tokio::time::pause();
+    tokio::time::advance(std::time::Duration::from_secs(seconds)).await;
+    tokio::time::resume();
 }
 
 impl Sender {

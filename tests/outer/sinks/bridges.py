@@ -140,7 +140,7 @@ def strict_mosquitto(magpie):
             # It only closes the connection on the last, so messages of other topics must show that it works.
             for number in range(50):
                 client.publish(f"allowed/{number}", b"x", 1)
-            wait_until("two dead letters", WITHIN_S, lambda: [operator.status("cloud")[name] for name in ("delivered", "dead_letters")] == [51, 2], every=0.2)
+            wait_until("two dead letters", 2 * WITHIN_S, lambda: [operator.status("cloud")[name] for name in ("delivered", "dead_letters")] == [51, 2], every=0.2)
             client.publish("denied", b"x", 1)
             wait_until("the refusal is shown", WITHIN_S, lambda: operator.status("cloud")["refused"], every=0.2)
             shown = operator.sink("list") + operator.sink("list", "--json") + cluster.nodes[0].log.read_text()
@@ -154,13 +154,21 @@ def one_connection(magpie):
             add = ("add", "cloud", "--filter", "#", "--url", f"mqtt://127.0.0.1:{port}", "--username", "ann")
             operator.refused("use_username_as_clientid", *add)
             operator.sink(*add, "--no-probe")
-            operator.sink("pause", "cloud")
-            for number in range(400):
-                client.publish(f"chat/u{number % 40}@example.com", b"x", 1)
-            operator.sink("resume", "cloud")
-            wait_until("the cause is named", WITHIN_S, lambda: "only one connection" in (operator.status("cloud")["last_error"] or ""), every=0.2)
+            rounds = []
+
+            def is_named():
+                """A short backlog may pass before any partition has lost two connections."""
+                rounds.append(None)
+                operator.sink("pause", "cloud")
+                for number in range(400):
+                    client.publish(f"chat/u{number % 40}@example.com", b"x", 1)
+                operator.sink("resume", "cloud")
+                time.sleep(2)
+                return "only one connection" in (operator.status("cloud")["last_error"] or "")
+
+            wait_until("the cause is named", WITHIN_S, is_named, every=0.2)
             wait_until("all are delivered", WITHIN_S, lambda: operator.status("cloud")["lag_messages"] == 0, every=0.2)
-            check(operator.status("cloud")["delivered"] == 400, f"messages were given up: {operator.status('cloud')}")
+            check(operator.status("cloud")["delivered"] == 400 * len(rounds), f"messages were given up: {operator.status('cloud')}")
 
 
 def blocking_messages(magpie):

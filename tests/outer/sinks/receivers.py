@@ -79,7 +79,11 @@ def event_hubs(site):
         gate.request_bytes_max = 1_046_528
         for payload in (b"0", b"x" * 1_047_000, b"1"):
             site.publish("hubs/a", payload)
-        check_mock(site, "hubs", kafka, 2)
+        # Messages of other topics must show that Kafka works, and it takes over a minute to rule out a rate limit.
+        for number in range(2, 200):
+            site.publish(f"hubs/{number}", b"%d" % number)
+        wait_until("a dead letter", 4 * WITHIN_S, lambda: site.status("hubs")["dead_letters"], every=1)
+        check_mock(site, "hubs", kafka, 200)
         status = site.status("hubs")
         check(status["dead_letters"] == 1 and "1,046,528" in status["last_error"], f"wrong status: {status}")
 

@@ -101,7 +101,7 @@ pub(super) const RISING: [Rising; 20] = [
         Warning,
         "magpie_sink_dead_letters_total",
         "",
-        "messages were rejected by the receivers of sinks: read the dead-letter topics, and the last errors in magpie ctl sink list",
+        "messages of sinks were rejected by a receiver or skipped by an operator: read the dead-letter topics, and the last errors in magpie ctl sink list",
     ),
     rising(
         Warning,

@@ -65,7 +65,7 @@ fn of_sink(sink: &Sink, report: Option<&SinkStatus>) -> Vec<Alarm> {
                     Severity::Warning
                 },
                 format!(
-                    "is refused by its receiver at message {id} on topic {topic:?} ({error}): it keeps retrying. If the receiver will never take that message, run magpie ctl sink skip {name} {id}"
+                    "is blocked at message {id} on topic {topic:?} ({error}): it keeps retrying. If the receiver will never take that message, run magpie ctl sink skip {name} {id}"
                 ),
             )
         }

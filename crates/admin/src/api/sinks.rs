@@ -223,7 +223,7 @@ async fn add(
     let refusal = |error| refusal(&name, error);
     cluster.sinks.check(&new).map_err(refusal)?;
     if settings.probe != Some(false) {
-        probe(cluster, &name, &new.destination).await?;
+        probe(cluster, &name, &new.destination, &new.filters).await?;
     }
     cluster.sinks.add(new).await.map_err(refusal)?;
     let (details, mut sink) = changed(cluster, &name, &settings).await?;
@@ -251,7 +251,9 @@ async fn set(
             .check_destination(destination)
             .map_err(refusal)?;
         if settings.probe != Some(false) {
-            probe(cluster, &name, destination).await?;
+            let sinks = cluster.sinks.all().into_iter().filter(|it| it.name == name);
+            let filters = Vec::from_iter(sinks.flat_map(|it| it.filters));
+            probe(cluster, &name, destination, &filters).await?;
         }
     }
     let update = SinkUpdate {
@@ -287,6 +289,10 @@ async fn skip(
     let id = message_id.trim().parse();
     let id = id.map_err(|_| ApiError::bad_request(&what).field("message_id"))?;
     let cluster = state.current_cluster().await?;
+    if (cluster.sinks.all().iter()).any(|it| it.name == name && it.pause.is_some()) {
+        let what = "no message blocks a paused sink: resume it, and skip the message once magpie ctl sink list shows it";
+        return Err(ApiError::new(StatusCode::CONFLICT, what));
+    }
     let status = no_content(&name, cluster.sinks.skip_message(&name, id).await)?;
     Ok((
         status,
@@ -303,12 +309,21 @@ async fn remove(
 }
 
 /// Tries the destination from this node.
-async fn probe(cluster: &Cluster, name: &str, destination: &Destination) -> Result<(), ApiError> {
+async fn probe(
+    cluster: &Cluster,
+    name: &str,
+    destination: &Destination,
+    filters: &[String],
+) -> Result<(), ApiError> {
     let (origin, destination) = (cluster.sinks.origin(name), destination.clone());
     // This may read the system's CA files.
     let sender = tokio::task::spawn_blocking(move || Sender::new(&origin, &destination)).await;
     let sender = sender.map_err(|error| ApiError::unavailable(&error))??;
-    sender.probe().await.map_err(|why| {
+    let mut probed = sender.probe().await;
+    if probed.is_ok() && sender.loops(filters).await {
+        probed = Err("the broker is this cluster, and with MQTT 3.1.1 the sink would send its own messages again without end".to_owned());
+    }
+    probed.map_err(|why| {
         let what = format!(
             "the test of the destination failed, and nothing was changed: {why}. To skip the test, use --no-probe (API: \"probe\": false)"
         );
@@ -344,7 +359,10 @@ fn refusal(name: &str, error: SinkError) -> ApiError {
         }
         SinkError::Exists => ApiError::new(StatusCode::CONFLICT, error.to_string()).field("name"),
         SinkError::NotBlocking => {
-            ApiError::new(StatusCode::CONFLICT, error.to_string()).field("message_id")
+            let what = format!(
+                "{error}. After a resume or a change of leader, try again when the message has failed a few times"
+            );
+            ApiError::new(StatusCode::CONFLICT, what).field("message_id")
         }
         SinkError::NotFound => ApiError::not_found(format!("there is no sink \"{name}\"")),
         SinkError::Cluster(error) => error.into(),

@@ -336,7 +336,7 @@ impl<'a> Delivery<'a> {
             .blocked
             .get_or_insert_with(|| Blocked::by(event.id, event.message.topic.as_str()));
         let named = format!(
-            "message {} on topic {:?} waits: {reason}",
+            "message {} on topic {:?} failed: {reason}",
             blocked.id, blocked.topic
         );
         blocked.error = reason;

@@ -40,6 +40,8 @@ fn the_message_that_blocks_a_sink_is_named_and_can_be_skipped() {
     };
     let [_, denied, behind] = ["chat/a", "chat/m", "chat/z"].map(publish);
     let (denied, behind) = (denied.as_str().unwrap(), behind.as_str().unwrap());
+    let refusal = ours.try_ctl(&format!("sink skip out {denied}"), "");
+    assert!(refusal.unwrap_err().contains("resume it"));
     ours.ctl("sink resume out");
 
     let sink = || ours.ctl("sink list")["sinks"][0].take();
@@ -66,4 +68,17 @@ fn the_message_that_blocks_a_sink_is_named_and_can_be_skipped() {
         (&sink()["dead_letters"], &sink()["blocking"]),
         (&json!(1), &json!([]))
     );
+}
+
+#[test]
+fn a_bridge_that_would_loop_is_refused() {
+    let node = Node::new(&[("allow_anonymous", "true"), ("partitions", "1")]).started();
+    let add = format!(
+        "sink add out --filter chat/# --url mqtt://127.0.0.1:{} --mqtt-version 3.1.1",
+        node.port
+    );
+    assert!(node.try_ctl(&add, "").unwrap_err().contains("without end"));
+    node.ctl(&format!("{add} --topic-prefix copy"));
+    let refusal = node.try_ctl("sink set out --topic-prefix chat", "");
+    assert!(refusal.unwrap_err().contains("without end"));
 }

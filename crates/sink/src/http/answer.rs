@@ -48,7 +48,9 @@ impl Answer {
         let name = self.status.canonical_reason();
         let name = name.map(|it| format!(" {it}")).unwrap_or_default();
         Err(Failure {
-            retry_after: self.retry_after,
+            retry_after: self
+                .retry_after
+                .or_else(|| (code == 429).then_some(Duration::ZERO)),
             may_concern_message: code != 429,
             ..kind.because(format!("the receiver answered {code}{name}{advice}"))
         })

@@ -30,12 +30,12 @@ pub(super) fn of_connack(code: ReasonCode) -> Failure {
     ))
 }
 
-/// False for the codes that name another cause. Repeating a wrong password, for one, may lock the login.
+/// False for the codes that name another cause. Repeating a wrong password, for one, may lock the login. Some brokers answer NotAuthorized
+/// to any CONNECT that they refuse.
 pub(super) const fn may_concern_properties(code: ReasonCode) -> bool {
     !matches!(
         code,
         BadUserNameOrPassword
-            | NotAuthorized
             | Banned
             | ServerUnavailable
             | ServerBusy

@@ -9,6 +9,7 @@ use super::Bridge;
 use super::connection::Terms;
 use crate::Event;
 use crate::event::is_disallowed;
+use crate::link::Defect;
 
 /// The user property with the message's id in the cluster where it was published.
 const SOURCE_ID: &str = "magpie-source-id";
@@ -45,9 +46,9 @@ pub(super) fn bridged(event: &Event, bridge: &Bridge, terms: &Terms) -> Option<M
 }
 
 /// MQTT 3.1.1 can refuse a message only by closing the connection, and many brokers do so with MQTT 5 too.
-pub(crate) fn suspicion(event: &Event) -> Option<&'static str> {
+pub(crate) fn defects(event: &Event) -> Vec<Defect> {
     let (message, properties) = (&event.message, event.message.properties.iter());
-    let of_properties = properties.flat_map(|it| {
+    let mut of_properties = properties.flat_map(|it| {
         let pairs = it
             .user_properties
             .iter()
@@ -56,14 +57,38 @@ pub(crate) fn suspicion(event: &Event) -> Option<&'static str> {
             .chain(&it.content_type)
             .chain(it.response_topic.as_ref().map(TopicName::as_text))
     });
-    let mut texts = of_properties.chain([message.topic.as_text()]);
-    if texts.any(|it| it.contains(is_disallowed)) {
-        return Some("has control characters in its topic or properties");
-    }
-    if message.topic.as_str().contains([' ', '.']) {
-        return Some("has a space or a dot in its topic, which NATS does not allow");
-    }
-    (message.bytes() > SUSPECT_BYTES.get()).then_some("is large, and probably exceeds a size limit")
+    let (topic, size) = (message.topic.as_str(), message.bytes());
+    let all = [
+        (
+            topic.contains(is_disallowed),
+            "has control characters in its topic",
+            0,
+        ),
+        (
+            of_properties.any(|it| it.contains(is_disallowed)),
+            "has control characters in its properties",
+            0,
+        ),
+        (
+            topic.contains(' '),
+            "has a space in its topic, which NATS does not allow",
+            0,
+        ),
+        (
+            topic.contains('.'),
+            "has a dot in its topic, which NATS does not allow",
+            0,
+        ),
+        (
+            size > SUSPECT_BYTES.get(),
+            "is large, and probably exceeds a size limit",
+            size,
+        ),
+    ];
+    Vec::from_iter(
+        all.into_iter()
+            .filter_map(|(applies, text, bytes)| applies.then_some(Defect { text, bytes })),
+    )
 }
 
 fn properties(event: &Event, bridge: &Bridge) -> Box<MessageProperties> {

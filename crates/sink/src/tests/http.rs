@@ -93,6 +93,19 @@ async fn the_status_decides_and_no_reason_quotes_the_receiver() {
     server.reply([Reply::Status(429, "retry-after: 7\r\n")]);
     let failure = sender.send(&events).await.unwrap_err();
     assert_eq!(failure.retry_after, Some(Duration::from_secs(7)));
+    assert!(
+        failure
+            .reason
+            .contains(&format!("{} until 20", events[0].id))
+    );
+    // A message that gets nothing but 429 is listed in the end, so that it can be skipped.
+    let mut link = sender.link(0);
+    for is_listed in [false, true] {
+        server.reply([Reply::Status(429, "")]);
+        let failure = link.send(&events).await.failure.unwrap();
+        assert_eq!(failure.may_concern_message, is_listed);
+        super::pass(70).await;
+    }
     server.reply([Reply::Status(202, "")]);
     assert_eq!(sender.send(&events).await, Ok(()));
 }

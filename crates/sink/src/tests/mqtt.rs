@@ -217,6 +217,7 @@ async fn a_message_that_the_broker_never_takes_is_rejected() {
 async fn a_broker_that_refuses_user_properties_in_connect_gets_none() {
     for reply in [
         Reply::Refuse(ReasonCode::ImplementationSpecificError),
+        Reply::Refuse(ReasonCode::NotAuthorized),
         Reply::Close,
     ] {
         let (port, state) = start(None).await;

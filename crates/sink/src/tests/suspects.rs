@@ -2,7 +2,7 @@
 
 use super::mqtt::{at, numbered};
 use super::mqtt_server::{Reply, start};
-use super::{assert_failure, event, insist, sender};
+use super::{assert_failure, deliver, event, insist, sender};
 use crate::Event;
 use crate::FailureKind::{Refused, RejectedEvent};
 
@@ -85,7 +85,7 @@ async fn a_suspect_that_fails_only_behind_a_witness_is_delivered() {
     let events = backlog("x.y", "first");
     let (mut link, rest) = (sender(&at(port)).link(0), &mut &events[..]);
     while rest.len() == events.len() {
-        let failure = super::deliver(&mut link, rest).await.unwrap_err();
+        let failure = deliver(&mut link, rest).await.unwrap_err();
         assert_ne!(failure.kind, RejectedEvent);
     }
     assert_eq!(state.lock().payloads("first"), ["first"]);
@@ -108,4 +108,51 @@ async fn a_broker_with_one_connection_per_login_rejects_nothing_and_is_named() {
             "only one connection",
         );
     }
+}
+
+#[tokio::test]
+async fn a_message_is_not_suspect_for_a_property_that_the_broker_has_accepted() {
+    let large = "close".repeat(30_000);
+    for (topic, payload) in [("x.y", "close"), ("x", &large)] {
+        let (port, state) = start(None).await;
+        let sender = sender(&at(port));
+        assert_eq!(sender.send(&[event(99, topic, payload)]).await, Ok(()));
+        state
+            .lock()
+            .replies
+            .insert("close", (Reply::Close, usize::MAX));
+        let (mut link, events) = (sender.link(1), backlog(topic, payload));
+        for _ in 0..10 {
+            assert_failure(
+                &insist(&mut link, &mut &events[..]).await,
+                Refused,
+                "set --rate",
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn only_the_first_suspect_of_a_kind_waits_for_the_window_of_a_rate_limit() {
+    let (port, state) = start(None).await;
+    state
+        .lock()
+        .replies
+        .insert("close", (Reply::Close, usize::MAX));
+    let (sender, events) = (sender(&at(port)), backlog("x.y", "close"));
+    let is_rejected_at_once = async || {
+        let (mut link, mut is_rejected) = (sender.link(0), false);
+        for _ in 0..20 {
+            is_rejected |=
+                deliver(&mut link, &mut &events[..]).await.unwrap_err().kind == RejectedEvent;
+        }
+        is_rejected
+    };
+    assert!(!is_rejected_at_once().await);
+    assert_failure(
+        &insist(&mut sender.link(0), &mut &events[..]).await,
+        RejectedEvent,
+        "a dot",
+    );
+    assert!(is_rejected_at_once().await);
 }
