@@ -9,7 +9,7 @@ fullnameOverride: ""
 image:
   # Required: the repository to which you pushed the image.
   repository: ""
-  # By default, the chart's appVersion.
+  # By default, the chart's appVersion. Quote a tag that looks like a number. A digest is written as TAG@sha256:DIGEST.
   tag: ""
   # Always, IfNotPresent or Never. By default, Kubernetes decides.
   pullPolicy: ""
@@ -40,7 +40,7 @@ storage:
   size: 20Gi
   # By default, the cluster's default class.
   className: ""
-  # Claims are named PREFIX-NAME-0 and so on. A restore uses another prefix, such as data2, to leave the old claims as they are.
+  # Claims are named PREFIX-NAME-0 and so on. It must begin with "data". A restore uses another, such as data2, to leave the old claims as they are.
   claimPrefix: data
 
 resources:

@@ -1,6 +1,7 @@
 {{- /* Refuses combinations of values that cannot work, with better messages than values.schema.json could give. It renders nothing. */}}
 {{- $shared := .Release }}
 {{- $chart := .Template.BasePath }}
+{{- $tag := (.Values.image).tag }}
 {{- with $ := include "magpiemq.context" . | fromJson }}
 {{- $name := .Name }}
 {{- /* A CronJob's name has at most 52 characters. */}}
@@ -14,6 +15,12 @@
 {{- end }}
 {{- $_ := set $shared $key $chart }}
 {{- $_ := required "set image.repository to the repository to which you pushed the image" .Values.image.repository }}
+{{- if and (kindIs "float64" $tag) (contains "." .Values.image.tag) }}
+  {{- fail (printf "image.tag is read as the number %v, which may have lost a zero: quote it" $tag) }}
+{{- end }}
+{{- if regexMatch "^@?sha[0-9]+:" .Values.image.tag }}
+  {{- fail "image.tag is a digest: write it as TAG@sha256:DIGEST" }}
+{{- end }}
 
 {{- $owners := dict
   "clusterId" (list "cluster_id")
@@ -86,6 +93,14 @@
     {{- end }}
     {{- if has (include "magpiemq.firstClaim" $) .fromClaims }}
       {{- fail "restore.fromClaims names the claim that the restore fills: set a new storage.claimPrefix" }}
+    {{- end }}
+    {{- if and .at (not (regexMatch `^\d{4}-\d\d-\d\d$|^[-\d]{8,10}[Tt ][:.,\d]+([Zz]|[-+][:\d]+)(\[.+\])?$` .at)) }}
+      {{- fail "write restore.at with its time zone, like 2026-12-29T17:00:00Z" }}
+    {{- end }}
+    {{- range .extraArgs }}
+      {{- if regexMatch `^-[-a-z]+\s` (toString .) }}
+        {{- fail (printf "restore.extraArgs has %q as one argument: make each word an item of the list" .) }}
+      {{- end }}
     {{- end }}
     {{- if and (not .useBackup) (or (not .fromClaims) .source .at .cluster .identity.secretName) }}
       {{- fail "restore.useBackup: false needs restore.fromClaims, and excludes restore.source, at, cluster and identity" }}
