@@ -20,7 +20,7 @@ pub fn why_certificate_refused(error: &io::Error) -> Option<&'static str> {
             "the client certificate is not valid yet"
         }
         CertificateError::UnknownIssuer => {
-            "the client certificate is not signed by an authority of tls_client_ca"
+            "the client certificate is not signed by a CA of tls_client_ca"
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "the client certificate is not for clients"
