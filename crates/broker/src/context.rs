@@ -7,9 +7,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use magpie_cluster::Cluster;
-use magpie_config::Problem;
 use magpie_session::Limits;
-use magpie_transport::{BindError, Loaded, TicketKeys, Tls};
+use magpie_transport::{Loaded, TicketKeys, Tls};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -25,26 +24,10 @@ use crate::limits::connect_rate::{self, ConnectRates};
 use crate::limits::dropped_publishes::DroppedPublishes;
 use crate::limits::spent_budgets::SpentBudgets;
 use crate::metrics::Metrics;
+use crate::operator::gauges::Totals;
 use crate::publish::check::Checker;
 use crate::registry::Registry;
 use crate::registry::last_seen::LastSeen;
-
-/// Why a node does not start.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// A listener cannot be opened.
-    #[error(transparent)]
-    Bind(#[from] BindError),
-    /// The certificate, or what belongs to it, cannot be used.
-    #[error("{0}")]
-    Tls(Problem),
-    /// A file of the publish check cannot be used.
-    #[error("{0}")]
-    PublishCheck(Problem),
-    /// Clients cannot be authenticated as it is configured.
-    #[error(transparent)]
-    Auth(#[from] magpie_auth::Error),
-}
 
 /// The state that a node's tasks share. Each part does its own locking.
 pub(crate) struct NodeContext {
@@ -79,21 +62,6 @@ pub(crate) struct NodeContext {
     /// Closes the listeners; `None` while they are closed.
     pub(crate) stop_listening: Mutex<Option<CancellationToken>>,
     pub(crate) stop: CancellationToken,
-}
-
-/// How many connections and subscriptions a node has at one moment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Totals {
-    /// Open client connections, including those that have not sent CONNECT.
-    pub connections: usize,
-    /// Connections that have not sent CONNECT.
-    pub half_open: usize,
-    /// Attached clients.
-    pub clients: usize,
-    /// Subscriptions of attached clients.
-    pub subscriptions: usize,
-    /// Distinct topic filters among those subscriptions.
-    pub filters: usize,
 }
 
 impl NodeContext {

@@ -30,7 +30,6 @@ mod task;
 mod watched_filters;
 
 pub use config::{Config, ConnectionConfig, HistoryConfig, SysTopicsConfig};
-pub use context::{Error, Totals};
 pub use delivery::history;
 pub use delivery::subscribers::SubscriptionInfo;
 pub use handle::ClientInfo;
@@ -43,10 +42,11 @@ pub use magpie_transport::{
     ClientCertificate, ListenerConfig, Listening, Transport, WebSocketConfig,
 };
 pub use mailbox::{MailboxConfig, Outcome};
-pub use node::Node;
+pub use node::{Error, Node};
 pub use operator::acl_preview::{Foresight, Loser, Loss};
 pub use operator::clients::{ClientPage, ClientPlace, ClientQuery};
 pub use operator::filters::{FilterPage, FilterQuery};
+pub use operator::gauges::Totals;
 pub use operator::receivers::{ReceiverInfo, ReceiverPage, ReceiverPlace};
 pub use operator::search::Search;
 pub use operator::subscription_change::Away;

@@ -15,7 +15,7 @@ use magpie_config::Problem;
 use magpie_session::{Eviction, SubscriptionChange};
 use magpie_state::{ClientId, PartitionId};
 use magpie_task::WAKES_PER_STEP;
-use magpie_transport::{Listening, Stream, Tls};
+use magpie_transport::{BindError, Listening, Stream, Tls};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -23,28 +23,22 @@ use tracing::{error, info, warn};
 
 use crate::auth::access::Access;
 use crate::auth::{password_sharing, revocation};
-use crate::cluster_events;
 use crate::config::CLOSE_TIMEOUT;
 use crate::connection::run_coarse_timers;
-use crate::context::{Error, NodeContext, Totals};
-use crate::delivery::progress;
-use crate::delivery::tail;
+use crate::context::NodeContext;
+use crate::delivery::{progress, tail};
 use crate::drain_pace::{DrainPace, close_and_commit};
 use crate::handle::ClientInfo;
-use crate::listener;
 use crate::mailbox::Outcome;
 use crate::operator::acl_preview::{self, Foresight};
-use crate::operator::clients;
-use crate::operator::filters;
-use crate::operator::gauges;
-use crate::operator::receivers;
+use crate::operator::gauges::{self, Totals};
 use crate::operator::subscription_change::{self, Away};
-use crate::operator::sys_topics;
+use crate::operator::{clients, filters, receivers, sys_topics};
 use crate::packet_trace::{TraceWanted, Traced};
 use crate::publish::{NewMessage, NotPublished, publish_by_api};
 use crate::{
     ClientPage, ClientQuery, Config, FilterPage, FilterQuery, ReceiverPage, ReceiverPlace,
-    SubscriptionInfo, task,
+    SubscriptionInfo, cluster_events, listener, task,
 };
 
 /// The broker of this node. Cheap to clone.
@@ -53,6 +47,23 @@ pub struct Node {
     /// Opaque, because each handler of the HTTP API holds a node. Connections get the inner pointer.
     context: OpaqueArc<Arc<NodeContext>>,
     listening: Arc<Mutex<Listening>>,
+}
+
+/// Why a node does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A listener cannot be opened.
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    /// The certificate, or what belongs to it, cannot be used.
+    #[error("{0}")]
+    Tls(Problem),
+    /// A file of the publish check cannot be used.
+    #[error("{0}")]
+    PublishCheck(Problem),
+    /// Clients cannot be authenticated as it is configured.
+    #[error(transparent)]
+    Auth(#[from] magpie_auth::Error),
 }
 
 impl Node {

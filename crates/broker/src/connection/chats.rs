@@ -14,8 +14,8 @@ use magpie_session::{Answer, Ticket};
 use tokio::sync::oneshot;
 
 use super::Driver;
-use super::history::Reply;
 use crate::auth::memberships::UserMemberships;
+use crate::delivery::history::request::Reply;
 use crate::delivery::history::request::chats::{ChatRequest, membership_notice};
 use crate::delivery::history::{Code, Failure, MarkRequest, Marked};
 use crate::task;

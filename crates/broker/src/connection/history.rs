@@ -21,7 +21,7 @@ use magpie_session::{Answer, Barrier, chat_topic, history_topic};
 use super::Driver;
 use super::chats::Marks;
 use crate::delivery::history::request::chats::ChatRequest;
-use crate::delivery::history::request::{Envelope, Request, id_of};
+use crate::delivery::history::request::{Envelope, Reply, Request, id_of};
 use crate::delivery::history::{Code, Failure, count_request};
 use crate::limits::token_bucket::TokenBucket;
 use crate::metrics::DropCause;
@@ -45,12 +45,6 @@ struct Queued {
     after: Barrier,
     /// The number of marks that the connection had begun before it.
     marks: u64,
-}
-
-/// An answer without its content.
-pub(super) struct Reply {
-    message: Message,
-    pub(super) envelope: Envelope,
 }
 
 struct Running {

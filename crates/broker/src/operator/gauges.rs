@@ -7,13 +7,28 @@ use magpie_cluster::Load;
 use magpie_inbox::{QueueLock, Weight};
 use magpie_session::Eviction;
 
-use crate::context::{NodeContext, Totals};
+use crate::context::NodeContext;
 use crate::handle::Handle;
 use crate::metrics::Metrics;
 
 const EVERY: Duration = Duration::from_secs(5);
 /// With more clients than this, the mailboxes are visited proportionally less often.
 const VISITS_PER_TICK: usize = 100_000;
+
+/// How many connections and subscriptions a node has at one moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Totals {
+    /// Open client connections, including those that have not sent CONNECT.
+    pub connections: usize,
+    /// Connections that have not sent CONNECT.
+    pub half_open: usize,
+    /// Attached clients.
+    pub clients: usize,
+    /// Subscriptions of attached clients.
+    pub subscriptions: usize,
+    /// Distinct topic filters among those subscriptions.
+    pub filters: usize,
+}
 
 /// Runs until the node stops.
 #[expect(

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use magpie_cluster::HistoryWindow;
-use magpie_codec::{Text, TopicName};
+use magpie_codec::{Message, Text, TopicName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -57,6 +57,12 @@ enum Wanted {
         chat: TopicName,
         after: String,
     },
+}
+
+/// An answer without its content.
+pub(crate) struct Reply {
+    pub(crate) message: Message,
+    pub(crate) envelope: Envelope,
 }
 
 /// The part of an answer that does not depend on the result.
