@@ -12,12 +12,11 @@ use magpie_state::ClientId;
 use tokio::sync::oneshot;
 use tracing::info;
 
+use crate::delivery::clients::Clients;
 use crate::delivery::fan_out::{Deliverer, Published};
 use crate::delivery::history::request::chats::notices_of;
-use crate::delivery::subscribers::Subscribers;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
-use crate::metrics::Metrics;
 use crate::registry::Registry;
 use crate::sessions::{attach, memberships};
 use crate::{clock, task};
@@ -32,14 +31,8 @@ const CACHE: CacheLimits = CacheLimits {
 const POLL_EVERY: Duration = Duration::from_millis(1);
 
 /// Handles the events in order until the node stops. No handler waits, so one event cannot delay the others.
-pub(crate) async fn run(
-    mut events: Events,
-    cluster: Cluster,
-    registry: Arc<Registry>,
-    subscribers: Arc<Subscribers>,
-    metrics: Arc<Metrics>,
-) {
-    let mut deliverer = Deliverer::new(subscribers, CACHE, metrics);
+pub(crate) async fn run(mut events: Events, cluster: Cluster, clients: Clients) {
+    let (mut deliverer, registry) = (clients.deliverer(CACHE), &clients.registry);
     while let Some(event) = events.recv().await {
         match event {
             Event::Supersede {
@@ -52,7 +45,7 @@ pub(crate) async fn run(
                 waited,
                 left,
             } => {
-                task::spawn(leaving(Arc::clone(&registry), client, waited, left));
+                task::spawn(leaving(Arc::clone(registry), client, waited, left));
             }
             Event::Direct { messages, taken } => {
                 let deliver = |direct| deliver(&cluster, &mut deliverer, direct);
@@ -65,12 +58,8 @@ pub(crate) async fn run(
                 let _ = taken.send(());
             }
             Event::MembershipsChanged { users, updated } => {
-                task::spawn(memberships::update(
-                    cluster.clone(),
-                    Arc::clone(&registry),
-                    users,
-                    updated,
-                ));
+                let (cluster, registry) = (cluster.clone(), Arc::clone(registry));
+                task::spawn(memberships::update(cluster, registry, users, updated));
             }
             Event::Marked(marks) => {
                 for mark in &marks {

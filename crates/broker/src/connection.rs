@@ -23,6 +23,7 @@ mod pacing;
 mod reading;
 mod replay;
 mod share_pause;
+mod shared;
 mod subscription_change;
 mod timer;
 mod write_buffer;
@@ -45,10 +46,10 @@ use tracing::{Span, debug_span, field};
 
 use crate::auth::credentials::Anonymity;
 use crate::auth::permissions::Permissions;
-use crate::context::{HalfOpen, NodeContext};
 use crate::delivery::inbox_reads;
 use crate::handle::Handle;
 use crate::limits::publish_rate::PublishRate;
+use crate::limits::slots::HalfOpen;
 use crate::mailbox::{PendingAppend, Taken};
 use crate::metrics::Tally;
 use crate::publish::{Publisher, Submitting};
@@ -58,9 +59,10 @@ use crate::task;
 use auth::AuthExchange;
 use history::HistoryRequests;
 use pacing::{AckWindow, WriteAhead};
+pub(crate) use shared::Shared;
 use subscription_change::BackendChanges;
 use timer::Timer;
-pub(crate) use timer::coarse::{CoarseTimers, run_coarse_timers};
+pub(crate) use timer::coarse::CoarseTimers;
 use write_buffer::WriteBuffer;
 
 /// The most rounds in one poll before the task yields.
@@ -95,7 +97,7 @@ pub(crate) fn span() -> Span {
 }
 
 /// Serves one client until its connection is closed. Run it in a connection [`span`].
-pub(crate) fn run(node: Arc<NodeContext>, opened: Opened) -> impl Future<Output = ()> {
+pub(crate) fn run(node: Arc<Shared>, opened: Opened) -> impl Future<Output = ()> {
     Span::current().record("remote", field::display(opened.peer.remote));
     // The driver is boxed outside the future, because every future that it or its parts pass through would reserve space for them.
     let mut driver = Box::new(Driver::new(node, opened));
@@ -108,7 +110,7 @@ pub(crate) fn run(node: Arc<NodeContext>, opened: Opened) -> impl Future<Output 
 
 /// The state of the connection task. Every idle connection pays for its size, so optional parts are boxed.
 struct Driver {
-    node: Arc<NodeContext>,
+    node: Arc<Shared>,
     handle: Arc<Handle>,
     anonymity: Anonymity,
     /// The connection's half-open slot, held until CONNECT arrives.
@@ -191,7 +193,7 @@ struct End {
 }
 
 impl Driver {
-    fn new(node: Arc<NodeContext>, opened: Opened) -> Self {
+    fn new(node: Arc<Shared>, opened: Opened) -> Self {
         let Opened {
             stream,
             peer,
@@ -201,7 +203,9 @@ impl Driver {
             refusal,
         } = opened;
         let now = Instant::now();
-        let handle = Handle::new(node.next_number(), peer, &node.config.mailbox);
+        let number = node.clients.registry.next_number();
+        let handle = Handle::new(number, peer, &node.config.mailbox);
+        let limits = Arc::clone(&node.sessions.limits);
         Self {
             handle: Arc::new(handle),
             anonymity,
@@ -212,8 +216,8 @@ impl Driver {
             rate: None,
             was_too_fast: false,
             socket: stream,
-            decoder: Decoder::server(node.decoder_limits),
-            session: session::Connection::new(Arc::clone(&node.limits), random_id(), opened_at),
+            decoder: Decoder::server(node.config.session.decoder_limits()),
+            session: session::Connection::new(limits, random_id(), opened_at),
             is_stalled: false,
             oversized: None,
             overtaking: None,
@@ -329,7 +333,7 @@ impl Driver {
             return;
         };
         let (cluster, handle) = (&self.node.cluster, &self.handle);
-        let partitions = self.node.subscribers.positions.partitions();
+        let partitions = self.node.clients.subscribers.positions.partitions();
         let is_subscribing = self.subscribing.holds_deliveries();
         while let Some(request) =
             self.inbox
@@ -394,7 +398,7 @@ impl Driver {
 
     /// A message to all makes all connections idle at the same time. Nothing paces timers, so they are spread out.
     fn idle_after(&self) -> Duration {
-        let clients = self.node.registry.attached_count() as f32;
+        let clients = self.node.clients.registry.attached_count() as f32;
         // Successive connections are far apart, because they are often woken in order.
         let place = f32::from(self.handle.number.wrapping_mul(40_503) as u16) / 65_536.0;
         IDLE_AFTER + IDLE_SPACING.mul_f32(clients * place)
@@ -414,7 +418,7 @@ impl Driver {
             permissions.shrink();
         }
         self.handle.mailbox.shrink();
-        let passed = |partition| self.node.subscribers.positions.passed(partition);
+        let passed = |partition| self.node.clients.subscribers.positions.passed(partition);
         self.inbox.shrink(&*self.handle.mailbox, passed);
         self.subscribing.shrink();
         let is_settled = self.unanswered == 0 && self.subscribing.is_idle();
@@ -429,11 +433,8 @@ impl Driver {
     fn end_burst(&mut self) {
         if self.unanswered == 0 && !self.subscribing.is_idle() {
             let persistent = self.persistent.as_deref();
-            self.subscribing.begin(Self::subscribe_context(
-                &self.node,
-                &self.handle,
-                persistent,
-            ));
+            let context = self.node.subscribe_context(&self.handle, persistent);
+            self.subscribing.begin(context);
         }
         if self.submitting.is_none()
             && let Some(publisher) = &mut self.publisher

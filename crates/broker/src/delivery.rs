@@ -4,6 +4,7 @@
 //! fetches queued messages that are not in memory, `share_groups` serves shared subscriptions, and `progress` reports what the clients have
 //! acknowledged. Nothing here knows a socket, or acknowledges a publisher.
 
+pub(crate) mod clients;
 pub(crate) mod fan_out;
 pub mod history;
 pub(crate) mod inbox_reads;

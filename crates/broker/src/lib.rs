@@ -11,7 +11,6 @@ mod clock;
 mod cluster_events;
 mod config;
 mod connection;
-mod context;
 mod delivery;
 mod drain_pace;
 mod handle;

@@ -6,5 +6,6 @@ pub(crate) mod connect_rate;
 pub(crate) mod dropped_publishes;
 pub(crate) mod publish_rate;
 pub(crate) mod session;
+pub(crate) mod slots;
 pub(crate) mod spent_budgets;
 pub(crate) mod token_bucket;

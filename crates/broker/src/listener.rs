@@ -3,6 +3,7 @@
 //! It reads no MQTT. A connection that passes continues in `connection`, on the same task.
 
 mod admission;
+mod certificate;
 mod refusal;
 pub(crate) mod ticket_sharing;
 
@@ -20,30 +21,61 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use self::admission::{Admission, Turn};
-use self::refusal::Denied;
+use self::certificate::Certificate;
+use self::refusal::{Denied, Gate};
 use crate::auth::credentials::Anonymity;
-use crate::connection::Opened;
-use crate::context::{HalfOpen, NodeContext};
-use crate::{connection, task};
+use crate::config::Config;
+use crate::connection::{self, Opened, Shared};
+use crate::limits::connect_rate::ConnectRates;
+use crate::limits::slots::{HalfOpen, Slots};
+use crate::task;
+
+/// The state that a node's listeners share.
+pub(crate) struct Acceptor {
+    config: Arc<Config>,
+    pub(crate) slots: Arc<Slots>,
+    gate: Gate,
+    pub(crate) certificate: Certificate,
+    /// Each accepted connection gets this pointer.
+    shared: Arc<Shared>,
+}
+
+impl Acceptor {
+    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        let config = &shared.config.listener;
+        let gate = Gate {
+            rates: ConnectRates::new(config.max_connect_rate, config.max_connect_rate_per_address),
+            access: Arc::clone(&shared.access),
+            metrics: Arc::clone(&shared.metrics),
+        };
+        Self {
+            config: Arc::clone(&shared.config),
+            slots: Arc::new(Slots::new(config)),
+            gate,
+            certificate: Certificate::default(),
+            shared,
+        }
+    }
+}
 
 /// Accepts connections until `stop` is cancelled.
-pub(crate) async fn run(listener: Listener, node: Arc<NodeContext>, stop: CancellationToken) {
+pub(crate) async fn run(listener: Listener, acceptor: Arc<Acceptor>, stop: CancellationToken) {
     let admission = Admission::new();
-    let renewing = admission.renew(|| node.cluster.writes_in_flight());
-    let work = async { tokio::join!(renewing, accept_all(&listener, &admission, &node)) };
+    let renewing = admission.renew(|| acceptor.shared.cluster.writes_in_flight());
+    let work = async { tokio::join!(renewing, accept_all(&listener, &admission, &acceptor)) };
     stop.run_until_cancelled(work).await;
 }
 
-async fn accept_all(listener: &Listener, admission: &Arc<Admission>, node: &Arc<NodeContext>) {
+async fn accept_all(listener: &Listener, admission: &Arc<Admission>, acceptor: &Arc<Acceptor>) {
     let mut pause = Pause::default();
     loop {
         match listener.socket.accept().await {
             Ok((socket, remote)) => {
                 pause = Pause::default();
-                accept(socket, remote, listener.kind, admission, node);
+                accept(socket, remote, listener.kind, admission, acceptor);
             }
             Err(error) => {
-                node.metrics.accept_errors.increment(1);
+                acceptor.gate.metrics.accept_errors.increment(1);
                 pause.after(&error).await;
             }
         }
@@ -56,21 +88,17 @@ fn accept(
     remote: SocketAddr,
     kind: Kind,
     admission: &Arc<Admission>,
-    node: &Arc<NodeContext>,
+    acceptor: &Arc<Acceptor>,
 ) {
     let opened_at = Instant::now();
-    let metrics = &node.metrics;
-    let Some(slot) = node.take_slot() else {
-        metrics.refused_connection_limit.increment(1);
+    let (gate, metrics) = (&acceptor.gate, &acceptor.gate.metrics);
+    let Some(slot) = acceptor.slots.take() else {
         let why = "connection refused: max_connections reached";
-        refusal::log(node, remote, why, None);
-        return;
+        return gate.refuse(&metrics.refused_connection_limit, remote, why);
     };
-    let Some(half_open) = node.take_half_open() else {
-        metrics.refused_half_open_limit.increment(1);
+    let Some(half_open) = acceptor.slots.take_half_open() else {
         let why = "connection refused: max_half_open reached";
-        refusal::log(node, remote, why, None);
-        return;
+        return gate.refuse(&metrics.refused_half_open_limit, remote, why);
     };
     metrics.connects.increment(1);
     // Nagle's algorithm would delay small packets. If this call fails, the socket is already broken.
@@ -83,11 +111,11 @@ fn accept(
         half_open,
         opened_at,
     };
-    let node = Arc::clone(node);
+    let acceptor = Arc::clone(acceptor);
     // The future is boxed, because only the start of the connection needs its memory.
     let opening = Box::pin(async move {
-        let opened = open_in_time(&node, incoming).await?;
-        Some(connection::run(node, opened))
+        let opened = open_in_time(&acceptor, incoming).await?;
+        Some(connection::run(Arc::clone(&acceptor.shared), opened))
     });
     task::spawn_in(connection::span(), async move {
         let _slot = slot;
@@ -98,16 +126,17 @@ fn accept(
 }
 
 /// Serves a stream that has no socket. Of the limits, only the numbers of connections apply.
-pub(crate) fn accept_in_memory(stream: Stream, node: &Arc<NodeContext>) {
-    let (Some(slot), Some(half_open)) = (node.take_slot(), node.take_half_open()) else {
-        return node.metrics.refused_connection_limit.increment(1);
+pub(crate) fn accept_in_memory(stream: Stream, acceptor: &Acceptor) {
+    let (slots, metrics) = (&acceptor.slots, &acceptor.gate.metrics);
+    let (Some(slot), Some(half_open)) = (slots.take(), slots.take_half_open()) else {
+        return metrics.refused_connection_limit.increment(1);
     };
-    node.metrics.connects.increment(1);
+    metrics.connects.increment(1);
     let opened = Opened {
         stream,
         peer: Peer::tcp((Ipv4Addr::LOCALHOST, 0).into()),
         anonymity: Anonymity {
-            allowed: node.config.listener.allow_anonymous,
+            allowed: acceptor.config.listener.allow_anonymous,
             is_loopback: true,
         },
         half_open,
@@ -115,7 +144,7 @@ pub(crate) fn accept_in_memory(stream: Stream, node: &Arc<NodeContext>) {
         refusal: None,
     };
     let span = connection::span();
-    let running = span.in_scope(|| connection::run(Arc::clone(node), opened));
+    let running = span.in_scope(|| connection::run(Arc::clone(&acceptor.shared), opened));
     task::spawn_in(span, async move {
         let _slot = slot;
         running.await;
@@ -133,28 +162,29 @@ struct Incoming {
 }
 
 /// Whether it is cheap enough to refuse this client with a CONNACK instead of closing its socket.
-fn can_send_refusal(transport: Transport, node: &NodeContext) -> bool {
-    transport == Transport::Tcp && node.half_open() < node.config.listener.max_half_open / 2
+fn can_send_refusal(transport: Transport, acceptor: &Acceptor) -> bool {
+    transport == Transport::Tcp
+        && acceptor.slots.half_open() < acceptor.config.listener.max_half_open / 2
 }
 
 /// Runs the steps before MQTT within the CONNECT timeout. `None` means that the connection was refused and counted.
-async fn open_in_time(node: &NodeContext, incoming: Incoming) -> Option<Opened> {
+async fn open_in_time(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
     let (remote, transport) = (incoming.remote, incoming.kind.transport);
     if transport == Transport::Tcp && !incoming.kind.has_proxy_header {
         // Plain TCP has no handshake to time out; the session enforces the CONNECT timeout.
-        return open_mqtt(node, incoming).await;
+        return open_mqtt(acceptor, incoming).await;
     }
-    let deadline = incoming.opened_at + node.config.session.connect_timeout;
-    let opening = timeout_at(deadline.into(), open_mqtt(node, incoming));
+    let deadline = incoming.opened_at + acceptor.config.session.connect_timeout;
+    let opening = timeout_at(deadline.into(), open_mqtt(acceptor, incoming));
     opening.await.unwrap_or_else(|_| {
-        node.metrics.refused_too_slow.increment(1);
+        let gate = &acceptor.gate;
         let why = "connection refused: the handshake exceeded session.connect_timeout";
-        refusal::log(node, remote, why, None);
+        gate.refuse(&gate.metrics.refused_too_slow, remote, why);
         None
     })
 }
 
-async fn open_mqtt(node: &NodeContext, incoming: Incoming) -> Option<Opened> {
+async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
     let Incoming {
         mut socket,
         mut remote,
@@ -163,15 +193,15 @@ async fn open_mqtt(node: &NodeContext, incoming: Incoming) -> Option<Opened> {
         mut half_open,
         opened_at,
     } = incoming;
-    let websocket = &node.config.websocket;
+    let websocket = &acceptor.config.websocket;
     let mut is_source_known = true;
     if kind.has_proxy_header {
         match magpie_transport::proxy_header(&mut socket).await {
             Ok(Some(source)) => remote = source,
             Ok(None) => is_source_known = false,
             Err(error) => {
-                node.metrics.refused_proxy_header.increment(1);
-                refusal::handshake_failed(node, remote, &error);
+                acceptor.gate.metrics.refused_proxy_header.increment(1);
+                acceptor.gate.handshake_failed(remote, &error);
                 return None;
             }
         }
@@ -180,15 +210,15 @@ async fn open_mqtt(node: &NodeContext, incoming: Incoming) -> Option<Opened> {
     let is_proxied =
         kind.transport.is_websocket() && is_source_known && websocket.trusts(remote.ip());
     let mut refusal = None;
-    if !is_proxied && let Err(denied) = refusal::admit(node, &mut half_open, remote) {
-        if !matches!(denied, Denied::Rate(_)) || !can_send_refusal(kind.transport, node) {
+    if !is_proxied && let Err(denied) = acceptor.gate.admit(&mut half_open, remote) {
+        if !matches!(denied, Denied::Rate(_)) || !can_send_refusal(kind.transport, acceptor) {
             return None;
         }
         refusal = Some(ReasonCode::ConnectionRateExceeded);
     }
-    let turn = match wait_for_turn(node, &socket, remote, kind, &admission, opened_at).await {
+    let turn = match wait_for_turn(acceptor, &socket, remote, kind, &admission, opened_at).await {
         Ok(turn) => turn,
-        Err(NoTurn::Busy) if can_send_refusal(kind.transport, node) => {
+        Err(NoTurn::Busy) if can_send_refusal(kind.transport, acceptor) => {
             refusal.get_or_insert(ReasonCode::ServerBusy);
             None
         }
@@ -200,27 +230,30 @@ async fn open_mqtt(node: &NodeContext, incoming: Incoming) -> Option<Opened> {
         let mut client = remote;
         let admit = is_proxied.then_some(|forwarded| {
             client = forwarded;
-            refusal::admit(node, &mut half_open, forwarded).map_err(UpgradeRefusal::from)
+            acceptor
+                .gate
+                .admit(&mut half_open, forwarded)
+                .map_err(UpgradeRefusal::from)
         });
-        match magpie_transport::open(socket, remote, kind, websocket, node.tls(), admit, turn).await
-        {
+        let tls = acceptor.certificate.tls.get();
+        match magpie_transport::open(socket, remote, kind, websocket, tls, admit, turn).await {
             Ok(opened) => opened,
             Err(error) => {
-                refusal::handshake_failed(node, client, &error);
+                acceptor.gate.handshake_failed(client, &error);
                 return None;
             }
         }
     };
     match stream.is_resumed() {
-        Some(true) => node.metrics.tls_resumed.increment(1),
-        Some(false) => node.metrics.tls_full.increment(1),
+        Some(true) => acceptor.gate.metrics.tls_resumed.increment(1),
+        Some(false) => acceptor.gate.metrics.tls_full.increment(1),
         None => {}
     }
     Some(Opened {
         stream,
         peer,
         anonymity: Anonymity {
-            allowed: node.config.listener.allow_anonymous,
+            allowed: acceptor.config.listener.allow_anonymous,
             is_loopback: kind.is_loopback,
         },
         half_open,
@@ -237,18 +270,18 @@ enum NoTurn {
 
 /// Waits for the client's first bytes, and then for its turn. A silent client on plain TCP needs none: its session times out at once.
 async fn wait_for_turn(
-    node: &NodeContext,
+    acceptor: &Acceptor,
     socket: &TcpStream,
     remote: SocketAddr,
     kind: Kind,
     admission: &Arc<Admission>,
     opened_at: Instant,
 ) -> Result<Option<Turn>, NoTurn> {
-    let within = node.config.session.connect_timeout;
-    let begun = magpie_transport::begun(socket, kind, &node.config.websocket);
+    let within = acceptor.config.session.connect_timeout;
+    let begun = magpie_transport::begun(socket, kind, &acceptor.config.websocket);
     if kind.transport != Transport::Tcp {
         begun.await.map_err(|error| {
-            refusal::handshake_failed(node, remote, &error);
+            acceptor.gate.handshake_failed(remote, &error);
             NoTurn::Ended
         })?;
     } else if timeout_at((opened_at + within).into(), begun)
@@ -260,14 +293,14 @@ async fn wait_for_turn(
     let queued_at = Instant::now();
     // A client that is admitted has at least half of its time left, so the work is not wasted.
     let Some(turn) = admission.turn(opened_at + within / 2).await else {
-        node.metrics.refused_busy.increment(1);
+        let gate = &acceptor.gate;
         let why = "connection refused: more clients are connecting than the node can admit";
-        refusal::log(node, remote, why, None);
+        gate.refuse(&gate.metrics.refused_busy, remote, why);
         return Err(NoTurn::Busy);
     };
     // An earlier end of stream may be a half-close by a client that sent everything at once.
     if queued_at.elapsed() >= Attach::GIVES_UP_AFTER && magpie_transport::has_closed(socket).await {
-        node.metrics.refused_abandoned.increment(1);
+        acceptor.gate.metrics.refused_abandoned.increment(1);
         return Err(NoTurn::Ended);
     }
     Ok(Some(turn))

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use magpie_access::Policy;
@@ -15,8 +15,9 @@ use magpie_config::Problem;
 use magpie_session::{Eviction, SubscriptionChange};
 use magpie_state::{ClientId, PartitionId};
 use magpie_task::WAKES_PER_STEP;
-use magpie_transport::{BindError, Listening, Stream, Tls};
+use magpie_transport::{BindError, Listening, Stream};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -24,29 +25,49 @@ use tracing::{error, info, warn};
 use crate::auth::access::Access;
 use crate::auth::{password_sharing, revocation};
 use crate::config::CLOSE_TIMEOUT;
-use crate::connection::run_coarse_timers;
-use crate::context::NodeContext;
-use crate::delivery::{progress, tail};
+use crate::connection::{CoarseTimers, Shared};
+use crate::delivery::clients::Clients;
+use crate::delivery::history::Reader;
+use crate::delivery::progress::{self, ProgressTracker};
+use crate::delivery::share_groups::ShareGroups;
+use crate::delivery::subscribers::Subscribers;
+use crate::delivery::tail;
 use crate::drain_pace::{DrainPace, close_and_commit};
 use crate::handle::ClientInfo;
+use crate::limits::dropped_publishes::DroppedPublishes;
+use crate::limits::spent_budgets::SpentBudgets;
+use crate::listener::{self, Acceptor, ticket_sharing};
 use crate::mailbox::Outcome;
+use crate::metrics::Metrics;
 use crate::operator::acl_preview::{self, Foresight};
 use crate::operator::gauges::{self, Totals};
 use crate::operator::subscription_change::{self, Away};
 use crate::operator::{clients, filters, receivers, sys_topics};
 use crate::packet_trace::{TraceWanted, Traced};
+use crate::publish::check::Checker;
 use crate::publish::{NewMessage, NotPublished, publish_by_api};
+use crate::registry::Registry;
+use crate::registry::last_seen::LastSeen;
+use crate::sessions::Sessions;
+use crate::subscribe::replay::PageReader;
 use crate::{
     ClientPage, ClientQuery, Config, FilterPage, FilterQuery, ReceiverPage, ReceiverPlace,
-    SubscriptionInfo, cluster_events, listener, task,
+    SubscriptionInfo, cluster_events, task,
 };
 
 /// The broker of this node. Cheap to clone.
 #[derive(Clone)]
-pub struct Node {
-    /// Opaque, because each handler of the HTTP API holds a node. Connections get the inner pointer.
-    context: OpaqueArc<Arc<NodeContext>>,
-    listening: Arc<Mutex<Listening>>,
+pub struct Node(OpaqueArc<Parts>);
+
+/// Opaque, because each handler of the HTTP API holds a node.
+struct Parts {
+    shared: Arc<Shared>,
+    acceptor: Arc<Acceptor>,
+    listening: Mutex<Listening>,
+    /// Closes the listeners; `None` while they are closed.
+    stop_listening: Mutex<Option<CancellationToken>>,
+    is_draining: AtomicBool,
+    stop: CancellationToken,
 }
 
 /// Why a node does not start.
@@ -83,56 +104,20 @@ impl Node {
         for warning in config.auth.warnings() {
             warn!("{warning}");
         }
-        let policy = cluster.access.policy();
-        let access = Access::new(Authenticator::new(&config.auth)?, audit, &cluster);
-        let checker = crate::publish::check::Checker::new(&config).map_err(Error::PublishCheck)?;
-        let context = Arc::new(NodeContext::new(config, cluster, access, checker));
-        for partition in 0..context.cluster.partitions() {
-            task::spawn(tail::run(
-                context
-                    .cluster
-                    .subscriptions
-                    .take_tail(PartitionId(partition)),
-                context.cluster.clone(),
-                Arc::clone(&context.subscribers),
-                Arc::clone(&context.registry),
-                Arc::clone(&context.metrics),
-            ));
-        }
-        task::spawn(cluster_events::run(
-            events,
-            context.cluster.clone(),
-            Arc::clone(&context.registry),
-            Arc::clone(&context.subscribers),
-            Arc::clone(&context.metrics),
-        ));
-        task::spawn(gauges::run(Arc::clone(&context)));
-        task::spawn(run_coarse_timers(Arc::clone(&context)));
-        task::spawn(revocation::run(
-            Arc::clone(&context.access),
-            Arc::clone(&context.registry),
-            policy,
-            context.stop.clone(),
-        ));
-        task::spawn(password_sharing::run(
-            Arc::clone(&context.access),
-            Arc::clone(&context.registry),
-            context.cluster.clone(),
-            context.config.auth.password_sharing,
-            context.stop.clone(),
-        ));
-        task::spawn(listener::ticket_sharing::run(Arc::clone(&context)));
-        task::spawn(sys_topics::run(Arc::clone(&context)));
-        task::spawn(progress::run(
-            context.cluster.clone(),
-            Arc::clone(&context.tracker),
-            Arc::clone(&context.subscribers),
-            context.stop.clone(),
-        ));
-        Ok(Self {
-            context: OpaqueArc::new(context),
-            listening: Arc::default(),
-        })
+        let authenticator = Authenticator::new(&config.auth)?;
+        let access = Arc::new(Access::new(authenticator, audit, &cluster));
+        let stop = CancellationToken::new();
+        let shared = Arc::new(build_shared(config, cluster, access, &stop)?);
+        let acceptor = Arc::new(Acceptor::new(Arc::clone(&shared)));
+        spawn_tasks(&shared, &acceptor, events, &stop);
+        Ok(Self(OpaqueArc::new(Parts {
+            shared,
+            acceptor,
+            listening: Mutex::default(),
+            stop_listening: Mutex::default(),
+            is_draining: AtomicBool::new(false),
+            stop,
+        })))
     }
 
     /// Opens the listeners and accepts clients. Call it when the node may serve, and again to end a [drain](Self::drain). It does nothing if they are open.
@@ -143,29 +128,20 @@ impl Node {
         if self.is_listening() {
             return Ok(self.listening());
         }
-        let config = &self.context.config.listener;
-        if config.has_tls() && self.context.tls().is_none() {
-            let loaded = magpie_transport::load_tls(config, &self.context.ticket_keys).map_err(
-                |problems| {
-                    let first = problems.into_iter().next();
-                    Error::Tls(first.expect("a failed load reports a problem"))
-                },
-            )?;
-            self.context.note_certificate(&loaded);
-            self.context.set_tls(Tls::new(loaded));
+        let (config, acceptor) = (self.config(), &self.0.acceptor);
+        if config.listener.has_tls() && acceptor.certificate.tls.get().is_none() {
+            self.load_certificate().map_err(|problems| {
+                let first = problems.into_iter().next();
+                Error::Tls(first.expect("a failed load reports a problem"))
+            })?;
         }
-        let (listeners, listening) =
-            magpie_transport::bind(config, &self.context.config.websocket)?;
+        let (listeners, listening) = magpie_transport::bind(&config.listener, &config.websocket)?;
         let stop = CancellationToken::new();
         for listener in listeners {
-            task::spawn(listener::run(
-                listener,
-                Arc::clone(&self.context),
-                stop.clone(),
-            ));
+            task::spawn(listener::run(listener, Arc::clone(acceptor), stop.clone()));
         }
-        *self.listening.lock() = listening;
-        *self.context.stop_listening.lock() = Some(stop);
+        *self.0.listening.lock() = listening;
+        *self.0.stop_listening.lock() = Some(stop);
         self.warn_if_no_client_can_connect();
         info!(
             mqtt = ?listening.mqtt, plain = ?listening.plain, mqtts = ?listening.mqtts, ws = ?listening.ws, wss = ?listening.wss,
@@ -179,26 +155,21 @@ impl Node {
     /// # Errors
     /// The problems of the files, which it has logged. The previous certificate stays in use.
     pub fn reload_tls(&self) -> Result<(), Vec<Problem>> {
-        let metrics = &self.context.metrics;
-        let loaded =
-            magpie_transport::load_tls(&self.context.config.listener, &self.context.ticket_keys)
-                .inspect_err(|problems| {
-                    metrics.failed_tls_reloads.increment(1);
-                    for problem in problems {
-                        error!(
-                            key = problem.key,
-                            "{}; the certificate from before stays", problem.what
-                        );
-                    }
-                })?;
-        self.context.note_certificate(&loaded);
-        match self.context.tls() {
-            Some(tls) => tls.replace(loaded),
-            None => self.context.set_tls(Tls::new(loaded)),
-        }
+        let metrics = &self.0.shared.metrics;
+        self.load_certificate().inspect_err(|problems| {
+            metrics.failed_tls_reloads.increment(1);
+            for Problem { key, what, .. } in problems {
+                error!(key, "{what}; the certificate from before stays");
+            }
+        })?;
         metrics.tls_reloads.increment(1);
         info!("the certificate was read again");
         Ok(())
+    }
+
+    fn load_certificate(&self) -> Result<(), Vec<Problem>> {
+        let certificate = &self.0.acceptor.certificate;
+        certificate.load(&self.config().listener, &self.0.shared.metrics)
     }
 
     /// Reads the files of the publish check again. It blocks on file I/O.
@@ -206,18 +177,18 @@ impl Node {
     /// # Errors
     /// A file is unusable. The previous contents stay in use.
     pub fn reload_publish_check(&self) -> Result<(), Problem> {
-        self.context.checker.reload()
+        self.0.shared.checker.reload()
     }
 
     /// The authenticators, whose files can be reloaded.
     #[must_use]
     pub fn authenticator(&self) -> &Authenticator {
-        &self.context.access.authenticator
+        &self.0.shared.access.authenticator
     }
 
     /// Warns if a public listener is open but no client could authenticate.
     fn warn_if_no_client_can_connect(&self) {
-        let config = &self.context.config;
+        let config = &self.0.shared.config;
         let addresses = config.listener.addresses();
         let is_public = |(_, address): &(_, Option<SocketAddr>)| {
             address.is_some_and(|address| !address.ip().is_loopback())
@@ -225,7 +196,7 @@ impl Node {
         if config.listener.allow_anonymous.is_none()
             && addresses.iter().any(is_public)
             && !config.auth.has_authenticators()
-            && !self.context.access.policy().has_users()
+            && !self.0.shared.access.policy().has_users()
         {
             warn!(
                 "there are no users yet, so remote clients cannot connect: add one (magpie ctl user add), or set allow_anonymous"
@@ -236,37 +207,35 @@ impl Node {
     /// The addresses that clients can connect to; none before [`listen`](Self::listen).
     #[must_use]
     pub fn listening(&self) -> Listening {
-        *self.listening.lock()
+        *self.0.listening.lock()
     }
 
     /// Whether [`shutdown`](Self::shutdown) has begun: for readiness.
     #[must_use]
     pub fn is_draining(&self) -> bool {
-        self.context.is_draining.load(Ordering::Relaxed)
+        self.0.is_draining.load(Ordering::Relaxed)
     }
 
     /// Whether the listeners are open.
     #[must_use]
     pub fn is_listening(&self) -> bool {
-        self.context.stop_listening.lock().is_some()
+        self.0.stop_listening.lock().is_some()
     }
 
     /// [Drains](Self::drain) the node, and ends its background tasks for good.
     pub async fn shutdown(&self, drain: Duration) {
-        self.context.is_draining.store(true, Ordering::Relaxed);
+        self.0.is_draining.store(true, Ordering::Relaxed);
         self.drain(drain).await;
-        self.context.stop.cancel();
+        self.0.stop.cancel();
     }
 
     /// Stops accepting connections and closes all clients, spread over `drain` so that they do not all reconnect at once. That takes longer if the
     /// cluster cannot commit their detaches as fast. Returns when they are closed. Dropping the future spares the remaining clients.
     pub async fn drain(&self, drain: Duration) {
-        if let Some(stop) = self.context.stop_listening.lock().take() {
+        if let Some(stop) = self.0.stop_listening.lock().take() {
             stop.cancel();
         }
-        let NodeContext {
-            registry, cluster, ..
-        } = &**self.context;
+        let (registry, cluster) = (&self.0.shared.clients.registry, self.cluster());
         let (started, count) = (Instant::now(), registry.attached_count().max(1));
         let (mut pace, mut step) = (DrainPace::new(), Vec::new());
         // Without time to spread them over, `await_no_clients` closes all at once.
@@ -288,7 +257,7 @@ impl Node {
     }
 
     async fn await_no_clients(&self) {
-        let registry = &self.context.registry;
+        let registry = &self.0.shared.clients.registry;
         let deadline = Instant::now() + CLOSE_TIMEOUT * 2;
         while !registry.is_empty() {
             if Instant::now() > deadline {
@@ -306,47 +275,47 @@ impl Node {
     /// Serves a client over a stream within this process, like one from loopback. The stream is dropped if the listeners are closed or full.
     pub fn accept_in_memory(&self, stream: Stream) {
         if self.is_listening() {
-            listener::accept_in_memory(stream, &self.context);
+            listener::accept_in_memory(stream, &self.0.acceptor);
         }
     }
 
     /// Attached clients, in no particular order.
     #[must_use]
     pub fn clients(&self) -> Vec<ClientInfo> {
-        let handles = self.context.registry.shards().flatten();
-        handles
-            .filter_map(|it| clients::info(&self.context, &it))
-            .collect()
+        let all = &self.0.shared.clients;
+        let handles = all.registry.shards().flatten();
+        handles.filter_map(|it| clients::info(all, &it)).collect()
     }
 
     /// A page of the attached clients.
     pub async fn find_clients(&self, query: ClientQuery) -> ClientPage {
-        self.scan(move |context| clients::find(context, &query))
-            .await
+        self.scan(move |all| clients::find(all, &query)).await
     }
 
     /// A client, if it is attached here.
     #[must_use]
     pub fn client(&self, client: &ClientId) -> Option<ClientInfo> {
-        clients::info(&self.context, &*clients::attached(&self.context, client)?)
+        let all = &self.0.shared.clients;
+        clients::info(all, &*clients::attached(&all.registry, client)?)
     }
 
     /// The subscriptions of a client in no order, if it is attached here.
     #[must_use]
     pub fn subscriptions(&self, client: &ClientId) -> Option<Vec<SubscriptionInfo>> {
-        let handle = clients::attached(&self.context, client)?;
-        Some(self.context.subscribers.of(&handle))
+        let all = &self.0.shared.clients;
+        let handle = clients::attached(&all.registry, client)?;
+        Some(all.subscribers.of(&handle))
     }
 
     /// The time of each offline client's last packet, in Unix milliseconds; `None` if this node does not remember it.
     #[must_use]
     pub fn last_seen_ms(&self, clients: &[ClientId]) -> Vec<Option<u64>> {
-        self.context.last_seen.seen_ms(clients.iter())
+        self.0.shared.sessions.last_seen.seen_ms(clients.iter())
     }
 
     /// The subset of `usernames` that have a client attached to this node.
     pub async fn online(&self, usernames: HashSet<String>) -> Vec<String> {
-        self.scan(|context| clients::online(context, usernames))
+        self.scan(|all| clients::online(&all.registry, usernames))
             .await
     }
 
@@ -357,19 +326,18 @@ impl Node {
         after: Option<ReceiverPlace>,
         limit: usize,
     ) -> ReceiverPage {
-        self.scan(move |context| receivers::find(context, &topic, after.as_ref(), limit))
+        self.scan(move |all| receivers::find(&all.subscribers, &topic, after.as_ref(), limit))
             .await
     }
 
     /// A page of the topic filters of attached clients, with the number of subscribers of each.
     pub async fn find_filters(&self, query: FilterQuery) -> FilterPage {
-        self.scan(move |context| filters::find(context, &query))
-            .await
+        self.scan(move |all| filters::find(all, &query)).await
     }
 
     /// Closes a user's connections (MQTT 5 reason code 0x98), and returns their client ids.
     pub async fn kick_user(&self, username: String) -> Vec<ClientId> {
-        self.scan(move |context| clients::kick_user(context, &username))
+        self.scan(move |all| clients::kick_user(&all.registry, &username))
             .await
     }
 
@@ -381,7 +349,8 @@ impl Node {
         only: Option<&ClientId>,
         change: &SubscriptionChange,
     ) -> Vec<(ClientId, Outcome)> {
-        subscription_change::connected(&self.context, username, only, change).await
+        let registry = &self.0.shared.clients.registry;
+        subscription_change::connected(registry, username, only, change).await
     }
 
     /// Like [`change_subscription`](Self::change_subscription), for an offline session of the user on any partition. Call it only if the cluster
@@ -395,16 +364,16 @@ impl Node {
         client: &ClientId,
         change: &SubscriptionChange,
     ) -> Result<Away, magpie_cluster::Error> {
-        subscription_change::away(&self.context, username, client, change).await
+        subscription_change::away(&self.0.shared.sessions, username, client, change).await
     }
 
     /// Runs a scan of all clients on a blocking thread.
     async fn scan<T: Default + Send + 'static>(
         &self,
-        scan: impl FnOnce(&NodeContext) -> T + Send + 'static,
+        scan: impl FnOnce(&Clients) -> T + Send + 'static,
     ) -> T {
-        let context = Arc::clone(&self.context);
-        let scanning = tokio::task::spawn_blocking(move || scan(&context));
+        let clients = self.0.shared.clients.clone();
+        let scanning = tokio::task::spawn_blocking(move || scan(&clients));
         // The task fails only while the process exits.
         scanning.await.unwrap_or_default()
     }
@@ -412,7 +381,8 @@ impl Node {
     /// Closes a client's connection (MQTT 5 reason code 0x98). Returns false if it has none on this node.
     #[must_use]
     pub fn kick(&self, client: &ClientId) -> bool {
-        self.context.registry.evict(client, Eviction::Kicked)
+        let registry = &self.0.shared.clients.registry;
+        registry.evict(client, Eviction::Kicked)
     }
 
     /// Publishes messages for the HTTP API, in order, and waits until they are accepted as a client's would be. Returns each message's id, if it has
@@ -421,68 +391,148 @@ impl Node {
         &self,
         messages: Vec<NewMessage>,
     ) -> Vec<Result<Option<MessageId>, NotPublished>> {
-        publish_by_api(&self.context, self.context.next_number(), messages).await
+        publish_by_api(&self.0.shared.checker, &self.0.shared.clients, messages).await
     }
 
     /// Previews what this node's clients would lose under `policy`, and names at most `examples_max` of them.
     pub fn foresee(&self, policy: &Policy, examples_max: usize) -> Foresight {
-        acl_preview::foresee(&self.context, policy, examples_max)
+        let shared = &self.0.shared;
+        acl_preview::foresee(&shared.clients, &shared.access, policy, examples_max)
     }
 
     /// Whether a listener of this node accepts anonymous clients under `policy`.
     #[must_use]
     pub fn anonymous_access(&self, policy: &Policy) -> AnonymousAccess {
-        let allowed = self.context.config.listener.allow_anonymous;
-        let authenticator = &self.context.access.authenticator;
+        let allowed = self.0.shared.config.listener.allow_anonymous;
+        let authenticator = self.authenticator();
         authenticator.anonymous_access(policy, allowed, self.listening().has_loopback)
     }
 
     /// Whether a client with this user name, or with none, can connect to this node under a policy.
     #[must_use]
     pub fn login(&self, policy: &Policy, user: Option<&str>) -> Login {
-        let authenticator = &self.context.access.authenticator;
-        authenticator.login(policy, user, self.anonymous_access(policy))
+        self.authenticator()
+            .login(policy, user, self.anonymous_access(policy))
     }
 
     /// Returns the events of a packet trace since the previous call. The first call starts the trace, and it expires if it is not polled for some
     /// seconds. `None` means that too many traces are running.
     #[must_use]
     pub fn trace(&self, id: u64, wanted: &TraceWanted) -> Option<Traced> {
-        self.context.access.traces.follow(id, wanted)
+        self.0.shared.access.traces.follow(id, wanted)
     }
 
     /// Stops a packet trace.
     pub fn end_trace(&self, id: u64) {
-        self.context.access.traces.end(id);
+        self.0.shared.access.traces.end(id);
     }
 
     /// Counts the connections and subscriptions of this node.
     #[must_use]
     pub fn totals(&self) -> Totals {
-        self.context.totals()
+        Totals::of(&self.0.acceptor.slots, &self.0.shared.clients)
     }
 
     /// The connected members of share groups that have messages and have acknowledged none for 30 seconds, sorted.
     #[must_use]
     pub fn stalled_members(&self) -> Vec<ClientId> {
-        self.context.shares.stalled_members()
+        self.0.shared.shares.stalled_members()
     }
 
     /// The reader of message history.
     #[must_use]
-    pub fn history(&self) -> &crate::delivery::history::Reader {
-        &self.context.history
+    pub fn history(&self) -> &Reader {
+        &self.0.shared.history
     }
 
     /// The cluster that it belongs to.
     #[must_use]
     pub fn cluster(&self) -> &Cluster {
-        &self.context.cluster
+        &self.0.shared.cluster
     }
 
     /// The configuration in use.
     #[must_use]
     pub fn config(&self) -> &Config {
-        &self.context.config
+        &self.0.shared.config
     }
+}
+
+/// Builds the parts that connections use, and starts the tasks of the share groups.
+fn build_shared(
+    config: Config,
+    cluster: Cluster,
+    access: Arc<Access>,
+    stop: &CancellationToken,
+) -> Result<Shared, Error> {
+    let history = Arc::new(Reader::new(
+        cluster.clone(),
+        config.history.concurrent_reads,
+    ));
+    let checker = Checker::new(&config, cluster.clone(), Arc::clone(&history));
+    let checker = Arc::new(checker.map_err(Error::PublishCheck)?);
+    let metrics = Arc::new(Metrics::register());
+    let clients = Clients {
+        subscribers: Arc::new(Subscribers::new(cluster.partitions())),
+        registry: Arc::new(Registry::new()),
+        metrics: Arc::clone(&metrics),
+    };
+    let shares = ShareGroups::start(&cluster, &clients.subscribers, &metrics, stop);
+    Ok(Shared {
+        sessions: Arc::new(Sessions {
+            cluster: cluster.clone(),
+            limits: Arc::new(config.session.limits(cluster.partitions())),
+            access: Arc::clone(&access),
+            checker: Arc::clone(&checker),
+            registry: Arc::clone(&clients.registry),
+            shares: Arc::clone(&shares),
+            last_seen: LastSeen::default(),
+        }),
+        replays: Arc::new(PageReader {
+            cluster: cluster.clone(),
+            slots: Semaphore::new(config.history.concurrent_replay_reads.into()),
+            metrics: Arc::clone(&metrics),
+        }),
+        tracker: Arc::new(ProgressTracker::new(cluster.partitions())),
+        coarse_timers: Arc::new(CoarseTimers::new(std::time::Instant::now())),
+        dropped_publishes: DroppedPublishes::register(),
+        spent_budgets: SpentBudgets::default(),
+        has_ignored_retain: AtomicBool::new(false),
+        config: Arc::new(config),
+        cluster,
+        metrics,
+        access,
+        clients,
+        shares,
+        checker,
+        history,
+    })
+}
+
+/// Starts the background tasks, each with the parts that it uses.
+fn spawn_tasks(shared: &Shared, acceptor: &Acceptor, events: Events, stop: &CancellationToken) {
+    let (config, cluster) = (|| Arc::clone(&shared.config), || shared.cluster.clone());
+    let (access, stop) = (|| Arc::clone(&shared.access), || stop.clone());
+    let clients = || shared.clients.clone();
+    let registry = || Arc::clone(&shared.clients.registry);
+    for partition in (0..shared.cluster.partitions()).map(PartitionId) {
+        let tail = shared.cluster.subscriptions.take_tail(partition);
+        task::spawn(tail::run(tail, cluster(), clients()));
+    }
+    task::spawn(cluster_events::run(events, cluster(), clients()));
+    let slots = Arc::clone(&acceptor.slots);
+    let gauges = gauges::run(config(), cluster(), access(), slots, clients(), stop());
+    task::spawn(gauges);
+    task::spawn(Arc::clone(&shared.coarse_timers).run(stop()));
+    let policy = shared.cluster.access.policy();
+    task::spawn(revocation::run(access(), registry(), policy, stop()));
+    let sharing = shared.config.auth.password_sharing;
+    let passwords = password_sharing::run(access(), registry(), cluster(), sharing, stop());
+    task::spawn(passwords);
+    let keys = Arc::clone(&acceptor.certificate.ticket_keys);
+    task::spawn(ticket_sharing::run(config(), cluster(), keys, stop()));
+    let interval = shared.config.sys_topics.interval;
+    task::spawn(sys_topics::run(interval, cluster(), clients(), stop()));
+    let (tracker, subscribers) = (Arc::clone(&shared.tracker), clients().subscribers);
+    task::spawn(progress::run(cluster(), tracker, subscribers, stop()));
 }

@@ -8,7 +8,7 @@ pub(crate) mod last_seen;
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
@@ -34,6 +34,7 @@ pub(crate) struct Registry {
     by_user: by_user::ByUser,
     /// The number of registered connections that have an epoch.
     attached: AtomicUsize,
+    last_number: AtomicU64,
 }
 
 type Shard = HashMap<ClientId, Entry, RandomState>;
@@ -52,7 +53,13 @@ impl Registry {
             hasher: RandomState::default(),
             by_user: by_user::ByUser::new(),
             attached: AtomicUsize::new(0),
+            last_number: AtomicU64::new(0),
         }
+    }
+
+    /// Returns a connection number that is unique within this incarnation of the node.
+    pub(crate) fn next_number(&self) -> u64 {
+        self.last_number.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// Registers a connection that begins its attach. Returns the client's other connections on this node.

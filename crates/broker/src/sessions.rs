@@ -7,3 +7,26 @@ pub(crate) mod attach;
 pub(crate) mod memberships;
 pub(crate) mod persistent;
 pub(crate) mod suspension;
+
+use std::sync::Arc;
+
+use magpie_cluster::Cluster;
+use magpie_session::Limits;
+
+use crate::auth::access::Access;
+use crate::delivery::share_groups::ShareGroups;
+use crate::publish::check::Checker;
+use crate::registry::Registry;
+use crate::registry::last_seen::LastSeen;
+
+/// The parts of the node that attach, change and detach a stored session.
+pub(crate) struct Sessions {
+    pub(crate) cluster: Cluster,
+    pub(crate) limits: Arc<Limits>,
+    pub(crate) access: Arc<Access>,
+    /// Checks Will Messages.
+    pub(crate) checker: Arc<Checker>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) shares: Arc<ShareGroups>,
+    pub(crate) last_seen: LastSeen,
+}

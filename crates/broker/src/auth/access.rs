@@ -27,7 +27,7 @@ pub(crate) struct Access {
     pub(crate) traces: Traces,
     /// Allows one [rehash](super::rehash) of a password at a time.
     pub(crate) rehashing: Arc<Semaphore>,
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
     policy: watch::Receiver<Arc<Policy>>,
     /// The ACL revision of the policy, readable without a lock. It may briefly lag behind the policy.
     rules_revision: AtomicU64,

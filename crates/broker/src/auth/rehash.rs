@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use magpie_access::{Change, Policy};
 use magpie_auth::{By, Identity, Request};
-use magpie_cluster::Cluster;
 use tracing::debug;
 
 use crate::auth::access::Access;
@@ -13,7 +12,7 @@ use crate::task;
 /// Call after a successful login. The rehash runs in the background; if it is skipped or fails, the next login tries again.
 pub(crate) fn upgrade_hash(
     access: &Arc<Access>,
-    cluster: &Cluster,
+
     policy: &Policy,
     request: &Request,
     identity: &Identity,
@@ -31,7 +30,7 @@ pub(crate) fn upgrade_hash(
     let Ok(turn) = Arc::clone(&access.rehashing).try_acquire_owned() else {
         return;
     };
-    let (access, cluster, name) = (Arc::clone(access), cluster.clone(), name.to_owned());
+    let (access, name) = (Arc::clone(access), name.to_owned());
     task::spawn(async move {
         let _turn = turn;
         let Some(password) = access.authenticator.renewed(&name, &was, &presented).await else {
@@ -42,7 +41,7 @@ pub(crate) fn upgrade_hash(
             was,
             password,
         };
-        if let Err(error) = cluster.access.change(change).await {
+        if let Err(error) = access.cluster.access.change(change).await {
             debug!(%error, "password rehash failed, retrying at the next login");
         }
     });

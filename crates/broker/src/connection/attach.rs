@@ -16,7 +16,6 @@ use magpie_state::{ClientId, ShareSession, StoredWill, Version};
 
 use super::Driver;
 use crate::auth::reserved_topics::bridge_of;
-use crate::delivery::fan_out::Deliverer;
 use crate::handle::ConnectInfo;
 use crate::mailbox::AttachResult;
 use crate::publish::Publisher;
@@ -80,7 +79,7 @@ impl Driver {
             session_expiry_s: wanted.session_expiry_s,
             packet_bytes_max: self.session.packet_bytes_max().and_then(NonZeroU32::new),
         });
-        let older = self.node.registry.enter(&client, &self.handle);
+        let older = self.node.clients.registry.enter(&client, &self.handle);
         let attach = Attach {
             client,
             clean_start: wanted.clean_start,
@@ -95,7 +94,7 @@ impl Driver {
             user_sessions_max: identity.extras.limits.user_sessions_max,
         };
         task::spawn(attach::run(
-            Arc::clone(&self.node),
+            Arc::clone(&self.node.sessions),
             Arc::clone(&self.handle),
             older,
             attach,
@@ -123,8 +122,8 @@ impl Driver {
         };
         let epoch = outcome.attached.epoch;
         // A newer connection may have attached in the meantime.
-        let is_newest = self.node.registry.attached(&client, &self.handle, epoch);
-        let eviction_reason = match is_newest {
+        let registry = &self.node.clients.registry;
+        let eviction_reason = match registry.attached(&client, &self.handle, epoch) {
             true => self.recheck_access(),
             false => Some(Eviction::TakenOver),
         };
@@ -227,7 +226,7 @@ impl Driver {
         }
         node.tracker.add(&self.handle);
         let session = Box::new(session?);
-        let context = Self::subscribe_context(node, &self.handle, self.persistent.as_deref());
+        let context = node.subscribe_context(&self.handle, self.persistent.as_deref());
         subscribe::resume(context, &session, watches);
         Some(session)
     }
@@ -245,12 +244,7 @@ impl Driver {
     fn new_publisher(&self) -> Option<Box<Publisher>> {
         let (client, epoch) = (self.handle.client()?.clone(), self.handle.epoch()?);
         let session = self.persistent.as_ref().map(|it| it.incarnation);
-        let node = &self.node;
-        let deliverer = Deliverer::new(
-            Arc::clone(&node.subscribers),
-            CACHE,
-            Arc::clone(&node.metrics),
-        );
+        let deliverer = self.node.clients.deliverer(CACHE);
         let permissions = self.permissions.as_ref();
         let user =
             permissions.and_then(|permissions| permissions.identity().subject.username.clone());

@@ -20,7 +20,6 @@ use crate::auth::access::{Access, audit_reason};
 use crate::auth::credentials::{reason, request};
 use crate::auth::permissions::Permissions;
 use crate::auth::rehash;
-use crate::context::NodeContext;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
 use crate::publish::Outgoing;
@@ -86,8 +85,8 @@ impl Driver {
         match access.authenticator.at_once(&policy, &request) {
             Some(result) => self.authenticated(ticket, result.map_err(reason), None, now),
             None => {
-                let (node, handle) = (Arc::clone(&self.node), Arc::clone(&self.handle));
-                task::spawn(run_authenticators(node, handle, request, ticket));
+                let (access, handle) = (Arc::clone(&self.node.access), Arc::clone(&self.handle));
+                task::spawn(run_authenticators(access, handle, request, ticket));
             }
         }
     }
@@ -110,8 +109,8 @@ impl Driver {
                 password: data.cloned(),
                 ..Request::clone(token)
             };
-            let (node, handle) = (Arc::clone(&self.node), Arc::clone(&self.handle));
-            task::spawn(verify_token(node, handle, request, ticket));
+            let (access, handle) = (Arc::clone(&self.node.access), Arc::clone(&self.handle));
+            task::spawn(verify_token(access, handle, request, ticket));
             return;
         }
         let data = data.map_or(&[][..], |data| data);
@@ -248,7 +247,8 @@ impl Driver {
             None => {
                 let limits = &identity.extras.limits;
                 self.rate = self.node.config.session.rate(limits, now);
-                let packet_bytes_max = limits.packet_bytes_max(self.node.limits.packet_bytes_max);
+                let packet_bytes_max =
+                    limits.packet_bytes_max(self.node.sessions.limits.packet_bytes_max);
                 self.session.limit_packet_bytes(packet_bytes_max);
                 self.decoder.limit_packet_bytes(packet_bytes_max as usize);
                 let permissions = Permissions::new(Arc::clone(&identity), policy);
@@ -377,28 +377,23 @@ impl Driver {
     }
 }
 
-async fn verify_token(
-    node: Arc<NodeContext>,
-    handle: Arc<Handle>,
-    request: Request,
-    ticket: Ticket,
-) {
-    let answer = node.access.authenticator.authenticate_by_token(&request);
+async fn verify_token(access: Arc<Access>, handle: Arc<Handle>, request: Request, ticket: Ticket) {
+    let answer = access.authenticator.authenticate_by_token(&request);
     let result = answer.await.map(Box::new);
     handle.notify(MailboxEvent::Authenticated { ticket, result });
 }
 
 async fn run_authenticators(
-    node: Arc<NodeContext>,
+    access: Arc<Access>,
     handle: Arc<Handle>,
     request: Request,
     ticket: Ticket,
 ) {
-    let policy = node.access.policy();
-    let answer = node.access.authenticator.authenticate(&policy, &request);
+    let policy = access.policy();
+    let answer = access.authenticator.authenticate(&policy, &request);
     let result = answer.await.map(Box::new);
     if let Ok(identity) = &result {
-        rehash::upgrade_hash(&node.access, &node.cluster, &policy, &request, identity);
+        rehash::upgrade_hash(&access, &policy, &request, identity);
     }
     handle.notify(MailboxEvent::Authenticated { ticket, result });
 }

@@ -111,7 +111,7 @@ impl Driver {
         ) else {
             return;
         };
-        let (node, (reply_to, result)) = (Arc::clone(&self.node), oneshot::channel());
+        let (reader, (reply_to, result)) = (Arc::clone(&self.node.history), oneshot::channel());
         let (ending, ended) = oneshot::channel();
         let previous = mark
             .muted_until_ms
@@ -125,7 +125,7 @@ impl Driver {
                 let _ = previous.await;
             }
             // The connection may have closed.
-            let _ = reply_to.send(node.history.mark(user, chat, client, mark).await);
+            let _ = reply_to.send(reader.mark(user, chat, client, mark).await);
             drop(ending);
         });
     }

@@ -94,7 +94,8 @@ impl Driver {
         };
         let mut outgoing = outgoing.compact();
         let (subject, retry) = publisher.to_check(&self.node.cluster, &outgoing);
-        outgoing.check = Some(Box::new(Check::start(&self.node, subject, claim, retry)));
+        let check = Check::start(&self.node.checker, subject, claim, retry);
+        outgoing.check = Some(Box::new(check));
         self.subscribing.hold(outgoing);
     }
 

@@ -18,16 +18,15 @@ use tokio::io::AsyncWriteExt;
 use tokio_util::io::poll_read_buf;
 use tracing::debug;
 
-use super::buffer_pool;
 use super::subscription_change::BackendChanges;
 use super::write_buffer::WriteBuffer;
-use super::{Driver, End};
+use super::{Driver, End, buffer_pool};
 use crate::config::CLOSE_TIMEOUT;
-use crate::context::NodeContext;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
-use crate::sessions::attach;
+use crate::metrics::Metrics;
 use crate::sessions::suspension::{self, SuspensionChanges};
+use crate::sessions::{Sessions, attach};
 
 impl Driver {
     /// Closes the connection. All its resources are released when this returns.
@@ -77,7 +76,7 @@ impl Driver {
         for event in events {
             self.undo(event);
         }
-        let context = Self::subscribe_context(&self.node, &self.handle, None);
+        let context = self.node.subscribe_context(&self.handle, None);
         std::mem::take(&mut self.subscribing).close(context);
         if let (Some(last), Some(epoch)) = (&last, self.handle.epoch()) {
             self.handle.mailbox.leave(Handover {
@@ -113,7 +112,7 @@ impl Driver {
                 let committing = suspensions.commit(&node.cluster, client, epoch);
                 let _ = tokio::time::timeout(CLOSE_TIMEOUT, committing).await;
             }
-            leave(&node, &handle, end, last).await;
+            leave(&node.sessions, &handle, end, last).await;
             drop(waiters);
         };
         let is_graceful = match cause {
@@ -123,7 +122,7 @@ impl Driver {
             _ => true,
         };
         if is_graceful {
-            let closing = close_gracefully(&node, socket, &mut out);
+            let closing = close_gracefully(&node.metrics, socket, &mut out);
             tokio::join!(leaving, closing);
         } else {
             drop(socket);
@@ -135,7 +134,7 @@ impl Driver {
     fn close_inbox(&mut self) -> Option<SessionProgress> {
         // The inbox is freed on return, outside the lock that the partition's other sessions wait for.
         let (mut inbox, session) = (std::mem::take(&mut self.inbox), self.session.session());
-        let passed = |partition| self.node.subscribers.positions.passed(partition);
+        let passed = |partition| self.node.clients.subscribers.positions.passed(partition);
         let close = || inbox.close(&*self.handle.mailbox, session, passed);
         self.node.tracker.end(&self.handle, close)
     }
@@ -158,7 +157,7 @@ impl Driver {
         match event {
             MailboxEvent::Watched { number, watched } => self.subscribing.watched(number, watched),
             MailboxEvent::Resumed(resumed) => {
-                let context = Self::subscribe_context(&self.node, &self.handle, None);
+                let context = self.node.subscribe_context(&self.handle, None);
                 resumed.undo(context);
             }
             MailboxEvent::Attached { .. } => {
@@ -187,7 +186,7 @@ impl Driver {
 
 /// Flushes the write buffer, then waits briefly for the client to close its side. Closing a socket with unread bytes resets the connection, and the
 /// client would never see the reason code.
-async fn close_gracefully(node: &NodeContext, mut socket: Stream, out: &mut WriteBuffer) {
+async fn close_gracefully(metrics: &Metrics, mut socket: Stream, out: &mut WriteBuffer) {
     let closing = async {
         poll_fn(|cx| out.poll_flush(cx, &mut socket)).await?;
         socket.shutdown().await?;
@@ -206,24 +205,24 @@ async fn close_gracefully(node: &NodeContext, mut socket: Stream, out: &mut Writ
     // An I/O error means that the client has already disconnected.
     let is_slow = tokio::time::timeout(CLOSE_TIMEOUT, closing).await.is_err() && !out.is_empty();
     if is_slow {
-        node.metrics.slow_closes.increment(1);
+        metrics.slow_closes.increment(1);
     }
 }
 
 /// Detaches and leaves the registry once the connection can append nothing more; until then, a newer connection on any node must wait. The session's
 /// progress goes to that connection, or to the session's partition.
-async fn leave(node: &NodeContext, handle: &Arc<Handle>, end: End, last: Option<SessionProgress>) {
+async fn leave(sessions: &Sessions, handle: &Arc<Handle>, end: End, last: Option<SessionProgress>) {
     let Some(client) = handle.client() else {
         return;
     };
     poll_fn(|cx| handle.mailbox.poll_appended(cx)).await;
     if let Some(epoch) = handle.epoch() {
-        let stores_last_seen = node.cluster.allows(Version::FOURTH);
+        let stores_last_seen = sessions.cluster.allows(Version::FOURTH);
         if !stores_last_seen {
-            node.last_seen.note(handle);
+            sessions.last_seen.note(handle);
         }
         fail_point!("detach", handle.about());
-        node.cluster.sessions.detach(Detach {
+        sessions.cluster.sessions.detach(Detach {
             client: client.clone(),
             epoch,
             close_kind: end.close_kind,
@@ -233,8 +232,8 @@ async fn leave(node: &NodeContext, handle: &Arc<Handle>, end: End, last: Option<
         });
     }
     // This must follow the detach: a node that takes over from now on gets the session's progress from there.
-    node.registry.leave(client, handle);
-    if node.cluster.memberships.are_used() {
-        node.registry.unindex_by_user(handle);
+    sessions.registry.leave(client, handle);
+    if sessions.cluster.memberships.are_used() {
+        sessions.registry.unindex_by_user(handle);
     }
 }

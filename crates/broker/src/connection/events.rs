@@ -70,8 +70,9 @@ impl Driver {
                 self.advance_subscribing(now);
             }
             MailboxEvent::Settled(settled) => {
-                let context =
-                    Self::subscribe_context(&self.node, &self.handle, self.persistent.as_deref());
+                let context = self
+                    .node
+                    .subscribe_context(&self.handle, self.persistent.as_deref());
                 let next = self.subscribing.settled(context, &mut self.inbox, *settled);
                 if let Some(next) = next {
                     self.subscribed(next, now);
@@ -131,7 +132,7 @@ impl Driver {
         let Some(session) = self.session.session() else {
             return;
         };
-        let context = Self::subscribe_context(&self.node, &self.handle, Some(persistent));
+        let context = self.node.subscribe_context(&self.handle, Some(persistent));
         resumed.settle(context, session);
         let mailbox = &self.handle.mailbox;
         mailbox.with_queue(|queue| queue.activate(&resumed.offered));
@@ -140,8 +141,9 @@ impl Driver {
     pub(super) fn advance_subscribing(&mut self, now: Instant) {
         loop {
             self.update_memberships(now);
-            let context =
-                Self::subscribe_context(&self.node, &self.handle, self.persistent.as_deref());
+            let context = self
+                .node
+                .subscribe_context(&self.handle, self.persistent.as_deref());
             let session = self.session.session();
             let (permissions, access) = (&mut self.permissions, &self.node.access);
             let authorize = |it: &Subscription| {

@@ -168,7 +168,9 @@ impl Driver {
             from: None,
         };
 
-        let context = Self::subscribe_context(&self.node, &self.handle, self.persistent.as_deref());
+        let context = self
+            .node
+            .subscribe_context(&self.handle, self.persistent.as_deref());
         match (
             context.insert_now(&subscription, &mut self.inbox),
             &mut self.permissions,
@@ -210,7 +212,9 @@ impl Driver {
                 && !permissions.may_subscribe(&self.node.access, filter, state.options.qos)
         });
         let own: Vec<_> = own.map(|(filter, _)| filter.clone()).collect();
-        let context = Self::subscribe_context(&self.node, &self.handle, self.persistent.as_deref());
+        let context = self
+            .node
+            .subscribe_context(&self.handle, self.persistent.as_deref());
         for filter in left.iter().chain(&own) {
             context.remove(filter, false, &mut self.inbox);
             self.session.set_subscription(filter, None);

@@ -3,7 +3,6 @@
 //! The session has already validated the packets. An inbound message is authorized here, and then goes to the `Publisher`.
 
 use std::num::NonZeroU32;
-use std::sync::Arc;
 use std::time::Instant;
 
 use magpie_audit::What;
@@ -20,8 +19,7 @@ use crate::packet_trace::{From, Head};
 use crate::publish::amendment::Claim;
 use crate::publish::delayed::is_delayed;
 use crate::publish::{Outgoing, Purpose};
-use crate::sessions::persistent::{Holders, PersistentSession};
-use crate::subscribe::SubscribeContext;
+use crate::sessions::persistent::Holders;
 use crate::task;
 
 impl Driver {
@@ -307,23 +305,8 @@ impl Driver {
                 epoch: persistent.epoch,
                 subscriptions,
             };
-            let context = Self::subscribe_context(&self.node, &self.handle, Some(persistent));
+            let context = self.node.subscribe_context(&self.handle, Some(persistent));
             self.subscribing.note(context, record);
-        }
-    }
-
-    pub(super) fn subscribe_context<'a>(
-        node: &'a crate::context::NodeContext,
-        handle: &'a Arc<crate::handle::Handle>,
-        persistent: Option<&'a PersistentSession>,
-    ) -> SubscribeContext<'a> {
-        SubscribeContext {
-            cluster: &node.cluster,
-            subscribers: &node.subscribers,
-            shares: &node.shares,
-            handle,
-            replays_max: node.config.history.replays_per_client,
-            persistent: persistent.map(|persistent| (&persistent.client, persistent.epoch)),
         }
     }
 

@@ -46,13 +46,14 @@ impl Driver {
                 true => "unsubscribed",
                 false => "not_authorized",
             };
-            replay::gap_notice(node, (&it.filter, &it.start), reason, Some(now.wall_ms))
+            let replay = (&it.filter, it.start.as_str());
+            replay::gap_notice(&node.metrics, replay, reason, Some(now.wall_ms))
         };
         self.inbox
             .narrow_replays(mailbox, session, now, has_changed, permitted, notice);
         let rules = LazyCell::new(|| node.cluster.history.rules());
         let has_rule = |it: &Replay, topic: &TopicName| replay::has_rule(&rules, &it.rules, topic);
-        let passed = |partition| node.subscribers.positions.passed(partition);
+        let passed = |partition| node.clients.subscribers.positions.passed(partition);
         self.inbox
             .sift(mailbox, client, session, now, passed, has_rule)
     }
@@ -60,15 +61,10 @@ impl Driver {
     /// Starts a read of history.
     #[cold]
     pub(super) fn read_replay(&self, read: ReplayRead) {
-        let (node, handle) = (Arc::clone(&self.node), Arc::clone(&self.handle));
+        let (reader, handle) = (Arc::clone(&self.node.replays), Arc::clone(&self.handle));
         let epoch = self.persistent.as_ref().map(|it| it.epoch);
-        task::spawn(replay::read_step(
-            node,
-            handle,
-            epoch,
-            read,
-            self.session.wants_live(),
-        ));
+        let wants_live = self.session.wants_live();
+        task::spawn(replay::read_step(reader, handle, epoch, read, wants_live));
     }
 
     /// Passes the result of a read to the inbox.

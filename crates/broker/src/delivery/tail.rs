@@ -3,8 +3,6 @@
 //! On a replicated message's path, this step follows the cluster's `Tail` and precedes `fan_out`. It does not know whether the entries come from a
 //! local replica or from the leader.
 
-use std::sync::Arc;
-
 use magpie_cluster::{Cluster, Tail, TailBatch, TailLost, Tailed};
 use magpie_inbox::Offered;
 use magpie_router::CacheLimits;
@@ -12,9 +10,9 @@ use magpie_session::Eviction;
 use magpie_state::{LogMessage, Position};
 use tracing::warn;
 
+use crate::delivery::clients::Clients;
 use crate::delivery::fan_out::{Deliverer, Published};
 use crate::delivery::subscribers::Subscribers;
-use crate::metrics::Metrics;
 use crate::registry::Registry;
 
 /// The cache of subscriber lookups is large, because a tail sees all topics of its partition.
@@ -24,14 +22,8 @@ const CACHE: CacheLimits = CacheLimits {
 };
 
 /// Delivers a partition's committed messages in log order, until the node stops.
-pub(crate) async fn run(
-    mut tail: Tail,
-    cluster: Cluster,
-    subscribers: Arc<Subscribers>,
-    registry: Arc<Registry>,
-    metrics: Arc<Metrics>,
-) {
-    let mut deliverer = Deliverer::new(Arc::clone(&subscribers), CACHE, metrics);
+pub(crate) async fn run(mut tail: Tail, cluster: Cluster, clients: Clients) {
+    let mut deliverer = clients.deliverer(CACHE);
     while let Some(tailed) = tail.next().await {
         let index = match tailed {
             Tailed::Batch(batch) => {
@@ -39,11 +31,11 @@ pub(crate) async fn run(
                     .items
                     .iter()
                     .for_each(|it| cluster.erasures.note_delete(batch.partition, it));
-                deliver_all(&mut deliverer, &subscribers, &batch);
+                deliver_all(&mut deliverer, &clients.subscribers, &batch);
                 batch.index
             }
             Tailed::Lost(lost) => {
-                pass_over(&subscribers, &registry, lost);
+                pass_over(&clients.subscribers, &clients.registry, lost);
                 lost.upto
             }
         };

@@ -2,14 +2,18 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Instant;
 
 use magpie_audit::{Refusal, What};
 use magpie_transport::{OpeningError, UpgradeRefusal};
+use metrics::Counter;
 
+use crate::auth::access::Access;
 use crate::clock;
-use crate::context::{HalfOpen, NodeContext};
-use crate::limits::connect_rate::Exceeded;
+use crate::limits::connect_rate::{ConnectRates, Exceeded};
+use crate::limits::slots::HalfOpen;
+use crate::metrics::Metrics;
 
 /// Why an address is not admitted.
 #[derive(Debug, Clone, Copy)]
@@ -28,86 +32,96 @@ impl From<Denied> for UpgradeRefusal {
     }
 }
 
-/// Applies the bans and limits to a client's address, once per connection. Counts and logs a refusal.
-pub(super) fn admit(
-    node: &NodeContext,
-    half_open: &mut HalfOpen,
-    remote: SocketAddr,
-) -> Result<(), Denied> {
-    check(node, half_open, remote).inspect_err(|denied| {
-        let metrics = &node.metrics;
-        let (counter, why) = match denied {
-            Denied::Banned => (
-                &metrics.refused_banned,
-                "connection refused: the address is banned",
-            ),
-            Denied::HalfOpen => (
-                &metrics.refused_half_open_limit,
-                "connection refused: max_half_open_per_address reached",
-            ),
-            Denied::Rate(Exceeded::Address) => (
-                &metrics.refused_connect_rate_per_address,
-                "connection refused: max_connect_rate_per_address exceeded",
-            ),
-            Denied::Rate(Exceeded::Node) => (
-                &metrics.refused_connect_rate,
-                "connection refused: max_connect_rate exceeded",
-            ),
-        };
-        counter.increment(1);
-        log(node, remote, why, None);
-    })
+/// Checks the addresses of new connections, and reports each refusal.
+pub(super) struct Gate {
+    pub(super) rates: ConnectRates,
+    pub(super) access: Arc<Access>,
+    pub(super) metrics: Arc<Metrics>,
 }
 
-fn check(node: &NodeContext, half_open: &mut HalfOpen, remote: SocketAddr) -> Result<(), Denied> {
-    let address = remote.ip();
-    let policy = node.access.policy();
-    if policy.address_ban(address, clock::wall_ms()).is_some() {
-        return Err(Denied::Banned);
+impl Gate {
+    /// Applies the bans and limits to a client's address, once per connection. Counts and logs a refusal.
+    pub(super) fn admit(&self, half_open: &mut HalfOpen, remote: SocketAddr) -> Result<(), Denied> {
+        self.check(half_open, remote).inspect_err(|denied| {
+            let metrics = &self.metrics;
+            let (counter, why) = match denied {
+                Denied::Banned => (
+                    &metrics.refused_banned,
+                    "connection refused: the address is banned",
+                ),
+                Denied::HalfOpen => (
+                    &metrics.refused_half_open_limit,
+                    "connection refused: max_half_open_per_address reached",
+                ),
+                Denied::Rate(Exceeded::Address) => (
+                    &metrics.refused_connect_rate_per_address,
+                    "connection refused: max_connect_rate_per_address exceeded",
+                ),
+                Denied::Rate(Exceeded::Node) => (
+                    &metrics.refused_connect_rate,
+                    "connection refused: max_connect_rate exceeded",
+                ),
+            };
+            self.refuse(counter, remote, why);
+        })
     }
-    if !half_open.is_admitted(address) {
-        return Err(Denied::HalfOpen);
-    }
-    // The address limit is first, so that one host cannot use up the node's budget.
-    let now = Instant::now();
-    let admitted = node.rates.admit_address(address, now);
-    let admitted = admitted.and_then(|()| node.rates.admit(now));
-    admitted.map_err(Denied::Rate)
-}
 
-/// Counts and logs a failed handshake. A peer that merely closes the connection is not logged: TCP health checks do that.
-pub(super) fn handshake_failed(node: &NodeContext, remote: SocketAddr, error: &OpeningError) {
-    match error {
-        OpeningError::ProxyHeader => {
-            let why = "connection refused: proxy_protocol is set, but the PROXY header is missing or invalid";
-            log(node, remote, why, None);
+    fn check(&self, half_open: &mut HalfOpen, remote: SocketAddr) -> Result<(), Denied> {
+        let address = remote.ip();
+        let policy = self.access.policy();
+        if policy.address_ban(address, clock::wall_ms()).is_some() {
+            return Err(Denied::Banned);
         }
-        OpeningError::Tls(error) => {
-            node.metrics.refused_tls.increment(1);
-            if let Some(why) = magpie_transport::why_certificate_refused(error) {
-                node.access
-                    .audit_refusal(What::Connect, why, "", None, remote, None);
-            } else if error.kind() == io::ErrorKind::InvalidData {
-                let why = "connection refused: the TLS handshake failed";
-                log(node, remote, why, Some(&error.to_string()));
+        if !half_open.is_admitted(address) {
+            return Err(Denied::HalfOpen);
+        }
+        // The address limit is first, so that one host cannot use up the node's budget.
+        let now = Instant::now();
+        let admitted = self.rates.admit_address(address, now);
+        let admitted = admitted.and_then(|()| self.rates.admit(now));
+        admitted.map_err(Denied::Rate)
+    }
+
+    /// Counts and logs a failed handshake. A peer that merely closes the connection is not logged: TCP health checks do that.
+    pub(super) fn handshake_failed(&self, remote: SocketAddr, error: &OpeningError) {
+        match error {
+            OpeningError::ProxyHeader => {
+                let why = "connection refused: proxy_protocol is set, but the PROXY header is missing or invalid";
+                self.log(remote, why, None);
             }
+            OpeningError::Tls(error) => {
+                self.metrics.refused_tls.increment(1);
+                if let Some(why) = magpie_transport::why_certificate_refused(error) {
+                    self.access
+                        .audit_refusal(What::Connect, why, "", None, remote, None);
+                } else if error.kind() == io::ErrorKind::InvalidData {
+                    let why = "connection refused: the TLS handshake failed";
+                    self.log(remote, why, Some(&error.to_string()));
+                }
+            }
+            OpeningError::Upgrade(refusal, detail) => {
+                self.metrics.refused_upgrade.increment(1);
+                self.log(remote, refusal.reason(), detail.as_deref());
+            }
+            OpeningError::NotAdmitted | OpeningError::Ended => {}
         }
-        OpeningError::Upgrade(refusal, detail) => {
-            node.metrics.refused_upgrade.increment(1);
-            log(node, remote, refusal.reason(), detail.as_deref());
-        }
-        OpeningError::NotAdmitted | OpeningError::Ended => {}
     }
-}
 
-/// Logs a refusal at the default level, rate limited.
-pub(super) fn log(node: &NodeContext, remote: SocketAddr, why: &'static str, detail: Option<&str>) {
-    node.access.audit.notice(&Refusal {
-        what: What::Connect,
-        why,
-        client: "",
-        user: None,
-        remote: Some(remote),
-        topic: detail,
-    });
+    /// Counts and logs a refusal.
+    pub(super) fn refuse(&self, counter: &Counter, remote: SocketAddr, why: &'static str) {
+        counter.increment(1);
+        self.log(remote, why, None);
+    }
+
+    /// Logs a refusal at the default level, rate limited.
+    fn log(&self, remote: SocketAddr, why: &'static str, detail: Option<&str>) {
+        self.access.audit.notice(&Refusal {
+            what: What::Connect,
+            why,
+            client: "",
+            user: None,
+            remote: Some(remote),
+            topic: detail,
+        });
+    }
 }

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use magpie_cluster::Readiness;
+use magpie_cluster::{Cluster, Readiness};
+use magpie_transport::TicketKeys;
+use tokio_util::sync::CancellationToken;
 
-use crate::context::NodeContext;
+use crate::config::Config;
 
 /// The kind of the query. Its body has the keys of the caller, and its answer those of the other node.
 const EXCHANGE: &str = "tickets.exchange";
@@ -14,13 +16,18 @@ const EXCHANGE: &str = "tickets.exchange";
 const EXCHANGE_EVERY: Duration = Duration::from_secs(60);
 
 /// Runs until the node stops.
-pub(crate) async fn run(node: Arc<NodeContext>) {
-    let (listener, cluster, keys) = (&node.config.listener, &node.cluster, &node.ticket_keys);
+pub(crate) async fn run(
+    config: Arc<Config>,
+    cluster: Cluster,
+    keys: Arc<TicketKeys>,
+    stop: CancellationToken,
+) {
+    let listener = &config.listener;
     let has_tickets = listener.has_tls() && listener.tls_client_ca.is_none();
     if !has_tickets || !listener.tls_ticket_sharing.applies(cluster.requires_tls()) {
         return;
     }
-    let served = Arc::clone(keys);
+    let served = Arc::clone(&keys);
     let handler = move |_: String, body: Bytes| {
         served.merge(&body, Instant::now());
         Box::pin(std::future::ready(Ok(served.export(Instant::now()).into()))) as _
@@ -44,5 +51,5 @@ pub(crate) async fn run(node: Arc<NodeContext>) {
             let _ = tokio::time::timeout(EXCHANGE_EVERY, readiness.changed()).await;
         }
     };
-    node.stop.run_until_cancelled(exchanges).await;
+    stop.run_until_cancelled(exchanges).await;
 }

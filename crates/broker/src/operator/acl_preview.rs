@@ -6,7 +6,7 @@ use magpie_access::{Action, Policy};
 use magpie_state::ClientId;
 
 use crate::auth::access::Access;
-use crate::context::NodeContext;
+use crate::delivery::clients::Clients;
 use crate::handle::Handle;
 
 /// The effect of a proposed policy on a node's clients.
@@ -42,14 +42,19 @@ pub enum Loss {
     Publishing,
 }
 
-pub(crate) fn foresee(node: &NodeContext, policy: &Policy, losers_max: usize) -> Foresight {
+pub(crate) fn foresee(
+    clients: &Clients,
+    access: &Access,
+    policy: &Policy,
+    losers_max: usize,
+) -> Foresight {
     let mut foresight = Foresight::default();
-    node.registry.visit(|handle, _| {
+    clients.registry.visit(|handle, _| {
         let (Some(client), false) = (handle.client(), handle.mailbox.is_evicted()) else {
             return;
         };
         foresight.connected += 1;
-        let Some(loss) = loss(node, policy, handle) else {
+        let Some(loss) = loss(clients, access, policy, handle) else {
             return;
         };
         foresight.losing += 1;
@@ -66,7 +71,7 @@ pub(crate) fn foresee(node: &NodeContext, policy: &Policy, losers_max: usize) ->
     foresight
 }
 
-fn loss(node: &NodeContext, policy: &Policy, handle: &Handle) -> Option<Loss> {
+fn loss(clients: &Clients, access: &Access, policy: &Policy, handle: &Handle) -> Option<Loss> {
     let identity = handle.identity()?;
     let subject = &identity.subject;
     if Access::eviction_reason(policy, &identity, handle.peer.remote).is_some() {
@@ -80,7 +85,7 @@ fn loss(node: &NodeContext, policy: &Policy, handle: &Handle) -> Option<Loss> {
         !policy.may_subscribe_at(subject, filter, qos)
             && granted.is_none_or(|it| !it.contains(qos, false))
     };
-    if let Some(filter) = node.subscribers.find_filter(handle, is_denied) {
+    if let Some(filter) = clients.subscribers.find_filter(handle, is_denied) {
         return Some(Loss::Subscription(filter));
     }
     // Most clients only subscribe. One that has never published loses nothing with the permission to publish.
@@ -88,6 +93,6 @@ fn loss(node: &NodeContext, policy: &Policy, handle: &Handle) -> Option<Loss> {
     let is_muted = publishes
         && memberships.is_none_or(|it| !it.may_publish_somewhere())
         && !policy.may_publish_somewhere(subject)
-        && node.access.policy().may_publish_somewhere(subject);
+        && access.policy().may_publish_somewhere(subject);
     is_muted.then_some(Loss::Publishing)
 }

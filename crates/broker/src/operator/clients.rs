@@ -12,9 +12,10 @@ use magpie_codec::Text;
 use magpie_session::Eviction;
 use magpie_state::ClientId;
 
-use crate::context::NodeContext;
+use crate::delivery::clients::Clients;
 use crate::handle::{ClientInfo, Handle};
 use crate::operator::search::Search;
+use crate::registry::Registry;
 
 /// Selects a page of clients and its sort order.
 #[derive(Debug, Clone, Default)]
@@ -62,11 +63,11 @@ struct Candidate {
     handle: Arc<Handle>,
 }
 
-pub(crate) fn find(node: &NodeContext, query: &ClientQuery) -> ClientPage {
+pub(crate) fn find(clients: &Clients, query: &ClientQuery) -> ClientPage {
     let limit = query.limit.max(1);
     let mut page = ClientPage::default();
     let mut found: Vec<Candidate> = Vec::new();
-    for handles in node.registry.shards() {
+    for handles in clients.registry.shards() {
         for handle in handles.iter().filter(|handle| query.matches(handle)) {
             page.total += 1;
             found.extend(query.place(handle));
@@ -78,30 +79,30 @@ pub(crate) fn find(node: &NodeContext, query: &ClientQuery) -> ClientPage {
     }
     page.has_more |= keep_first(&mut found, limit);
     found.sort_unstable_by(Candidate::order);
-    let infos = found.iter().map(|found| info(node, &found.handle));
+    let infos = found.iter().map(|found| info(clients, &found.handle));
     page.clients.extend(infos.flatten());
     page
 }
 
 /// Describes a connection; `None` if it is not attached or is closing.
-pub(crate) fn info(node: &NodeContext, handle: &Handle) -> Option<ClientInfo> {
+pub(crate) fn info(clients: &Clients, handle: &Handle) -> Option<ClientInfo> {
     match handle.mailbox.is_evicted() {
         // An evicted connection can no longer act for its client.
         true => None,
-        false => handle.info(node.subscribers.count_of(handle)),
+        false => handle.info(clients.subscribers.count_of(handle)),
     }
 }
 
 /// The client's attached connection on this node.
-pub(crate) fn attached(node: &NodeContext, client: &ClientId) -> Option<Arc<Handle>> {
-    let mut handles = node.registry.of(client).into_iter();
+pub(crate) fn attached(registry: &Registry, client: &ClientId) -> Option<Arc<Handle>> {
+    let mut handles = registry.of(client).into_iter();
     handles.find(|handle| is_attached(handle))
 }
 
 /// The subset of `usernames` that have a client attached to this node.
-pub(crate) fn online(node: &NodeContext, mut usernames: HashSet<String>) -> Vec<String> {
+pub(crate) fn online(registry: &Registry, mut usernames: HashSet<String>) -> Vec<String> {
     let mut online = Vec::new();
-    for handles in node.registry.shards() {
+    for handles in registry.shards() {
         for handle in handles.iter().filter(|handle| is_attached(handle)) {
             let Some(identity) = handle.identity() else {
                 continue;
@@ -117,9 +118,9 @@ pub(crate) fn online(node: &NodeContext, mut usernames: HashSet<String>) -> Vec<
 }
 
 /// Closes a user's connections, including those that are still attaching. Returns their client ids.
-pub(crate) fn kick_user(node: &NodeContext, username: &str) -> Vec<ClientId> {
+pub(crate) fn kick_user(registry: &Registry, username: &str) -> Vec<ClientId> {
     let mut kicked = Vec::new();
-    for handles in node.registry.shards() {
+    for handles in registry.shards() {
         for handle in handles.iter().filter(|handle| is_of(handle, username)) {
             if !handle.mailbox.is_evicted() {
                 handle.mailbox.evict(Eviction::Kicked);

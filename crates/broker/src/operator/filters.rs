@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::context::NodeContext;
+use crate::delivery::clients::Clients;
 use crate::operator::clients::is_attached;
 use crate::operator::search::Search;
 
@@ -52,12 +52,12 @@ impl FilterPage {
 }
 
 /// Visits every subscription. Do not call it on a worker thread.
-pub(crate) fn find(node: &NodeContext, query: &FilterQuery) -> FilterPage {
+pub(crate) fn find(clients: &Clients, query: &FilterQuery) -> FilterPage {
     let limit = query.limit.max(1);
     let mut page = FilterPage::default();
-    for handles in node.registry.shards() {
+    for handles in clients.registry.shards() {
         for handle in handles.iter().filter(|handle| is_attached(handle)) {
-            let all = node.subscribers.of(handle).into_iter();
+            let all = clients.subscribers.of(handle).into_iter();
             all.filter(|it| query.matches(&it.filter))
                 .for_each(|it| page.add(it.filter, limit));
         }

@@ -1,14 +1,19 @@
 //! Keeps the node's gauges, and the load that it reports to the cluster, up to date.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_cluster::Load;
+use magpie_cluster::{Cluster, Load};
 use magpie_inbox::{QueueLock, Weight};
 use magpie_session::Eviction;
+use tokio_util::sync::CancellationToken;
 
-use crate::context::NodeContext;
+use crate::auth::access::Access;
+use crate::config::Config;
+use crate::delivery::clients::Clients;
 use crate::handle::Handle;
+use crate::limits::slots::Slots;
 use crate::metrics::Metrics;
 
 const EVERY: Duration = Duration::from_secs(5);
@@ -30,33 +35,47 @@ pub struct Totals {
     pub filters: usize,
 }
 
+impl Totals {
+    pub(crate) fn of(slots: &Slots, clients: &Clients) -> Self {
+        Self {
+            connections: slots.connections(),
+            half_open: slots.half_open(),
+            clients: clients.registry.attached_count(),
+            subscriptions: clients.subscribers.count(),
+            filters: clients.subscribers.filters(),
+        }
+    }
+}
+
 /// Runs until the node stops.
 #[expect(
     clippy::cast_precision_loss,
     reason = "a gauge needs no more than 52 bits"
 )]
-pub(crate) async fn run(context: Arc<NodeContext>) {
+pub(crate) async fn run(
+    config: Arc<Config>,
+    cluster: Cluster,
+    access: Arc<Access>,
+    slots: Arc<Slots>,
+    clients: Clients,
+    stop: CancellationToken,
+) {
     let mut ticks = tokio::time::interval(EVERY);
     let mut visits_allowed = 0;
-    while context
-        .stop
-        .run_until_cancelled(ticks.tick())
-        .await
-        .is_some()
-    {
-        let totals = context.totals();
-        context.access.traces.tidy();
-        let passwords = context.access.authenticator.password_cache().count();
+    while stop.run_until_cancelled(ticks.tick()).await.is_some() {
+        let totals = Totals::of(&slots, &clients);
+        access.traces.tidy();
+        let passwords = access.authenticator.password_cache().count();
         metrics::gauge!("magpie_auth_password_cache_entries").set(passwords as f64);
-        let metrics = &context.metrics;
-        let settings_digest = context.settings_digest();
+        let metrics = &clients.metrics;
+        let settings_digest = settings_digest(&config, &cluster);
         ::metrics::gauge!("magpie_settings_digest").set(settings_digest);
-        context.cluster.loads.report(Load {
+        cluster.loads.report(Load {
             settings_digest,
             ..load(&totals, metrics)
         });
         metrics.connections.set(totals.connections as f64);
-        metrics.half_open.set(context.half_open() as f64);
+        metrics.half_open.set(slots.half_open() as f64);
         metrics.subscriptions.set(totals.subscriptions as f64);
         metrics.filters.set(totals.filters as f64);
         visits_allowed += VISITS_PER_TICK;
@@ -65,9 +84,9 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
         }
         visits_allowed = 0;
         let mut held = Weight::default();
-        context.registry.visit(|handle, _| {
+        clients.registry.visit(|handle, _| {
             held += handle.mailbox.held();
-            close_if_left_behind(handle, &context);
+            close_if_left_behind(handle, &cluster, metrics);
         });
         metrics.mailbox_messages.set(held.messages as f64);
         metrics.mailbox_bytes.set(held.bytes as f64);
@@ -75,13 +94,13 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
 }
 
 /// Closes a connection if the log was trimmed past messages that it still needs. A client that never reads would not trigger this check itself.
-fn close_if_left_behind(handle: &Handle, context: &NodeContext) {
-    let is_trimmed = |(partition, after)| context.cluster.queued.has_trimmed(partition, after);
+fn close_if_left_behind(handle: &Handle, cluster: &Cluster, metrics: &Metrics) {
+    let is_trimmed = |(partition, after)| cluster.queued.has_trimmed(partition, after);
     let is_left_behind = handle
         .mailbox
         .with_queue(|queue| queue.at_risk().any(is_trimmed));
     if is_left_behind && !handle.mailbox.is_evicted() {
-        context.metrics.mailbox_overflows.increment(1);
+        metrics.mailbox_overflows.increment(1);
         handle.mailbox.evict(Eviction::QuotaExceeded);
     }
 }
@@ -99,4 +118,19 @@ fn load(totals: &Totals, metrics: &Metrics) -> Load {
         messages_dropped: metrics.dropped.total(),
         ..Load::default()
     }
+}
+
+/// The digest of some settings that release 0.4.0 compares; 0 if none is set. It must not change, and `magpie_admin` compares all.
+fn settings_digest(config: &Config, cluster: &Cluster) -> u32 {
+    let check = &config.publish_check;
+    let sorted = |filters: &[String]| BTreeSet::from_iter(filters.to_vec());
+    let check = (check.url.as_ref()).map(|_| (sorted(&check.filters), check.on_failure));
+    let chats = cluster.memberships.has_chats();
+    let push = sorted(cluster.memberships.member_push_filters());
+    let delayed = cluster.scheduler.delay_max().is_some();
+    if check.is_none() && !chats && push.is_empty() && !delayed {
+        return 0;
+    }
+    let settings = serde_json::json!([check, chats, push, delayed]);
+    crc32fast::hash(settings.to_string().as_bytes()).max(1)
 }

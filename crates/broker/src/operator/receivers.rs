@@ -4,8 +4,7 @@ use std::collections::BinaryHeap;
 
 use magpie_codec::{QoS, Text, TopicName};
 
-use crate::context::NodeContext;
-use crate::delivery::subscribers::full_filter;
+use crate::delivery::subscribers::{Subscribers, full_filter};
 
 /// A matching subscription. The order is by client, then by filter.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,13 +35,12 @@ pub struct ReceiverPage {
 
 /// Visits all matches in one pass, because the table could change between steps. Do not call it on a worker thread.
 pub(crate) fn find(
-    node: &NodeContext,
+    subscribers: &Subscribers,
     topic: &TopicName,
     after: Option<&ReceiverPlace>,
     limit: usize,
 ) -> ReceiverPage {
     let mut page = PageBuilder::new(limit.max(1));
-    let subscribers = &node.subscribers;
     subscribers.for_each_match(topic, |handle, filter, share_name, qos| {
         let Some(client) = handle.client().filter(|_| !handle.mailbox.is_evicted()) else {
             return;

@@ -16,10 +16,10 @@ use magpie_state::{Basis, ClientId, NodeId, Record, StoredSubscription, any_cove
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::context::NodeContext;
 use crate::mailbox::{MailboxEvent, Outcome};
 use crate::operator::clients;
-use crate::sessions::suspension;
+use crate::registry::Registry;
+use crate::sessions::{Sessions, suspension};
 
 /// A connection that does not respond within this time is omitted from the result.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
@@ -39,15 +39,15 @@ pub enum Away {
 
 /// Changes a subscription of a user's connected clients, or of the client `only`. The result omits clients that are closing or do not respond.
 pub(crate) async fn connected(
-    node: &NodeContext,
+    registry: &Registry,
     username: &str,
     only: Option<&ClientId>,
     change: &SubscriptionChange,
 ) -> Vec<(ClientId, Outcome)> {
     let mut handles = Vec::new();
     match only {
-        Some(client) => handles.extend(node.registry.of(client)),
-        None => node.registry.visit(|handle, _| {
+        Some(client) => handles.extend(registry.of(client)),
+        None => registry.visit(|handle, _| {
             handles.extend(clients::is_of(handle, username).then(|| Arc::clone(handle)));
         }),
     }
@@ -82,12 +82,12 @@ pub(crate) async fn connected(
 /// # Errors
 /// As [`Sessions::commit`](magpie_cluster::Sessions::commit).
 pub(crate) async fn away(
-    node: &NodeContext,
+    sessions: &Sessions,
     username: &str,
     client: &ClientId,
     change: &SubscriptionChange,
 ) -> Result<Away, Error> {
-    let Some(session) = node.cluster.inspector.session(client).await? else {
+    let Some(session) = sessions.cluster.inspector.session(client).await? else {
         return Ok(Away::Gone);
     };
     if session.owner.as_deref() != Some(username) {
@@ -108,12 +108,12 @@ pub(crate) async fn away(
             Some(_) => (Vec::new(), vec![change.filter.clone()]),
             None => return Ok(Away::Settled(Ok(false))),
         },
-        Some(_) => match wanted(node, username, client, &session, change) {
+        Some(_) => match wanted(sessions, username, client, &session, change) {
             Err(reason) => return Ok(Away::Settled(Err(reason))),
             Ok(None) => return Ok(Away::Settled(Ok(false))),
             Ok(Some(mut subscription)) => {
                 subscription.since =
-                    suspension::current_positions(&node.cluster, &subscription.filter).await?;
+                    suspension::current_positions(&sessions.cluster, &subscription.filter).await?;
                 (vec![subscription], Vec::new())
             }
         },
@@ -124,15 +124,17 @@ pub(crate) async fn away(
         subscriptions,
         ended,
     };
-    Ok(match node.cluster.sessions.commit(client, record).await? {
-        true => Away::Settled(Ok(true)),
-        false => Away::Moved,
-    })
+    Ok(
+        match sessions.cluster.sessions.commit(client, record).await? {
+            true => Away::Settled(Ok(true)),
+            false => Away::Moved,
+        },
+    )
 }
 
 /// Builds the subscription to store, without its start positions; `None` if it already exists as requested.
 fn wanted(
-    node: &NodeContext,
+    sessions: &Sessions,
     username: &str,
     client: &ClientId,
     session: &StoredSession,
@@ -147,10 +149,10 @@ fn wanted(
         // A suspended subscription restarts with its earlier options.
         present.resume(Vec::new());
     }
-    if !node.limits.admits_levels(filter.filter()) {
+    if !sessions.limits.admits_levels(filter.filter()) {
         return Err(ReasonCode::TopicFilterInvalid);
     }
-    let policy = node.access.policy();
+    let policy = sessions.access.policy();
     let is_membership = |it: &StoredSubscription| it.basis.is_membership();
     let mut basis = Basis::Own;
     if let Ok(name) = Text::try_from(username) {
@@ -170,7 +172,7 @@ fn wanted(
     if !is_suspended && present.is_some_and(|it| wanted.is_met_by(it.options)) {
         return Ok(None);
     }
-    let max = usize::try_from(node.limits.subscriptions_max).unwrap_or(usize::MAX);
+    let max = usize::try_from(sessions.limits.subscriptions_max).unwrap_or(usize::MAX);
     let counted = session.subscriptions.iter().filter(|it| !is_membership(it));
     if known.is_none() && counted.count() >= max {
         return Err(ReasonCode::QuotaExceeded);

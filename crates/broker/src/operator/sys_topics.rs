@@ -8,14 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use magpie_cluster::{Load, NodeLoad};
+use magpie_cluster::{Cluster, Load, NodeLoad};
 use magpie_codec::{Message, QoS, Text, TopicName};
 use magpie_router::CacheLimits;
 use magpie_state::ClientId;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::clock;
-use crate::context::NodeContext;
+use crate::delivery::clients::Clients;
 use crate::delivery::fan_out::{Deliverer, Published};
 use crate::delivery::subscribers::Receivers;
 
@@ -29,25 +30,28 @@ const CACHE: CacheLimits = CacheLimits {
 };
 
 /// Publishes until the node stops.
-pub(crate) async fn run(node: Arc<NodeContext>) {
-    let interval = node.config.sys_topics.interval;
+pub(crate) async fn run(
+    interval: Duration,
+    cluster: Cluster,
+    clients: Clients,
+    stop: CancellationToken,
+) {
     if interval.is_zero() {
         return;
     }
-    let subscribers = Arc::clone(&node.subscribers);
-    let mut deliverer = Deliverer::new(subscribers, CACHE, Arc::clone(&node.metrics));
+    let mut deliverer = clients.deliverer(CACHE);
     let mut ticks = magpie_task::ticks(POLL_EVERY);
     let mut due_at = Instant::now();
     let mut heard_by = HashSet::new();
     let mut generation = 0;
-    while node.stop.run_until_cancelled(ticks.tick()).await.is_some() {
+    while stop.run_until_cancelled(ticks.tick()).await.is_some() {
         let is_due = Instant::now() >= due_at;
-        let is_changed = node.subscribers.generation() != generation;
+        let is_changed = clients.subscribers.generation() != generation;
         if !is_due && !is_changed {
             continue;
         }
-        generation = node.subscribers.generation();
-        let messages = messages(&node.cluster.loads.all());
+        generation = clients.subscribers.generation();
+        let messages = messages(&cluster.loads.all());
         let mut audience = HashSet::new();
         for message in &messages {
             add_audience(&mut deliverer, &message.topic, &mut audience);

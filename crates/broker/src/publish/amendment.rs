@@ -10,7 +10,7 @@ use magpie_state::partition::Rejection;
 use super::refusal::{Cause, Refusal};
 use super::{Outgoing, Purpose};
 use crate::clock;
-use crate::context::NodeContext;
+use crate::delivery::history::Reader;
 
 /// A well-formed edit or delete on a topic whose rule enables them.
 #[derive(Debug, Clone, Copy)]
@@ -87,11 +87,11 @@ impl Claim {
     /// Returns `None` for a delete of a message that is already gone.
     pub(crate) async fn verify(
         self,
-        node: &NodeContext,
+        history: &Reader,
         message: &Message,
         editor: Editor<'_>,
     ) -> Result<Option<Verified>, Refusal> {
-        let result = self.decide(node, message, editor).await;
+        let result = self.decide(history, message, editor).await;
         let (kind, outcome) = (
             if self.amendment.kind == AmendmentKind::Edit {
                 "edit"
@@ -112,7 +112,7 @@ impl Claim {
 
     async fn decide(
         self,
-        node: &NodeContext,
+        history: &Reader,
         message: &Message,
         editor: Editor<'_>,
     ) -> Result<Option<Verified>, Refusal> {
@@ -120,8 +120,7 @@ impl Claim {
             amendment,
             window_s,
         } = self;
-        let read = node
-            .history
+        let read = history
             .stored(&message.topic, Position(amendment.original))
             .await;
         let mut page = read.map_err(|_| {

@@ -18,11 +18,15 @@ use tokio::sync::oneshot;
 use super::amendment::{Claim, Editor, Verified};
 use super::delayed::is_delayed;
 use super::refusal::{Cause, Refusal};
-use crate::context::NodeContext;
-use crate::{Config, task};
+use crate::config::Config;
+use crate::delivery::history::Reader;
+use crate::task;
 
 /// A node's publish check.
 pub(crate) struct Checker {
+    pub(super) cluster: Cluster,
+    /// Reads the originals of edits and deletes.
+    pub(super) history: Arc<Reader>,
     service: Option<PublishCheck>,
     on_failure: OnFailure,
     packet_bytes_max: usize,
@@ -67,10 +71,16 @@ pub(crate) struct Subject {
 }
 
 impl Checker {
-    pub(crate) fn new(config: &Config) -> Result<Self, Problem> {
+    pub(crate) fn new(
+        config: &Config,
+        cluster: Cluster,
+        history: Arc<Reader>,
+    ) -> Result<Self, Problem> {
         let result =
             |result: &'static str| counter!("magpie_publish_checks_total", "result" => result);
         Ok(Self {
+            cluster,
+            history,
             service: PublishCheck::new(&config.publish_check)?,
             on_failure: config.publish_check.on_failure,
             packet_bytes_max: config.session.decoder_limits().packet_bytes_max,
@@ -172,31 +182,27 @@ impl Checker {
 impl Check {
     /// Starts the check of a PUBLISH. `retry` is how its partition would recognize it.
     pub(crate) fn start(
-        node: &Arc<NodeContext>,
+        checker: &Arc<Checker>,
         subject: Subject,
         claim: Option<Claim>,
         retry: Option<Retry>,
     ) -> Self {
-        let (node, (reply_to, reply)) = (Arc::clone(node), oneshot::channel());
+        let (checker, (reply_to, reply)) = (Arc::clone(checker), oneshot::channel());
         task::spawn(async move {
             let verified = match claim {
                 Some(claim) => {
-                    Box::pin(claim.verify(
-                        &node,
-                        &subject.message,
-                        Editor::Client(subject.user.as_ref()),
-                    ))
-                    .await
+                    let editor = Editor::Client(subject.user.as_ref());
+                    Box::pin(claim.verify(&checker.history, &subject.message, editor)).await
                 }
                 None => Ok(None),
             };
             let checked = match verified {
                 Ok(None) if claim.is_some() => Checked::Needless,
-                Ok(verified) => node.checker.decide(&subject, false, verified).await,
+                Ok(verified) => checker.decide(&subject, false, verified).await,
                 Err(refusal) => Checked::Refused(refusal),
             };
             // The connection may have been evicted.
-            let _ = reply_to.send(checked.unless_repeated(&node, retry).await);
+            let _ = reply_to.send(checked.unless_repeated(&checker.cluster, retry).await);
         });
         Self::Waiting(reply)
     }
@@ -212,11 +218,11 @@ impl Check {
 
 impl Checked {
     /// A retry gets the answer of its first attempt, even if the check would not allow that now.
-    pub(super) async fn unless_repeated(self, node: &NodeContext, retry: Option<Retry>) -> Self {
+    pub(super) async fn unless_repeated(self, cluster: &Cluster, retry: Option<Retry>) -> Self {
         let Some(retry) = retry.filter(|_| !matches!(self, Self::Allowed { .. })) else {
             return self;
         };
-        match node.cluster.sessions.first_attempt(&retry).await {
+        match cluster.sessions.first_attempt(&retry).await {
             Ok(None) => self,
             Ok(Some(position)) => Self::Repeated(retry.partition, position),
             Err(_) => Self::Unknown,

@@ -15,12 +15,10 @@ use magpie_state::{ClientId, Epoch, PartitionId, Permit, Version};
 use magpie_transport::Peer;
 
 use super::amendment::{Claim, Editor};
-use super::check::Checked;
-use super::delayed;
+use super::check::{Checked, Checker};
 use super::refusal::Refusal;
-use super::{Outgoing, Publisher, Purpose, ack_for_forward, ack_for_submission};
-use crate::context::NodeContext;
-use crate::delivery::fan_out::Deliverer;
+use super::{Outgoing, Publisher, Purpose, ack_for_forward, ack_for_submission, delayed};
+use crate::delivery::clients::Clients;
 use crate::handle::Handle;
 use crate::mailbox::{MailboxConfig, MailboxEvent, Taken};
 
@@ -97,22 +95,25 @@ enum Prepared {
 
 /// Publishes messages in order. Returns each message's id, if it has one, or its error.
 pub(crate) async fn publish(
-    node: &NodeContext,
-    number: u64,
+    checker: &Checker,
+    clients: &Clients,
     messages: Vec<NewMessage>,
 ) -> Vec<Result<Option<MessageId>, NotPublished>> {
-    let cluster = &node.cluster;
+    let cluster = &checker.cluster;
     let allows_keys = cluster.allows(Version::SECOND);
     let peer = Peer::tcp(([0, 0, 0, 0], 0).into());
-    let handle = Handle::new(number, peer, &MailboxConfig::default());
-    let subscribers = Arc::clone(&node.subscribers);
-    let deliverer = Deliverer::new(subscribers, CACHE, Arc::clone(&node.metrics));
+    let handle = Handle::new(
+        clients.registry.next_number(),
+        peer,
+        &MailboxConfig::default(),
+    );
+    let deliverer = clients.deliverer(CACHE);
     let nobody = ClientId(Text::from_static(""));
     let mut publisher = Publisher::new(nobody, Epoch::default(), None, &handle, deliverer);
     let preparing = Vec::from_iter(
         (0..)
             .zip(messages)
-            .map(|(ordinal, new)| prepare(node, &publisher, ordinal, new)),
+            .map(|(ordinal, new)| prepare(checker, &publisher, ordinal, new)),
     );
     let prepared: Vec<_> = stream::iter(preparing).buffered(VERIFYING).collect().await;
     let mut open = 0;
@@ -159,12 +160,12 @@ pub(crate) async fn publish(
 }
 
 async fn prepare(
-    node: &NodeContext,
+    checker: &Checker,
     publisher: &Publisher,
     ordinal: u32,
     new: NewMessage,
 ) -> Result<Prepared, NotPublished> {
-    let cluster = &node.cluster;
+    let cluster = &checker.cluster;
     let delay = new
         .delay_s
         .map(|it| delayed::check(cluster, it))
@@ -194,7 +195,8 @@ async fn prepare(
     let Some(claim) = Claim::of(cluster, &outgoing).transpose()? else {
         return Ok(Prepared::Publish(outgoing));
     };
-    let checked = match Box::pin(claim.verify(node, &outgoing.message, Editor::Backend)).await {
+    let verifying = Box::pin(claim.verify(&checker.history, &outgoing.message, Editor::Backend));
+    let checked = match verifying.await {
         Ok(Some(verified)) => {
             verified.mark(&mut outgoing);
             return Ok(Prepared::Publish(outgoing));
@@ -203,7 +205,7 @@ async fn prepare(
         Err(refusal) => Checked::Refused(refusal),
     };
     let (_, retry) = publisher.to_check(cluster, &outgoing);
-    match checked.unless_repeated(node, retry).await {
+    match checked.unless_repeated(cluster, retry).await {
         Checked::Needless => Ok(Prepared::Done(None)),
         Checked::Repeated(partition, position) => Ok(Prepared::Done(Some(MessageId::new(
             partition.0,

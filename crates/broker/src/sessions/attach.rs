@@ -19,11 +19,10 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tracing::debug;
 
-use crate::context::NodeContext;
 use crate::delivery::inbox_reads;
 use crate::handle::Handle;
 use crate::mailbox::{AttachResult, MailboxEvent};
-use crate::sessions::{memberships, suspension};
+use crate::sessions::{Sessions, memberships, suspension};
 use crate::subscribe::replay;
 use crate::watched_filters::WatchedFilters;
 
@@ -33,7 +32,7 @@ const FINISHED_WITHIN: Duration = Duration::from_secs(1);
 /// Attaches the connection and posts the result. If the connection has closed by then, it is detached again. `older` are the client's other
 /// connections on this node.
 pub(crate) async fn run(
-    node: Arc<NodeContext>,
+    sessions: Arc<Sessions>,
     handle: Arc<Handle>,
     older: SmallVec<[Arc<Handle>; 1]>,
     mut attach: Attach,
@@ -41,7 +40,7 @@ pub(crate) async fn run(
     ticket: Ticket,
 ) {
     if will_needs_membership {
-        let reason = match memberships::allows_will(&node, &handle, &attach).await {
+        let reason = match memberships::allows_will(&sessions, &handle, &attach).await {
             Ok(is_allowed) => (!is_allowed).then_some(ReasonCode::NotAuthorized),
             Err(error) => Some(refusal(&error)),
         };
@@ -49,34 +48,27 @@ pub(crate) async fn run(
             return handle.notify(MailboxEvent::Attached { ticket, result });
         }
     }
-    if let Some(stored) = attach
-        .will
-        .as_mut()
-        .filter(|it| node.checker.covers(&it.will.topic))
+    if let Some(stored) = &mut attach.will
+        && sessions.checker.covers(&stored.will.topic)
     {
         let checking =
-            node.checker
-                .check_will(&attach.client, attach.owner.as_ref(), &mut stored.will);
+            (sessions.checker).check_will(&attach.client, attach.owner.as_ref(), &mut stored.will);
         if let Err(reason) = Box::pin(checking).await {
-            let (why, topic) = (
-                "the publish check does not allow it",
-                stored.will.topic.as_str(),
-            );
-            node.access.refused(What::Will, why, &handle, Some(topic));
-            return handle.notify(MailboxEvent::Attached {
-                ticket,
-                result: Err(reason),
-            });
+            let why = "the publish check does not allow it";
+            let topic = Some(stored.will.topic.as_str());
+            sessions.access.refused(What::Will, why, &handle, topic);
+            let result = Err(reason);
+            return handle.notify(MailboxEvent::Attached { ticket, result });
         }
     }
     // This comes first: after the attach, the older connections can no longer change the session.
     finish(older).await;
     let client = attach.client.clone();
-    let cluster = &node.cluster;
-    let result = begin(&node, &handle, attach).await.map(Box::new);
+    let cluster = &sessions.cluster;
+    let result = begin(&sessions, &handle, attach).await.map(Box::new);
     if let Err(Error::Foreign) = result {
         let why = "the session belongs to another user";
-        node.access.refused(What::Connect, why, &handle, None);
+        sessions.access.refused(What::Connect, why, &handle, None);
     }
     let result = result.map_err(|error| refusal(&error));
     if let Err(event) = handle
@@ -85,7 +77,7 @@ pub(crate) async fn run(
     {
         undo(cluster, &client, event);
         // Reactivated subscriptions may have joined share groups after the closing connection left its groups.
-        node.shares.member_closed(&handle, None);
+        sessions.shares.member_closed(&handle, None);
     }
 }
 
@@ -105,12 +97,12 @@ pub(crate) async fn finish(older: SmallVec<[Arc<Handle>; 1]>) {
 }
 
 async fn begin(
-    node: &NodeContext,
+    sessions: &Sessions,
     handle: &Arc<Handle>,
     attach: Attach,
 ) -> Result<AttachResult, Error> {
     let client = attach.client.clone();
-    let cluster = &node.cluster;
+    let cluster = &sessions.cluster;
     let mut watches = WatchedFilters::new(cluster);
     if !attach.clean_start {
         // The watches start in parallel with the attach, so that CONNACK waits for the slower of the two and not for their sum.
@@ -119,12 +111,13 @@ async fn begin(
     if cluster.memberships.are_used() {
         // From here on, a change waits for this connection. Otherwise a leave and a new join could both fall between loading the session and
         // reading the memberships, and the loaded subscription would deliver the messages in between.
-        node.registry.index_by_user(handle);
+        sessions.registry.index_by_user(handle);
     }
     let mut attached = cluster.sessions.attach(attach).await?;
     handle.set_committed();
     let epoch = attached.epoch;
-    if let Err(error) = memberships::on_attach(node, handle, &mut attached, &mut watches).await {
+    if let Err(error) = memberships::on_attach(sessions, handle, &mut attached, &mut watches).await
+    {
         cluster.sessions.detach(attached.undo(client));
         return Err(error);
     }
@@ -132,7 +125,7 @@ async fn begin(
         Some(session) => {
             let filters = session.subscriptions.iter();
             watches.add(filters.map(|it| it.filter.clone()));
-            let resuming = resume(node, handle, &client, epoch, session);
+            let resuming = resume(sessions, handle, &client, epoch, session);
             // A direct message that is published after the client appears as connected must reach it.
             let (resumed, ()) = tokio::join!(resuming, watches.routed());
             resumed
@@ -169,19 +162,19 @@ struct ResumedSession {
 /// Loads the session's unacknowledged messages, and removes what the client is no longer authorized to read. Such subscriptions are suspended; such
 /// messages count as delivered.
 async fn resume(
-    node: &NodeContext,
+    sessions: &Sessions,
     handle: &Arc<Handle>,
     client: &ClientId,
     epoch: Epoch,
     session: &mut StoredSession,
 ) -> Result<ResumedSession, Error> {
-    let policy = node.access.policy();
+    let policy = sessions.access.policy();
     let (identity, memberships) = (handle.identity(), handle.memberships());
     let (suspended, ended) =
-        suspension::on_resume(node, handle, client, epoch, session, &policy).await?;
-    let mut resends = inbox_reads::resends(&node.cluster, session).await?;
-    replay::find_resends(&node.cluster, session, &mut resends).await?;
-    replay::authorize_resends(node, handle, session, &mut resends);
+        suspension::on_resume(sessions, handle, client, epoch, session, &policy).await?;
+    let mut resends = inbox_reads::resends(&sessions.cluster, session).await?;
+    replay::find_resends(&sessions.cluster, session, &mut resends).await?;
+    replay::authorize_resends(&sessions.access, handle, session, &mut resends);
     resends.retain(|item| {
         let subject = identity.as_ref().map(|identity| &identity.subject);
         let topic = item.message.topic.as_str();

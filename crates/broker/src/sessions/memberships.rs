@@ -18,10 +18,10 @@ use magpie_state::{Basis, PartitionId, Position, StoredSubscription, TopicMember
 use tokio::sync::oneshot;
 
 use crate::auth::memberships::{UserMemberships, basis_of};
-use crate::context::NodeContext;
 use crate::handle::Handle;
 use crate::mailbox::{MailboxEvent, MembershipUpdate};
 use crate::registry::Registry;
+use crate::sessions::Sessions;
 use crate::subscribe::concerned;
 use crate::watched_filters::WatchedFilters;
 
@@ -34,7 +34,7 @@ const STARTS_MAX: usize = 3;
 
 /// Whether a membership allows the Will Message, which the ACL alone does not. A refusal is audited.
 pub(super) async fn allows_will(
-    node: &NodeContext,
+    sessions: &Sessions,
     handle: &Handle,
     attach: &Attach,
 ) -> Result<bool, Error> {
@@ -44,19 +44,20 @@ pub(super) async fn allows_will(
         return Ok(false);
     };
     let (memberships, will) = (
-        UserMemberships::read(&node.cluster, user).await?,
+        UserMemberships::read(&sessions.cluster, user).await?,
         &stored.will,
     );
     let topic = will.topic.as_str();
     let modes = memberships.modes(
-        &node.access.policy(),
+        &sessions.access.policy(),
         &identity.subject,
         Action::Publish,
         topic,
     );
     let is_allowed = modes.contains(will.qos, will.retain);
     if !is_allowed {
-        node.access
+        sessions
+            .access
             .refused(What::Will, "no rule allows it", handle, Some(topic));
     }
     Ok(is_allowed)
@@ -67,12 +68,12 @@ pub(super) async fn allows_will(
 /// The attach comes first: every change that this read misses reaches the stored session through the outbox, and the connection through
 /// [`update`].
 pub(super) async fn on_attach(
-    node: &NodeContext,
+    sessions: &Sessions,
     handle: &Arc<Handle>,
     attached: &mut Attached,
     watches: &mut WatchedFilters,
 ) -> Result<(), Error> {
-    let cluster = &node.cluster;
+    let cluster = &sessions.cluster;
     let identity = cluster.memberships.are_used().then(|| handle.identity());
     let subject = identity.as_ref().and_then(|it| Some(&it.as_ref()?.subject));
     let user = subject.and_then(|subject| subject.username.as_ref());
@@ -83,7 +84,7 @@ pub(super) async fn on_attach(
     for _ in 0..ATTEMPTS_MAX {
         let (memberships, policy) = (
             UserMemberships::read(cluster, user).await?,
-            node.access.policy(),
+            sessions.access.policy(),
         );
         let stored = attached
             .session

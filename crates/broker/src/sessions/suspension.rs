@@ -22,8 +22,8 @@ use magpie_state::{
 use crate::auth::access::Access;
 use crate::auth::memberships::basis_of;
 use crate::auth::permissions::Permissions;
-use crate::context::NodeContext;
 use crate::handle::Handle;
+use crate::sessions::Sessions;
 
 /// The most filters whose start positions are requested concurrently.
 const CONCURRENT_MAX: usize = 64;
@@ -42,7 +42,7 @@ pub(crate) struct SuspensionChanges {
 /// Applies the ACL to a resuming session: reactivates the subscriptions that are allowed again, and takes the denied ones out of `session`. Returns
 /// those that are suspended, and those that were removed for exceeding the subscription limit.
 pub(crate) async fn on_resume(
-    node: &NodeContext,
+    sessions: &Sessions,
     handle: &Arc<Handle>,
     client: &ClientId,
     epoch: Epoch,
@@ -68,15 +68,15 @@ pub(crate) async fn on_resume(
         .subscriptions
         .extract_if(.., |it| !may_subscribe(it));
     let mut denied: Vec<_> = denied.collect();
-    let lost = count_queued(&node.cluster, session, &denied).await;
+    let lost = count_queued(&sessions.cluster, session, &denied).await;
     let all = &mut session.subscriptions;
     if let Some(first) = denied.first() {
         let why = "no rule allows a stored subscription any more";
         let filter = Some(first.filter.as_str());
-        node.access.refused(What::Stay, why, handle, filter);
+        sessions.access.refused(What::Stay, why, handle, filter);
     }
     // Suspended subscriptions do not count against the limit when the client subscribes. To keep them bounded, the excess is removed here.
-    let max = usize::try_from(node.limits.subscriptions_max).unwrap_or(usize::MAX);
+    let max = usize::try_from(sessions.limits.subscriptions_max).unwrap_or(usize::MAX);
     let mut room = max.saturating_sub(all.iter().filter(|it| !it.basis.is_membership()).count());
     let is_excess = |it: &mut StoredSubscription| {
         let was_full = room == 0;
@@ -91,9 +91,9 @@ pub(crate) async fn on_resume(
             filters: ended.iter().map(|it| it.filter.clone()).collect(),
             inflight: Vec::new(),
         };
-        commit(&node.cluster, client, record).await?;
+        commit(&sessions.cluster, client, record).await?;
     }
-    let mut changed = reactivate(&node.cluster, all).await?;
+    let mut changed = reactivate(&sessions.cluster, all).await?;
     for reactivated in changed.iter().filter(|it| it.filter.is_shared()) {
         // The subscription left its share group when it was suspended, and must be a member again before CONNACK.
         handle.keep_session(ShareSession {
@@ -101,13 +101,13 @@ pub(crate) async fn on_resume(
             session: session.session,
             epoch,
         });
-        let joined = node
+        let joined = sessions
             .shares
             .join(handle, &reactivated.filter, reactivated.options);
         joined.await?;
     }
     changed.extend(denied.iter_mut().filter_map(suspend));
-    commit_all(&node.cluster, client, epoch, changed).await?;
+    commit_all(&sessions.cluster, client, epoch, changed).await?;
     if lost > 0 {
         metrics::counter!("magpie_session_messages_denied_total").increment(lost);
         let record = Record::CountLost {
@@ -115,7 +115,7 @@ pub(crate) async fn on_resume(
             epoch,
             messages: lost,
         };
-        commit(&node.cluster, client, record).await?;
+        commit(&sessions.cluster, client, record).await?;
     }
     Ok((denied, ended))
 }

@@ -17,15 +17,16 @@ use magpie_state::{
     ClientId, Epoch, HistoryRule, Position, Record, Replay, ReplayChange, ReplayCursor,
     ReplayRecord, ReplayTerms, ReplayWindow, Version,
 };
-pub(crate) use page::gap_notice;
-use page::{read_one, selection};
 use tracing::debug;
 
+use crate::auth::access::Access;
 use crate::auth::permissions::Permissions;
-use crate::context::NodeContext;
 use crate::delivery::history::parse_time_ms;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
+use page::{read_one, selection};
+
+pub(crate) use page::{PageReader, gap_notice};
 
 /// The starting point of a replay of everything.
 const ALL: &str = "all";
@@ -169,21 +170,21 @@ pub(super) fn record_of(
 
 /// Performs a read, commits its step if the session is persistent (`epoch`), and posts it.
 pub(crate) async fn read_step(
-    node: Arc<NodeContext>,
+    reader: Arc<PageReader>,
     handle: Arc<Handle>,
     epoch: Option<Epoch>,
     mut read: ReplayRead,
     wants_live: bool,
 ) {
-    node.metrics.replay_reads.increment(1);
-    read_parts(&node, &handle, &mut read, wants_live).await;
-    node.metrics.replay_reads.decrement(1);
+    reader.metrics.replay_reads.increment(1);
+    read_parts(&reader, &handle, &mut read, wants_live).await;
+    reader.metrics.replay_reads.decrement(1);
     if handle.mailbox.is_closed() {
         return;
     }
     if let (Some(client), Some(epoch), Some(change)) = (handle.client(), epoch, read.change()) {
-        let record = record_of(&node.cluster, client, epoch, change);
-        match node.cluster.sessions.commit(client, record).await {
+        let record = record_of(&reader.cluster, client, epoch, change);
+        match reader.cluster.sessions.commit(client, record).await {
             Ok(true) => {}
             Ok(false) => return handle.mailbox.evict(Eviction::TakenOver),
             Err(_) => return handle.mailbox.evict(Eviction::Busy),
@@ -230,7 +231,7 @@ pub(crate) async fn find_resends(
 
 /// Drops the unacknowledged messages of a stored session's replays that its client may no longer read from history.
 pub(crate) fn authorize_resends(
-    node: &NodeContext,
+    access: &Access,
     handle: &Handle,
     stored: &StoredSession,
     resends: &mut Resends,
@@ -238,7 +239,7 @@ pub(crate) fn authorize_resends(
     let Some(identity) = handle.identity().filter(|_| !stored.replays.all.is_empty()) else {
         return;
     };
-    let mut permissions = Permissions::new(identity, node.access.policy());
+    let mut permissions = Permissions::new(identity, access.policy());
     if let Some(memberships) = handle.memberships() {
         permissions.set_memberships(memberships);
     }
@@ -249,27 +250,27 @@ pub(crate) fn authorize_resends(
             let at = it.cursor_of(partition);
             at.is_some_and(|at| item.position > it.cursors[at].terms.live_above)
         });
-        let windows = permissions.history_windows(&node.access, topic.as_str(), partition);
+        let windows = permissions.history_windows(access, topic.as_str(), partition);
         is_live || (windows.iter()).any(|it| it.contains(item.position, item.published_ms))
     });
 }
 
 /// Reads pages until the step is full, or the connection has closed.
-async fn read_parts(node: &NodeContext, handle: &Handle, read: &mut ReplayRead, wants_live: bool) {
+async fn read_parts(reader: &PageReader, handle: &Handle, read: &mut ReplayRead, wants_live: bool) {
     let mut at = 0;
     while let Some(part) = read.parts.get(at)
         && let Some(limit) = read.limit(at)
     {
-        let permit = node.replay_reads.acquire().await;
+        let permit = reader.slots.acquire().await;
         if handle.mailbox.is_closed() {
             return;
         }
         let page = match read.is_probe() {
-            true => (page::probe(&node.cluster, part).await).map(|(kept, _)| ReplayPage {
+            true => (page::probe(&reader.cluster, part).await).map(|(kept, _)| ReplayPage {
                 kept,
                 ..ReplayPage::default()
             }),
-            false => page::read(node, part, limit, wants_live).await,
+            false => page::read(reader, part, limit, wants_live).await,
         };
         drop(permit);
         match page {

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use slab::Slab;
+use tokio_util::sync::CancellationToken;
 
-use crate::context::NodeContext;
 use crate::mailbox::Wakes;
 
 /// The resolution. A timer fires up to two steps early.
@@ -33,19 +33,19 @@ pub(super) struct CoarseTimer {
     step: u32,
 }
 
-/// Fires the timers until the node stops.
-pub(crate) async fn run_coarse_timers(node: Arc<NodeContext>) {
-    let mut ticks = magpie_task::ticks(STEP);
-    while node.stop.run_until_cancelled(ticks.tick()).await.is_some() {
-        node.coarse_timers.fire(Instant::now());
-    }
-}
-
 impl CoarseTimers {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             began: now,
             table: Mutex::default(),
+        }
+    }
+
+    /// Fires the timers until the node stops.
+    pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let mut ticks = magpie_task::ticks(STEP);
+        while stop.run_until_cancelled(ticks.tick()).await.is_some() {
+            self.fire(Instant::now());
         }
     }
 

@@ -1,5 +1,6 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use magpie_codec::{
@@ -13,6 +14,7 @@ use super::*;
 use crate::MailboxConfig;
 use crate::handle::{ConnectInfo, Handle};
 use crate::mailbox::Taken;
+use crate::metrics::Metrics;
 
 const TOPIC: &str = "chat/1";
 const PARTITIONS: u16 = 8;

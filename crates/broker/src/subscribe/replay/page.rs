@@ -1,15 +1,17 @@
 //! Reads one page of a replay, and decides whether its client has to be told of a gap.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_cluster::{Cluster, Error, HistoryPage, HistoryRange, HistorySelection, HistoryWindow};
 use magpie_codec::{Message, MessageId, TopicFilter, TopicName};
 use magpie_inbox::{Kept, ReplayPage, ReplayPart};
 use magpie_state::{HistoryRule, PartitionId, Position, ReplayOldest, ReplayWindow};
+use tokio::sync::Semaphore;
 
 use super::has_rule;
 use crate::clock;
-use crate::context::NodeContext;
+use crate::metrics::Metrics;
 
 /// The topic on which a client learns that its replay may lack messages. While the prefix is reserved, no client can subscribe or publish to it.
 const GAP_TOPIC: &str = "$from/gap";
@@ -18,14 +20,22 @@ const RULES_PAUSE: Duration = Duration::from_millis(50);
 /// The most reads until they agree.
 const RULES_READS_MAX: usize = 100;
 
+/// Reads history for the replays of all connections.
+pub(crate) struct PageReader {
+    pub(crate) cluster: Cluster,
+    /// One permit for each page that may be read at a time.
+    pub(crate) slots: Semaphore,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
 /// A notice that the replay of `filter` from `start` may lack messages.
 pub(crate) fn gap_notice(
-    node: &NodeContext,
+    metrics: &Metrics,
     (filter, start): (&TopicFilter, &str),
     reason: &str,
     complete_from_ms: Option<u64>,
 ) -> Message {
-    node.metrics.replay_gaps.increment(1);
+    metrics.replay_gaps.increment(1);
     let body = serde_json::json!({
         "filter": filter.as_str(),
         "from": start,
@@ -74,12 +84,12 @@ pub(super) async fn probe(
 }
 
 pub(super) async fn read(
-    node: &NodeContext,
+    reader: &PageReader,
     part: &ReplayPart,
     limit: u32,
     wants_live: bool,
 ) -> Result<ReplayPage, Error> {
-    let (mut page, rules) = read_with_rules(&node.cluster, part, selection(part, limit)).await?;
+    let (mut page, rules) = read_with_rules(&reader.cluster, part, selection(part, limit)).await?;
     // The topics of any other rule are delivered live.
     page.messages
         .retain(|it| has_rule(&rules, &part.rules, &it.message.topic));
@@ -90,11 +100,16 @@ pub(super) async fn read(
     let notice = (!is_complete).then(|| {
         let complete_from_ms = page.floor.map(|_| page.complete_from_ms);
         let replay = (&part.filter, part.start.as_str());
-        part.notice(gap_notice(node, replay, "not_kept", complete_from_ms))
+        part.notice(gap_notice(
+            &reader.metrics,
+            replay,
+            "not_kept",
+            complete_from_ms,
+        ))
     });
     let live_notice = (wants_live && page.next.is_none()).then(|| {
         let upto = part.cursor.upto.unwrap_or(page.upto);
-        part.live_notice(live_notice(&node.cluster, part, upto))
+        part.live_notice(live_notice(&reader.cluster, part, upto))
     });
     Ok(ReplayPage {
         live_notice,

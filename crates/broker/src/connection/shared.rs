@@ -1,0 +1,73 @@
+//! The parts of the node that all connection tasks use, behind the one pointer that each connection holds.
+//!
+//! `node` builds them. The modules below `connection` do not know this type: each gets the parts that it uses.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use magpie_cluster::Cluster;
+use tracing::warn;
+
+use super::timer::coarse::CoarseTimers;
+use crate::auth::access::Access;
+use crate::config::Config;
+use crate::delivery::clients::Clients;
+use crate::delivery::history;
+use crate::delivery::progress::ProgressTracker;
+use crate::delivery::share_groups::ShareGroups;
+use crate::handle::Handle;
+use crate::limits::dropped_publishes::DroppedPublishes;
+use crate::limits::spent_budgets::SpentBudgets;
+use crate::metrics::Metrics;
+use crate::publish::check::Checker;
+use crate::sessions::Sessions;
+use crate::sessions::persistent::PersistentSession;
+use crate::subscribe::SubscribeContext;
+use crate::subscribe::replay::PageReader;
+
+/// The state that connections share. Each part does its own locking.
+pub(crate) struct Shared {
+    pub(crate) config: Arc<Config>,
+    pub(crate) cluster: Cluster,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) clients: Clients,
+    pub(crate) shares: Arc<ShareGroups>,
+    pub(crate) tracker: Arc<ProgressTracker>,
+    pub(crate) checker: Arc<Checker>,
+    pub(crate) history: Arc<history::Reader>,
+    pub(crate) replays: Arc<PageReader>,
+    pub(crate) coarse_timers: Arc<CoarseTimers>,
+    pub(crate) dropped_publishes: DroppedPublishes,
+    pub(crate) spent_budgets: SpentBudgets,
+    pub(crate) has_ignored_retain: AtomicBool,
+}
+
+impl Shared {
+    pub(super) fn subscribe_context<'a>(
+        &'a self,
+        handle: &'a Arc<Handle>,
+        persistent: Option<&'a PersistentSession>,
+    ) -> SubscribeContext<'a> {
+        SubscribeContext {
+            cluster: &self.cluster,
+            subscribers: &self.clients.subscribers,
+            shares: &self.shares,
+            handle,
+            replays_max: self.config.history.replays_per_client,
+            persistent: persistent.map(|persistent| (&persistent.client, persistent.epoch)),
+        }
+    }
+
+    /// Counts a RETAIN flag that was ignored; the first one is logged.
+    pub(super) fn note_retain_ignored(&self) {
+        self.metrics.retain_ignored.increment(1);
+        if !self.has_ignored_retain.swap(true, Ordering::Relaxed) {
+            warn!(
+                target: "magpie_broker::context",
+                "an MQTT 3 client set RETAIN, but retained messages are not available: the flag is ignored"
+            );
+        }
+    }
+}
