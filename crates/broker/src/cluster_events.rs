@@ -157,9 +157,7 @@ mod tests {
     use magpie_state::Epoch;
 
     use super::*;
-    use crate::MailboxConfig;
     use crate::mailbox::Taken;
-    use magpie_transport::Peer;
 
     /// The unprocessed packets may include a DISCONNECT.
     #[tokio::test]
@@ -167,8 +165,7 @@ mod tests {
         let registry = Arc::new(Registry::new());
         let client = ClientId(Text::from_static("phone"));
         let [older, newer] = [1, 2].map(|number| {
-            let peer = Peer::tcp(([127, 0, 0, 1], 1).into());
-            let handle = Arc::new(Handle::new(number, peer, &MailboxConfig::default()));
+            let handle = Handle::connected(number, "phone", 0);
             registry.enter(&client, &handle);
             handle
         });
@@ -193,8 +190,7 @@ mod tests {
     async fn a_connection_that_was_opened_during_a_slow_attach_is_newer() {
         let registry = Arc::new(Registry::new());
         let client = ClientId(Text::from_static("phone"));
-        let peer = Peer::tcp(([127, 0, 0, 1], 1).into());
-        let handle = Arc::new(Handle::new(1, peer, &MailboxConfig::default()));
+        let handle = Handle::connected(1, "phone", 0);
         registry.enter(&client, &handle);
         for (waited, is_newer) in [
             (Attach::GIVES_UP_AFTER / 2, false),

@@ -194,30 +194,22 @@ struct End {
 
 impl Driver {
     fn new(node: Arc<Shared>, opened: Opened) -> Self {
-        let Opened {
-            stream,
-            peer,
-            anonymity,
-            half_open,
-            opened_at,
-            refusal,
-        } = opened;
         let now = Instant::now();
         let number = node.clients.registry.next_number();
-        let handle = Handle::new(number, peer, &node.config.mailbox);
+        let handle = Handle::new(number, opened.peer, &node.config.mailbox);
         let limits = Arc::clone(&node.sessions.limits);
         Self {
             handle: Arc::new(handle),
-            anonymity,
-            half_open: Some(Box::new(half_open)),
-            refusal,
+            anonymity: opened.anonymity,
+            half_open: Some(Box::new(opened.half_open)),
+            refusal: opened.refusal,
             exchange: None,
             permissions: None,
             rate: None,
             was_too_fast: false,
-            socket: stream,
+            socket: opened.stream,
             decoder: Decoder::server(node.config.session.decoder_limits()),
-            session: session::Connection::new(limits, random_id(), opened_at),
+            session: session::Connection::new(limits, random_id(), opened.opened_at),
             is_stalled: false,
             oversized: None,
             overtaking: None,
@@ -462,20 +454,9 @@ impl Driver {
     /// Drives pending submissions, which usually complete at the first poll. Otherwise the cluster's queue is full, and reading pauses
     /// (backpressure).
     fn poll_submitting(&mut self, cx: &mut Context<'_>) -> bool {
-        let mut has_progress = false;
-        if let Some(submitting_qos2) = &mut self.submitting_qos2
-            && submitting_qos2.as_mut().poll(cx).is_ready()
-        {
-            self.submitting_qos2 = None;
-            has_progress = true;
-        }
-        if let Some(submitting) = &mut self.submitting
-            && submitting.as_mut().poll(cx).is_ready()
-        {
-            self.submitting = None;
-            has_progress = true;
-        }
-        has_progress
+        let mut is_done = |it: &mut Submitting| it.as_mut().poll(cx).is_ready();
+        let has_progress = self.submitting_qos2.take_if(&mut is_done).is_some();
+        self.submitting.take_if(is_done).is_some() || has_progress
     }
 
     fn poll_flush(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {

@@ -264,3 +264,20 @@ impl Handle {
         })
     }
 }
+
+#[cfg(test)]
+impl Handle {
+    /// The handle of an MQTT 5 client on loopback that has sent its CONNECT.
+    pub(crate) fn connected(number: u64, client: &'static str, session_expiry_s: u32) -> Arc<Self> {
+        let peer = Peer::tcp(([127, 0, 0, 1], 1).into());
+        let handle = Self::new(number, peer, &MailboxConfig::default());
+        handle.set_connect(ConnectInfo {
+            client: ClientId(magpie_codec::Text::from_static(client)),
+            version: ProtocolVersion::V5,
+            keep_alive_s: 0,
+            session_expiry_s,
+            packet_bytes_max: None,
+        });
+        Arc::new(handle)
+    }
+}

@@ -230,10 +230,8 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
         let mut client = remote;
         let admit = is_proxied.then_some(|forwarded| {
             client = forwarded;
-            acceptor
-                .gate
-                .admit(&mut half_open, forwarded)
-                .map_err(UpgradeRefusal::from)
+            let admitted = acceptor.gate.admit(&mut half_open, forwarded);
+            admitted.map_err(UpgradeRefusal::from)
         });
         let tls = acceptor.certificate.tls.get();
         match magpie_transport::open(socket, remote, kind, websocket, tls, admit, turn).await {

@@ -77,10 +77,10 @@ pub struct TraceEvent {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub qos: Option<u8>,
     /// RETAIN is set.
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub retain: bool,
     /// DUP is set.
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dup: bool,
     /// Packet Identifier.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -100,14 +100,6 @@ pub struct TraceEvent {
     /// The client's address, with CONNECT and refusals.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remote: Option<String>,
-}
-
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde passes a reference"
-)]
-const fn is_false(flag: &bool) -> bool {
-    !*flag
 }
 
 /// The sender of a packet.
@@ -315,7 +307,7 @@ impl Traces {
             let is_topic = wanted
                 .topic
                 .as_ref()
-                .is_none_or(|it| of.as_ref().is_some_and(|of| overlap(it, of)));
+                .is_none_or(|it| of.as_ref().is_some_and(|of| it.overlaps(of)));
             if is_client && is_topic {
                 trace.push(event.clone(), None);
             }
@@ -417,7 +409,7 @@ impl Trace {
         };
         let is_begun = match about {
             About::Topic(name) => topic.matches(name),
-            About::Filters(filters) => filters.iter().any(|filter| overlap(topic, filter)),
+            About::Filters(filters) => filters.iter().any(|filter| topic.overlaps(filter)),
             About::Answer(of, id, is_last) => {
                 let known = (number, *of, id.number());
                 return match is_last {
@@ -452,28 +444,6 @@ impl Trace {
 
 fn remove_expired(traces: &mut HashMap<u64, Trace>) {
     traces.retain(|_, trace| trace.asked.elapsed() < POLLED_WITHIN);
-}
-
-/// Whether some topic matches both filters.
-fn overlap(one: &TopicFilter, other: &TopicFilter) -> bool {
-    let is_wild = |level: Option<&str>| matches!(level, Some("+" | "#"));
-    let (mut ones, mut others) = (one.levels(), other.levels());
-    let mut is_first = true;
-    loop {
-        let (a, b) = (ones.next(), others.next());
-        // [MQTT-4.7.2-1]
-        let is_dollar = |level: Option<&str>| level.is_some_and(|it| it.starts_with('$'));
-        if is_first && (is_dollar(a) && is_wild(b) || is_dollar(b) && is_wild(a)) {
-            return false;
-        }
-        is_first = false;
-        match (a, b) {
-            (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
-            (None, _) | (_, None) => return false,
-            (Some(a), Some(b)) if a == b || a == "+" || b == "+" => {}
-            _ => return false,
-        }
-    }
 }
 
 const fn evicted(eviction: Eviction) -> &'static str {

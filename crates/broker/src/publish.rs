@@ -51,7 +51,7 @@ pub use http_api::{NewMessage, NotPublished};
 pub(crate) use packet_ids::InheritedIds;
 use refusal::Refusal;
 use retained::DeferredRetained;
-use strict_order::StrictOrder;
+pub(crate) use strict_order::StrictOrder;
 
 /// The user property that carries the publisher's idempotency key.
 const KEY_PROPERTY: &str = "magpie-key";

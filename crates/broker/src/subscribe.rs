@@ -36,11 +36,10 @@ use crate::publish::Outgoing;
 use crate::publish::check::Check;
 use crate::task;
 
-use context::Inserting;
 pub(crate) use context::{Authorized, SubscribeContext};
 pub(crate) use resumed::resume;
-pub(crate) use watch::concerned;
 use watch::{WatchBatch, give_back, pass_all, watch_all};
+pub(crate) use watch::{concerned, ends};
 
 /// The pending operations of one connection. The session limits the number of SUBSCRIBE and UNSUBSCRIBE packets; the connection task limits the held
 /// bytes.
@@ -324,19 +323,13 @@ impl Subscribing {
                 };
                 let watched = std::mem::take(watched);
                 let inserting = context.insert_all(subscriptions, watched, inbox, authorize);
-                let Inserting {
-                    reasons,
-                    new,
-                    has_changed,
-                    commit,
-                    retained,
-                    replays,
-                } = inserting;
                 *step = Step::Settling {
-                    reasons,
-                    new,
-                    has_changed,
+                    reasons: inserting.reasons,
+                    new: inserting.new,
+                    has_changed: inserting.has_changed,
                 };
+                let (commit, retained) = (inserting.commit, inserting.retained);
+                let replays = inserting.replays;
                 if commit.is_some() || !retained.is_empty() || !replays.is_empty() {
                     let may_owe = subscriptions.iter().any(|it| it.replaces);
                     let owed = if may_owe {
@@ -491,13 +484,8 @@ impl Subscribing {
             } = pending
             {
                 let filters: Vec<_> = subscriptions.iter().map(wanted).collect();
-                let SubscribeContext {
-                    cluster,
-                    shares,
-                    handle,
-                    ..
-                } = context;
-                give_back(cluster, shares, handle, &filters, &watched);
+                let (cluster, shares) = (context.cluster, context.shares);
+                give_back(cluster, shares, context.handle, &filters, &watched);
             }
         }
         for filter in context.subscribers.remove_all(context.handle) {

@@ -110,6 +110,18 @@ pub enum SenderProperty {
 }
 
 impl Message {
+    /// Creates a message without properties, stamp or sender.
+    #[must_use]
+    pub const fn new(topic: TopicName, payload: Bytes) -> Self {
+        Self {
+            topic,
+            payload,
+            properties: None,
+            stamp: None,
+            sender: None,
+        }
+    }
+
     /// Copies the message into its own allocations, so that it does not keep a read buffer alive.
     #[must_use]
     pub fn compact(&self) -> Self {

@@ -10,7 +10,7 @@ use hashbrown::HashMap;
 use magpie_access::{Action, Modes, Policy};
 use magpie_auth::Identity;
 use magpie_cluster::{HistoryWindow, Watch};
-use magpie_codec::{QoS, TopicFilter, TopicName, Will};
+use magpie_codec::{QoS, Text, TopicFilter, TopicName, Will};
 use magpie_failpoint::wall_clock;
 use magpie_state::{Basis, PartitionId, ReplayWindow, StoredSubscription};
 
@@ -73,6 +73,10 @@ impl Permissions {
 
     pub(crate) const fn identity(&self) -> &Arc<Identity> {
         &self.identity
+    }
+
+    pub(crate) fn username(&self) -> Option<&Text> {
+        self.identity.subject.username.as_ref()
     }
 
     pub(crate) const fn memberships(&self) -> Option<&Arc<UserMemberships>> {

@@ -19,6 +19,7 @@ use crate::auth::reserved_topics::bridge_of;
 use crate::handle::ConnectInfo;
 use crate::mailbox::AttachResult;
 use crate::publish::Publisher;
+use crate::publish::check::refusal_of_will;
 use crate::sessions::attach;
 use crate::sessions::persistent::PersistentSession;
 use crate::{clock, subscribe, task};
@@ -43,12 +44,9 @@ impl Driver {
         };
         let access = &self.node.access;
         let will = wanted.will.as_ref();
-        if let Some(reason) =
-            will.and_then(|it| crate::publish::check::refusal_of_will(&self.node.cluster, it))
-        {
-            return self
-                .session
-                .handle_answer(ticket, Answer::AttachRefused(reason), now);
+        if let Some(reason) = will.and_then(|it| refusal_of_will(&self.node.cluster, it)) {
+            let refused = Answer::AttachRefused(reason);
+            return self.session.handle_answer(ticket, refused, now);
         }
         let denied = will.filter(|will| {
             !permissions.authorize_will(access, will)
@@ -56,7 +54,7 @@ impl Driver {
         });
         // The attach decides, once it has read the user's memberships.
         let will_needs_membership = denied.is_some_and(|will| !will.topic.is_dollar())
-            && permissions.identity().subject.username.is_some()
+            && permissions.username().is_some()
             && self.node.cluster.memberships.are_used();
         if let Some(will) = denied.filter(|_| !will_needs_membership) {
             let subject = &permissions.identity().subject;
@@ -112,9 +110,8 @@ impl Driver {
         let mut outcome = match result {
             Ok(outcome) => *outcome,
             Err(reason) => {
-                return self
-                    .session
-                    .handle_answer(ticket, Answer::AttachRefused(reason), now);
+                let refused = Answer::AttachRefused(reason);
+                return self.session.handle_answer(ticket, refused, now);
             }
         };
         let Some(client) = self.handle.client().cloned() else {
@@ -245,10 +242,7 @@ impl Driver {
         let (client, epoch) = (self.handle.client()?.clone(), self.handle.epoch()?);
         let session = self.persistent.as_ref().map(|it| it.incarnation);
         let deliverer = self.node.clients.deliverer(CACHE);
-        let permissions = self.permissions.as_ref();
-        let user =
-            permissions.and_then(|permissions| permissions.identity().subject.username.clone());
         let publisher = Publisher::new(client, epoch, session, &self.handle, deliverer);
-        Some(Box::new(publisher.with_user(user)))
+        Some(Box::new(publisher.with_user(self.user())))
     }
 }

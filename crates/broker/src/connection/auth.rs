@@ -22,7 +22,7 @@ use crate::auth::permissions::Permissions;
 use crate::auth::rehash;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
-use crate::publish::Outgoing;
+use crate::publish::{Outgoing, StrictOrder};
 use crate::{clock, task};
 
 /// The state of an authentication in progress. It is kept afterwards if the client can re-authenticate.
@@ -208,12 +208,9 @@ impl Driver {
 
     /// The authenticated user name, or else the claimed one, for the audit log.
     fn claimed(&self) -> Option<&str> {
-        let exchange = self.exchange.as_ref();
-        let exchange = exchange.and_then(|exchange| exchange.claimed.as_deref());
-        let permissions = self.permissions.as_ref();
-        permissions
-            .and_then(|permissions| permissions.identity().subject.username.as_deref())
-            .or(exchange)
+        let user = self.permissions.as_ref().and_then(|it| it.username());
+        let claimed = || self.exchange.as_ref()?.claimed.as_ref();
+        user.or_else(claimed).map(|it| it.as_str())
     }
 
     fn admit(
@@ -230,13 +227,9 @@ impl Driver {
         let identity = Arc::new(identity);
         match &mut self.permissions {
             // [MQTT-4.12.1-1]: re-authentication must not change the user.
-            Some(permissions)
-                if permissions.identity().subject.username != identity.subject.username =>
-            {
-                return Err((
-                    ReasonCode::NotAuthorized,
-                    "re-authentication as a different user",
-                ));
+            Some(permissions) if permissions.username() != identity.subject.username.as_ref() => {
+                let why = "re-authentication as a different user";
+                return Err((ReasonCode::NotAuthorized, why));
             }
             Some(permissions) => {
                 if permissions.identity().extras.limits != identity.extras.limits {
@@ -262,11 +255,7 @@ impl Driver {
     /// Authorizes a PUBLISH. A denied message is acknowledged here (PUBACK or PUBREC) and not delivered.
     pub(super) fn may_publish(&mut self, outgoing: &Outgoing, now: Instant) -> bool {
         let is_permitted = self.is_permitted(outgoing, now);
-        let Some(order) = self
-            .publisher
-            .as_ref()
-            .and_then(|it| it.strict_order.as_ref())
-        else {
+        let Some(order) = self.strict_order() else {
             return is_permitted;
         };
         if !is_permitted {
@@ -288,13 +277,7 @@ impl Driver {
         if permissions.may_publish(&self.node.access, topic, outgoing.qos, outgoing.retain) {
             return true;
         }
-        let access = &self.node.access;
-        access.refused(
-            What::Publish,
-            "no rule allows it",
-            &self.handle,
-            Some(topic.as_str()),
-        );
+        self.audit(What::Publish, "no rule allows it", topic.as_str());
         self.node.metrics.publishes_denied.increment(1);
         if let Some(ticket) = outgoing.ticket {
             let answer = match self.session.version() {
@@ -306,6 +289,16 @@ impl Driver {
                 .handle_answer(ticket, Answer::Published(answer), now);
         }
         false
+    }
+
+    /// Records that this client was refused a topic or a filter.
+    pub(super) fn audit(&self, what: What, why: &'static str, topic: &str) {
+        let access = &self.node.access;
+        access.refused(what, why, &self.handle, Some(topic));
+    }
+
+    pub(super) fn strict_order(&self) -> Option<&StrictOrder> {
+        self.publisher.as_ref()?.strict_order.as_deref()
     }
 
     /// Removes the unauthorized filters from a SUBSCRIBE, and returns their indexes in the packet.
@@ -353,12 +346,8 @@ impl Driver {
             .find(|(filter, state)| !permissions.may_subscribe(access, filter, state.options.qos))
             .map(|(filter, _)| filter.clone());
         if let Some(denied) = denied {
-            access.refused(
-                What::Stay,
-                "no rule allows a subscription any more",
-                &self.handle,
-                Some(denied.as_str()),
-            );
+            let why = "no rule allows a subscription any more";
+            self.audit(What::Stay, why, denied.as_str());
             self.session.handle_close(Eviction::NotAuthorized, now);
         } else if permissions.may_reactivate(access) {
             self.session.handle_close(Eviction::Busy, now);

@@ -185,12 +185,7 @@ impl Driver {
         }
     }
 
-    fn user(&self) -> Option<Text> {
-        self.permissions
-            .as_ref()?
-            .identity()
-            .subject
-            .username
-            .clone()
+    pub(super) fn user(&self) -> Option<Text> {
+        self.permissions.as_ref()?.username().cloned()
     }
 }

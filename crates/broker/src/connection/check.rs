@@ -51,12 +51,8 @@ impl Driver {
         };
         let is_bridge = publisher.strict_order.is_some();
         if cause == Cause::Forbidden {
-            self.node.access.refused(
-                What::Publish,
-                why,
-                &self.handle,
-                Some(outgoing.message.topic.as_str()),
-            );
+            let (access, topic) = (&self.node.access, outgoing.message.topic.as_str());
+            access.refused(What::Publish, why, &self.handle, Some(topic));
         }
         let denied = |reason| Answer::PublishDenied(reason, Some(Text::from_static(why)));
         let answer = match (cause.is_permanent(), is_v5) {
@@ -161,13 +157,8 @@ impl Driver {
             }
             Some(Checked::Needless) => Answer::Published(Ok(ReasonCode::Success)),
             Some(Checked::Denied(reason)) => {
-                let topic = Some(outgoing.message.topic.as_str());
-                self.node.access.refused(
-                    What::Publish,
-                    "the publish check denies it",
-                    &self.handle,
-                    topic,
-                );
+                let topic = outgoing.message.topic.as_str();
+                self.audit(What::Publish, "the publish check denies it", topic);
                 match (is_v5, order) {
                     // MQTT 3 has no negative acknowledgement, and a client would retry for ever after a close.
                     (false, _) => Answer::Published(Ok(ReasonCode::Success)),
@@ -189,11 +180,7 @@ impl Driver {
     fn publish_checked(&mut self, outgoing: Outgoing, now: Instant) {
         if self.is_permitted(&outgoing, now) {
             self.publish(outgoing);
-        } else if let Some(order) = self
-            .publisher
-            .as_ref()
-            .and_then(|it| it.strict_order.as_ref())
-        {
+        } else if let Some(order) = self.strict_order() {
             order.hold_back();
         }
     }

@@ -159,12 +159,8 @@ impl Driver {
                 }
                 if history.iter().any(Vec::is_empty) {
                     let why = "no rule allows reading its history";
-                    access.refused(
-                        What::Subscribe,
-                        why,
-                        context.handle,
-                        Some(it.filter.as_str()),
-                    );
+                    let filter = Some(it.filter.as_str());
+                    access.refused(What::Subscribe, why, context.handle, filter);
                     return None;
                 }
                 let basis = permissions.basis_at_insertion(access, &it.filter, it.options.qos)?;

@@ -138,16 +138,13 @@ impl Driver {
             .as_ref()
             .and_then(|it| it.correlation_data.as_ref());
         let message = Message {
-            topic: request.topic.compact(),
-            payload: Bytes::new(),
             properties: correlation.map(|data| {
                 Box::new(MessageProperties {
                     correlation_data: Some(Bytes::copy_from_slice(data)),
                     ..MessageProperties::default()
                 })
             }),
-            stamp: None,
-            sender: None,
+            ..Message::new(request.topic.compact(), Bytes::new())
         };
         let head_bytes = publish_bytes(self.session.version(), &PublishHeader::default(), &message);
         let packet_bytes_max = self.session.packet_bytes_max().unwrap_or(VARIABLE_INT_MAX) as usize;
@@ -204,10 +201,7 @@ impl Driver {
             .zip(&windows)
             .find(|(_, it)| it.is_empty() && !queued.request.is_of_chats())
         {
-            let (why, topic) = ("no rule allows it", Some(denied.as_str()));
-            self.node
-                .access
-                .refused(What::History, why, &self.handle, topic);
+            self.audit(What::History, "no rule allows it", denied.as_str());
         }
         let (node, permitted) = (Arc::clone(&self.node), windows.clone());
         let answer = Box::pin(async move {

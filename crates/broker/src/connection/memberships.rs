@@ -81,7 +81,7 @@ impl Driver {
                 && !permissions.is_suspended(filter)
                 && permissions.may_subscribe(&self.node.access, filter, qos)
         });
-        if let (true, Some(user)) = (is_any_allowed, &permissions.identity().subject.username) {
+        if let (true, Some(user)) = (is_any_allowed, permissions.username()) {
             let handle = Arc::clone(&self.handle);
             task::spawn(start_allowed(cluster.clone(), user.clone(), handle));
         }

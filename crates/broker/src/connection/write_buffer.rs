@@ -159,13 +159,10 @@ mod tests {
         let mut buffer = WriteBuffer::default();
         let sizes = [10, 100_000, 20, 30, 16 * 1024, 40];
         for size in sizes {
-            let message = Arc::new(Message {
-                topic: TopicName::from_static("t"),
-                payload: vec![size as u8; size].into(),
-                properties: None,
-                stamp: None,
-                sender: None,
-            });
+            let message = Arc::new(Message::new(
+                TopicName::from_static("t"),
+                vec![size as u8; size].into(),
+            ));
             buffer
                 .publish(ProtocolVersion::V3_1_1, &PublishHeader::default(), &message)
                 .unwrap();

@@ -9,7 +9,6 @@
 mod stalled;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::fmt;
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,12 +22,11 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use crate::clock;
 use crate::delivery::subscribers::Subscribers;
 use crate::handle::Handle;
 use crate::mailbox::Wakes;
 use crate::metrics::{DropCause, Metrics};
-use crate::task;
+use crate::{clock, task};
 use stalled::Pauses;
 
 /// How long reports to a partition are batched.
@@ -92,15 +90,6 @@ struct Unsent {
     records: Vec<Record>,
     /// The number of records ever queued.
     queued: u64,
-}
-
-impl fmt::Debug for ShareGroups {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let members = self.members.lock().len();
-        f.debug_struct("ShareGroups")
-            .field("members", &members)
-            .finish_non_exhaustive()
-    }
 }
 
 impl ShareGroups {
@@ -355,18 +344,8 @@ impl ShareGroups {
             tokio::time::sleep(COLLECTED_FOR).await;
             let (done, bound, records, queued) = {
                 let mut unsent = report.unsent.lock();
-                let Unsent {
-                    done,
-                    bound,
-                    records,
-                    queued,
-                } = &mut *unsent;
-                (
-                    mem::take(done),
-                    mem::take(bound),
-                    mem::take(records),
-                    *queued,
-                )
+                let (done, bound) = (mem::take(&mut unsent.done), mem::take(&mut unsent.bound));
+                (done, bound, mem::take(&mut unsent.records), unsent.queued)
             };
             for part in in_parts(done, records) {
                 loop {

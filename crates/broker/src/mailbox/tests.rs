@@ -39,13 +39,7 @@ fn mailbox(messages_max: usize, bytes_max: u64) -> Arc<Mailbox> {
 
 fn offer(mailbox: &Mailbox, qos: QoS, wakes: &mut Wakes) -> Offered {
     let delivery = Delivery {
-        message: Arc::new(Message {
-            topic: TopicName::from_static("t"),
-            payload: "x".into(),
-            properties: None,
-            stamp: None,
-            sender: None,
-        }),
+        message: Arc::new(Message::new(TopicName::from_static("t"), "x".into())),
         qos,
         retain: false,
         subscription_ids: Default::default(),

@@ -120,12 +120,10 @@ pub(crate) fn online(registry: &Registry, mut usernames: HashSet<String>) -> Vec
 /// Closes a user's connections, including those that are still attaching. Returns their client ids.
 pub(crate) fn kick_user(registry: &Registry, username: &str) -> Vec<ClientId> {
     let mut kicked = Vec::new();
-    for handles in registry.shards() {
-        for handle in handles.iter().filter(|handle| is_of(handle, username)) {
-            if !handle.mailbox.is_evicted() {
-                handle.mailbox.evict(Eviction::Kicked);
-                kicked.extend(handle.client().cloned());
-            }
+    for handle in registry.shards().flatten() {
+        if is_of(&handle, username) && !handle.mailbox.is_evicted() {
+            handle.mailbox.evict(Eviction::Kicked);
+            kicked.extend(handle.client().cloned());
         }
     }
     kicked

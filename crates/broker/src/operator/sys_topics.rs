@@ -83,13 +83,8 @@ fn publish(deliverer: &mut Deliverer, messages: &[Arc<Message>]) {
     let publisher = ClientId(Text::from_static("$SYS"));
     let now_ms = clock::wall_ms();
     for message in messages {
-        deliverer.deliver(Published::new(
-            &publisher,
-            QoS::AtMostOnce,
-            false,
-            now_ms,
-            message,
-        ));
+        let published = Published::new(&publisher, QoS::AtMostOnce, false, now_ms, message);
+        deliverer.deliver(published);
     }
     deliverer.flush();
 }
@@ -100,13 +95,7 @@ fn messages(loads: &[NodeLoad]) -> Vec<Arc<Message>> {
     let mut emit = |topic: String, value: String| {
         // A node's name may be invalid in a topic even after `as_level`. Its messages are then skipped.
         if let Ok(topic) = TopicName::try_from(topic.as_str()) {
-            messages.push(Arc::new(Message {
-                topic,
-                payload: Bytes::from(value),
-                properties: None,
-                stamp: None,
-                sender: None,
-            }));
+            messages.push(Arc::new(Message::new(topic, Bytes::from(value))));
         }
     };
     let names: Vec<_> = loads.iter().map(|load| as_level(&load.name)).collect();

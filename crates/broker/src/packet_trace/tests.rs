@@ -16,23 +16,6 @@ fn wanted(topic: &str) -> TraceWanted {
 }
 
 #[test]
-fn filters_overlap_if_a_topic_can_match_both() {
-    for (one, other, expected) in [
-        ("a/+", "+/b", true),
-        ("a/#", "a", true),
-        ("a/+", "a", false),
-        ("a/b", "a/c", false),
-        ("#", "a/b/c", true),
-        ("#", "$SYS/a", false),
-        ("$SYS/#", "$SYS/+", true),
-    ] {
-        let (one, other) = (filter(one), filter(other));
-        assert_eq!(overlap(&one, &other), expected, "{one} {other}");
-        assert_eq!(overlap(&other, &one), expected, "{other} {one}");
-    }
-}
-
-#[test]
 fn a_trace_is_bounded_and_tells_what_it_left_out() {
     let traces = Traces::default();
     let remote = SocketAddr::from(([127, 0, 0, 1], 1));

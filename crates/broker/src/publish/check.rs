@@ -258,10 +258,7 @@ pub(crate) fn refusal_of_will(cluster: &Cluster, will: &Will) -> Option<ReasonCo
 
 fn message_of(will: &Will) -> Message {
     Message {
-        topic: will.topic.clone(),
-        payload: will.payload.clone(),
         properties: will.properties.clone(),
-        stamp: None,
-        sender: None,
+        ..Message::new(will.topic.clone(), will.payload.clone())
     }
 }

@@ -47,21 +47,17 @@ impl StrictOrder {
         submissions: Vec<(PartitionId, Submission)>,
     ) {
         let mut open: Vec<(PartitionId, oneshot::Receiver<()>)> = Vec::new();
-        for (partition, submission) in submissions {
+        for (partition, mut submission) in submissions {
             if let Some(at) = open.iter().position(|it| it.0 == partition) {
                 let _ = open.swap_remove(at).1.await;
             }
-            let Submission {
-                records,
-                client,
-                done,
-            } = submission;
+            let done = submission.done;
             if self.has_failed.load(Ordering::Relaxed) {
                 done(Submitted::NotProposed);
                 continue;
             }
             let (this, (ending, ended)) = (Arc::clone(&self), oneshot::channel());
-            let done = Box::new(move |submitted| {
+            submission.done = Box::new(move |submitted| {
                 if !matches!(submitted, Submitted::Committed(_)) {
                     this.has_failed.store(true, Ordering::Relaxed);
                 }
@@ -70,18 +66,7 @@ impl StrictOrder {
             });
             open.push((partition, ended));
             // It fails only when the node is stopping. The dropped submissions answer their tickets with an unknown outcome.
-            if cluster
-                .submit(
-                    partition,
-                    Submission {
-                        records,
-                        client,
-                        done,
-                    },
-                )
-                .await
-                .is_err()
-            {
+            if cluster.submit(partition, submission).await.is_err() {
                 return;
             }
         }

@@ -8,16 +8,11 @@ use magpie_router::CacheLimits;
 use magpie_state::{Position, Record};
 
 use super::*;
-use crate::MailboxConfig;
 use crate::delivery::subscribers::Subscribers;
 use crate::metrics::Metrics;
 
 fn publisher() -> Publisher {
-    let handle = Handle::new(
-        1,
-        magpie_transport::Peer::tcp(([127, 0, 0, 1], 1).into()),
-        &MailboxConfig::default(),
-    );
+    let handle = Handle::connected(1, "c", 0);
     let metrics = Arc::new(Metrics::register());
     let deliverer = Deliverer::new(
         Arc::new(Subscribers::new(8)),
@@ -40,13 +35,7 @@ fn outgoing(topic: &'static str, payload: &'static [u8]) -> Outgoing {
         retain: false,
         packet_id: None,
         key: None,
-        message: Arc::new(Message {
-            topic: TopicName::from_static(topic),
-            payload: payload.into(),
-            properties: None,
-            stamp: None,
-            sender: None,
-        }),
+        message: Arc::new(Message::new(TopicName::from_static(topic), payload.into())),
         check: None,
         original: None,
         purpose: Purpose::Plain,
@@ -158,13 +147,7 @@ fn a_kept_message_does_not_pin_the_read_buffer() {
     let mut deliverer = publisher().deliverer;
     let buffer = Bytes::from(vec![b'a'; 64 * 1024]);
     let topic = TopicName::try_from(Text::try_from(buffer.slice(..10)).unwrap()).unwrap();
-    let mut message = Arc::new(Message {
-        topic: topic.clone(),
-        payload: buffer.slice(10..74),
-        properties: None,
-        stamp: None,
-        sender: None,
-    });
+    let mut message = Arc::new(Message::new(topic.clone(), buffer.slice(10..74)));
     let found = deliverer.find(&topic);
     compact(&mut message, &found);
     drop(topic);

@@ -5,7 +5,6 @@ use std::task::{Context, Waker};
 use magpie_codec::Text;
 
 use super::*;
-use crate::MailboxConfig;
 use crate::mailbox::Taken;
 
 fn client() -> ClientId {
@@ -13,11 +12,7 @@ fn client() -> ClientId {
 }
 
 fn handle(number: u64) -> Arc<Handle> {
-    Arc::new(Handle::new(
-        number,
-        magpie_transport::Peer::tcp(([127, 0, 0, 1], 1).into()),
-        &MailboxConfig::default(),
-    ))
+    Handle::connected(number, "c", 0)
 }
 
 fn eviction(handle: &Handle) -> Option<Eviction> {

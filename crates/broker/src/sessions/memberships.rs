@@ -22,7 +22,7 @@ use crate::handle::Handle;
 use crate::mailbox::{MailboxEvent, MembershipUpdate};
 use crate::registry::Registry;
 use crate::sessions::Sessions;
-use crate::subscribe::concerned;
+use crate::subscribe::{concerned, ends};
 use crate::watched_filters::WatchedFilters;
 
 /// The most users whose connections are updated concurrently.
@@ -286,10 +286,5 @@ async fn passed(
         cluster.subscriptions.passed(partitions, watch),
         cluster.subscriptions.routed(watch)
     );
-    let ends = partitions.iter().zip(indexes);
-    let ends = ends.map(|(partition, index)| Some((*partition, Position::end_of(index?))));
-    let ends: Option<_> = ends.collect();
-    ends.ok_or(Error::NotProposed(
-        "a partition has no leader with a quorum",
-    ))
+    ends(partitions, indexes)
 }

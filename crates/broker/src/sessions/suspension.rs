@@ -24,6 +24,7 @@ use crate::auth::memberships::basis_of;
 use crate::auth::permissions::Permissions;
 use crate::handle::Handle;
 use crate::sessions::Sessions;
+use crate::subscribe::ends;
 
 /// The most filters whose start positions are requested concurrently.
 const CONCURRENT_MAX: usize = 64;
@@ -237,12 +238,7 @@ pub(crate) async fn current_positions(
         .subscriptions
         .passed(&partitions, Watch::default())
         .await;
-    let since = partitions.into_iter().zip(passed);
-    let since = since.map(|(partition, index)| Some((partition, Position::end_of(index?))));
-    let since: Option<_> = since.collect();
-    since.ok_or(Error::NotProposed(
-        "a partition has no leader with a quorum",
-    ))
+    ends(&partitions, passed)
 }
 
 async fn commit_all(

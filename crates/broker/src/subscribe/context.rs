@@ -105,13 +105,7 @@ impl SubscribeContext<'_> {
                     inserting.has_changed |= replaced != state;
                 }
             }
-            let new = StoredSubscription {
-                filter: subscription.filter.clone(),
-                options: subscription.options,
-                id: subscription.id,
-                since: ends_of(&inserted.after),
-                basis: basis.unwrap_or_default(),
-            };
+            let new = to_stored(subscription, &inserted, basis.unwrap_or_default());
             inbox.handle_subscribed(&*self.handle.mailbox, &new, inserted.replaced);
             if wants_retained(subscription) {
                 inserting.retained.add(&new);
@@ -230,13 +224,7 @@ impl SubscribeContext<'_> {
             .positions
             .begun(&subscription.filter, &passed);
         let inserted = self.insert(subscription, Ok(begun)).ok()?;
-        let new = StoredSubscription {
-            filter: subscription.filter.clone(),
-            options: subscription.options,
-            id: subscription.id,
-            since: ends_of(&inserted.after),
-            basis: Basis::Own,
-        };
+        let new = to_stored(subscription, &inserted, Basis::Own);
         inbox.handle_subscribed(&*self.handle.mailbox, &new, inserted.replaced);
         Some((watch, new))
     }
@@ -337,11 +325,16 @@ impl SubscribeContext<'_> {
     }
 }
 
-/// The last position of each of these log entries.
-fn ends_of(indexes: &[(PartitionId, u64)]) -> Vec<(PartitionId, Position)> {
-    let ends = indexes.iter();
-    ends.map(|(partition, index)| (*partition, Position::end_of(*index)))
-        .collect()
+/// The stored form of a subscription, which starts at the end of the log entries that it was inserted after.
+fn to_stored(subscription: &Subscription, inserted: &Inserted, basis: Basis) -> StoredSubscription {
+    let end = |(partition, index): &(PartitionId, u64)| (*partition, Position::end_of(*index));
+    StoredSubscription {
+        filter: subscription.filter.clone(),
+        options: subscription.options,
+        id: subscription.id,
+        since: inserted.after.iter().map(end).collect(),
+        basis,
+    }
 }
 
 /// [MQTT-3.3.1-9], [MQTT-3.3.1-10], [MQTT-3.3.1-11], [MQTT-3.3.1-6 v3.1.1]; a shared subscription gets none [section 4.8.2].

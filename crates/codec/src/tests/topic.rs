@@ -4,6 +4,26 @@ use proptest::prelude::*;
 
 use crate::{Text, TextError, TopicError, TopicFilter, TopicName, arbitrary};
 
+#[test]
+fn filters_overlap_if_a_topic_can_match_both() {
+    for (one, other, expected) in [
+        ("a/+", "+/b", true),
+        ("a/#", "a", true),
+        ("a/+", "a", false),
+        ("a/b", "a/c", false),
+        ("#", "a/b/c", true),
+        ("#", "$SYS/a", false),
+        ("$SYS/#", "$SYS/+", true),
+    ] {
+        let (one, other) = (
+            TopicFilter::from_static(one),
+            TopicFilter::from_static(other),
+        );
+        assert_eq!(one.overlaps(&other), expected, "{one} {other}");
+        assert_eq!(other.overlaps(&one), expected, "{other} {one}");
+    }
+}
+
 /// [MQTT-1.5.4-2], [MQTT-4.7.3-2], [MQTT-4.7.3-3], [MQTT-1.4.0-1 v3.1.1], [MQTT-1.4.0-2 v3.1.1],
 /// [MQTT-1.4.0-3 v3.1.1], [MQTT-4.7.3-2 v3.1.1], [MQTT-4.7.3-3 v3.1.1]: topics and filters are texts.
 #[test]

@@ -1,11 +1,10 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use magpie_codec::{ProtocolVersion, SubscriptionOptions, Text};
+use magpie_codec::{SubscriptionOptions, Text};
 use magpie_inbox::Inbox;
 
 use super::*;
-use crate::MailboxConfig;
-use crate::handle::{ConnectInfo, Handle};
+use crate::handle::Handle;
 
 /// A table and one deliverer.
 struct World {
@@ -27,16 +26,7 @@ impl World {
 
     fn client(&mut self, id: &'static str) -> Arc<Handle> {
         self.numbers += 1;
-        let address = magpie_transport::Peer::tcp(([127, 0, 0, 1], 1).into());
-        let handle = Handle::new(self.numbers, address, &MailboxConfig::default());
-        handle.set_connect(ConnectInfo {
-            client: ClientId(Text::from_static(id)),
-            version: ProtocolVersion::V5,
-            keep_alive_s: 0,
-            session_expiry_s: 0,
-            packet_bytes_max: None,
-        });
-        Arc::new(handle)
+        Handle::connected(self.numbers, id, 0)
     }
 
     fn subscribe(&self, handle: &Arc<Handle>, filter: &'static str, qos: QoS, id: Option<u32>) {
@@ -70,13 +60,7 @@ impl World {
 }
 
 fn message(topic: &'static str) -> Arc<Message> {
-    Arc::new(Message {
-        topic: TopicName::from_static(topic),
-        payload: "x".into(),
-        properties: None,
-        stamp: None,
-        sender: None,
-    })
+    Arc::new(Message::new(TopicName::from_static(topic), "x".into()))
 }
 
 fn received(handle: &Handle) -> Vec<Delivery> {

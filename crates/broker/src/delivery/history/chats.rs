@@ -9,10 +9,9 @@ use std::collections::BTreeMap;
 use futures::future::try_join_all;
 use magpie_cluster::{Error, HISTORY_SELECTIONS_MAX, HistorySelection, HistoryWindow, Mark};
 use magpie_codec::{Text, TopicFilter, TopicName};
-use magpie_state::{ClientId, LogMessage, PartitionId, Position, TopicMembership, VisibleHistory};
+use magpie_state::{ClientId, PartitionId, Position, TopicMembership, VisibleHistory};
 use serde::{Deserialize, Serialize};
 
-use super::list::NEWEST_BYTES_MAX;
 use super::request::{COUNT_DEFAULT, COUNT_MAX};
 use super::{Code, Failure, LIMIT_MAX, PageMessage, Reader, count_request};
 use crate::clock;
@@ -169,10 +168,8 @@ impl Reader {
         }
         let muted_until_ms = request.muted_until_ms;
         if read.is_none() && muted_until_ms.is_none() {
-            return Err(Failure::new(
-                Code::BadRequest,
-                "the request needs read, muted_until_ms, or both",
-            ));
+            let error = "the request needs read, muted_until_ms, or both";
+            return Err(Failure::new(Code::BadRequest, error));
         }
         let marked = self
             .cluster
@@ -268,10 +265,8 @@ impl Reader {
             .options
             .receipts
         {
-            return Err(Failure::new(
-                Code::NotAuthorized,
-                "the user's membership does not allow receipts",
-            ));
+            let error = "the user's membership does not allow receipts";
+            return Err(Failure::new(Code::NotAuthorized, error));
         }
         let (filter, partition) = (
             TopicFilter::from(chat.clone()),
@@ -297,10 +292,8 @@ impl Reader {
 
     fn require_chats(&self) -> Result<(), Failure> {
         if !self.cluster.memberships.has_chats() {
-            return Err(Failure::new(
-                Code::NotEnabled,
-                "chats are not enabled: set cluster.chats on all nodes",
-            ));
+            let error = "chats are not enabled: set cluster.chats on all nodes";
+            return Err(Failure::new(Code::NotEnabled, error));
         }
         let allowed = self.cluster.memberships.require_chats();
         allowed.map_err(|error| Failure::new(Code::NotEnabled, error.to_string()))
@@ -403,14 +396,6 @@ impl Reader {
             }
         }
         Ok(())
-    }
-
-    fn preview(&self, partition: PartitionId, stored: &LogMessage) -> PageMessage {
-        let mut message = PageMessage::new(self.id(partition, stored.position), stored);
-        if stored.message.bytes() > NEWEST_BYTES_MAX {
-            message.omit_payload();
-        }
-        message
     }
 
     async fn count_unread(

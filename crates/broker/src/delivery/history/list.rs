@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use magpie_cluster::{HistorySelection, HistoryWindow};
 use magpie_codec::TopicName;
-use magpie_state::PartitionId;
+use magpie_state::{LogMessage, PartitionId};
 use serde::Serialize;
 
 use super::{Failure, PageMessage, Reader};
 
 /// A larger message is listed without its payload, which bounds the memory of a list.
-pub(super) const NEWEST_BYTES_MAX: usize = 16 << 10;
+const NEWEST_BYTES_MAX: usize = 16 << 10;
 
 /// One topic of a request.
 #[derive(Debug)]
@@ -62,6 +62,14 @@ impl Reader {
             results[at] = result;
         }
         results
+    }
+
+    pub(super) fn preview(&self, partition: PartitionId, stored: &LogMessage) -> PageMessage {
+        let mut message = PageMessage::new(self.id(partition, stored.position), stored);
+        if stored.message.bytes() > NEWEST_BYTES_MAX {
+            message.omit_payload();
+        }
+        message
     }
 
     /// The selections for the newest message and for the count.
@@ -117,11 +125,7 @@ impl Reader {
                     summary.count += page.count;
                     summary.more = page.next.is_some();
                 } else if let Some(stored) = page.messages.first() {
-                    let mut newest = PageMessage::new(self.id(partition, stored.position), stored);
-                    if stored.message.bytes() > NEWEST_BYTES_MAX {
-                        newest.omit_payload();
-                    }
-                    summary.newest = Some(newest);
+                    summary.newest = Some(self.preview(partition, stored));
                 }
                 selection.limit = selection.limit.saturating_sub(page.count);
                 if selection.limit > 0 && page.next.is_some() {

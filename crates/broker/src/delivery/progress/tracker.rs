@@ -249,45 +249,28 @@ fn at(positions: &[Position], partition: PartitionId) -> Position {
 
 #[cfg(test)]
 mod tests {
-    use magpie_codec::{Message, ProtocolVersion, QoS, Text, TopicName};
+    use magpie_codec::{Message, QoS, TopicName};
     use magpie_inbox::{Inbox, Origin};
     use magpie_session::Delivery;
-    use magpie_transport::Peer;
 
     use super::*;
-    use crate::MailboxConfig;
-    use crate::handle::ConnectInfo;
     use crate::mailbox::Wakes;
 
     const PARTITION: PartitionId = PartitionId(0);
 
     fn subscriber(number: u64) -> Arc<Handle> {
-        let peer = Peer::tcp(([127, 0, 0, 1], 1).into());
-        let handle = Handle::new(number, peer, &MailboxConfig::default());
-        handle.set_connect(ConnectInfo {
-            client: ClientId(Text::from_static("phone")),
-            version: ProtocolVersion::V5,
-            keep_alive_s: 0,
-            session_expiry_s: 60,
-            packet_bytes_max: None,
-        });
+        let handle = Handle::connected(number, "phone", 60);
         handle.set_epoch(Epoch(1));
         Inbox::default().make_persistent(&*handle.mailbox, 100);
         handle
             .mailbox
             .with_queue(|queue| queue.open_lanes(&[(PARTITION, 0)], &mut []));
-        Arc::new(handle)
+        handle
     }
 
     fn offer(handle: &Handle, index: u64) {
         let delivery = Delivery {
-            message: Arc::new(Message {
-                topic: TopicName::from_static("t"),
-                payload: "x".into(),
-                properties: None,
-                stamp: None,
-                sender: None,
-            }),
+            message: Arc::new(Message::new(TopicName::from_static("t"), "x".into())),
             qos: QoS::AtLeastOnce,
             retain: false,
             subscription_ids: Default::default(),

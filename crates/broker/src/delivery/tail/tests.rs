@@ -3,16 +3,13 @@
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-use magpie_codec::{
-    Message, ProtocolVersion, QoS, SubscriptionOptions, Text, TopicFilter, TopicName,
-};
+use magpie_codec::{Message, QoS, SubscriptionOptions, Text, TopicFilter, TopicName};
 use magpie_inbox::{Inbox, QueueLock, ReadRequest};
 use magpie_session::Session;
 use magpie_state::{ClientId, Cursor, PartitionId, partition_of};
 
 use super::*;
-use crate::MailboxConfig;
-use crate::handle::{ConnectInfo, Handle};
+use crate::handle::Handle;
 use crate::mailbox::Taken;
 use crate::metrics::Metrics;
 
@@ -44,16 +41,8 @@ impl World {
 
     /// Adds a subscribed client, with or without a persistent session.
     fn client(&mut self, number: u64, id: &'static str, is_persistent: bool) -> Arc<Handle> {
-        let address = magpie_transport::Peer::tcp(([127, 0, 0, 1], 1).into());
-        let handle = Arc::new(Handle::new(number, address, &MailboxConfig::default()));
+        let handle = Handle::connected(number, id, if is_persistent { 60 } else { 0 });
         let client = ClientId(Text::from_static(id));
-        handle.set_connect(ConnectInfo {
-            client: client.clone(),
-            version: ProtocolVersion::V5,
-            keep_alive_s: 0,
-            session_expiry_s: if is_persistent { 60 } else { 0 },
-            packet_bytes_max: None,
-        });
         self.registry.enter(&client, &handle);
         let filter = TopicFilter::from_static(TOPIC);
         if is_persistent {
@@ -81,13 +70,7 @@ impl World {
             qos: QoS::AtLeastOnce,
             retain: false,
             published_ms: 0,
-            message: Arc::new(Message {
-                topic: TopicName::from_static(TOPIC),
-                payload: "x".into(),
-                properties: None,
-                stamp: None,
-                sender: None,
-            }),
+            message: Arc::new(Message::new(TopicName::from_static(TOPIC), "x".into())),
         };
         let batch = TailBatch {
             partition: self.partition,

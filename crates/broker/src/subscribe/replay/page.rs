@@ -42,13 +42,7 @@ pub(crate) fn gap_notice(
         "reason": reason,
         "complete_from_ms": complete_from_ms,
     });
-    Message {
-        topic: TopicName::from_static(GAP_TOPIC),
-        payload: body.to_string().into(),
-        properties: None,
-        stamp: None,
-        sender: None,
-    }
+    Message::new(TopicName::from_static(GAP_TOPIC), body.to_string().into())
 }
 
 /// `upto` is the end of one partition's log, so it is a starting point only for a filter without wildcards.
@@ -59,13 +53,8 @@ fn live_notice(cluster: &Cluster, part: &ReplayPart, upto: Position) -> Message 
         "from": part.start.as_str(),
         "upto": part.filter.is_exact().then(|| upto.to_string()),
     });
-    Message {
-        topic: TopicName::from_static(magpie_session::LIVE_TOPIC),
-        payload: body.to_string().into(),
-        properties: None,
-        stamp: None,
-        sender: None,
-    }
+    let topic = TopicName::from_static(magpie_session::LIVE_TOPIC);
+    Message::new(topic, body.to_string().into())
 }
 
 /// Reads only which messages history keeps for a part, and where that begins.

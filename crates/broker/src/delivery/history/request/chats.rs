@@ -156,11 +156,6 @@ pub(crate) fn membership_notice(chat: &str, event: &str) -> Option<Message> {
 
 /// Returns `None` if the chat's name leaves no room for the prefix, or has a wildcard.
 fn notice(chat: &str, body: &Value) -> Option<Message> {
-    Some(Message {
-        topic: TopicName::try_from(format!("$chats/{chat}")).ok()?,
-        payload: body.to_string().into(),
-        properties: None,
-        stamp: None,
-        sender: None,
-    })
+    let topic = TopicName::try_from(format!("$chats/{chat}")).ok()?;
+    Some(Message::new(topic, body.to_string().into()))
 }
