@@ -33,15 +33,13 @@ use magpie_partitions::groups::Groups;
 use magpie_partitions::replica_task::{Partition, propose};
 use magpie_state::PartitionId;
 use magpie_state::partition::{PartitionCommand, PartitionState, SinkCommand};
+use magpie_task::Backoff;
 use tokio::sync::watch;
 
 use deliver::Delivery;
 use outlet::{Outlet, Outlets};
 
 pub use handle::{NewSink, SinkError, SinkUpdate, Sinks};
-
-/// The pause after a proposal or a read that failed.
-const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The background work on sinks. Cheap to clone.
 #[derive(Clone)]
@@ -87,7 +85,7 @@ impl SinkTasks {
             }
             let command = PartitionCommand::Sinks(Box::new(SinkCommand::Rules(rules)));
             if propose(group, &command).await.is_none() {
-                tokio::time::sleep(RETRY_AFTER).await;
+                Backoff::Background.pause().await;
             }
         }
     }
@@ -118,7 +116,7 @@ impl SinkTasks {
                 // After a failed commit, the next delivery continues from the replicated cursor.
                 let _ = delivery.run().await;
             }
-            outlet.sleep(RETRY_AFTER).await;
+            outlet.sleep(Backoff::Background.first()).await;
         }
         outlet.sink.id
     }

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use magpie_cluster::Attach;
 use magpie_codec::ReasonCode;
 use magpie_dial::TcpStream;
+use magpie_task::Backoff;
 use magpie_transport::{Kind, Listener, Peer, Stream, Transport, UpgradeRefusal};
 use tokio::time::timeout_at;
 use tokio_util::sync::CancellationToken;
@@ -322,7 +323,7 @@ impl Pause {
         if self.failures == 0 {
             warn!(%error, "cannot accept connections");
         }
-        self.failures = (self.failures + 1).min(5);
-        tokio::time::sleep(Duration::from_millis(25) * (1 << self.failures)).await;
+        tokio::time::sleep(Backoff::Prompt.after(self.failures, Duration::from_secs(1))).await;
+        self.failures = self.failures.saturating_add(1);
     }
 }

@@ -18,12 +18,13 @@ use magpie_state::partition::{
     PartitionCommand, PartitionState, SinkCommand, SinkCursor, SinkStep,
 };
 use magpie_state::{PartitionId, SinkChange};
+use magpie_task::Backoff;
 use tokio::time::Instant;
 
 use super::batch_limit::BatchLimit;
 use super::outlet::Outlet;
 use super::page::{Page, PageReader};
-use super::{RETRY_AFTER, SinkTasks, dead_letter, status};
+use super::{SinkTasks, dead_letter, status};
 use crate::history::blocking;
 
 const LOG: &str = "magpie_cluster::sinks::deliver";
@@ -36,7 +37,6 @@ const PAGE_LIFETIME: Duration = Duration::from_secs(1);
 const READ_PAUSE: Duration = Duration::from_millis(10);
 /// The same after a batch, so that the next one can fill.
 const BATCH_PAUSE: Duration = Duration::from_millis(20);
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The pages behind the present one in which a link may look for a witness.
 const PAGES_AHEAD: usize = 4;
@@ -310,7 +310,7 @@ impl<'a> Delivery<'a> {
     async fn reject(&mut self, event: &Event, reason: String, cursor: SinkCursor) -> Option<()> {
         let group = &self.archive.group;
         while !group.with_state(PartitionState::can_emit_events) {
-            tokio::time::sleep(RETRY_AFTER).await;
+            Backoff::Background.pause().await;
             (!self.outlet.is_closed()).then_some(())?;
         }
         let all = (self.sinks.control).state(|state| state.sinks().sinks.clone());
@@ -360,10 +360,10 @@ impl<'a> Delivery<'a> {
 
     async fn back_off(&mut self, reason: String) -> Option<()> {
         // Only the third failure in a row is logged, so that an unreliable receiver does not fill the log.
-        if self.backoff == BACKOFF_MIN * 2 {
+        if self.backoff == Backoff::Background.after(1, BACKOFF_MAX) {
             tracing::warn!(target: LOG, sink = self.outlet.sink.name, partition = %self.partition, reason, "a sink cannot deliver, and retries");
         }
-        self.backoff = (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        self.backoff = (self.backoff * 2).clamp(Backoff::Background.first(), BACKOFF_MAX);
         self.count("magpie_sink_failures_total", 1);
         self.note_error(reason);
         // The partitions fail together, and should not all retry at one moment.

@@ -11,14 +11,12 @@ use magpie_cluster::{Cluster, Error, Fetch, Fetched};
 use magpie_inbox::{LogRead, Origin, Page, ReadRequest, ReadResult, Resends, RetainedRead};
 use magpie_state::ClientId;
 use magpie_state::partition::StoredSession;
+use magpie_task::Backoff;
 use tracing::debug;
 
 use crate::clock;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
-
-/// The pause after a read that failed or found its replica behind. Without it, the inbox would retry at once.
-const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The most pages of retained messages to search for an unacknowledged copy.
 const PAGES_SEARCHED: usize = 4;
@@ -41,7 +39,7 @@ pub(crate) async fn answer(cluster: Cluster, handle: Arc<Handle>, request: ReadR
                 .map(page);
             let is_behind = |page: &Page| page.upto <= read.after && read.after < read.expected;
             if page.as_ref().is_some_and(is_behind) {
-                tokio::time::sleep(RETRY_AFTER).await;
+                Backoff::Background.pause().await;
             }
             ReadResult::Log(read, page)
         }
@@ -124,7 +122,7 @@ pub(crate) async fn resends(cluster: &Cluster, stored: &StoredSession) -> Result
 async fn or_pause<T>(read: Result<T, Error>) -> Option<T> {
     if let Err(error) = &read {
         debug!(%error, "reading queued messages failed");
-        tokio::time::sleep(RETRY_AFTER).await;
+        Backoff::Background.pause().await;
     }
     read.ok()
 }

@@ -17,6 +17,7 @@ use magpie_cluster::{AssignedMessage, Cluster, Error};
 use magpie_codec::{SubscriptionOptions, TopicFilter};
 use magpie_inbox::{AssignmentId, Now, Origin, QueueLock};
 use magpie_state::{ClientId, Epoch, JoinId, PartitionId, Position, Record};
+use magpie_task::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -31,8 +32,6 @@ use stalled::Pauses;
 
 /// How long reports to a partition are batched.
 const COLLECTED_FOR: Duration = Duration::from_millis(3);
-/// The pause before a failed settlement is retried.
-const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// The longest that an UNSUBACK waits for share groups.
 const LEFT_WITHIN: Duration = Duration::from_secs(2);
@@ -487,7 +486,7 @@ async fn settle(cluster: &Cluster, client: &ClientId, epoch: Epoch, deliveries: 
             Ok(_) | Err(Error::Stopping) => return,
             Err(error) => debug!(%client, %error, "settling shared deliveries failed, retrying"),
         }
-        tokio::time::sleep(RETRY_AFTER).await;
+        Backoff::Background.pause().await;
     }
 }
 

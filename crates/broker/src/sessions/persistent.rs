@@ -11,14 +11,12 @@ use magpie_cluster::{Cluster, Error, Submitted};
 use magpie_codec::PacketId;
 use magpie_session::{Answer, Eviction, Session, Ticket};
 use magpie_state::{Binding, ClientId, Epoch, NOWHERE, PartitionId, Position, Record};
+use magpie_task::Backoff;
 
 use crate::handle::Handle;
 use crate::mailbox::{MailboxEvent, Stored};
 use crate::publish::InheritedIds;
 use crate::task;
-
-/// Pause before a Session Expiry Interval that was not committed is sent again.
-const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// An attached connection's link to its persistent session.
 #[derive(Debug)]
@@ -108,7 +106,7 @@ impl PersistentSession {
             while let Err(Error::NotProposed(_) | Error::Unknown(_)) =
                 cluster.sessions.commit(&client, record.clone()).await
             {
-                tokio::time::sleep(RETRY_AFTER).await;
+                Backoff::Background.pause().await;
             }
         });
     }

@@ -17,6 +17,7 @@ use magpie_state::{
     ClientId, Epoch, HistoryRule, Position, Record, Replay, ReplayChange, ReplayCursor,
     ReplayRecord, ReplayTerms, ReplayWindow, Version,
 };
+use magpie_task::Backoff;
 use tracing::debug;
 
 use crate::auth::access::Access;
@@ -34,8 +35,6 @@ const ALL: &str = "all";
 const STORED_WINDOWS_MAX: usize = 8;
 /// The longest starting point.
 const START_BYTES_MAX: usize = 64;
-/// The pause after a read that failed.
-const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// Creates the replay of `filter` from `start`. `windows` is the client's permission in each partition of the filter. [`resolve`] must complete it.
 ///
@@ -277,7 +276,7 @@ async fn read_parts(reader: &PageReader, handle: &Handle, read: &mut ReplayRead,
             Ok(page) => read.handle_page(at, page),
             Err(error) => {
                 debug!(%error, "reading history for a replay failed");
-                tokio::time::sleep(RETRY_AFTER).await;
+                Backoff::Background.pause().await;
                 if read.is_resumed() {
                     continue;
                 }

@@ -9,6 +9,7 @@ use futures::future;
 use magpie_cluster::{Cluster, Watch};
 use magpie_session::{Eviction, Session, Subscription};
 use magpie_state::Position;
+use magpie_task::Backoff;
 use tracing::debug;
 
 use super::SubscribeContext;
@@ -18,9 +19,6 @@ use crate::handle::Handle;
 use crate::mailbox::{MailboxEvent, Resumed};
 use crate::task;
 use crate::watched_filters::WatchedFilters;
-
-/// Pause before the partitions are asked again.
-const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 impl Resumed {
     /// Leaves the joined groups, because the connection has closed.
@@ -97,14 +95,14 @@ async fn offer(
             match passed {
                 Some(passed) => break passed,
                 None if handle.mailbox.is_closed() => break Vec::new(),
-                None => tokio::time::sleep(RETRY_AFTER).await,
+                None => Backoff::Background.pause().await,
             }
         }
     };
     let shared = filters.iter().filter(|(filter, _)| filter.is_shared());
     let joined = shared.map(async |(filter, options)| {
         while shares.join(&handle, filter, *options).await.is_err() && !handle.mailbox.is_closed() {
-            tokio::time::sleep(RETRY_AFTER).await;
+            Backoff::Background.pause().await;
         }
         filter.clone()
     });

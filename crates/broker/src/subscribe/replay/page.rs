@@ -7,6 +7,7 @@ use magpie_cluster::{Cluster, Error, HistoryPage, HistoryRange, HistorySelection
 use magpie_codec::{Message, MessageId, TopicFilter, TopicName};
 use magpie_inbox::{Kept, ReplayPage, ReplayPart};
 use magpie_state::{HistoryRule, PartitionId, Position, ReplayOldest, ReplayWindow};
+use magpie_task::Backoff;
 use tokio::sync::Semaphore;
 
 use super::has_rule;
@@ -15,8 +16,6 @@ use crate::metrics::Metrics;
 
 /// The topic on which a client learns that its replay may lack messages. While the prefix is reserved, no client can subscribe or publish to it.
 const GAP_TOPIC: &str = "$from/gap";
-/// The pause between reads while a partition and this node disagree on the history rules.
-const RULES_PAUSE: Duration = Duration::from_millis(50);
 /// The most reads until they agree.
 const RULES_READS_MAX: usize = 100;
 
@@ -123,7 +122,7 @@ async fn read_with_rules(
         if rules.iter().all(|it| range_of(it, &page).is_some()) {
             return Ok((page, rules));
         }
-        tokio::time::sleep(RULES_PAUSE).await;
+        Backoff::Prompt.pause().await;
     }
     Err(Error::NotProposed(
         "a partition has not taken the history rules yet",
