@@ -10,7 +10,6 @@ pub mod backup;
 pub mod bans;
 pub mod chats;
 pub mod clients;
-mod delayed;
 pub mod devices;
 pub mod disconnects;
 pub mod drain;
@@ -30,6 +29,7 @@ pub mod receivers;
 pub mod reload;
 pub(crate) mod resources;
 pub mod retained;
+mod scheduled;
 pub mod sessions;
 pub mod sinks;
 pub mod status;
@@ -88,7 +88,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
             join(&[
                 publish::routes,
                 messages::routes,
-                delayed::routes,
+                scheduled::routes,
                 retained::routes,
                 erasures::routes,
                 erasure_record::routes,

@@ -23,7 +23,6 @@ mod page;
 pub(crate) mod status;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;

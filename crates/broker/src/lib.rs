@@ -50,6 +50,6 @@ pub use operator::receivers::{ReceiverInfo, ReceiverPage, ReceiverPlace};
 pub use operator::search::Search;
 pub use operator::subscription_change::Away;
 pub use packet_trace::{TraceEvent, TraceWanted, Traced};
-pub use publish::delayed::is_delayed;
 pub use publish::refusal::{Cause as RefusalCause, Refusal};
+pub use publish::scheduled::is_scheduled;
 pub use publish::{NewMessage, NotPublished};

@@ -16,11 +16,11 @@
 pub(crate) mod amendment;
 mod batch;
 pub(crate) mod check;
-pub(crate) mod delayed;
 mod http_api;
 mod packet_ids;
 pub(crate) mod refusal;
 mod retained;
+pub(crate) mod scheduled;
 mod strict_order;
 
 use std::future::Future;
@@ -45,12 +45,12 @@ use crate::handle::Handle;
 use crate::mailbox::{Mailbox, MailboxEvent};
 use batch::PartitionBatch;
 use check::{Check, Subject};
-use delayed::Delay;
 pub(crate) use http_api::publish as publish_by_api;
 pub use http_api::{NewMessage, NotPublished};
 pub(crate) use packet_ids::InheritedIds;
 use refusal::Refusal;
 use retained::DeferredRetained;
+use scheduled::Delay;
 pub(crate) use strict_order::StrictOrder;
 
 /// The user property that carries the publisher's idempotency key.
@@ -129,13 +129,13 @@ pub(crate) enum Purpose {
     /// It edits or deletes a message that existed at this position of the log.
     Amends(Position),
     /// It is stored, and published later.
-    Delayed(Box<Delay>),
+    Scheduled(Box<Delay>),
 }
 
 impl Outgoing {
     /// Whether it is of the direct class. A scheduled message is stored, whatever its class.
     fn is_direct(&self, cluster: &Cluster) -> bool {
-        !matches!(self.purpose, Purpose::Delayed(_))
+        !matches!(self.purpose, Purpose::Scheduled(_))
             && (self.qos == QoS::AtMostOnce || cluster.direct.is_direct(&self.message.topic))
     }
 
@@ -316,7 +316,7 @@ impl Publisher {
         }
         if !outgoing.is_direct(cluster) {
             let partition = cluster.partition_of(&outgoing.message.topic);
-            if outgoing.retain && !matches!(outgoing.purpose, Purpose::Delayed(_)) {
+            if outgoing.retain && !matches!(outgoing.purpose, Purpose::Scheduled(_)) {
                 self.retain_behind(cluster, partition, &outgoing.message.topic);
             }
             return self.publish_replicated(partition, &outgoing, false);
@@ -422,14 +422,14 @@ impl Publisher {
             published_ms: self.published_ms,
             condition: match outgoing.purpose {
                 Purpose::Amends(upto) => Some(Condition::Verified(upto)),
-                Purpose::Plain | Purpose::Delayed(_) => None,
+                Purpose::Plain | Purpose::Scheduled(_) => None,
             },
         };
         match &outgoing.purpose {
             Purpose::Plain | Purpose::Amends(_) => {
                 batch.records.push_publish(&head, &outgoing.message)
             }
-            Purpose::Delayed(delay) => {
+            Purpose::Scheduled(delay) => {
                 let Delay {
                     seconds,
                     permit,

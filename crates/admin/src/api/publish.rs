@@ -13,7 +13,7 @@ use axum::{Extension, Json};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use magpie_access::Scope::{Backend, Publish};
-use magpie_broker::{Node, NotPublished, RefusalCause, is_delayed};
+use magpie_broker::{Node, NotPublished, RefusalCause, is_scheduled};
 use magpie_codec::{
     AmendmentKind, Message, MessageId, MessageProperties, ProtocolVersion, PublishHeader, QoS,
     Text, TopicName, publish_bytes,
@@ -329,7 +329,7 @@ impl NewMessage {
             let error = "$history/ and $chats/ are for requests of MQTT clients: use GET /api/v1/messages/{topic}, or /api/v1/users/{name}/chats";
             return Err(ApiError::bad_request(&error).field("topic"));
         }
-        if is_delayed(cluster, &topic) {
+        if is_scheduled(cluster, &topic) {
             return Err(ApiError::bad_request(
                 &"$delayed/ is for MQTT clients: give the real topic, and \"delay_s\"",
             )

@@ -37,6 +37,7 @@ const PAGE_LIFETIME: Duration = Duration::from_secs(1);
 const READ_PAUSE: Duration = Duration::from_millis(10);
 /// The same after a batch, so that the next one can fill.
 const BATCH_PAUSE: Duration = Duration::from_millis(20);
+/// The pause after a failed request doubles up to this.
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The pages behind the present one in which a link may look for a witness.
 const PAGES_AHEAD: usize = 4;

@@ -14,15 +14,15 @@ use magpie_session::Answer;
 use super::Driver;
 use crate::publish::amendment::Claim;
 use crate::publish::check::{Check, Checked, replaced};
-use crate::publish::delayed;
 use crate::publish::refusal::{Cause, Refusal};
+use crate::publish::scheduled;
 use crate::publish::{Outgoing, Purpose};
 
 impl Driver {
     /// Gives a message to `$delayed/` its real topic, to which permissions and checks apply.
     #[cold]
     pub(super) fn take_delay(&self, outgoing: &mut Outgoing) -> Result<(), Refusal> {
-        let (seconds, topic) = delayed::split(&self.node.cluster, &outgoing.message.topic)?;
+        let (seconds, topic) = scheduled::split(&self.node.cluster, &outgoing.message.topic)?;
         Arc::make_mut(&mut outgoing.message).topic = topic;
         if self.node.history.reserves(outgoing.message.topic.as_str()) {
             return Err(Cause::InvalidDelay
@@ -30,8 +30,8 @@ impl Driver {
         }
         // Without permissions, the message is denied next.
         if let Some(permissions) = &self.permissions {
-            let permit = delayed::permit(permissions.identity(), outgoing);
-            outgoing.purpose = Purpose::delayed(&self.node.cluster, seconds, permit);
+            let permit = scheduled::permit(permissions.identity(), outgoing);
+            outgoing.purpose = Purpose::scheduled(&self.node.cluster, seconds, permit);
         }
         Ok(())
     }

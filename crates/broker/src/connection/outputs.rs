@@ -17,7 +17,7 @@ use super::{Driver, End};
 use crate::metrics::DropCause;
 use crate::packet_trace::{From, Head};
 use crate::publish::amendment::Claim;
-use crate::publish::delayed::is_delayed;
+use crate::publish::scheduled::is_scheduled;
 use crate::publish::{Outgoing, Purpose};
 use crate::sessions::persistent::Holders;
 use crate::task;
@@ -89,7 +89,7 @@ impl Driver {
                 if self.node.history.reserves(outgoing.message.topic.as_str()) {
                     return self.request_history(&outgoing, now);
                 }
-                if !is_delayed(&self.node.cluster, &outgoing.message.topic) {
+                if !is_scheduled(&self.node.cluster, &outgoing.message.topic) {
                     self.hint_at_foreign_prefix(What::Publish, outgoing.message.topic.as_str());
                 } else if let Err(refusal) = self.take_delay(&mut outgoing) {
                     return self.refuse(&outgoing, refusal, now);

@@ -5,7 +5,6 @@
 
 use std::mem;
 use std::sync::Arc;
-use std::time::Duration;
 
 use magpie_cluster::{Cluster, Error, Fetch, Fetched};
 use magpie_inbox::{LogRead, Origin, Page, ReadRequest, ReadResult, Resends, RetainedRead};

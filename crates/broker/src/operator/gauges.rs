@@ -127,10 +127,10 @@ fn settings_digest(config: &Config, cluster: &Cluster) -> u32 {
     let check = (check.url.as_ref()).map(|_| (sorted(&check.filters), check.on_failure));
     let chats = cluster.memberships.has_chats();
     let push = sorted(cluster.memberships.member_push_filters());
-    let delayed = cluster.scheduler.delay_max().is_some();
-    if check.is_none() && !chats && push.is_empty() && !delayed {
+    let scheduled = cluster.scheduler.delay_max().is_some();
+    if check.is_none() && !chats && push.is_empty() && !scheduled {
         return 0;
     }
-    let settings = serde_json::json!([check, chats, push, delayed]);
+    let settings = serde_json::json!([check, chats, push, scheduled]);
     crc32fast::hash(settings.to_string().as_bytes()).max(1)
 }

@@ -56,7 +56,7 @@ impl Claim {
                 "an edit or a delete needs QoS 1 or 2, and a topic that is not of the direct class",
             );
         }
-        if matches!(outgoing.purpose, Purpose::Delayed(_)) {
+        if matches!(outgoing.purpose, Purpose::Scheduled(_)) {
             return Err("an edit or a delete cannot be scheduled");
         }
         let mut claims = message

@@ -16,8 +16,8 @@ use metrics::{Counter, Gauge, counter, gauge, histogram};
 use tokio::sync::oneshot;
 
 use super::amendment::{Claim, Editor, Verified};
-use super::delayed::is_delayed;
 use super::refusal::{Cause, Refusal};
+use super::scheduled::is_scheduled;
 use crate::config::Config;
 use crate::delivery::history::Reader;
 use crate::task;
@@ -247,7 +247,7 @@ pub(crate) fn replaced(original: &Message, payload: Bytes) -> Message {
 
 /// The reason code for CONNACK if a Will Message is an edit, a delete or a scheduled message.
 pub(crate) fn refusal_of_will(cluster: &Cluster, will: &Will) -> Option<ReasonCode> {
-    if is_delayed(cluster, &will.topic) {
+    if is_scheduled(cluster, &will.topic) {
         return Some(ReasonCode::TopicNameInvalid);
     }
     cluster

@@ -17,7 +17,7 @@ use magpie_transport::Peer;
 use super::amendment::{Claim, Editor};
 use super::check::{Checked, Checker};
 use super::refusal::Refusal;
-use super::{Outgoing, Publisher, Purpose, ack_for_forward, ack_for_submission, delayed};
+use super::{Outgoing, Publisher, Purpose, ack_for_forward, ack_for_submission, scheduled};
 use crate::delivery::clients::Clients;
 use crate::handle::Handle;
 use crate::mailbox::{MailboxConfig, MailboxEvent, Taken};
@@ -168,7 +168,7 @@ async fn prepare(
     let cluster = &checker.cluster;
     let delay = new
         .delay_s
-        .map(|it| delayed::check(cluster, it))
+        .map(|it| scheduled::check(cluster, it))
         .transpose()?;
     let mut outgoing = Outgoing {
         ticket: (new.qos > QoS::AtMostOnce || delay.is_some()).then(|| Ticket::of_publish(ordinal)),
@@ -180,7 +180,7 @@ async fn prepare(
         check: None,
         original: None,
         purpose: delay.map_or(Purpose::Plain, |seconds| {
-            Purpose::delayed(cluster, seconds, Permit::Unrestricted)
+            Purpose::scheduled(cluster, seconds, Permit::Unrestricted)
         }),
     };
     if outgoing.key.is_some() && (new.qos == QoS::AtMostOnce || outgoing.is_direct(cluster)) {

@@ -4,7 +4,6 @@
 //! before PUBLISH, PUBREL or PUBCOMP is sent; the results return through the mailbox. Cursors are reported by `delivery::progress` instead.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::try_join_all;
 use magpie_cluster::{Cluster, Error, Submitted};

@@ -5,7 +5,6 @@
 mod page;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::try_join_all;
 use magpie_cluster::{Cluster, Error, HistorySelection};

@@ -3,7 +3,6 @@
 //! Direct messages need them before CONNACK. The logs keep their messages, so that side completes in the background.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future;
 use magpie_cluster::{Cluster, Watch};

@@ -36,7 +36,7 @@ pub(super) struct SourceClient {
 }
 
 enum Link {
-    Local(Source),
+    Local(Box<Source>),
     Remote(mpsc::Sender<BackupRequest>, Box<Streaming<BackupReply>>),
 }
 
@@ -92,7 +92,9 @@ impl SourceClient {
 impl Link {
     async fn open(backups: &Backups, node: NodeId) -> Result<Self, Status> {
         if node == backups.partitions.local.node {
-            return Source::open(backups.clone()).await.map(Self::Local);
+            return Source::open(backups.clone())
+                .await
+                .map(|it| Self::Local(Box::new(it)));
         }
         let channel = backups.partitions.channels.to(node, Purpose::Operators);
         // A single row may be longer than the usual limit of a message.

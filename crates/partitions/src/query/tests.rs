@@ -1,5 +1,4 @@
 //! Leaders that answer late, or never.
-#![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::future::pending;
 use std::time::Duration;

@@ -1,7 +1,6 @@
 //! Reads one page of a replay, and decides whether its client has to be told of a gap.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use magpie_cluster::{Cluster, Error, HistoryPage, HistoryRange, HistorySelection, HistoryWindow};
 use magpie_codec::{Message, MessageId, TopicFilter, TopicName};

@@ -20,8 +20,8 @@ pub(crate) struct Delay {
 }
 
 impl Purpose {
-    pub(crate) fn delayed(cluster: &Cluster, seconds: u32, permit: Permit) -> Self {
-        Self::Delayed(Box::new(Delay {
+    pub(crate) fn scheduled(cluster: &Cluster, seconds: u32, permit: Permit) -> Self {
+        Self::Scheduled(Box::new(Delay {
             seconds,
             permit,
             limits: cluster.scheduler.limits(),
@@ -32,13 +32,13 @@ impl Purpose {
 /// Whether `topic` schedules a message, which it does only with `cluster.delayed`.
 #[inline]
 #[must_use]
-pub fn is_delayed(cluster: &Cluster, topic: &TopicName) -> bool {
+pub fn is_scheduled(cluster: &Cluster, topic: &TopicName) -> bool {
     topic.is_dollar()
         && topic.as_str().starts_with(PREFIX)
         && cluster.scheduler.delay_max().is_some()
 }
 
-/// The delay and the real topic of one that [is delayed](is_delayed).
+/// The delay and the real topic of one that [is scheduled](is_scheduled).
 pub(crate) fn split(cluster: &Cluster, topic: &TopicName) -> Result<(u32, TopicName), Refusal> {
     let invalid = Cause::InvalidDelay.because("a scheduled message needs the topic $delayed/SECONDS/TOPIC, with a whole number of seconds");
     let (seconds, topic) = topic.as_str()[PREFIX.len()..]
