@@ -15,7 +15,6 @@
 
 pub(crate) mod announce;
 pub(crate) mod foreign_seeds;
-pub(crate) mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,6 +31,7 @@ use crate::follow::Follower;
 use crate::identity_file::{Founding, draw};
 use crate::members::Members;
 use crate::members::hello::{HELLO_WITHIN, NoReply, NodeInfo};
+use crate::placement::voter_count;
 use crate::proto::formation_client::FormationClient;
 use crate::proto::{self, cluster_of, to_json};
 use crate::this_node::ThisNode;
@@ -43,17 +43,6 @@ const LOG: &str = "magpie_cluster::control::formation";
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A join waits for a commit, perhaps through an election.
 const JOIN_WITHIN: Duration = Duration::from_secs(12);
-/// More voters make each commit of the control group slower.
-const VOTERS_MAX: usize = 5;
-
-/// How many of `members` vote: an odd number up to five, or both of two.
-pub(crate) const fn voter_count(members: usize) -> usize {
-    match members {
-        0..=2 => members,
-        VOTERS_MAX.. => VOTERS_MAX,
-        _ => (members - 1) | 1,
-    }
-}
 
 /// The next step after querying the seeds.
 enum Next {

@@ -12,7 +12,7 @@
 //! | `follow` | | passes each change of the state on to the parts above |
 //! | `formation` | | forms or joins a cluster, announces each incarnation, and detects foreign seeds |
 //! | `health` | [`Health`] | readiness, draining, and whether the node may stop |
-//! | `ping`, `membership_service`, `status` | | the reports of all parts, for other nodes and for operators |
+//! | `ping`, `formation_service`, `membership_service`, `status` | | the calls of other nodes, and the reports of all parts |
 //!
 //! A member is its data directory, not its address:
 //!
@@ -29,6 +29,7 @@ mod access;
 mod disk;
 mod follow;
 mod formation;
+mod formation_service;
 mod formats;
 mod group;
 mod health;

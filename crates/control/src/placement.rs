@@ -11,3 +11,15 @@ pub(crate) mod failure_detector;
 pub(crate) mod partition_leader;
 pub(crate) mod removal;
 pub(crate) mod replicas;
+
+/// More voters make each commit of the control group slower.
+const VOTERS_MAX: usize = 5;
+
+/// How many of `members` vote: an odd number up to five, or both of two.
+pub(crate) const fn voter_count(members: usize) -> usize {
+    match members {
+        0..=2 => members,
+        VOTERS_MAX.. => VOTERS_MAX,
+        _ => (members - 1) | 1,
+    }
+}

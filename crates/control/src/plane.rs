@@ -19,7 +19,7 @@ use crate::follow::Follower;
 use crate::formation::Formation;
 use crate::formation::announce::Announcer;
 use crate::formation::foreign_seeds::SeedCheck;
-use crate::formation::service::FormationService;
+use crate::formation_service::FormationService;
 use crate::formats::Formats;
 use crate::group::ControlGroup;
 use crate::health::Health;

@@ -14,7 +14,7 @@ use magpie_task::OpaqueArc;
 use tokio::time::Instant;
 
 use super::failure_detector::FailureDetector;
-use crate::formation::voter_count;
+use super::voter_count;
 use crate::formats::Formats;
 use crate::group::ControlGroup;
 use crate::members::Members;

@@ -7,9 +7,9 @@ use magpie_state::{Incarnation, NodeId, Version};
 use magpie_task::OpaqueArc;
 use tonic::{Request, Response, Status};
 
-use super::Formation;
-use super::announce::Announcer;
-use super::foreign_seeds::SeedCheck;
+use crate::formation::Formation;
+use crate::formation::announce::Announcer;
+use crate::formation::foreign_seeds::SeedCheck;
 use crate::group::ControlGroup;
 use crate::group::proposals::reply_of;
 use crate::health::Health;
