@@ -58,16 +58,14 @@ fn of_sink(sink: &Sink, report: Option<&SinkStatus>) -> Vec<Alarm> {
             id, topic, error, ..
         }) = blocking =>
         {
-            raise(
-                if refusal.is_some() {
-                    Severity::Critical
-                } else {
-                    Severity::Warning
-                },
-                format!(
-                    "is blocked at message {id} on topic {topic:?} ({error}): it keeps retrying. If the receiver will never take that message, run magpie ctl sink skip {name} {id}"
-                ),
-            )
+            let (severity, state) = match refusal {
+                Some(_) => (Severity::Critical, "is refused by its receiver"),
+                None => (Severity::Warning, "is blocked"),
+            };
+            let text = format!(
+                "{state} at message {id} on topic {topic:?} ({error}): it keeps retrying, and continues when the cause is gone. If the receiver will never take that message, run magpie ctl sink skip {name} {id}"
+            );
+            raise(severity, text);
         }
         None if let Some((_, why)) = refusal => raise(
             Severity::Critical,
