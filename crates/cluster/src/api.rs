@@ -42,7 +42,7 @@ use crate::{ConfigError, Error, Fatal, Status, Submission, Submitted};
 
 /// Handle to the cluster, cheap to clone. It dereferences to the handles of the [`Features`].
 ///
-/// All handles box their futures, except those on the path of every message. An `async fn` would be compiled again, with all that it uses,
+/// The methods for the broker and the API box their futures, except those on the path of every message. An `async fn` would be compiled again, with all that it uses,
 /// by each crate that calls it.
 #[derive(Clone)]
 pub struct Cluster(pub(crate) OpaqueArc<Features>);

@@ -62,7 +62,7 @@ impl Observer<ControlState> for Changes {
 
 impl ControlGroup {
     /// Also installs the check of callers, which depends on the state.
-    pub fn new(node: OpaqueArc<ThisNode>) -> Self {
+    pub(crate) fn new(node: OpaqueArc<ThisNode>) -> Self {
         let view = OpaqueArc::new(View {
             blank: ControlState::default(),
             mark: OnceLock::new(),

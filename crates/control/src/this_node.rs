@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use crate::identity_file::IdentityFile;
 
 /// This node in its current incarnation. It has no state of its own.
-pub struct ThisNode {
+pub(crate) struct ThisNode {
     pub(crate) config: Arc<Config>,
     pub(crate) file: IdentityFile,
     pub(crate) identity: Arc<Identity>,
@@ -32,12 +32,12 @@ pub struct ThisNode {
 }
 
 impl ThisNode {
-    pub fn id(&self) -> NodeId {
+    pub(crate) fn id(&self) -> NodeId {
         self.identity.node
     }
 
     /// This node's id and current incarnation.
-    pub fn local(&self) -> NodeIncarnation {
+    pub(crate) fn local(&self) -> NodeIncarnation {
         NodeIncarnation {
             node: self.identity.node,
             incarnation: self.identity.incarnation,
@@ -45,7 +45,7 @@ impl ThisNode {
     }
 
     /// This node's member record for the current incarnation.
-    pub fn member(&self) -> Member {
+    pub(crate) fn member(&self) -> Member {
         let config = &self.config;
         Member {
             id: self.id(),
@@ -67,7 +67,7 @@ impl ThisNode {
     }
 
     /// The newest data format that this node can read.
-    pub fn newest(&self) -> Version {
+    pub(crate) fn newest(&self) -> Version {
         self.identity.newest
     }
 
@@ -88,7 +88,7 @@ impl ThisNode {
         self.leaders.confirmed_within(CONTROL, age)
     }
 
-    pub fn left(&self) {
+    pub(crate) fn left(&self) {
         let fatal = Fatal::Fenced(
             self.file
                 .fence("this node was removed from the cluster, or replaced"),

@@ -57,6 +57,9 @@ pub struct Sessions {
 }
 
 impl Sessions {
+    /// The most sessions that a [progress report](Self::report_progress) should name. Full reports are committed one at a time.
+    pub const PROGRESS_SESSIONS_MAX: usize = 512;
+
     /// Creates the handle; it starts no task.
     pub fn new(
         partitions: &Partitions,
@@ -107,8 +110,6 @@ impl Sessions {
         outbox::at_most_once::hand_over(&self.forwarder, &self.events, messages).await;
     }
 
-    /// The most sessions that a [progress report](Self::report_progress) should name. Full reports are committed one at a time.
-    pub const PROGRESS_SESSIONS_MAX: usize = 512;
     /// The position of the message that a publish would repeat, if its partition has one.
     ///
     /// # Errors

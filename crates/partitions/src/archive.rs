@@ -2,7 +2,7 @@
 //!
 //! Each replica does so on its own, in the background and whenever a reader needs the newest messages. The log is the journal: it is not
 //! purged beyond the last flush, so a restart reads the rest again. What the log no longer has becomes a hole, which
-//! `history` fills from another replica.
+//! `magpie_archive` fills from another replica.
 
 pub mod completeness;
 mod erasure;

@@ -1,7 +1,6 @@
 //! The cluster settings of a node, with their defaults and validation.
 //!
-//! The caller builds a [`Config`] and passes it to `Cluster::start`. This module does not parse the configuration
-//! file, flags or environment variables.
+//! The caller builds a [`Config`] and passes it to `Cluster::start`. This module reads no file, flag or environment variable.
 
 mod erasure_schedule;
 mod push;
@@ -78,7 +77,7 @@ pub struct Config {
     pub verify_every: Duration,
     /// The rate at which they are read. Default 8 MiB/s.
     pub verify_bytes_per_s: u64,
-    /// The section `[cluster]`.
+    /// The section `[cluster]`. Its timeouts take effect only through [`derive_timeouts`](Self::derive_timeouts).
     pub settings: ClusterSettings,
     /// The limit on bytes queued in one link to a peer, or in one stream into a partition. Default 16 MiB.
     pub queue_bytes: usize,

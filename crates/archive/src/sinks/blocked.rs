@@ -41,7 +41,7 @@ impl BlockingMessage {
     }
 
     /// Makes it a dead letter. Returns false if it no longer blocks the sink.
-    pub async fn skip(self, handle: &Sinks, sink: u64) -> Result<bool, Error> {
+    pub(crate) async fn skip(self, handle: &Sinks, sink: u64) -> Result<bool, Error> {
         let request = proto::SkipMessageRequest {
             partition: self.partition.into(),
             sink,

@@ -32,7 +32,7 @@ const GAUGES: [&str; 2] = ["magpie_memberships", "magpie_membership_users_unconf
 
 impl TopicMemberships {
     /// Confirms a partition's changes during one term.
-    pub async fn lead(self: Arc<Self>, partition: PartitionId, group: Partition) {
+    pub(super) async fn lead(self: Arc<Self>, partition: PartitionId, group: Partition) {
         let gauges = LeaderGauges::new(partition, &GAUGES);
         gauges.set([0, 0]);
         self.until_used(&group).await;

@@ -73,6 +73,7 @@ impl Announcer {
                 // Not a member yet: a founder can get here before the cluster's first command is committed.
                 Some(ControlAnswer::Refused(why)) => {
                     self.waiting.say(&format!("not announced: {why}"));
+                    // That command follows soon, so the pause stays short.
                     retries = retries.min(3);
                 }
                 Some(

@@ -1,4 +1,4 @@
-//! Withdraws the routes of nodes that are down or removed. A node that has restarted withdraws its own, in `direct/routes.rs`.
+//! Withdraws the routes of nodes that are down or removed. A node that has restarted withdraws its own, in `delivery/direct/routes.rs`.
 
 use magpie_codec::TopicFilter;
 use magpie_state::control::{ControlAnswer, ControlCommand, ControlState, RouteChange};

@@ -152,7 +152,7 @@ impl Members {
     }
 
     /// Searches for a member that is presumed gone, and returns its address if it responds.
-    pub async fn find(&self, node: NodeId) -> Option<String> {
+    pub(crate) async fn find(&self, node: NodeId) -> Option<String> {
         let (asked, mut channels) = (Instant::now(), BTreeMap::new());
         // The first round may learn an address from other nodes; the second round tries it.
         for _ in 0..2 {

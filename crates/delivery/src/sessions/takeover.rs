@@ -126,7 +126,11 @@ impl Takeover {
     ///
     /// The work runs in its own task, and continues if the caller is cancelled. An attach that stopped halfway could still commit, and
     /// nothing would then close its predecessor or detach it.
-    pub async fn attach(&self, attach: Attach, note: Option<Record>) -> Result<Attached, Error> {
+    pub(crate) async fn attach(
+        &self,
+        attach: Attach,
+        note: Option<Record>,
+    ) -> Result<Attached, Error> {
         let (client, takeover) = (attach.client.clone(), self.clone());
         let (outcome_tx, mut outcome_rx) = oneshot::channel();
         magpie_task::spawn(async move {

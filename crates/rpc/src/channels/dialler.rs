@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_dial::Names;
+use magpie_task::Backoff;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -26,13 +27,13 @@ pub(super) struct Dialler {
     names: Names,
     tls: Option<Arc<NodeTls>>,
     tunnel: Mutex<Option<Tunnel>>,
-    backoff: Mutex<Backoff>,
+    backoff: Mutex<DialPause>,
     /// Cancelling this token closes the current connection.
     cancel: Mutex<CancellationToken>,
 }
 
 #[derive(Default)]
-struct Backoff {
+struct DialPause {
     length: Duration,
     until: Option<Instant>,
     /// The address that failed. A different address is dialled without waiting.
@@ -41,7 +42,7 @@ struct Backoff {
     error: String,
 }
 
-impl Backoff {
+impl DialPause {
     fn after(length: Duration, address: String) -> Self {
         Self {
             length,
@@ -95,11 +96,11 @@ impl Dialler {
         let outcome = self.open(&address).await;
         let mut backoff = self.backoff.lock();
         *backoff = match &outcome {
-            Ok(_) => Backoff::default(),
-            Err(error) => Backoff {
+            Ok(_) => DialPause::default(),
+            Err(error) => DialPause {
                 error: error.to_string(),
-                ..Backoff::after(
-                    (backoff.length * 2).clamp(magpie_task::Backoff::Prompt.first(), BACKOFF_MAX),
+                ..DialPause::after(
+                    (backoff.length * 2).clamp(Backoff::Prompt.first(), BACKOFF_MAX),
                     address,
                 )
             },
@@ -139,7 +140,7 @@ impl Dialler {
 
     /// Makes dials to `address` fail for `length`.
     pub(super) fn back_off(&self, length: Duration, address: String) {
-        *self.backoff.lock() = Backoff::after(length, address);
+        *self.backoff.lock() = DialPause::after(length, address);
     }
 
     pub(super) fn disconnect(&self) {

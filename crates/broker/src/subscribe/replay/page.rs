@@ -15,8 +15,8 @@ use crate::metrics::Metrics;
 
 /// The topic on which a client learns that its replay may lack messages. While the prefix is reserved, no client can subscribe or publish to it.
 const GAP_TOPIC: &str = "$from/gap";
-/// The most reads until they agree.
-const RULES_READS_MAX: usize = 100;
+/// The most reads until a partition and this node agree on the history rules, which is about five seconds.
+const RULES_READS_MAX: usize = 170;
 
 /// Reads history for the replays of all connections.
 pub(crate) struct PageReader {
