@@ -91,6 +91,8 @@ impl PartitionState {
         outcome: &mut Outcome,
         effect: impl FnOnce(&mut Self) -> Result<(), Dropped>,
     ) {
+        // A retry has a later time than its original, so the erasure of that one does not cover it.
+        self.note_expiry(publish, Version::SIXTH);
         let ordinal = at.ordinal();
         if is_awaited && self.fences.refuses(&publish.client, publish.epoch) {
             return outcome.refused.push(ordinal);
@@ -147,19 +149,20 @@ impl PartitionState {
         }
     }
 
+    /// Records when a message expires, from the data format `since` on. Its text is in the log even if it is dropped.
+    fn note_expiry(&mut self, publish: &Publish, since: Version) {
+        if let Some(expires_ms) = publish.expires_ms().filter(|_| self.version >= since) {
+            self.expiries.note(expires_ms, &mut self.changed);
+        }
+    }
+
     fn take_effect(
         &mut self,
         at: Position,
         is_awaited: bool,
         publish: &Publish,
     ) -> Result<(), Dropped> {
-        // The text is in the log even if the message is dropped.
-        if let Some(expires_ms) = publish
-            .expires_ms()
-            .filter(|_| self.version >= Version::FIFTH)
-        {
-            self.expiries.note(expires_ms, &mut self.changed);
-        }
+        self.note_expiry(publish, Version::FIFTH);
         let erasure = match publish.condition {
             None => None,
             Some(Condition::Verified(upto)) => self.check_amendment(at, upto, publish)?,

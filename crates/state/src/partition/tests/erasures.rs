@@ -237,3 +237,28 @@ fn the_times_of_expiry_are_kept_until_an_erasure_covers_them() {
     );
     assert_eq!(replica.state.next_expiry_ms(), None);
 }
+
+#[test]
+fn the_expiry_of_a_retry_is_recorded_too() {
+    for (version, expected) in [(Version::FIFTH, None), (Version::SIXTH, Some(70_000))] {
+        let mut replica = Replica::of_version(version);
+        let attempt = |published_ms| {
+            let mut publish = message("a", "phone", Epoch(1));
+            let properties = &mut Arc::make_mut(&mut publish.message).properties;
+            properties.get_or_insert_default().expiry_interval_s = Some(10);
+            let packet_id = magpie_codec::PacketId::new(1).expect("not zero");
+            publish.dedup = Some(crate::Dedup {
+                session: Epoch(1),
+                packet_id,
+            });
+            Record::Publish(Publish {
+                published_ms,
+                ..publish
+            })
+        };
+        replica.send(A1, &[attempt(0)]);
+        erase(&mut replica, Erasure::Expired { until_ms: 30_000 });
+        assert_eq!(replica.send(A1, &[attempt(60_000)]).duplicates, [0]);
+        assert_eq!(replica.reloaded().next_expiry_ms(), expected);
+    }
+}
