@@ -422,4 +422,20 @@ impl Record {
     pub(crate) fn violate(&mut self, guarantee: &str, detail: impl fmt::Display) {
         self.violations.push(Violation::new(guarantee, detail));
     }
+
+    /// The sources of a restore may have a session from before its will was due, and the will's partition from afterwards.
+    pub(crate) fn repeat_wills(&mut self, restore: Span) {
+        for connection in &self.connections {
+            let Some(will) = connection.will else {
+                continue;
+            };
+            let delay_s = self.plan.devices[connection.device]
+                .will_delay_s
+                .unwrap_or(0);
+            if restore.sent < connection.ended.plus_s(delay_s + 1) {
+                let copies_max = &mut self.messages[will.0].copies_max;
+                *copies_max += usize::from(*copies_max > 0);
+            }
+        }
+    }
 }

@@ -180,6 +180,9 @@ pub(super) async fn restore(
     if is_lossy {
         world.record.borrow_mut().reschedule(span);
     }
+    if sources == Sources::BackupAndSurvivor {
+        world.record.borrow_mut().repeat_wills(span);
+    }
     world
         .nodes()
         .for_each(|machine| machine.held_down.update(|it| it - 1));
