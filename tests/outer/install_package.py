@@ -150,10 +150,13 @@ def service(machine):
 
 def backup(machine):
     """The timer can be enabled, and its service writes a backup and removes the oldest."""
-    machine.run("cd /var/backups/magpie && touch magpie-2020010{1..7}T000000Z.backup", "magpie")
-    machine.run("systemctl enable --now magpie-backup.timer && systemctl start magpie-backup || { journalctl --unit magpie-backup; false; }")
+    start = "systemctl reset-failed && systemctl start magpie-backup || { journalctl --unit magpie-backup; exit 1; }"
+    machine.run(f"systemctl enable --now magpie-backup.timer && {start}")
+    oldest = backups(machine)[0]
+    # Files are named after the second.
+    machine.run(f"for _ in 1 2 3 4 5 6 7; do sleep 1; {start}; done")
     files = backups(machine)
-    check(len(files) == 7 and "20200102" in files[0], f"the directory holds {files}")
+    check(len(files) == 7 and oldest not in files, f"the directory holds {files}")
     machine.run(f"magpie inspect /var/backups/magpie/{files[-1]} | grep 'retained messages  1'", "magpie")
 
 

@@ -84,7 +84,7 @@ pub(crate) enum Sink {
     Rejecting,
 }
 
-/// What the broker of a bridge does during [`Fault::FailReceiver`].
+/// The behaviour of a bridge's broker during [`Fault::FailReceiver`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Outage {
     /// It answers that the bridge is not authorized.

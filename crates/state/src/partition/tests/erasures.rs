@@ -246,8 +246,8 @@ fn the_expiry_of_a_retry_is_recorded_too() {
             let mut publish = message("a", "phone", Epoch(1));
             let properties = &mut Arc::make_mut(&mut publish.message).properties;
             properties.get_or_insert_default().expiry_interval_s = Some(10);
-            let packet_id = magpie_codec::PacketId::new(1).expect("not zero");
-            publish.dedup = Some(crate::Dedup {
+            let packet_id = PacketId::new(1).expect("not zero");
+            publish.dedup = Some(Dedup {
                 session: Epoch(1),
                 packet_id,
             });
