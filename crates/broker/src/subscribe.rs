@@ -387,7 +387,10 @@ impl Subscribing {
         self.first = self.first.wrapping_add(1);
         let pending = self.pending.pop_front()?;
         if let (Pending::Note, Ok(true) | Err(_)) = (&pending, &settled.committed) {
-            // If the commit failed, the retained messages are delivered again when the session resumes.
+            // If the commit failed, the inbox still knows what was acknowledged, and tells the next connection.
+            if settled.committed.is_ok() {
+                inbox.handle_retained_stored();
+            }
             return Some(Next::Noted);
         }
         let is_kept = match settled.committed {

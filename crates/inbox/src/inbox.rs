@@ -428,10 +428,19 @@ impl Inbox {
     }
 
     /// Once all retained messages are acknowledged, returns the subscriptions to store with that fact. Call it only while no SUBSCRIBE or UNSUBSCRIBE
-    /// is pending, because storing them would undo that change.
+    /// is pending, because storing them would undo that change. Confirm the commit with [`handle_retained_stored`](Self::handle_retained_stored).
     pub fn poll_retained_done(&mut self, session: &Session) -> Vec<StoredSubscription> {
-        let delivered = self.retained.take_if(|retained| retained.are_delivered());
-        delivered.map_or_else(Vec::new, |retained| retained.into_stored(session))
+        let delivered = self.retained.as_ref().filter(|it| it.are_delivered());
+        let stored = delivered.map_or_else(Vec::new, |retained| retained.to_store(session));
+        if stored.is_empty() {
+            self.handle_retained_stored();
+        }
+        stored
+    }
+
+    /// Forgets the acknowledged retained messages. Until the commit is confirmed, the next connection can overtake it, and must be told of them.
+    pub fn handle_retained_stored(&mut self) {
+        self.retained.take_if(|retained| retained.are_delivered());
     }
 
     /// Whether [`shrink`](Self::shrink) may free something.

@@ -137,12 +137,12 @@ impl PendingRetained {
     }
 
     /// The subscriptions to store once their retained messages are delivered.
-    pub(crate) fn into_stored(self, session: &Session) -> Vec<StoredSubscription> {
-        let stored = self.pending.into_iter().filter_map(|filter| {
-            let mut state = *session.subscription(&filter)?;
+    pub(crate) fn to_store(&self, session: &Session) -> Vec<StoredSubscription> {
+        let stored = self.pending.iter().filter_map(|filter| {
+            let mut state = *session.subscription(filter)?;
             state.options.retain_handling = RetainHandling::DoNotSend;
-            has_lanes(&filter, state.options.qos).then(|| StoredSubscription {
-                filter,
+            has_lanes(filter, state.options.qos).then(|| StoredSubscription {
+                filter: filter.clone(),
                 options: state.options,
                 id: state.id,
                 // The partition keeps the stored start.

@@ -42,6 +42,20 @@ fn the_next_connection_gets_the_copies_that_are_left() {
 }
 
 #[test]
+fn nothing_is_repeated_if_the_next_connection_overtakes_the_commit_that_all_are_delivered() {
+    let mut world = retained(&["t/a"], 2);
+    assert_eq!(world.receive(), [1, 2]);
+    world.acknowledge(1);
+    world.acknowledge(2);
+    assert_eq!(world.inbox.poll_retained_done(&world.session()).len(), 1);
+    world.reconnect();
+    assert!(world.receive().is_empty());
+    assert_eq!(world.inbox.poll_retained_done(&world.session()).len(), 1);
+    world.inbox.handle_retained_stored();
+    assert_eq!(world.inbox.poll_retained_done(&world.session()), []);
+}
+
+#[test]
 fn a_copy_for_a_former_subscription_does_not_count_for_a_new_one() {
     let mut world = retained(&["t/a", "other"], 1);
     assert_eq!(world.receive(), [1]);
