@@ -50,7 +50,7 @@ use crate::{Config, Event, Events, Fatal, StartError};
 
 impl Cluster {
     /// Opens the data directory, starts the local Raft groups, listens for other nodes, and returns. Forming or joining a cluster continues
-    /// in the background: wait for [`formed`](Self::formed) before using the data path, and for [`readiness`](Self::readiness) before
+    /// in the background: wait for [`formed`](Self::formed) before using the data path, and for [`readiness`](magpie_control::Health::readiness) before
     /// accepting clients.
     ///
     /// # Errors
