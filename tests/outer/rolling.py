@@ -61,17 +61,26 @@ def exchange(cluster, nodes, version):
 def exchange_alone(cluster, node, version):
     """Restarts one node with a version that the others do not run, and waits until they have transferred a leadership to it."""
     others = cluster.others(node)
-    node.stop()
-    logged = [other.log.stat().st_size for other in others]
-    version.start_on(node)
-    cluster.wait_ready()
 
-    def has_taken_over():
+    def has_taken_over(logged):
         logs = "".join(other.log.read_bytes()[start:].decode(errors="replace") for other, start in zip(others, logged, strict=True))
         led = {(group["group"], group["leader"]) for group in node.status()["groups"] if group["leading"]}
         return led.intersection(TRANSFERRED.findall(logs))
 
-    wait_until(f"a leadership is transferred to {node.name}, which alone runs {version}", 60, has_taken_over, every=0.5)
+    def leads_its_share():
+        leading = [group["leading"] for group in node.status()["groups"] if group["group"] != "control"]
+        return sum(leading) >= len(leading) // len(cluster.nodes)
+
+    # A node that wins its share in elections is transferred nothing, and is restarted again.
+    for _ in range(3):
+        node.stop()
+        logged = [other.log.stat().st_size for other in others]
+        version.start_on(node)
+        cluster.wait_ready()
+        wait_until(f"{node.name}, which alone runs {version}, leads its share of the partitions", 60, leads_its_share, every=0.5)
+        if has_taken_over(logged):
+            return
+    check(False, f"no leadership was transferred to {node.name}, which alone runs {version}, after three restarts")
 
 
 class Formats:
