@@ -13,6 +13,7 @@ mod frame;
 pub(crate) mod in_memory;
 mod load;
 mod load_args;
+mod messenger;
 mod offline;
 mod pace;
 mod process;
@@ -64,6 +65,8 @@ enum Scenario {
     Offline(offline::OfflineArgs),
     /// Latency of publisher-subscriber pairs at a steady rate
     Latency(scenario::LatencyArgs),
+    /// A whole messenger: memberships, chat lists, messages and read markers
+    Messenger(messenger::MessengerArgs),
 }
 
 impl BenchArgs {
@@ -87,6 +90,11 @@ impl BenchArgs {
                     report.failure.as_deref(),
                     &interrupt,
                 )
+            }
+            Scenario::Messenger(args) => {
+                let report = args.bench(&interrupt)?;
+                let (kept, failure) = (report.kept_promises(), report.failure.as_deref());
+                print(&report, args.json, kept, failure, &interrupt)
             }
             Scenario::Subscribe(args) => {
                 let report = runtime(args.target.threads)?.block_on(args.bench(&interrupt))?;

@@ -34,7 +34,7 @@ pub(crate) struct LoadArgs {
     pub(super) warmup: Duration,
 }
 
-fn parse_rate(text: &str) -> Result<f64, String> {
+pub(super) fn parse_rate(text: &str) -> Result<f64, String> {
     let rate: f64 = text.parse().map_err(|_| "not a number".to_owned())?;
     if rate.is_finite() && rate > 0.0 {
         Ok(rate)

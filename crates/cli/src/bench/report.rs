@@ -44,7 +44,7 @@ pub(super) struct Latencies {
     p90_ms: f64,
     p99_ms: f64,
     p999_ms: f64,
-    max_ms: f64,
+    pub(super) max_ms: f64,
 }
 
 impl Latencies {

@@ -258,7 +258,7 @@ impl fmt::Display for StormReport {
     }
 }
 
-fn parse_host(text: &str) -> anyhow::Result<(String, u16)> {
+pub(super) fn parse_host(text: &str) -> anyhow::Result<(String, u16)> {
     let (host, port) = text.rsplit_once(':').context("it must be HOST:PORT")?;
     Ok((
         host.trim_matches(['[', ']']).to_owned(),

@@ -27,3 +27,34 @@ fn every_subscription_of_a_burst_is_acknowledged() {
     let load = "subscribe -q 1 --clients 3 --subscriptions 50 --window 40";
     assert_eq!(report(&Node::anonymous(), load)["subscribed"], 150);
 }
+
+#[test]
+fn every_message_of_the_messenger_is_delivered_and_marked() {
+    let node = Node::new(&[("cluster.chats", "true"), ("auth.jwt_secret_file", "jwt")]);
+    node.write("jwt", "a secret of more than thirty-two bytes");
+    let node = node.started();
+    let load = format!(
+        "messenger --http {} --jwt-secret-file jwt --users 60 --rate 100 --duration 500ms --requests 3",
+        node.http.address
+    );
+    for flags in ["", " --durable --skip-import"] {
+        let devices = report(&node, &format!("{load}{flags}"))["devices"].take();
+        assert_eq!(
+            [
+                &devices["acknowledged"],
+                &devices["missing"],
+                &devices["marked"]
+            ],
+            [&50.into(), &0.into(), &devices["delivered"]]
+        );
+        assert!(devices["delivered"].as_u64().unwrap() > 0);
+    }
+    let (code, _, error) = node.run(&format!(
+        "bench {} --skip-import",
+        load.replace("60", "120")
+    ));
+    assert!(
+        code != 0 && error.contains("run without --skip-import"),
+        "{error}"
+    );
+}
