@@ -1,4 +1,4 @@
-//! One sled database in one directory, and the number of live bytes in each of its trees.
+//! One sled database in one directory, and the number of live bytes and rows in each of its trees.
 //!
 //! sled cannot report its live bytes without reading everything. So every change updates a count, which is kept in sled's default tree. A
 //! crash, or a release that does not count, makes it inexact until the next rewrite.
@@ -41,6 +41,7 @@ pub(super) struct Database {
 struct Counted {
     tree: sled::Tree,
     live_bytes: u64,
+    rows: u64,
 }
 
 impl Database {
@@ -87,6 +88,10 @@ impl Database {
         self.trees.read().values().map(|it| it.live_bytes).sum()
     }
 
+    pub(super) fn rows(&self) -> u64 {
+        self.trees.read().values().map(|it| it.rows).sum()
+    }
+
     /// Applies a batch atomically. Creates the tree if there is none.
     pub(super) fn apply(&self, name: &str, batch: &Batch) -> Result<(), Error> {
         let apply = || {
@@ -95,12 +100,16 @@ impl Database {
                 None => Counted {
                     tree: self.db.open_tree(name)?,
                     live_bytes: 0,
+                    rows: 0,
                 },
             };
+            let rows_before = counted.rows;
             let last_changes: BTreeMap<_, _> = batch.changes.iter().map(|(k, v)| (k, v)).collect();
             let mut changes = sled::Batch::default();
             for (key, value) in last_changes {
                 let replaced = counted.tree.get(key)?;
+                counted.rows = (counted.rows + u64::from(value.is_some()))
+                    .saturating_sub(replaced.is_some().into());
                 let freed = replaced.map_or(0, |value| row_bytes(key, &value));
                 counted.live_bytes = counted.live_bytes.saturating_sub(freed);
                 match value {
@@ -113,6 +122,10 @@ impl Database {
             }
             counted.tree.apply_batch(changes)?;
             self.db.insert(name, &counted.live_bytes.to_le_bytes())?;
+            if counted.rows != rows_before {
+                self.db
+                    .insert(rows_key(name.as_bytes()), &counted.rows.to_le_bytes())?;
+            }
             Ok(counted)
         };
         let counted = apply().map_err(|error| self.failed(error))?;
@@ -122,7 +135,11 @@ impl Database {
 
     pub(super) fn drop_tree(&self, name: &str) -> Result<(), Error> {
         self.trees.write().remove(name);
-        let dropped = self.db.remove(name).and_then(|_| self.db.drop_tree(name));
+        let dropped = self
+            .db
+            .remove(name)
+            .and_then(|_| self.db.remove(rows_key(name.as_bytes())))
+            .and_then(|_| self.db.drop_tree(name));
         dropped.map(drop).map_err(|error| self.failed(error))
     }
 
@@ -149,17 +166,35 @@ fn counted_trees(db: &sled::Db) -> sled::Result<BTreeMap<String, Counted>> {
     let mut trees = BTreeMap::new();
     for name in db.tree_names().iter().filter(|name| **name != DEFAULT_TREE) {
         let tree = db.open_tree(name)?;
-        let live_bytes = match db.get(name)?.and_then(|count| count[..].try_into().ok()) {
-            Some(count) => u64::from_le_bytes(count),
-            None => tree
-                .iter()
-                .map(|row| row.map(|(key, value)| row_bytes(&key, &value)))
-                .sum::<sled::Result<u64>>()?,
+        let count = |key: &[u8]| {
+            Ok::<_, sled::Error>(
+                db.get(key)?
+                    .and_then(|it| it[..].try_into().ok())
+                    .map(u64::from_le_bytes),
+            )
+        };
+        let (live_bytes, rows) = match (count(name)?, count(&rows_key(name))?) {
+            (Some(live_bytes), Some(rows)) => (live_bytes, rows),
+            _ => tree.iter().try_fold((0, 0), |(bytes, rows), row| {
+                row.map(|(key, value)| (bytes + row_bytes(&key, &value), rows + 1))
+            })?,
         };
         let name = String::from_utf8_lossy(name).into_owned();
-        trees.insert(name, Counted { tree, live_bytes });
+        trees.insert(
+            name,
+            Counted {
+                tree,
+                live_bytes,
+                rows,
+            },
+        );
     }
     Ok(trees)
+}
+
+/// The key of a tree's count of rows. No name starts with this byte, which is not UTF-8.
+fn rows_key(name: &[u8]) -> Vec<u8> {
+    [&[0xff], name].concat()
 }
 
 fn row_bytes(key: &[u8], value: &[u8]) -> u64 {

@@ -22,9 +22,11 @@ use crate::disk::{Disk as _, RealDisk};
 use crate::error::Error;
 use crate::key_value::Batch;
 
-/// A rewrite is due when the file is longer than this plus [`LIVE_FACTOR`] times the live bytes.
+/// A rewrite is due when the file is longer than this plus [`LIVE_FACTOR`] times the live bytes, plus [`ROW_BYTES`] for each row. That is
+/// half as much again as a fresh copy takes.
 const SLACK_BYTES: u64 = 48 << 20;
 const LIVE_FACTOR: u64 = 3;
+const ROW_BYTES: u64 = 96;
 /// A copy is expected to take this many times the live bytes.
 const COPY_FACTOR: u64 = 2;
 /// A rewrite leaves this much of the disk to the log.
@@ -45,20 +47,19 @@ const RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// Updates the store's usage and rewrites it when that is due, until the store closes.
 pub(super) fn whenever_due(shared: &Shared) {
-    // The length of the last copy. That of small rows is so large that it would be due again at once.
-    let mut copy_bytes = 0;
+    let mut last_copy = (0, 0);
     // After a failure, which may have left a directory behind.
     let mut retry_at = None;
     while !shared.is_closing.load(Ordering::Acquire) {
         let (file_bytes, live_bytes) = measure(shared);
         let began = Instant::now();
-        let usual = LIVE_FACTOR * live_bytes;
-        let limit = SLACK_BYTES + (copy_bytes + copy_bytes / 4).clamp(usual, 2 * usual);
+        let limit = limit(live_bytes, shared.database().rows(), last_copy);
         if retry_at.map_or(file_bytes > limit, |at| began >= at) {
             match run(shared) {
                 Ok(()) => {
                     retry_at = None;
-                    (copy_bytes, _) = measure(shared);
+                    last_copy = measure(shared);
+                    let (copy_bytes, _) = last_copy;
                     let took_ms = began.elapsed().as_millis();
                     tracing::info!(file_bytes, copy_bytes, took_ms, "store rewritten");
                 }
@@ -72,6 +73,13 @@ pub(super) fn whenever_due(shared: &Shared) {
         }
         thread::park_timeout(CHECK_EVERY);
     }
+}
+
+/// The longest file that is not rewritten. If the last copy was longer than expected, so is the next, unless the live bytes have fallen.
+fn limit(live_bytes: u64, rows: u64, (copy_bytes, copied_live_bytes): (u64, u64)) -> u64 {
+    let left = (live_bytes as f64 / copied_live_bytes.max(1) as f64).min(1.0);
+    let observed = (copy_bytes as f64 * left * 1.25) as u64;
+    SLACK_BYTES + observed.max(LIVE_FACTOR * live_bytes + ROW_BYTES * rows)
 }
 
 /// The length of the file, and the live bytes.
@@ -254,5 +262,51 @@ impl Closed {
             return Err(Error::KeyValue { reason });
         }
         Ok(copy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{KeyValue as _, SledStore};
+
+    /// Rows, live bytes and the length of their copy, as measured with keys and values of 8 and 0, 40 and 20, and 20 and 2,000 bytes.
+    const COPIES: [(u64, u64, u64); 3] = [
+        (600_000, 14_400_000, 58_720_256),
+        (400_000, 30_400_000, 83_886_080),
+        (40_000, 81_440_000, 159_383_551),
+    ];
+
+    #[test]
+    fn a_fresh_copy_is_not_due_again_even_after_a_restart() {
+        for (rows, live_bytes, copy_bytes) in COPIES.map(|(a, b, c)| (a * 100, b * 100, c * 100)) {
+            let limit = limit(live_bytes, rows, (0, 0));
+            assert!(
+                (copy_bytes * 5 / 4..copy_bytes * 2).contains(&limit),
+                "{rows} rows: {limit}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_copy_that_frees_nothing_is_not_repeated_until_rows_are_deleted() {
+        let copy = (1000 << 20, 50 << 20);
+        assert!(limit(50 << 20, 1, copy) > copy.0 && limit(5 << 20, 1, copy) < copy.0 / 4);
+    }
+
+    #[test]
+    fn the_number_of_rows_survives_a_restart() {
+        let home = tempfile::tempdir().unwrap();
+        let open = || SledStore::open(home.path().join("db"), 1 << 20).unwrap();
+        let store = open();
+        for (put, deleted) in [("a", "none"), ("b", "none"), ("b", "none"), ("c", "a")] {
+            let mut batch = Batch::default();
+            batch.put(put, "value");
+            batch.delete(deleted);
+            store.tree("one").unwrap().apply(batch).unwrap();
+        }
+        store.flush().unwrap();
+        drop(store);
+        assert_eq!(open().shared.database().rows(), 2);
     }
 }
