@@ -100,6 +100,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The limits of {{ $labels.instance }} allow more data than its disk holds. Run magpie ctl alarms for values that fit"
+      - alert: MagpieLimitNearlyReached
+        expr: max by (job, setting) (magpie_limit_used_ratio) >= 0.8
+        labels: {severity: warning}
+        annotations:
+          summary: "A partition has used {{ $value | humanizePercentage }} of its share of cluster.{{ $labels.setting }}. Raise that limit on all nodes"
       - alert: MagpieHistoryNotRepaired
         expr: max by (job, instance) (magpie_history_repair_stalled_seconds) > 120
         labels: {severity: warning}

@@ -147,6 +147,19 @@ tests:
           - exp_labels: {job: magpie, severity: warning}
             exp_annotations: {summary: "A node of magpie uses outdated users, ACL rules or bans"}
 
+  - name: one partition nears a limit
+    interval: 1m
+    input_series:
+      - {series: 'magpie_limit_used_ratio{job="magpie",instance="a",group="0",setting="keys_max"}', values: '0.79x5 0.85x5'}
+      - {series: 'magpie_limit_used_ratio{job="magpie",instance="b",group="1",setting="keys_max"}', values: '0.5x10'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: MagpieLimitNearlyReached, exp_alerts: []}
+      - eval_time: 8m
+        alertname: MagpieLimitNearlyReached
+        exp_alerts:
+          - exp_labels: {job: magpie, setting: keys_max, severity: warning}
+            exp_annotations: {summary: "A partition has used 85% of its share of cluster.keys_max. Raise that limit on all nodes"}
+
   - name: one rewrite of the store fails on a, and every one on b
     interval: 1m
     input_series:

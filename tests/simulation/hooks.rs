@@ -8,7 +8,8 @@ use crate::os::{lock, threads};
 use crate::story::count;
 
 /// The groups of sizes in the source.
-pub(crate) const SIZES: [&str; 13] = [
+pub(crate) const SIZES: [&str; 14] = [
+    "backfill step",
     "cache",
     "history file",
     "history page",

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 mod counters;
+mod limits;
 mod nodes;
 mod settings;
 mod sinks;
@@ -93,6 +94,7 @@ pub(crate) fn of_node(
     let mut alarms = of_cluster(status);
     alarms.extend(nodes::of_secrets(status));
     alarms.extend(nodes::of_relays(status));
+    alarms.extend(limits::of_limits(&status.groups));
     let mut raise = |severity, text: String| {
         alarms.push(Alarm {
             severity,
@@ -497,6 +499,23 @@ mod tests {
     }
 
     #[test]
+    fn the_leader_warns_before_a_limit_is_reached() {
+        let used = |part, leading| {
+            let (mut status, settings) = (status(), Default::default());
+            status.groups[1].leading = leading;
+            status.groups[1].holds = Some(PartitionContents {
+                limits_used: vec![("keys_max", part), ("sessions_max", 0.1)],
+                ..PartitionContents::of(&Default::default(), &settings, 1)
+            });
+            status
+        };
+        let warning = [(Severity::Warning, "", "share of cluster.keys_max")];
+        check(&used(0.8, true), &Watched::default(), "", &warning);
+        check(&used(0.79, true), &Watched::default(), "", &[]);
+        check(&used(0.8, false), &Watched::default(), "", &[]);
+    }
+
+    #[test]
     fn what_is_not_retained_is_told_by_the_leader_of_its_partition() {
         let not_kept = |count, leading| {
             let mut status = status();
@@ -512,6 +531,7 @@ mod tests {
                 keys: 0,
                 outbox_bytes: 0,
                 outbox: 0,
+                limits_used: Vec::new(),
             });
             status
         };

@@ -163,6 +163,14 @@ fn describe_erasures() {
 }
 
 fn describe_memberships() {
+    count(
+        "magpie_partition_reads_total",
+        "Linearizable reads of a partition that this node has begun, for example for a connect, a chat list or a member list.",
+    );
+    count(
+        "magpie_partition_calls_total",
+        "Calls with which this node has queried partitions on other nodes. One call may carry many queries.",
+    );
     describe_gauge!(
         "magpie_memberships",
         "Group memberships in a partition that this node leads."

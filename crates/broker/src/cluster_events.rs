@@ -58,8 +58,12 @@ pub(crate) async fn run(mut events: Events, cluster: Cluster, clients: Clients) 
                 let _ = taken.send(());
             }
             Event::MembershipsChanged { users, updated } => {
-                let (cluster, registry) = (cluster.clone(), Arc::clone(registry));
-                task::spawn(memberships::update(cluster, registry, users, updated));
+                task::spawn(memberships::update(
+                    cluster.clone(),
+                    clients.clone(),
+                    users,
+                    updated,
+                ));
             }
             Event::Marked(marks) => {
                 for mark in &marks {

@@ -8,4 +8,5 @@ pub(crate) mod publish_rate;
 pub(crate) mod session;
 pub(crate) mod slots;
 pub(crate) mod spent_budgets;
+pub(crate) mod startups;
 pub(crate) mod token_bucket;

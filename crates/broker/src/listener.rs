@@ -62,7 +62,12 @@ impl Acceptor {
 /// Accepts connections until `stop` is cancelled.
 pub(crate) async fn run(listener: Listener, acceptor: Arc<Acceptor>, stop: CancellationToken) {
     let admission = Admission::new();
-    let renewing = admission.renew(|| acceptor.shared.cluster.writes_in_flight());
+    let Shared {
+        cluster, sessions, ..
+    } = &*acceptor.shared;
+    let renewing = admission.renew(|| async {
+        tokio::join!(cluster.writes_in_flight(), sessions.startups.done());
+    });
     let work = async { tokio::join!(renewing, accept_all(&listener, &admission, &acceptor)) };
     stop.run_until_cancelled(work).await;
 }

@@ -36,6 +36,7 @@ use crate::drain_pace::{DrainPace, close_and_commit};
 use crate::handle::ClientInfo;
 use crate::limits::dropped_publishes::DroppedPublishes;
 use crate::limits::spent_budgets::SpentBudgets;
+use crate::limits::startups::Startups;
 use crate::listener::{self, Acceptor, ticket_sharing};
 use crate::mailbox::Outcome;
 use crate::metrics::Metrics;
@@ -465,9 +466,11 @@ fn build_shared(
     access: Arc<Access>,
     stop: &CancellationToken,
 ) -> Result<Shared, Error> {
+    let startups = Arc::<Startups>::default();
     let history = Arc::new(Reader::new(
         cluster.clone(),
         config.history.concurrent_reads,
+        Arc::clone(&startups),
     ));
     let checker = Checker::new(&config, cluster.clone(), Arc::clone(&history));
     let checker = Arc::new(checker.map_err(Error::PublishCheck)?);
@@ -487,6 +490,7 @@ fn build_shared(
             registry: Arc::clone(&clients.registry),
             shares: Arc::clone(&shares),
             last_seen: LastSeen::default(),
+            startups,
         }),
         replays: Arc::new(PageReader {
             cluster: cluster.clone(),

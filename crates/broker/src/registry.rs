@@ -6,12 +6,13 @@
 mod by_user;
 pub(crate) mod last_seen;
 
+use std::collections::BTreeMap;
 use std::hash::BuildHasher;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use foldhash::fast::RandomState;
-use hashbrown::HashMap;
 use magpie_cluster::Handover;
 use magpie_session::Eviction;
 use magpie_state::{ClientId, Epoch};
@@ -37,7 +38,8 @@ pub(crate) struct Registry {
     last_number: AtomicU64,
 }
 
-type Shard = HashMap<ClientId, Entry, RandomState>;
+/// Ordered, so that a page of clients does not visit the others.
+type Shard = BTreeMap<ClientId, Entry>;
 
 #[derive(Debug, Default)]
 struct Entry {
@@ -73,6 +75,8 @@ impl Registry {
         let handles = &mut shard.entry(client.clone()).or_default().handles;
         let others = handles.clone();
         handles.push(Arc::clone(handle));
+        drop(shard);
+        self.index_by_user(handle);
         others
     }
 
@@ -112,6 +116,8 @@ impl Registry {
                 shard.remove(client);
             }
         }
+        drop(shard);
+        self.unindex_by_user(handle);
     }
 
     /// Evicts every connection of `client` below `epoch`, and sends the session's progress once none has a pending append. A connection that is still
@@ -199,11 +205,31 @@ impl Registry {
         })
     }
 
+    /// Of each shard, the first `limit` connections after a client id that are `wanted`.
+    pub(crate) fn first_after(
+        &self,
+        after: Option<&ClientId>,
+        limit: usize,
+        wanted: fn(&Handle) -> bool,
+    ) -> impl Iterator<Item = Vec<Arc<Handle>>> {
+        self.shards.iter().map(move |shard| {
+            let shard = shard.lock();
+            let entries = shard.range((
+                after.map_or(Bound::Unbounded, Bound::Excluded),
+                Bound::Unbounded,
+            ));
+            let handles = entries.flat_map(|(_, entry)| &entry.handles);
+            handles
+                .filter(|it| wanted(it))
+                .take(limit)
+                .cloned()
+                .collect()
+        })
+    }
+
     fn shard(&self, client: &ClientId) -> MutexGuard<'_, Shard> {
         let hash = self.hasher.hash_one(client);
-        // The shard's map uses the lowest and the highest bits of the hash, so these come from the middle.
-        let at = (hash >> 40) as usize % SHARDS;
-        self.shards[at].lock()
+        self.shards[hash as usize % SHARDS].lock()
     }
 }
 

@@ -15,6 +15,7 @@ use magpie_session::Limits;
 
 use crate::auth::access::Access;
 use crate::delivery::share_groups::ShareGroups;
+use crate::limits::startups::Startups;
 use crate::publish::check::Checker;
 use crate::registry::Registry;
 use crate::registry::last_seen::LastSeen;
@@ -29,4 +30,5 @@ pub(crate) struct Sessions {
     pub(crate) registry: Arc<Registry>,
     pub(crate) shares: Arc<ShareGroups>,
     pub(crate) last_seen: LastSeen,
+    pub(crate) startups: Arc<Startups>,
 }

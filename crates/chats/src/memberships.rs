@@ -1,14 +1,15 @@
 //! Changes and reads topic memberships, which live in the partition of the user name.
 //!
 //! ```text
-//!   any node            partition of the user                   all partitions        all nodes
-//!     │── Change ──────────►│── outbox ────────────────────────────►│ stored sessions     │
-//!     │                     │   leader (confirm.rs): outbox sent? ── users ──────────────►│ connections
-//!     │◄── confirmed ───────│◄─ ConfirmMemberships ◄──────────────────────────────────────│
+//!   chat's partition      any node      partition of the user      those with its sessions    all nodes
+//!         │◄── AddMembers ───│── Change ─────────►│── outbox ───────────────►│                    │
+//!         │                  │                    │ leader (confirm.rs): outbox sent? ── users ──►│ connections
+//!         │                  │◄── confirmed ──────│◄─ ConfirmMemberships ◄────────────────────────│
 //! ```
 //!
 //! The partition's leader completes a committed change, so it does not depend on the node that took the request.
 
+mod backfill;
 mod confirm;
 pub(crate) mod markers;
 
@@ -29,9 +30,11 @@ use magpie_partitions::stream::Done;
 use magpie_partitions::{Error, Event, Exception, Partitions, proto};
 use magpie_rpc::Purpose;
 use magpie_state::control::{ControlCommand, Requirement};
+use magpie_state::partition::Backfill;
 use magpie_state::{
-    ClientId, MembershipChange, MembershipStart, PartitionId, Position, Record, TopicMembership,
-    TopicMembershipRecord, Version, partition_of, partitions_of,
+    ClientId, DirectoryRecord, Epoch, FilterHash, MembershipChange, MembershipStart, PartitionId,
+    Position, Record, TopicMembership, TopicMembershipRecord, UserDigest, Version, partition_of,
+    partitions_of,
 };
 use magpie_task::Backoff;
 use tokio::sync::mpsc;
@@ -88,10 +91,11 @@ impl TopicMemberships {
         }
     }
 
-    /// Starts the confirmation of changes, once the cluster has formed.
+    /// Starts the confirmation of changes and the backfill, once the cluster has formed.
     pub fn form(self: &Arc<Self>) {
         let Partitions { groups, stop, .. } = &self.partitions;
         groups.lead(stop, Arc::clone(self), Self::lead);
+        groups.lead(stop, Arc::clone(self), Self::backfill);
     }
 
     /// Whether any user may have a topic membership. It becomes true on all nodes before the first one is added, and stays true.
@@ -164,6 +168,37 @@ impl TopicMemberships {
         Box::pin(self.one(user, filter, None))
     }
 
+    /// Makes the later changes of a user's memberships reach a persistent session. Call it after the attach, and before reading them.
+    ///
+    /// # Errors
+    /// The user's partition has no leader, or does not answer.
+    pub fn register_session<'a>(
+        &'a self,
+        user: &'a Text,
+        client: &'a ClientId,
+        epoch: Epoch,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            if !self.control.allows(Version::SIXTH) {
+                return Ok(());
+            }
+            let record = DirectoryRecord::AddSessions {
+                user: UserDigest::of(user),
+                partition: self.partitions.of_client(client),
+                at: Position(epoch.0),
+            };
+            let stream = self
+                .partitions
+                .stream(partition_of(user, self.partitions.count()));
+            let done = stream.commit(&[record.into()]).await?;
+            done.or(
+                "the user's partition has no leader",
+                "the user's partition did not answer",
+            )
+            .map(drop)
+        })
+    }
+
     /// Commits a [`TopicMembershipRecord::Synchronize`]. Returns false if its memberships are out of date, and must be read again.
     ///
     /// # Errors
@@ -196,15 +231,25 @@ impl TopicMemberships {
         changes: &[MembershipChange],
     ) -> Result<Vec<MembershipOutcome>, Error> {
         self.enable().await?;
-        let since = self.start_positions(changes).await?;
         let mut by_partition: BTreeMap<PartitionId, Vec<usize>> = BTreeMap::new();
         for (at, change) in changes.iter().enumerate() {
             let partition = partition_of(&change.user, self.partitions.count());
             by_partition.entry(partition).or_default().push(at);
         }
-        let changing = by_partition
-            .into_iter()
-            .map(|(partition, open)| self.change_in(partition, changes, open, &since));
+        let read_indexes = by_partition
+            .keys()
+            .map(|it| self.partitions.read_index(*it));
+        let read_indexes = try_join_all(Vec::from_iter(read_indexes)).await?;
+        let registers = self.control.allows(Version::SIXTH);
+        let since = self.start_positions(changes, registers).await?;
+        let changing =
+            by_partition
+                .into_iter()
+                .zip(read_indexes)
+                .map(|((partition, open), index)| {
+                    let read_indexes = (index, registers.then_some(index));
+                    self.change_in(partition, changes, open, &since, read_indexes)
+                });
         let mut outcomes: Vec<_> = try_join_all(changing)
             .await?
             .into_iter()
@@ -224,6 +269,13 @@ impl TopicMemberships {
             .propose(ControlCommand::UseTopicMemberships)
             .await?;
         self.control.wait_applied(index).await;
+        self.applied_everywhere(index).await;
+        self.is_enabled_everywhere.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Waits until every other node that is not down has applied an index of the control log.
+    async fn applied_everywhere(&self, index: u64) {
         let applied = |node| async move {
             let mut links = proto::links_client::LinksClient::new(
                 self.partitions.channels.to(node, Purpose::Waiting),
@@ -232,43 +284,73 @@ impl TopicMemberships {
                 || links.applied(proto::AppliedRequest { index }).await.is_ok()
         };
         self.control.on_every_node(applied).await;
-        self.is_enabled_everywhere.store(true, Ordering::Relaxed);
-        Ok(())
     }
 
-    /// The current end of each partition that a new membership can match.
+    /// The current end of each partition that a new membership can match. If it `registers`, it enters the users' partitions into those of
+    /// their chats, and these commits are the ends.
     async fn start_positions(
         &self,
         changes: &[MembershipChange],
+        registers: bool,
     ) -> Result<BTreeMap<PartitionId, Position>, Error> {
-        let joins = changes.iter().filter(|change| change.options.is_some());
-        let matched =
-            joins.flat_map(|change| partitions_of(&change.filter, self.partitions.count()));
-        let mut since: BTreeMap<_, _> = matched.map(|it| (it, Position::START)).collect();
-        let asked: Vec<_> = since
-            .keys()
-            .map(|it| self.partitions.read_index(*it))
-            .collect();
-        for (position, index) in since.values_mut().zip(try_join_all(asked).await?) {
-            *position = Position::end_of(index);
+        let (count, mut matched) = (self.partitions.count(), BTreeMap::<_, Vec<_>>::new());
+        for MembershipChange { user, filter, .. } in
+            changes.iter().filter(|it| it.options.is_some())
+        {
+            let entry = (registers && filter.is_exact())
+                .then(|| (FilterHash::of(filter.as_str()), partition_of(user, count)));
+            partitions_of(filter, count)
+                .for_each(|it| matched.entry(it).or_default().extend(entry));
         }
-        Ok(since)
+        let ends = matched.into_iter().map(async |(partition, entries)| {
+            let mut first = None;
+            if !entries.is_empty() {
+                let record = DirectoryRecord::AddMembers(entries).into();
+                let done = self.partitions.stream(partition).commit(&[record]).await?;
+                first = done
+                    .or(
+                        "a group's partition has no leader",
+                        "a group's partition did not answer",
+                    )?
+                    .first;
+            }
+            Ok::<_, Error>((
+                partition,
+                Position::end_of(self.index_of(partition, first).await?),
+            ))
+        });
+        Ok(BTreeMap::from_iter(
+            try_join_all(Vec::from_iter(ends)).await?,
+        ))
     }
 
-    /// Commits the changes with the indexes `open`, whose users are in `partition`, and waits for their confirmation.
+    /// The index of a commit whose first record is at `first`, or else a later one.
+    async fn index_of(
+        &self,
+        partition: PartitionId,
+        first: Option<Position>,
+    ) -> Result<u64, Error> {
+        match first {
+            Some(first) => Ok(first.index()),
+            None => self.partitions.read_index(partition).await,
+        }
+    }
+
+    /// Commits the changes with the indexes `open`, whose users are in `partition`, and waits for their confirmation. The last argument has the
+    /// fields `based_on` and `registered` of the records.
     async fn change_in(
         &self,
         partition: PartitionId,
         changes: &[MembershipChange],
         mut open: Vec<usize>,
         since: &BTreeMap<PartitionId, Position>,
+        (mut based_on, registered): (u64, Option<u64>),
     ) -> Result<Vec<(usize, MembershipOutcome)>, Error> {
         let mut outcomes = Vec::with_capacity(open.len());
         loop {
-            let based_on = self.partitions.read_index(partition).await?;
             let records = open
                 .iter()
-                .map(|at| self.record(&changes[*at], since, based_on));
+                .map(|at| self.record(&changes[*at], since, based_on, registered));
             let records: Vec<_> = records.collect();
             let done = self.partitions.stream(partition).commit(&records).await;
             let committed = done?.or(
@@ -294,14 +376,12 @@ impl TopicMemberships {
                 outcomes.push((at, outcome));
             }
             if open.is_empty() {
-                let index = match committed.first {
-                    Some(first) => first.index(),
-                    None => self.partitions.read_index(partition).await?,
-                };
+                let index = self.index_of(partition, committed.first).await?;
                 self.confirmed(partition, index).await;
                 return Ok(outcomes);
             }
             Backoff::Prompt.pause().await;
+            based_on = self.partitions.read_index(partition).await?;
         }
     }
 
@@ -310,6 +390,7 @@ impl TopicMemberships {
         change: &MembershipChange,
         since: &BTreeMap<PartitionId, Position>,
         based_on: u64,
+        registered: Option<u64>,
     ) -> Record {
         let matched = partitions_of(&change.filter, self.partitions.count());
         let start = change.options.map(|_| MembershipStart {
@@ -320,6 +401,7 @@ impl TopicMemberships {
             change: change.clone(),
             start: start.unwrap_or_default(),
             based_on,
+            registered,
             limits: self
                 .partitions
                 .config
@@ -391,22 +473,47 @@ impl TopicMemberships {
                 limit,
                 ..Default::default()
             };
-            let reads =
-                (0..self.partitions.count()).map(|it| self.read(PartitionId(it), request.clone()));
-            let pages = try_join_all(reads).await?.into_iter();
-            let mut all: Vec<_> = pages.flat_map(|(_, page)| page).collect();
+            // The partition of a chat knows where it has members.
+            let (mut all, mut others) = (Vec::new(), Vec::from_iter(self.partitions.all()));
+            if filter.is_exact() && self.control.allows(Version::SIXTH) {
+                let own = partition_of(filter.as_str(), self.partitions.count());
+                let mut reply = self.ask(own, request.clone()).await?;
+                let known = reply.member_partitions.take();
+                others.retain(|it| {
+                    *it != own
+                        && known.as_ref().is_none_or(|known| {
+                            known.partitions.binary_search(&it.0.into()).is_ok()
+                        })
+                });
+                (_, all) = decode(reply)?;
+            }
+            let reads = others.into_iter().map(|it| self.read(it, request.clone()));
+            all.extend(
+                try_join_all(Vec::from_iter(reads))
+                    .await?
+                    .into_iter()
+                    .flat_map(|(_, page)| page),
+            );
             all.sort_unstable_by(|a, b| a.user.cmp(&b.user));
             all.truncate(limit as usize);
             Ok(all)
         })
     }
 
-    /// A request without an index is linearizable.
     async fn read(
         &self,
         partition: PartitionId,
-        mut request: proto::TopicMembershipsRequest,
+        request: proto::TopicMembershipsRequest,
     ) -> Result<(Position, Vec<TopicMembership>), Error> {
+        decode(self.ask(partition, request).await?)
+    }
+
+    /// A request without an index is linearizable.
+    async fn ask(
+        &self,
+        partition: PartitionId,
+        mut request: proto::TopicMembershipsRequest,
+    ) -> Result<proto::TopicMembershipsReply, Error> {
         request.partition = u32::from(partition.0);
         if request.at_least == 0 {
             request.at_least = self.partitions.read_index(partition).await?;
@@ -418,15 +525,18 @@ impl TopicMemberships {
         };
         let leader = || asking.leader(partition, request.clone(), ANSWER_WITHIN);
         let too_late = Error::NotProposed("a user's partition does not answer");
-        let reply = here_or_leader(self.partitions.reading(), here, leader, too_late).await?;
-        let memberships = TopicMembership::decode_list(reply.memberships);
-        let memberships = memberships
-            .map_err(|_| Error::NotProposed("another node sent unreadable memberships"))?;
-        Ok((Position(reply.revision), memberships))
+        here_or_leader(self.partitions.reading(), here, leader, too_late).await
     }
 }
 
-magpie_partitions::query!(TopicMembershipsRequest -> TopicMembershipsReply: topic_memberships, serve);
+fn decode(reply: proto::TopicMembershipsReply) -> Result<(Position, Vec<TopicMembership>), Error> {
+    let memberships = TopicMembership::decode_list(reply.memberships);
+    let memberships =
+        memberships.map_err(|_| Error::NotProposed("another node sent unreadable memberships"))?;
+    Ok((Position(reply.revision), memberships))
+}
+
+magpie_partitions::query!(batched TopicMembershipsRequest -> TopicMembershipsReply: topic_memberships, serve);
 
 /// Serves a read from the local replica. The caller bounds the wait.
 async fn serve(
@@ -451,17 +561,22 @@ async fn serve(
             .map_err(|_| Status::unavailable("the replica has stopped"))?;
     }
     let (after, limit) = (&request.after, request.limit as usize);
-    let (revision, found) = group.with_state(|state| {
+    Ok(group.with_state(|state| {
         let found = match (&request.user, &request.filter) {
             (Some(user), Some(filter)) => Vec::from_iter(state.membership(user, filter)),
             (Some(user), None) => state.memberships_of_user(user, after, limit),
             (None, Some(filter)) => state.memberships_of_filter(filter, after, limit),
             (None, None) => Vec::new(),
         };
-        (state.membership_revision(), found)
-    });
-    Ok(proto::TopicMembershipsReply {
-        revision: revision.0,
-        memberships: TopicMembership::encode_list(&found),
-    })
+        let chat = request.filter.as_ref().filter(|_| request.user.is_none());
+        let partitions = chat.and_then(|it| state.member_partitions(it));
+        proto::TopicMembershipsReply {
+            revision: state.membership_revision().0,
+            memberships: TopicMembership::encode_list(&found),
+            member_partitions: partitions.map(|all| proto::MemberPartitions {
+                partitions: all.into_iter().map(|it| it.0.into()).collect(),
+            }),
+            has_sent_backfill: state.backfill() >= Backfill::Sent,
+        }
+    }))
 }

@@ -262,7 +262,16 @@ impl Leader<'_> {
             }
             let may_wait = Instant::now() < wait_until;
             let page = match has_room {
-                true => recipients::ask(partitions, self.partition, rest, &after, may_wait).await,
+                true => {
+                    recipients::ask(
+                        partitions,
+                        (self.partition, &self.group),
+                        rest,
+                        &after,
+                        may_wait,
+                    )
+                    .await
+                }
                 false => None,
             };
             let Some(mut page) = page else {

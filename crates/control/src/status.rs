@@ -62,10 +62,18 @@ impl ControlPlane {
             });
             (members.collect(), state.routes().len())
         });
+        let count = self
+            .control
+            .settings()
+            .borrow()
+            .as_ref()
+            .map_or(1, |it| it.partitions);
         let mut partitions = self.node.groups.partitions();
         partitions.sort_by_key(|(partition, _)| *partition);
         let partitions = partitions.iter().map(|(partition, group)| GroupStatus {
-            holds: Some(group.with_state(PartitionContents::of)),
+            holds: Some(group.with_state(|state| {
+                PartitionContents::of(state, &self.node.config.settings, count)
+            })),
             compared: self.checker.compared.of(*partition),
             ..group_status(&self.node, partition.to_string(), group)
         });

@@ -21,6 +21,7 @@ struct Tails {
     /// Each tail's consumer takes the sender of its progress.
     untaken: Mutex<Vec<Option<watch::Sender<u64>>>>,
     barrier: TailBarrier,
+    interest: Interest,
 }
 
 /// Registers the filters of this node's subscribers, and hands out the tails that bring their messages. Cheap to clone.
@@ -28,7 +29,6 @@ struct Tails {
 pub struct Subscriptions {
     partitions: Partitions,
     routes: Routes,
-    interest: Interest,
     feeds: Feeds,
     tails: Arc<OnceLock<Tails>>,
 }
@@ -39,7 +39,6 @@ impl Subscriptions {
         Self {
             partitions: partitions.clone(),
             routes: Routes::start(partitions, plane.control.clone()),
-            interest: Interest::default(),
             feeds,
             tails: Arc::default(),
         }
@@ -56,6 +55,7 @@ impl Subscriptions {
                 passed: senders.iter().map(watch::Sender::subscribe).collect(),
                 timeout: AdaptiveTimeout::default(),
             },
+            interest: Interest::new(self.partitions.count()),
             untaken: Mutex::new(senders.into_iter().map(Some).collect()),
         });
     }
@@ -68,7 +68,7 @@ impl Subscriptions {
     pub fn take_tail(&self, partition: PartitionId) -> Tail {
         let passed = self.tails().untaken.lock()[usize::from(partition.0)].take();
         let passed = passed.expect("a tail has one consumer");
-        let (feeds, interest) = (self.feeds.clone(), self.interest.clone());
+        let (feeds, interest) = (self.feeds.clone(), self.tails().interest.clone());
         Tail::new(partition, self.partitions.clone(), feeds, interest, passed)
     }
 
@@ -81,10 +81,15 @@ impl Subscriptions {
             watch.route = self.routes.add(filter).max(watch.route);
             // Members of share groups receive their messages by assignment, not from the tail.
             if !filter.is_shared() {
-                watch.interest = self.interest.add(filter).max(watch.interest);
+                watch.interest = self.tails().interest.add(filter).max(watch.interest);
             }
         }
         watch
+    }
+
+    /// Takes note that these watched filters are those of topic memberships. Once a node has many, they need no routes of their own.
+    pub fn note_memberships<'a>(&self, filters: impl IntoIterator<Item = &'a TopicFilter>) {
+        self.routes.note_memberships(filters);
     }
 
     /// Waits until the filters of `watch` are in effect, and this node's tails have passed everything that was committed in `partitions`
@@ -100,7 +105,7 @@ impl Subscriptions {
         Box::pin(async move {
             let passed = partitions.iter().map(async |partition| {
                 let passing = async {
-                    let interest = &self.interest;
+                    let interest = &self.tails().interest;
                     // Filters first: a leader does not send messages that were committed before it knew the filters.
                     interest.in_force(*partition, watch.interest).await;
                     let index = self.partitions.read_indexes(*partition).ask().await?;
@@ -133,7 +138,7 @@ impl Subscriptions {
     pub fn unwatch(&self, filter: &TopicFilter) {
         self.routes.remove(filter);
         if !filter.is_shared() {
-            self.interest.remove(filter);
+            self.tails().interest.remove(filter);
         }
     }
 
@@ -141,7 +146,7 @@ impl Subscriptions {
     /// [`watch`](Self::watch) is in effect.
     #[must_use]
     pub fn has_unfiltered_tails(&self) -> bool {
-        self.interest.are_all_local(self.partitions.count())
+        self.tails().interest.are_all_local()
     }
 
     /// How far this node's tails have come in the partitions that `filter` can match, including the messages that they have filtered out.

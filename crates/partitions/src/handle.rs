@@ -14,7 +14,7 @@ use crate::bulk::BulkTurn;
 use crate::groups::Groups;
 use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::leaders::Leaders;
-use crate::query::{Query, QueryContext, ReadContext, RetryPause};
+use crate::query::{Batches, Query, QueryContext, ReadContext, RetryPause};
 use crate::read_index::{self, ReadIndexes};
 use crate::stream::Stream;
 use crate::{Config, Error};
@@ -41,6 +41,7 @@ pub struct Partitions {
     pub bulk: Arc<BulkTurn>,
     /// Cancelled when the node stops.
     pub stop: CancellationToken,
+    batches: Batches,
     formed: Arc<OnceLock<Formed>>,
 }
 
@@ -61,6 +62,7 @@ impl Partitions {
             channels,
             bulk: Arc::default(),
             stop: CancellationToken::new(),
+            batches: Batches::default(),
             formed: Arc::default(),
         }
     }
@@ -131,6 +133,7 @@ impl Partitions {
             groups: &self.groups,
             leaders: &self.leaders,
             channels: &self.channels,
+            batches: &self.batches,
         }
     }
 

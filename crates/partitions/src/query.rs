@@ -3,6 +3,8 @@
 //! A read that a client waits for uses [`here_or_leader`], which retries until a deadline. A periodic task queries
 //! [once](QueryContext::leader), because its next round is the retry.
 
+mod batch;
+
 use std::time::Duration;
 
 use magpie_codec::TopicFilter;
@@ -13,6 +15,8 @@ use magpie_task::Backoff;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
+use self::batch::Batched;
+pub use self::batch::{BATCH_QUERIES_MAX, Batches};
 use crate::Error;
 use crate::groups::Groups;
 use crate::interface::group_ids::group_of;
@@ -33,6 +37,8 @@ pub struct QueryContext<'a> {
     pub leaders: &'a Leaders,
     /// Carries queries to other nodes.
     pub channels: &'a Channels,
+    /// Combines them on the way.
+    pub batches: &'a Batches,
 }
 
 /// A read that a client waits for: where to send it, and when to give up.
@@ -50,9 +56,12 @@ pub struct ReadContext<'a> {
 ///
 /// The requests are generated in this crate, so the crate that serves one may implement the trait only with a type of its own as `Owner`.
 /// Each request has one implementation, and the compiler infers the parameter.
-pub trait Query<Owner>: Send + Sized + 'static {
+pub trait Query<Owner>: prost::Message + Sized + 'static {
     /// The reply to this request.
-    type Answer: Send + 'static;
+    type Answer: prost::Message + Default + 'static;
+
+    /// The name of its gRPC method, if it may share a call with other queries. That suits those which a client causes in many partitions.
+    const BATCHED_AS: Option<&str> = None;
 
     /// Sends the query to another node.
     fn send(
@@ -68,6 +77,12 @@ pub trait Query<Owner>: Send + Sized + 'static {
 #[macro_export]
 macro_rules! query {
     ($request:ident -> $reply:ident: $call:ident, $serve:ident) => {
+        $crate::query!($request -> $reply: $call, $serve, None);
+    };
+    (batched $request:ident -> $reply:ident: $call:ident, $serve:ident) => {
+        $crate::query!($request -> $reply: $call, $serve, Some(stringify!($call)));
+    };
+    ($request:ident -> $reply:ident: $call:ident, $serve:ident, $batched_as:expr) => {
         const _: () = {
             use tonic::{Request, Response, Status};
             use $crate::proto;
@@ -77,6 +92,8 @@ macro_rules! query {
 
             impl $crate::query::Query<Owner> for proto::$request {
                 type Answer = proto::$reply;
+
+                const BATCHED_AS: Option<&str> = $batched_as;
 
                 async fn send(
                     request: Request<Self>,
@@ -99,6 +116,10 @@ macro_rules! query {
     };
 }
 
+fn count_call() {
+    metrics::counter!("magpie_partition_calls_total").increment(1);
+}
+
 impl QueryContext<'_> {
     /// Queries one node once. Returns `None` if the query fails or times out.
     pub async fn node<O, Q: Query<O>>(
@@ -109,15 +130,11 @@ impl QueryContext<'_> {
     ) -> Option<Q::Answer> {
         let asking = async {
             if node == self.node {
-                return query.answer(self.groups).await;
+                return query.answer(self.groups).await.ok();
             }
-            let mut request = Request::new(query);
-            request.set_timeout(within);
-            Q::send(request, self.channels.forwarding(node))
-                .await
-                .map(Response::into_inner)
+            self.send(node, query, within).await
         };
-        tokio::time::timeout(within, asking).await.ok()?.ok()
+        tokio::time::timeout(within, asking).await.ok()?
     }
 
     /// Queries the leader of a partition once. Returns `None` if no leader is known, the leader changes, or the query fails or times out.
@@ -133,11 +150,29 @@ impl QueryContext<'_> {
             let answer = tokio::time::timeout(within, question.answer(self.groups));
             return answer.await.ok()?.ok();
         }
-        let mut request = Request::new(question);
+        let call = self.send(leader, question, within);
+        self.leaders.while_led_by(group, leader, call).await?
+    }
+
+    async fn send<O, Q: Query<O>>(
+        &self,
+        node: NodeId,
+        query: Q,
+        within: Duration,
+    ) -> Option<Q::Answer> {
+        let channel = self.channels.forwarding(node);
+        if let Some(method) = Q::BATCHED_AS
+            && let Batched::Answered(reply) = self
+                .batches
+                .send(node, &channel, method, &query, within)
+                .await?
+        {
+            return prost::Message::decode(reply).ok();
+        }
+        let mut request = Request::new(query);
         request.set_timeout(within);
-        let call = Q::send(request, self.channels.forwarding(leader));
-        let answer = self.leaders.while_led_by(group, leader, call).await?;
-        Some(answer.ok()?.into_inner())
+        count_call();
+        Some(Q::send(request, channel).await.ok()?.into_inner())
     }
 }
 

@@ -40,6 +40,7 @@ impl ReadIndexes {
 
     /// Returns an index that covers everything committed before this call, or `None` if no leader with a quorum responded in time.
     pub async fn ask(&self) -> Option<u64> {
+        metrics::counter!("magpie_partition_reads_total").increment(1);
         let asking = async {
             let (answer, answered) = oneshot::channel();
             self.questions.send(answer).await.ok()?;
@@ -106,7 +107,7 @@ async fn ask_leader(partitions: &Partitions, partition: PartitionId) -> Option<u
     reply.indexes.first().copied().filter(|index| *index > 0)
 }
 
-crate::query!(ReadIndexRequest -> ReadIndexReply: read_index, serve);
+crate::query!(batched ReadIndexRequest -> ReadIndexReply: read_index, serve);
 
 /// Returns a read index for each requested partition that this node leads, and 0 for the others.
 async fn serve(

@@ -1,6 +1,7 @@
 //! The heartbeats of all groups on a node: one timer starts them, and one request carries those for the same node (ADR 29).
 //!
-//! openraft still creates and handles each group's heartbeat, so leases and elections work as with its own timers.
+//! openraft still creates and handles each group's heartbeat, so leases and elections work as with its own timers. Between rounds, the
+//! heartbeats for read indexes share a request too, if they are ready at the same moment.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,7 +11,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tonic::{Code, Status};
 
-use super::proto::{AppendReply, AppendRequest, Heartbeat, HeartbeatsRequest, LogId};
+use super::proto::{
+    AppendReply, AppendRequest, Heartbeat, HeartbeatResult, HeartbeatsRequest, LogId,
+};
 use super::wire::Client;
 
 /// How long a round waits for its heartbeats. Later ones are sent alone.
@@ -33,6 +36,8 @@ struct State {
     missing: usize,
     /// By target node.
     batches: HashMap<u64, Batch>,
+    /// The same for the heartbeats between rounds.
+    extra: HashMap<u64, Batch>,
 }
 
 struct Batch {
@@ -77,29 +82,47 @@ impl Heartbeats {
         let mut state = self.state.lock();
         state.missing = 0;
         for (_, batch) in state.batches.drain() {
-            magpie_task::spawn(batch.send(within));
+            magpie_task::spawn(batch.send(within, true));
+        }
+    }
+
+    async fn send_extra(self: Arc<Self>, node: u64, within: Duration) {
+        // The groups that are ready get to add their heartbeats first.
+        tokio::task::yield_now().await;
+        let batch = self.state.lock().extra.remove(&node);
+        if let Some(batch) = batch.filter(|it| it.heartbeats.len() > 1) {
+            batch.send(within, false).await;
         }
     }
 }
 
 impl Follower {
-    /// Sends a heartbeat with the current round. `None` if the caller must send it alone: between rounds, as for a read index; in a
-    /// busy group; or because the node's release takes no batches.
+    /// Sends a heartbeat with others. `None` if the caller must send it alone: in a round, because the group is busy; between rounds, because it
+    /// has no company or got no reply; or because the node's release takes no batches. `within` is the timeout between rounds.
     pub(super) async fn send(
         &self,
         client: &Client,
         request: &AppendRequest,
+        within: Duration,
     ) -> Option<Result<AppendReply, Status>> {
         let replied = {
-            let mut state = self.all.state.lock();
-            state.missing = state.missing.checked_sub(1)?;
-            if state.missing == 0 {
-                self.all.is_complete.notify_waiters();
-            }
-            if self.is_busy(request.prev) {
-                return None;
-            }
-            let batch = state.batches.entry(self.node).or_insert_with(|| Batch {
+            let state = &mut *self.all.state.lock();
+            let batches = if let Some(missing) = state.missing.checked_sub(1) {
+                state.missing = missing;
+                if missing == 0 {
+                    self.all.is_complete.notify_waiters();
+                }
+                if self.is_busy(request.prev) {
+                    return None;
+                }
+                &mut state.batches
+            } else {
+                if !state.extra.contains_key(&self.node) {
+                    magpie_task::spawn(Arc::clone(&self.all).send_extra(self.node, within));
+                }
+                &mut state.extra
+            };
+            let batch = batches.entry(self.node).or_insert_with(|| Batch {
                 client: client.clone(),
                 heartbeats: Vec::new(),
                 replies: Vec::new(),
@@ -131,7 +154,8 @@ impl Drop for Follower {
 }
 
 impl Batch {
-    async fn send(mut self, within: Duration) {
+    /// A follower gives a group less time in a batch than alone. So unless the batch `is_periodic`, a heartbeat that was left out is sent again.
+    async fn send(mut self, within: Duration, is_periodic: bool) {
         let heartbeats = self.heartbeats;
         let call = self.client.heartbeats(HeartbeatsRequest { heartbeats });
         let results = match tokio::time::timeout(within, call).await {
@@ -141,7 +165,10 @@ impl Batch {
         };
         let mut results = results.into_iter();
         for reply in self.replies {
-            let result = results.next().and_then(|result| result.reply);
+            let result = match results.next() {
+                Some(HeartbeatResult { reply: None }) if !is_periodic => continue,
+                result => result.and_then(|it| it.reply),
+            };
             // The send fails if openraft has stopped waiting.
             let _ =
                 reply.send(result.ok_or_else(|| Status::unavailable("the heartbeat has no reply")));

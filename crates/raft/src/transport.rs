@@ -137,7 +137,9 @@ impl MemberClient {
 
     async fn heartbeat(&self, request: AppendRequest) -> Result<AppendReply, RPCError<Types>> {
         if let Some(follower) = &self.follower
-            && let Some(reply) = follower.send(&self.control, &request).await
+            && let Some(reply) = follower
+                .send(&self.control, &request, self.config.call_within)
+                .await
         {
             return reply.map_err(unreachable);
         }

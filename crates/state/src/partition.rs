@@ -38,6 +38,7 @@ mod sessions;
 mod share_groups;
 mod sinks;
 mod skipped;
+mod sorted;
 mod split;
 mod stored_session;
 mod streams;
@@ -75,6 +76,7 @@ pub use skipped::Skip;
 pub use split::Split;
 pub use stored_session::{SessionSummary, StoredSession};
 pub use streams::ANSWERS_KEPT;
+pub use topic_memberships::{Backfill, BackfillStep};
 
 use magpie_codec::{PacketId, TopicFilter, TopicName};
 
@@ -312,6 +314,12 @@ impl PartitionState {
         self.keys.len()
     }
 
+    /// The number of idempotency keys that count against the limit.
+    #[must_use]
+    pub fn limited_key_count(&self) -> usize {
+        self.keys.own_len()
+    }
+
     /// The number of retained messages.
     #[must_use]
     pub fn retained_count(&self) -> usize {
@@ -425,7 +433,7 @@ impl StateMachine for PartitionState {
                 return match self.append(index, &append) {
                     Ok(answer) => {
                         self.count_missed(index, entry, &append);
-                        self.send_effects();
+                        self.send_effects(index);
                         PartitionAnswer::Append(answer)
                     }
                     Err(error) => PartitionAnswer::Unreadable(error),
@@ -497,8 +505,9 @@ impl StateMachine for PartitionState {
             PartitionCommand::Push(step) => self.push(*step),
             PartitionCommand::ExpireRetained { now_ms } => self.retained.expire(now_ms, changed),
             PartitionCommand::ConfirmMemberships { upto } => {
-                self.topic_memberships.confirm(upto, changed)
+                self.topic_memberships.confirm(upto, index, changed)
             }
+            PartitionCommand::Backfill(step) => self.apply_backfill(index, &step),
             PartitionCommand::ComputeDigest { part, parts } => {
                 let value = self.digest_of(part, parts);
                 self.digest = Some(Digest { index, part, value });
@@ -506,7 +515,7 @@ impl StateMachine for PartitionState {
             // The version was raised before the `match`.
             PartitionCommand::RaiseVersion { .. } => {}
         }
-        self.send_effects();
+        self.send_effects(index);
         PartitionAnswer::Done
     }
 

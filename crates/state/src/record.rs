@@ -1,6 +1,7 @@
 //! Records: the writes that a node's stream or a partition's outbox sends to a partition. One log entry holds a batch of them.
 
 mod archived;
+mod directory;
 mod encoded;
 mod erasure;
 mod key;
@@ -22,6 +23,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{PacketId, QoS, Text, TopicFilter, TopicName};
 
 pub use archived::Archived;
+pub use directory::{DirectoryRecord, FilterHash, UserDigest};
 pub use encoded::EncodedRecords;
 pub use erasure::{Erasure, Erasures};
 pub use key::PublishKey;

@@ -162,6 +162,9 @@ fn report(status: &Status) {
                     _ => 0.0,
                 },
             );
+            for (setting, used) in &holds.limits_used {
+                gauge!("magpie_limit_used_ratio", "group" => Arc::clone(&name), "setting" => *setting).set(if group.leading { *used } else { 0.0 });
+            }
             counter!("magpie_session_entries_cut_total", "group" => Arc::clone(&name))
                 .absolute(holds.entries_cut);
             gauge!("magpie_retained_messages", "group" => Arc::clone(&name))
@@ -379,6 +382,10 @@ fn describe_groups() {
     describe_gauge!(
         "magpie_sessions_max",
         "The share of cluster.sessions_max of a partition that this node leads."
+    );
+    describe_gauge!(
+        "magpie_limit_used_ratio",
+        "The used part of a partition's share of a cluster-wide limit, if this node leads it. At 1, requests are refused."
     );
     describe_counter!(
         "magpie_session_entries_cut_total",

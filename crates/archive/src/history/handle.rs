@@ -177,23 +177,44 @@ impl History {
         })
     }
 
+    /// An index for [`read_upto`](Self::read_upto) that includes every message that was acknowledged before this call.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if the partition has no leader.
+    pub async fn index(&self, partition: PartitionId) -> Result<u64, Error> {
+        let index = self.partitions.read_indexes(partition).ask().await;
+        index.ok_or(Error::NotProposed(
+            "history cannot be read: the partition has no leader",
+        ))
+    }
+
     /// Reads one page for each selection. They include every message that was acknowledged before this call.
     ///
     /// # Errors
-    /// [`Error::Full`] for too many selections; [`Error::NotProposed`] if the partition has no leader, or no replica has the range.
-    pub fn read<'a>(
+    /// Those of [`index`](Self::index) and [`read_upto`](Self::read_upto).
+    pub async fn read(
+        &self,
+        partition: PartitionId,
+        selections: &[HistorySelection],
+    ) -> Result<Vec<HistoryPage>, Error> {
+        self.read_upto(partition, self.index(partition).await?, selections)
+            .await
+    }
+
+    /// Reads one page for each selection, up to `index`.
+    ///
+    /// # Errors
+    /// [`Error::Full`] for too many selections; [`Error::NotProposed`] if no replica has the range.
+    pub fn read_upto<'a>(
         &'a self,
         partition: PartitionId,
+        index: u64,
         selections: &'a [HistorySelection],
     ) -> BoxFuture<'a, Result<Vec<HistoryPage>, Error>> {
         Box::pin(async move {
             if selections.len() > HISTORY_SELECTIONS_MAX {
                 return Err(Error::Full("too many topics in one read of history"));
             }
-            let index = self.partitions.read_indexes(partition).ask().await;
-            let index = index.ok_or(Error::NotProposed(
-                "history cannot be read: the partition has no leader",
-            ))?;
             let reading = self.read_at(partition, index, selections);
             let pages =
                 tokio::time::timeout(self.partitions.config.publish_deadline, reading).await;

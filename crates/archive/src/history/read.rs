@@ -218,7 +218,7 @@ impl History {
     }
 }
 
-magpie_partitions::query!(HistoryReadRequest -> HistoryReadReply: history_read, serve);
+magpie_partitions::query!(batched HistoryReadRequest -> HistoryReadReply: history_read, serve);
 
 /// Serves a read from the local replica.
 async fn serve(

@@ -233,7 +233,4 @@ async fn leave(sessions: &Sessions, handle: &Arc<Handle>, end: End, last: Option
     }
     // This must follow the detach: a node that takes over from now on gets the session's progress from there.
     sessions.registry.leave(client, handle);
-    if sessions.cluster.memberships.are_used() {
-        sessions.registry.unindex_by_user(handle);
-    }
 }

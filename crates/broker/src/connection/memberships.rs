@@ -83,7 +83,12 @@ impl Driver {
         });
         if let (true, Some(user)) = (is_any_allowed, permissions.username()) {
             let handle = Arc::clone(&self.handle);
-            task::spawn(start_allowed(cluster.clone(), user.clone(), handle));
+            task::spawn(start_allowed(
+                cluster.clone(),
+                self.node.clients.clone(),
+                user.clone(),
+                handle,
+            ));
         }
     }
 

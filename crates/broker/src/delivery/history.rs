@@ -26,6 +26,9 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 
 use crate::auth::reserved_topics;
+use crate::limits::startups::Startups;
+use magpie_cluster::Error;
+use std::sync::Arc;
 
 pub use chats::{Chat, ChatList, ChatQuery, MarkRequest, Marked};
 pub use message::PageMessage;
@@ -40,6 +43,8 @@ pub struct Reader {
     slots: Semaphore,
     /// The reads that hold a slot or wait for one.
     reads: Gauge,
+    /// Chat lists count as the work of new connections.
+    startups: Arc<Startups>,
 }
 
 /// Why a request has no result.
@@ -75,9 +80,10 @@ pub enum Code {
 }
 
 impl Reader {
-    pub(crate) fn new(cluster: Cluster, concurrent_reads: usize) -> Self {
+    pub(crate) fn new(cluster: Cluster, concurrent_reads: usize, startups: Arc<Startups>) -> Self {
         Self {
             cluster,
+            startups,
             slots: Semaphore::new(concurrent_reads.min(Semaphore::MAX_PERMITS)),
             reads: gauge!("magpie_history_reads"),
         }
@@ -122,18 +128,41 @@ impl Reader {
         })
     }
 
+    /// An index for [`read_upto`](Self::read_upto) that includes every message that was acknowledged before this call.
+    async fn index(&self, partition: PartitionId) -> Result<u64, Failure> {
+        self.cluster
+            .history
+            .index(partition)
+            .await
+            .map_err(unavailable)
+    }
+
     async fn read(
         &self,
         partition: PartitionId,
         selections: &[HistorySelection],
     ) -> Result<Vec<HistoryPage>, Failure> {
+        self.in_slot(self.cluster.history.read(partition, selections))
+            .await
+    }
+
+    async fn read_upto(
+        &self,
+        partition: PartitionId,
+        index: u64,
+        selections: &[HistorySelection],
+    ) -> Result<Vec<HistoryPage>, Failure> {
+        self.in_slot(self.cluster.history.read_upto(partition, index, selections))
+            .await
+    }
+
+    async fn in_slot<T>(&self, read: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {
         let _counted = Counted::new(&self.reads);
         let Ok(Ok(_slot)) = tokio::time::timeout(SLOT_WITHIN, self.slots.acquire()).await else {
             let error = "this node is busy with other reads of history (history.concurrent_reads): retry later";
             return Err(Failure::new(Code::Unavailable, error));
         };
-        let pages = self.cluster.history.read(partition, selections).await;
-        pages.map_err(|error| Failure::new(Code::Unavailable, error.to_string()))
+        read.await.map_err(unavailable)
     }
 
     /// The position of the id in a request's `field`.
@@ -153,6 +182,10 @@ impl Reader {
     fn id(&self, partition: PartitionId, position: Position) -> String {
         MessageId::new(partition.0, position.0, self.cluster.mark()).to_string()
     }
+}
+
+fn unavailable(error: Error) -> Failure {
+    Failure::new(Code::Unavailable, error.to_string())
 }
 
 /// Parses Unix time in milliseconds, or an RFC 3339 time with any offset.

@@ -1,7 +1,7 @@
 //! Admits new connections at the rate at which the cluster can finish them (ADR 38).
 //!
 //! A connection needs a turn before any work is spent on it. A used turn is given out again only after a round: the time in which the node's
-//! pending writes commit. Slow rounds also have fewer turns. So the rate falls as soon as acknowledgements get slower, and the other connections wait
+//! pending writes commit, and its [start-ups](crate::limits::startups) end. Slow rounds also have fewer turns. So the rate falls as soon as acknowledgements get slower, and the other connections wait
 //! here, where they delay nobody.
 
 use std::num::NonZeroUsize;

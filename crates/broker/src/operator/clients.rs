@@ -1,6 +1,6 @@
 //! Lists, finds and disconnects the clients of this node, for operators.
 //!
-//! A scan of all clients is slow, so `Node` runs it on a blocking thread. Run in steps between the connection tasks, it would take seconds on a busy
+//! A search scans all clients, which is slow, so `Node` runs it on a blocking thread. Run in steps between the connection tasks, it would take seconds on a busy
 //! node.
 
 use std::cmp::Ordering;
@@ -64,10 +64,41 @@ struct Candidate {
 }
 
 pub(crate) fn find(clients: &Clients, query: &ClientQuery) -> ClientPage {
+    let (registry, limit) = (&clients.registry, query.limit.max(1));
+    if let Some(username) = &query.username {
+        return page_of(clients, query, [of_user(registry, username)]);
+    }
+    let after = query
+        .after
+        .as_ref()
+        .map(|it| Text::try_from(&*it.client).map(ClientId));
+    let is_plain = query.prefix.as_deref().is_none_or(str::is_empty)
+        && query.search.is_none()
+        && query.network.is_none()
+        && !query.slowest_first;
+    let (true, Ok(after)) = (is_plain, after.transpose()) else {
+        return page_of(clients, query, registry.shards());
+    };
+    let mut page = page_of(
+        clients,
+        query,
+        registry.first_after(after.as_ref(), limit + 1, is_attached),
+    );
+    if page.has_more || after.is_some() {
+        page.total = page.total.max(registry.attached_count());
+    }
+    page
+}
+
+fn page_of(
+    clients: &Clients,
+    query: &ClientQuery,
+    candidates: impl IntoIterator<Item = Vec<Arc<Handle>>>,
+) -> ClientPage {
     let limit = query.limit.max(1);
     let mut page = ClientPage::default();
     let mut found: Vec<Candidate> = Vec::new();
-    for handles in clients.registry.shards() {
+    for handles in candidates {
         for handle in handles.iter().filter(|handle| query.matches(handle)) {
             page.total += 1;
             found.extend(query.place(handle));
@@ -100,33 +131,25 @@ pub(crate) fn attached(registry: &Registry, client: &ClientId) -> Option<Arc<Han
 }
 
 /// The subset of `usernames` that have a client attached to this node.
-pub(crate) fn online(registry: &Registry, mut usernames: HashSet<String>) -> Vec<String> {
-    let mut online = Vec::new();
-    for handles in registry.shards() {
-        for handle in handles.iter().filter(|handle| is_attached(handle)) {
-            let Some(identity) = handle.identity() else {
-                continue;
-            };
-            let username = identity.subject.username.as_deref();
-            online.extend(username.and_then(|name| usernames.take(name)));
-        }
-        if usernames.is_empty() {
-            break;
-        }
-    }
-    online
+pub(crate) fn online(registry: &Registry, usernames: HashSet<String>) -> Vec<String> {
+    let is_online = |name: &String| of_user(registry, name).iter().any(|it| is_attached(it));
+    usernames.into_iter().filter(is_online).collect()
 }
 
 /// Closes a user's connections, including those that are still attaching. Returns their client ids.
 pub(crate) fn kick_user(registry: &Registry, username: &str) -> Vec<ClientId> {
     let mut kicked = Vec::new();
-    for handle in registry.shards().flatten() {
-        if is_of(&handle, username) && !handle.mailbox.is_evicted() {
+    for handle in of_user(registry, username) {
+        if !handle.mailbox.is_evicted() {
             handle.mailbox.evict(Eviction::Kicked);
             kicked.extend(handle.client().cloned());
         }
     }
     kicked
+}
+
+fn of_user(registry: &Registry, username: &str) -> Vec<Arc<Handle>> {
+    Text::try_from(username).map_or_else(|_| Vec::new(), |it| registry.of_user(&it))
 }
 
 pub(crate) fn is_attached(handle: &Handle) -> bool {
@@ -154,9 +177,7 @@ fn is_found(handle: &Handle, search: &Search) -> bool {
 impl ClientQuery {
     fn matches(&self, handle: &Handle) -> bool {
         let prefix = self.prefix.as_deref().unwrap_or_default();
-        let username = self.username.as_deref();
         handle.client().is_some_and(|it| it.0.starts_with(prefix))
-            && username.is_none_or(|username| is_of(handle, username))
             && self.network.is_none_or(|network| is_in(handle, network))
             && self
                 .search

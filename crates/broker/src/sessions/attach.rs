@@ -108,11 +108,6 @@ async fn begin(
         // The watches start in parallel with the attach, so that CONNACK waits for the slower of the two and not for their sum.
         watches.add(cluster.sessions.filters_known(&client));
     }
-    if cluster.memberships.are_used() {
-        // From here on, a change waits for this connection. Otherwise a leave and a new join could both fall between loading the session and
-        // reading the memberships, and the loaded subscription would deliver the messages in between.
-        sessions.registry.index_by_user(handle);
-    }
     let mut attached = cluster.sessions.attach(attach).await?;
     handle.set_committed();
     let epoch = attached.epoch;

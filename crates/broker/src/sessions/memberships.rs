@@ -18,9 +18,9 @@ use magpie_state::{Basis, PartitionId, Position, StoredSubscription, TopicMember
 use tokio::sync::oneshot;
 
 use crate::auth::memberships::{UserMemberships, basis_of};
+use crate::delivery::clients::Clients;
 use crate::handle::Handle;
 use crate::mailbox::{MailboxEvent, MembershipUpdate};
-use crate::registry::Registry;
 use crate::sessions::Sessions;
 use crate::subscribe::{concerned, ends};
 use crate::watched_filters::WatchedFilters;
@@ -65,7 +65,7 @@ pub(super) async fn allows_will(
 
 /// Reads the memberships of an attached client into its handle, watches their filters, and makes its session match them.
 ///
-/// The attach comes first: every change that this read misses reaches the stored session through the outbox, and the connection through
+/// The attach and the registration come first: every change that this read misses reaches the stored session through the outbox, and the connection through
 /// [`update`].
 pub(super) async fn on_attach(
     sessions: &Sessions,
@@ -81,6 +81,13 @@ pub(super) async fn on_attach(
         return Ok(());
     };
     let is_persistent = attached.session.is_some() || handle.is_persistent();
+    let _startup = sessions.startups.begin();
+    if is_persistent {
+        cluster
+            .memberships
+            .register_session(user, client, attached.epoch)
+            .await?;
+    }
     for _ in 0..ATTEMPTS_MAX {
         let (memberships, policy) = (
             UserMemberships::read(cluster, user).await?,
@@ -92,6 +99,9 @@ pub(super) async fn on_attach(
             .map_or(&[][..], |it| &it.subscriptions);
         let difference = Difference::between(stored, &memberships, &policy, subject);
         watches.add(difference.starting.iter().cloned());
+        cluster
+            .subscriptions
+            .note_memberships(memberships.subscriptions().map(|(filter, _)| filter));
         let partitions = concerned(cluster, &difference.starting);
         let since = passed(cluster, &partitions, watches.watch).await?;
         if is_persistent && !difference.is_empty {
@@ -214,13 +224,13 @@ impl Difference {
 /// Updates this node's connections of these users. Signals `updated` if all of them have the current memberships.
 pub(crate) async fn update(
     cluster: Cluster,
-    registry: Arc<Registry>,
+    clients: Clients,
     users: Vec<Text>,
     updated: oneshot::Sender<()>,
 ) {
     let updates = users.iter().filter_map(|user| {
-        let handles = registry.of_user(user);
-        (!handles.is_empty()).then(|| update_user(&cluster, user, handles))
+        let handles = clients.registry.of_user(user);
+        (!handles.is_empty()).then(|| update_user(&cluster, &clients, user, handles))
     });
     let updates = stream::iter(updates.collect::<Vec<_>>()).buffer_unordered(CONCURRENT_MAX);
     let results: Vec<_> = updates.collect().await;
@@ -231,9 +241,14 @@ pub(crate) async fn update(
 }
 
 /// Makes one connection start the memberships that a rule no longer denies. If that fails, the client's next connection does.
-pub(crate) async fn start_allowed(cluster: Cluster, user: Text, handle: Arc<Handle>) {
+pub(crate) async fn start_allowed(
+    cluster: Cluster,
+    clients: Clients,
+    user: Text,
+    handle: Arc<Handle>,
+) {
     for _ in 0..STARTS_MAX {
-        let updated = update_user(&cluster, &user, vec![Arc::clone(&handle)]).await;
+        let updated = update_user(&cluster, &clients, &user, vec![Arc::clone(&handle)]).await;
         if updated.is_some() || handle.mailbox.is_evicted() {
             return;
         }
@@ -243,17 +258,26 @@ pub(crate) async fn start_allowed(cluster: Cluster, user: Text, handle: Arc<Hand
 
 /// Returns `None` if the update must be repeated. A closing connection causes that too: it may still report progress past messages of a new
 /// membership, which it never received.
-async fn update_user(cluster: &Cluster, user: &Text, handles: Vec<Arc<Handle>>) -> Option<()> {
+async fn update_user(
+    cluster: &Cluster,
+    clients: &Clients,
+    user: &Text,
+    handles: Vec<Arc<Handle>>,
+) -> Option<()> {
     let memberships = Arc::new(UserMemberships::read(cluster, user).await.ok()?);
-    let partitions = concerned(
-        cluster,
-        memberships.subscriptions().map(|(filter, _)| filter),
-    );
-    let mut watches = WatchedFilters::new(cluster);
-    let filters = memberships
+    let is_subscribed = |handle: &Arc<Handle>, filter, qos| {
+        handle
+            .memberships()
+            .is_some_and(|it| it.qos_of(filter) == Some(qos))
+            && clients.subscribers.contains(handle, filter)
+    };
+    let starting = memberships
         .subscriptions()
-        .map(|(filter, _)| filter.clone());
-    watches.add(filters);
+        .filter(|(filter, qos)| !handles.iter().all(|it| is_subscribed(it, filter, *qos)));
+    let starting = Vec::from_iter(starting.map(|(filter, _)| filter.clone()));
+    let partitions = concerned(cluster, &starting);
+    let mut watches = WatchedFilters::new(cluster);
+    watches.add(starting);
     passed(cluster, &partitions, watches.watch).await.ok()?;
     let mut replies = Vec::with_capacity(handles.len());
     for handle in handles {

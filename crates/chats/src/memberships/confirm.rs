@@ -80,16 +80,7 @@ impl TopicMemberships {
             let users: Vec<Text> = state.unconfirmed_users().cloned().collect();
             (state.membership_revision(), users, state.outbox_ends())
         });
-        let sent = ends.into_iter().map(|(target, seq)| {
-            let batch = OutboxBatchId {
-                source,
-                target,
-                seq,
-                index: upto.index(),
-            };
-            self.sent.wait(&self.partitions.groups, batch)
-        });
-        if join_all(sent).await.into_iter().all(|is_sent| is_sent) {
+        if self.are_sent(source, ends, upto.index()).await {
             for users in users.chunks(USERS_MAX) {
                 self.control
                     .on_every_node(|node| self.update_node(node, users))
@@ -103,6 +94,25 @@ impl TopicMemberships {
             }
         }
         Backoff::Prompt.pause().await;
+    }
+
+    /// Waits until the outbox batches up to `ends`, which the entry `index` includes, are committed in their targets. False if the term ends.
+    pub(super) async fn are_sent(
+        &self,
+        source: PartitionId,
+        ends: Vec<(PartitionId, u64)>,
+        index: u64,
+    ) -> bool {
+        let sent = ends.into_iter().map(|(target, seq)| {
+            let batch = OutboxBatchId {
+                source,
+                target,
+                seq,
+                index,
+            };
+            self.sent.wait(&self.partitions.groups, batch)
+        });
+        join_all(sent).await.into_iter().all(|is_sent| is_sent)
     }
 
     /// Returns whether the node has updated the connections of these users.

@@ -1,5 +1,6 @@
-//! Queries the session partitions for the clients that a push event names, one page at a time.
+//! Queries the partitions of sessions or members for the recipients that a push event names, one page at a time.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use magpie_access::{Action, Modes, Policy, Subject};
@@ -7,6 +8,7 @@ use magpie_codec::{Text, TopicName};
 use magpie_failpoint::{Size, wall_ms};
 use magpie_partitions::groups::Groups;
 use magpie_partitions::query::{partition_id, replica, unavailable};
+use magpie_partitions::replica_task::Partition;
 use magpie_partitions::{Partitions, proto};
 use magpie_state::partition::{NewestMessage, PartitionState, Recipient};
 use magpie_state::{Basis, ClientId, PartitionId, Position};
@@ -108,7 +110,7 @@ fn may_read(policy: &Policy, recipient: &proto::Recipient, now_ms: u64) -> bool 
 /// respond, or the caller `may_wait` and a partition expects a progress report.
 pub(super) async fn ask(
     partitions: &Partitions,
-    partition: PartitionId,
+    (partition, group): (PartitionId, &Partition),
     summaries: &[Summary],
     after: &str,
     may_wait: bool,
@@ -136,23 +138,48 @@ pub(super) async fn ask(
             break;
         }
     }
-    let asking = partitions.asking();
-    let replies = (0..partitions.count()).map(|sessions| {
+    // The indexes of the messages that each partition is asked about.
+    let mut asked = BTreeMap::<PartitionId, Vec<u32>>::new();
+    group.with_state(|state| {
+        for (at, message) in (0..).zip(&messages) {
+            let known = message
+                .by_membership
+                .then(|| state.member_partitions(&message.topic));
+            for target in known
+                .flatten()
+                .unwrap_or_else(|| partitions.all().collect())
+            {
+                asked.entry(target).or_default().push(at);
+            }
+        }
+    });
+    let bytes_max = (PAGE_BYTES / asked.len().max(1) as u32).max(REPLY_BYTES_MIN);
+    let replies = asked.into_iter().map(async |(target, indexes)| {
         let request = proto::RecipientsRequest {
-            sessions: u32::from(sessions),
+            sessions: u32::from(target.0),
             partition: u32::from(partition.0),
-            messages: messages.clone(),
-            after: after.to_owned(),
-            bytes_max: (PAGE_BYTES / u32::from(partitions.count())).max(REPLY_BYTES_MIN),
+            messages: indexes
+                .iter()
+                .map(|at| messages[*at as usize].clone())
+                .collect(),
+            after: if indexes[0] == 0 { after } else { "" }.to_owned(),
+            bytes_max,
             may_wait,
         };
-        asking.leader(PartitionId(sessions), request, ANSWER_WITHIN)
+        let mut reply = partitions
+            .asking()
+            .leader(target, request, ANSWER_WITHIN)
+            .await?;
+        for recipient in &mut reply.recipients {
+            recipient.message = *indexes.get(recipient.message as usize)?;
+        }
+        Some(reply)
     });
-    let replies = futures::future::join_all(replies).await;
+    let replies = futures::future::join_all(Vec::from_iter(replies)).await;
     Page::merge(replies.into_iter().collect::<Option<_>>()?, messages.len())
 }
 
-magpie_partitions::query!(RecipientsRequest -> RecipientsReply: recipients, serve);
+magpie_partitions::query!(batched RecipientsRequest -> RecipientsReply: recipients, serve);
 
 /// Serves the query for the sessions of a partition that this node leads. The read is linearizable, so a new leader does not overlook
 /// subscriptions or acknowledgements that it has yet to apply.

@@ -4,19 +4,24 @@
 //! applied. Deduplication is left to the state machine, and retries to the sender.
 
 use std::pin::Pin;
+use std::time::Duration;
 
+use bytes::Bytes;
 use futures::Stream as FutureStream;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use magpie_control::{ControlGroup, Members};
 use magpie_delivery::share;
 use magpie_delivery::tail::Feeds;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::proto;
-use magpie_partitions::query::{Query, partition_id};
+use magpie_partitions::query::{BATCH_QUERIES_MAX, Query, partition_id};
 use magpie_partitions::replica_task::Partition;
 use magpie_partitions::stream::{Appended, check, propose_append};
 use magpie_raft::ProposeError;
 use magpie_rpc::Peer;
 use magpie_state::{NodeId, NodeIncarnation, PartitionId};
+use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -49,6 +54,15 @@ macro_rules! service {
             })*
             $($streams)*
         }
+
+        /// Serves a query of a batch, and returns the encoded reply.
+        async fn serve_batched(groups: &Groups, method: &str, request: Bytes) -> Option<Bytes> {
+            $(if method == stringify!($call) {
+                let answering: BoxFuture<'_, _> = Box::pin(proto::$request::decode(request).ok()?.answer(groups));
+                return Some(answering.await.ok()?.encode_to_vec().into());
+            })*
+            None
+        }
     };
 }
 
@@ -79,8 +93,24 @@ service! {
     }
 
     type AppendStream = Answers<proto::AppendAnswer>;
+    type BatchStream = Answers<proto::BatchResult>;
     type TailStream = Answers<proto::TailChunk>;
     type DealtStream = Answers<proto::DealtChunk>;
+
+    async fn batch(&self, request: Request<proto::BatchRequest>) -> Result<Response<Self::BatchStream>, Status> {
+        let queries = request.into_inner().queries;
+        if queries.len() > BATCH_QUERIES_MAX {
+            return Err(Status::invalid_argument("too many queries"));
+        }
+        let results = (0..).zip(queries).map(|(number, query)| {
+            let (groups, within) = (self.groups.clone(), Duration::from_millis(query.within_ms.into()));
+            async move {
+                let reply = tokio::time::timeout(within, serve_batched(&groups, &query.method, query.request)).await;
+                Ok(proto::BatchResult { number, reply: reply.ok().flatten() })
+            }
+        });
+        Ok(Response::new(Box::pin(FuturesUnordered::from_iter(results))))
+    }
 
     async fn append(
         &self,

@@ -3,6 +3,9 @@
 //! Routes are committed to the control group, where each node's [`forwarder`](super::forwarder) reads them; they name no clients. Only a
 //! filter's first and last subscriber on this node cause a change, except that share groups also announce their member count. Changes are
 //! batched into one control command. Removing a non-shared route is delayed (it *lingers*), because mobile clients often reconnect.
+//! On a busy node, the filters of topic memberships share a few [`covers`].
+
+mod covers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,6 +23,8 @@ use magpie_task::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
+
+use self::covers::Covers;
 
 const LOG: &str = "magpie_cluster::direct::routes";
 
@@ -43,6 +48,8 @@ struct RouteAnnouncer {
     control: ControlGroup,
     channels: Channels,
     linger: Duration,
+    /// The setting `membership_routes_max`.
+    covered_from: usize,
     table: Mutex<Table>,
     more: Notify,
     /// The latest announcement: its index in the control log, and the ticket that it completes.
@@ -55,6 +62,7 @@ struct RouteAnnouncer {
 struct Table {
     /// The current and the announced subscriber count of each filter. A hash table of a million would block for a long time whenever it grows.
     filters: BTreeMap<TopicFilter, Route>,
+    covers: Covers,
     /// Filters whose count has to be announced.
     dirty: BTreeSet<TopicFilter>,
     /// Filters that lost their last subscriber, oldest first, with the time at which to announce that.
@@ -83,6 +91,7 @@ impl Routes {
             control,
             channels: partitions.channels.clone(),
             linger: partitions.config.settings.route_linger,
+            covered_from: partitions.config.settings.membership_routes_max,
             table: Mutex::default(),
             more: Notify::new(),
             announced: watch::Sender::default(),
@@ -106,6 +115,7 @@ impl Routes {
     pub(crate) fn add(&self, filter: &TopicFilter) -> u64 {
         let mut guard = self.inner.table.lock();
         let table = &mut *guard;
+        let filter = &table.route_of(filter).clone();
         let route = table.filters.entry(filter.clone()).or_default();
         route.subscribers += 1;
         let must_announce = route.has_changed(filter);
@@ -124,14 +134,41 @@ impl Routes {
 
     /// Removes a subscriber.
     pub(crate) fn remove(&self, filter: &TopicFilter) {
-        self.inner.table.lock().remove(filter, self.inner.linger);
+        let mut table = self.inner.table.lock();
+        let filter = table.route_of(filter).clone();
+        table.remove(&filter, self.inner.linger);
+        drop(table);
         self.inner.more.notify_one();
+    }
+
+    /// Takes note that these filters, which were just added, are those of topic memberships. Later ones like them may get a cover.
+    pub(crate) fn note_memberships<'a>(&self, noted: impl IntoIterator<Item = &'a TopicFilter>) {
+        let Table {
+            filters, covers, ..
+        } = &mut *self.inner.table.lock();
+        noted.into_iter().for_each(|it| covers.note(it));
+        // A direct message at QoS 1 or 2 would wait for every node with the cover.
+        let is_allowed = |cover: &TopicFilter| {
+            let overlaps =
+                |it: &String| TopicFilter::try_from(it.as_str()).is_ok_and(|it| it.overlaps(cover));
+            self.inner
+                .control
+                .settings()
+                .borrow()
+                .as_ref()
+                .is_some_and(|it| !it.direct_filters.iter().any(overlaps))
+        };
+        covers.search(
+            self.inner.covered_from,
+            |it| filters.contains_key(it),
+            is_allowed,
+        );
     }
 
     /// Whether the route of `filter` was refused because the cluster's route table is full.
     pub(crate) fn is_refused(&self, filter: &TopicFilter) -> bool {
         let table = self.inner.table.lock();
-        let route = table.filters.get(filter);
+        let route = table.filters.get(table.route_of(filter));
         route.is_some_and(|route| route.is_refused)
     }
 
@@ -304,6 +341,7 @@ impl Routes {
                 && route.is_some_and(|route| route.subscribers == 0 && route.announced == 0)
             {
                 table.filters.remove(&filter);
+                table.covers.end(&filter);
             }
         }
     }
@@ -340,6 +378,19 @@ impl Routes {
 }
 
 impl Table {
+    /// The route that counts the subscribers of a filter: its own while that has any, and else its cover.
+    fn route_of<'a>(&'a self, filter: &'a TopicFilter) -> &'a TopicFilter {
+        let has_own = || {
+            self.filters
+                .get(filter)
+                .is_some_and(|it| it.subscribers > 0)
+        };
+        self.covers
+            .of(filter)
+            .filter(|_| !has_own())
+            .unwrap_or(filter)
+    }
+
     /// Schedules the withdrawal of those `filters` that are unknown here. Returns whether there were any.
     fn adopt(&mut self, filters: Vec<TopicFilter>) -> bool {
         let (now, before) = (Instant::now(), self.filters.len());

@@ -2,7 +2,7 @@
 //!
 //! Nothing is counted on publish, so a message queued for 100,000 sessions costs one write. Instead, the leader periodically measures the
 //! offline sessions, using the partitions' topic indexes. Two cheap checks usually avoid that: no session exceeds the limit while
-//! all partitions together hold less, or while its topics together hold less.
+//! its partitions together hold less, or while its topics together hold less.
 
 use magpie_partitions::replica_task::{Partition, propose, rounds, uncancelled};
 use magpie_state::PartitionId;
@@ -38,16 +38,17 @@ impl Retention {
     ) -> Option<()> {
         let limit = self.partitions.config.settings.session_bytes_max.as_u64();
         let partitions = self.control.settings().borrow().as_ref()?.partitions;
-        if self
-            .bytes_held(partitions)
-            .is_some_and(|held| held <= limit)
-        {
+        if group.with_state(|state| state.stored_session_count() == 0) {
             return Some(());
         }
         let size_query = SessionSizeQuery {
             asking: self.partitions.asking(),
             partitions,
         };
+        let held = size_query.held().await;
+        if held.iter().copied().fold(0, u64::saturating_add) <= limit {
+            return Some(());
+        }
         let mut next = Some(0);
         while let Some(from) = next {
             let (sessions, more) = group.with_state(|state| state.offline_sessions(from, PAGE));
@@ -55,7 +56,7 @@ impl Retention {
             let began = Instant::now();
             let mut losses = Vec::new();
             for (client, session) in sessions {
-                let Some(excess) = size_query.excess(&session, limit).await else {
+                let Some(excess) = size_query.excess(&session, &held, limit).await else {
                     continue;
                 };
                 tracing::warn!(target: LOG, %partition, client = ?client.0, lost = excess.weight.messages, bytes = excess.weight.bytes, limit, "session exceeds cluster.session_bytes_max, oldest queued messages dropped");
@@ -73,16 +74,6 @@ impl Retention {
             tokio::time::sleep(began.elapsed() * PAUSE_FACTOR).await;
         }
         Some(())
-    }
-
-    /// Bytes of messages in all partitions; `None` unless each has a current replica on this node.
-    fn bytes_held(&self, partitions: u16) -> Option<u64> {
-        let mut held = 0;
-        for partition in (0..partitions).map(PartitionId) {
-            let size = self.partitions.groups.index(partition)?.size();
-            held += size.kept_bytes + size.young_bytes;
-        }
-        Some(held)
     }
 }
 

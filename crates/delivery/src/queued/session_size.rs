@@ -5,6 +5,7 @@
 use std::io;
 use std::time::Duration;
 
+use futures::future::join_all;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::index::{Cut, PartitionIndex, QueueSize, WaitingFor};
 use magpie_partitions::proto;
@@ -36,14 +37,43 @@ pub(crate) struct Excess {
 }
 
 impl SessionSizeQuery<'_> {
+    /// The bytes of messages in each partition; `u64::MAX` for one that does not tell.
+    pub(crate) async fn held(&self) -> Vec<u64> {
+        let sizes = (0..self.partitions)
+            .map(PartitionId)
+            .map(async |partition| {
+                if let Some(index) = self.asking.groups.index(partition) {
+                    return held_bytes(&index);
+                }
+                let question = proto::WeighRequest {
+                    partition: partition.0.into(),
+                    ..Default::default()
+                };
+                let reply = self.asking.leader(partition, question, ANSWER_WITHIN).await;
+                reply.and_then(|it| it.held_bytes).unwrap_or(u64::MAX)
+            });
+        join_all(Vec::from_iter(sizes)).await
+    }
+
     /// Selects the oldest messages above `limit` bytes, plus a margin so that the session does not exceed it again at once. Positions of
     /// different partitions are not comparable, so each partition loses in proportion to its queue. Returns `None` if the session is
-    /// within the limit or a partition does not respond.
-    pub(crate) async fn excess(&self, session: &StoredSession, limit: u64) -> Option<Excess> {
+    /// within the limit or a partition does not respond. `held` is the result of [`held`](Self::held).
+    pub(crate) async fn excess(
+        &self,
+        session: &StoredSession,
+        held: &[u64],
+        limit: u64,
+    ) -> Option<Excess> {
         let all = (0..self.partitions).map(PartitionId);
         let questions: Vec<_> = all
             .filter_map(|partition| Some((partition, self.question(session, partition)?)))
             .collect();
+        let sizes = questions
+            .iter()
+            .map(|(partition, _)| held[usize::from(partition.0)]);
+        if sizes.fold(0, u64::saturating_add) <= limit {
+            return None;
+        }
         let mut bound = 0;
         for (partition, of) in &questions {
             bound += self
@@ -144,6 +174,11 @@ impl SessionSizeQuery<'_> {
     }
 }
 
+fn held_bytes(index: &PartitionIndex) -> u64 {
+    let size = index.size();
+    size.kept_bytes + size.young_bytes
+}
+
 async fn weigh(
     index: &PartitionIndex,
     of: &WaitingFor,
@@ -164,7 +199,7 @@ async fn weigh(
     })
 }
 
-magpie_partitions::query!(WeighRequest -> WeighReply: weigh, serve);
+magpie_partitions::query!(batched WeighRequest -> WeighReply: weigh, serve);
 
 /// Serves the query of a node that has no replica.
 async fn serve(groups: &Groups, request: proto::WeighRequest) -> Result<proto::WeighReply, Status> {
@@ -187,5 +222,6 @@ async fn serve(groups: &Groups, request: proto::WeighRequest) -> Result<proto::W
         messages: cut.weight.messages,
         bytes: cut.weight.bytes,
         upto: cut.upto.0,
+        held_bytes: Some(held_bytes(&index)),
     })
 }

@@ -1,54 +1,71 @@
 //! This node's *interest*: the reference-counted, versioned set of its subscribers' filters.
 //!
-//! A remote tail sends it to the leader, which then sends only matching messages. A SUBSCRIBE waits until its version is in effect.
+//! A remote tail sends the filters that can match in its partition to the leader, which then sends only matching messages. A SUBSCRIBE waits
+//! until its version is in effect.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use magpie_codec::TopicFilter;
 use magpie_partitions::proto;
-use magpie_state::PartitionId;
+use magpie_state::{PartitionId, partition_of, partitions_of};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
-/// Number of changes kept. A remote tail that is further behind resends the whole set.
-const CHANGES_KEPT: usize = 4096;
+/// The most changes that wait for a remote tail. One that is further behind resends the whole set.
+const UNSENT_MAX: usize = 4096;
+/// The version that is in effect for an unfiltered tail.
+const ALL: u64 = u64::MAX;
 
 /// The node's interest. Cheap to clone.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Interest {
-    inner: Arc<VersionedFilters>,
+    table: Arc<Mutex<Table>>,
+    /// By partition.
+    tails: Arc<[Signals]>,
 }
 
 #[derive(Default)]
-struct VersionedFilters {
-    table: Mutex<Table>,
-    version: watch::Sender<u64>,
-    /// The version in effect for each partition's tail; absent while the tail has no source.
-    in_force: watch::Sender<HashMap<PartitionId, u64>>,
+struct Signals {
+    has_unsent: Notify,
+    /// The version in effect; 0 while the tail has no source.
+    in_force: watch::Sender<u64>,
 }
 
+/// The number of subscriptions of each filter. A hash table of a million would block for a long time whenever it grows.
+type Counts = BTreeMap<TopicFilter, u32>;
+
 struct Table {
-    /// Filters without share name, with the number of subscriptions. A hash table of a million would block for a long time whenever it grows.
-    filters: BTreeMap<String, u32>,
-    /// The latest changes, oldest first. The last one produced `version`.
-    changes: VecDeque<proto::InterestChange>,
+    wildcards: Counts,
+    partitions: Vec<OfPartition>,
     version: u64,
 }
 
-impl Default for Table {
-    fn default() -> Self {
-        Self {
-            filters: BTreeMap::new(),
-            changes: VecDeque::new(),
-            // Start at 1, because ticket 0 means none.
-            version: 1,
-        }
-    }
+#[derive(Default)]
+struct OfPartition {
+    exact: Counts,
+    /// The version of the last change that concerns this partition.
+    version: u64,
+    /// The changes for its remote tail, oldest first; `None` without one, or if they were too many.
+    unsent: Option<Vec<proto::InterestChange>>,
 }
 
 impl Interest {
-    /// Adds a subscription, and returns a version that contains its filter.
+    pub(crate) fn new(partitions: u16) -> Self {
+        let table = Table {
+            wildcards: Counts::new(),
+            partitions: (0..partitions).map(|_| OfPartition::default()).collect(),
+            // Ticket 0 means none.
+            version: 1,
+        };
+        Self {
+            table: Arc::new(Mutex::new(table)),
+            tails: (0..partitions).map(|_| Signals::default()).collect(),
+        }
+    }
+
+    /// Adds a subscription that is not shared, and returns a version that contains its filter.
     pub(crate) fn add(&self, filter: &TopicFilter) -> u64 {
         self.change(filter, false)
     }
@@ -60,90 +77,140 @@ impl Interest {
 
     /// Resolves when `version` is in effect for a partition's tail, so that every later commit that matches is delivered.
     pub(crate) async fn in_force(&self, partition: PartitionId, version: u64) {
-        let mut in_force = self.inner.in_force.subscribe();
-        let holds = |known: &HashMap<PartitionId, u64>| {
-            known.get(&partition).is_some_and(|holds| *holds >= version)
-        };
+        let last = self.table.lock().partitions[usize::from(partition.0)].version;
+        let needed = version.min(last).max(1);
         // The sender lives in `self`.
-        let _ = in_force.wait_for(holds).await;
+        let _ = self
+            .of(partition)
+            .in_force
+            .subscribe()
+            .wait_for(|it| *it >= needed)
+            .await;
     }
 
-    /// Whether the tails of all `partitions` read local replicas.
-    pub(crate) fn are_all_local(&self, partitions: u16) -> bool {
-        let in_force = self.inner.in_force.borrow();
-        (0..partitions).all(|it| in_force.get(&PartitionId(it)) == Some(&u64::MAX))
+    /// Whether all tails read local replicas.
+    pub(crate) fn are_all_local(&self) -> bool {
+        self.tails.iter().all(|it| *it.in_force.borrow() == ALL)
     }
 
     /// Records that a partition's tail reads the local replica. That is unfiltered, so every version is in effect.
     pub(super) fn set_local(&self, partition: PartitionId) {
-        self.set_in_force(partition, Some(u64::MAX));
+        self.table.lock().partitions[usize::from(partition.0)].unsent = None;
+        self.set_remote(partition, Some(ALL));
     }
 
     /// Records the version that the leader serving a partition's tail has applied; `None` if it has applied none yet.
     pub(super) fn set_remote(&self, partition: PartitionId, version: Option<u64>) {
-        self.set_in_force(partition, version);
+        self.of(partition)
+            .in_force
+            .send_replace(version.unwrap_or(0));
     }
 
-    fn set_in_force(&self, partition: PartitionId, version: Option<u64>) {
-        self.inner.in_force.send_if_modified(|known| match version {
-            Some(version) => known.insert(partition, version) != Some(version),
-            None => known.remove(&partition).is_some(),
-        });
+    /// Returns all filters of a partition with their version, and collects the changes from now on.
+    pub(super) fn open(&self, partition: PartitionId) -> (Vec<proto::InterestChange>, u64) {
+        let table = &mut *self.table.lock();
+        let own = &mut table.partitions[usize::from(partition.0)];
+        own.unsent = Some(Vec::new());
+        let all = table.wildcards.keys().chain(own.exact.keys());
+        (all.map(|it| change(it, false)).collect(), table.version)
     }
 
-    /// Watches the version, which changes whenever a filter is added or removed.
-    pub(super) fn watch(&self) -> watch::Receiver<u64> {
-        self.inner.version.subscribe()
-    }
-
-    /// Returns the changes since a version, whether they are the whole set, and the resulting version. The whole set is returned if `since`
-    /// is `None` or too old.
-    pub(super) fn since(&self, since: Option<u64>) -> (Vec<proto::InterestChange>, bool, u64) {
-        let table = self.inner.table.lock();
-        let missing =
-            since.map(|since| usize::try_from(table.version - since).unwrap_or(usize::MAX));
-        match missing.filter(|missing| *missing <= table.changes.len()) {
-            Some(missing) => {
-                let changes = table.changes.iter().skip(table.changes.len() - missing);
-                (changes.cloned().collect(), false, table.version)
+    /// Waits for changes, and returns them with their version; `None` if the tail must be [opened](Self::open) again. It is cancel-safe.
+    pub(super) async fn changes(
+        &self,
+        partition: PartitionId,
+    ) -> Option<(Vec<proto::InterestChange>, u64)> {
+        loop {
+            {
+                let table = &mut *self.table.lock();
+                let unsent = table.partitions[usize::from(partition.0)].unsent.as_mut()?;
+                if !unsent.is_empty() {
+                    return Some((std::mem::take(unsent), table.version));
+                }
             }
-            None => {
-                let all = table.filters.keys().map(|filter| proto::InterestChange {
-                    filter: filter.clone(),
-                    remove: false,
-                });
-                (all.collect(), true, table.version)
-            }
+            self.of(partition).has_unsent.notified().await;
         }
+    }
+
+    fn of(&self, partition: PartitionId) -> &Signals {
+        &self.tails[usize::from(partition.0)]
     }
 
     fn change(&self, filter: &TopicFilter, remove: bool) -> u64 {
-        let mut table = self.inner.table.lock();
-        let filter = filter.filter().to_owned();
-        let count = table.filters.entry(filter.clone()).or_insert(0);
-        *count = if remove {
-            count.saturating_sub(1)
-        } else {
-            *count + 1
-        };
-        let (now, first) = (*count, !remove && *count == 1);
-        if now == 0 {
-            table.filters.remove(&filter);
-        }
-        if now == 0 || first {
-            table
-                .changes
-                .push_back(proto::InterestChange { filter, remove });
-            if table.changes.len() > CHANGES_KEPT {
-                table.changes.pop_front();
+        let (table, partitions) = (&mut *self.table.lock(), self.tails.len() as u16);
+        let counts = match filter.is_exact() {
+            true => {
+                &mut table.partitions[usize::from(partition_of(filter.as_str(), partitions).0)]
+                    .exact
             }
-            table.version += 1;
+            false => &mut table.wildcards,
+        };
+        if !count(counts, filter, remove) {
+            return table.version;
         }
-        let version = table.version;
-        drop(table);
-        self.inner
-            .version
-            .send_if_modified(|known| std::mem::replace(known, version) != version);
-        version
+        table.version += 1;
+        for partition in partitions_of(filter, partitions) {
+            let own = &mut table.partitions[usize::from(partition.0)];
+            own.version = table.version;
+            if let Some(unsent) = &mut own.unsent {
+                unsent.push(change(filter, remove));
+                own.unsent.take_if(|it| it.len() > UNSENT_MAX);
+                self.of(partition).has_unsent.notify_one();
+            }
+        }
+        table.version
+    }
+}
+
+/// Counts a subscription in or out. Returns whether it is the first or the last of its filter.
+fn count(counts: &mut Counts, filter: &TopicFilter, remove: bool) -> bool {
+    match (counts.entry(filter.clone()), remove) {
+        (Entry::Vacant(_), true) => return false,
+        (Entry::Vacant(new), false) => drop(new.insert(1)),
+        (Entry::Occupied(last), true) if *last.get() == 1 => drop(last.remove()),
+        (Entry::Occupied(mut known), _) => {
+            *known.get_mut() = known.get().wrapping_add_signed(if remove { -1 } else { 1 });
+            return false;
+        }
+    }
+    true
+}
+
+fn change(filter: &TopicFilter, remove: bool) -> proto::InterestChange {
+    let filter = filter.to_string();
+    proto::InterestChange { filter, remove }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_tail_is_sent_and_waits_for_only_the_filters_of_its_partition() {
+        let (interest, exact) = (Interest::new(8), TopicFilter::from_static("chat/1"));
+        let own = partition_of("chat/1", 8);
+        let other = PartitionId((own.0 + 1) % 8);
+        for partition in [own, other] {
+            interest.set_remote(partition, Some(interest.open(partition).1));
+        }
+        let version = interest.add(&exact);
+        assert!(interest.changes(other).now_or_never().is_none());
+        assert!(interest.in_force(other, version).now_or_never().is_some());
+        assert!(interest.in_force(own, version).now_or_never().is_none());
+        assert_eq!(
+            interest.changes(own).now_or_never(),
+            Some(Some((vec![change(&exact, false)], version)))
+        );
+
+        let wildcard = TopicFilter::from_static("chat/+");
+        let version = interest.add(&wildcard);
+        assert!(interest.in_force(other, version).now_or_never().is_none());
+        assert_eq!(
+            interest.open(other),
+            (vec![change(&wildcard, false)], version)
+        );
+        assert_eq!(interest.open(own).0.len(), 2);
     }
 }

@@ -5,7 +5,7 @@
 use magpie_partitions::proto;
 use magpie_rpc::{MESSAGE_BYTES_MAX, PeerChannel};
 use magpie_state::PartitionId;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
@@ -24,9 +24,8 @@ pub(super) struct RemoteTail {
     requests: mpsc::Sender<proto::TailRequest>,
     chunks: Streaming<proto::TailChunk>,
     interest: Interest,
-    changed: watch::Receiver<u64>,
-    /// The last version of the interest that was sent; `None` if the tail is unfiltered.
-    sent: Option<u64>,
+    /// Whether the leader needs the changes of the interest.
+    is_filtered: bool,
 }
 
 /// One response of the leader to a remote tail.
@@ -46,12 +45,9 @@ impl RemoteTail {
         interest: Interest,
     ) -> Option<Self> {
         let (requests, sent_requests) = mpsc::channel(16);
-        let mut changed = interest.watch();
-        changed.mark_unchanged();
-        let (mut changes, _, version) = if everything {
-            (Vec::new(), true, 0)
-        } else {
-            interest.since(None)
+        let (mut changes, version) = match everything {
+            true => (Vec::new(), 0),
+            false => interest.open(partition),
         };
         let bytes = changes.iter().map(|it| it.filter.len() + CHANGE_BYTES);
         // If the filters do not fit into a request, ask for everything. The broker drops messages without a subscriber anyway.
@@ -71,14 +67,12 @@ impl RemoteTail {
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
         let call = client.tail(ReceiverStream::new(sent_requests));
         let response = tokio::time::timeout(OPEN_WITHIN, call).await.ok()?.ok()?;
-        let sent = (!everything).then_some(version);
         Some(Self {
             partition,
             requests,
             chunks: response.into_inner(),
             interest,
-            changed,
-            sent,
+            is_filtered: !everything,
         })
     }
 
@@ -86,15 +80,9 @@ impl RemoteTail {
     pub(super) async fn next(&mut self) -> Option<Chunk> {
         loop {
             tokio::select! {
-                changed = self.changed.changed(), if self.sent.is_some() => {
-                    changed.ok()?;
-                    let (changes, whole, version) = self.interest.since(self.sent);
-                    if whole {
-                        return None;
-                    }
-                    let request = proto::TailRequest { changes, ticket: version, ..Default::default() };
-                    self.requests.send(request).await.ok()?;
-                    self.sent = Some(version);
+                changes = self.interest.changes(self.partition), if self.is_filtered => {
+                    let (changes, ticket) = changes?;
+                    self.requests.send(proto::TailRequest { changes, ticket, ..Default::default() }).await.ok()?;
                 }
                 chunk = self.chunks.message() => {
                     let proto::TailChunk { upto, entries, ticket, lost } = chunk.ok()??;

@@ -11,6 +11,7 @@ use magpie_state::partition::{AppendAnswer, PartitionAnswer, PartitionCommand};
 use magpie_state::{PartitionId, Record};
 
 use super::feed::{Fed, Feed};
+use super::interest::Interest;
 use super::reader::{Read, Reader};
 use super::{Source, Tail};
 use crate::kit::replicas::{self, Replicas, publish};
@@ -103,7 +104,7 @@ async fn a_silent_leader_is_given_up_as_source_when_another_is_elected() {
     let leader = SilentLeader::of(partition);
     let mut partitions = Partitions::new(leader.local, Arc::default(), leader.channels.clone());
     partitions.leaders = leader.leaders.clone();
-    let (feeds, interest, passed) = Default::default();
+    let ((feeds, passed), interest) = (Default::default(), Interest::new(partition.0 + 1));
     let mut tail = Tail::new(partition, partitions, feeds, interest, passed);
     leader.replace_during(tail.find_source()).await;
     assert!(matches!(tail.source, Source::None));

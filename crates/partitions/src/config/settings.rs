@@ -131,6 +131,9 @@ pub struct ClusterSettings {
     /// How long a node waits after the last unsubscription from a filter before it informs the other nodes, in case a client subscribes again.
     #[serde(with = "humantime_serde")]
     pub route_linger: Duration,
+    /// Once a node's clients have this many memberships below one prefix, such as `app/chat/`, the node tells the others only of `app/chat/#`. A
+    /// connect then writes no routes, but all QoS 0 messages below that prefix reach the node. At least 2.
+    pub membership_routes_max: usize,
 }
 
 /// One `[[cluster.retention]]`: an age or size limit on the queued messages of the topics that match a filter.
@@ -192,6 +195,7 @@ impl Default for ClusterSettings {
             session_bytes_max: ByteSize::mib(256),
             share_window: 256,
             route_linger: Duration::from_secs(30),
+            membership_routes_max: 256,
         }
     }
 }

@@ -281,13 +281,58 @@ pub struct PartitionContents {
     pub outbox_bytes: u64,
     /// Outbox batches that other partitions have not accepted yet.
     pub outbox: usize,
+    /// For each cluster-wide limit, by the name of its setting: the used part of this partition's share.
+    pub limits_used: Vec<(&'static str, f64)>,
 }
 
 impl PartitionContents {
     /// Counts what a replica has applied.
-    pub fn of(state: &magpie_state::partition::PartitionState) -> Self {
-        let attached = state.attachment_count();
+    pub fn of(
+        state: &magpie_state::partition::PartitionState,
+        settings: &crate::ClusterSettings,
+        partitions: u16,
+    ) -> Self {
+        let (attached, scheduled) = (state.attachment_count(), state.schedule_size());
+        let limited = [
+            (
+                "sessions_max",
+                state.stored_session_count() as u64,
+                settings.sessions_max,
+            ),
+            (
+                "memberships_max",
+                state.topic_membership_count() as u64,
+                settings.memberships_max,
+            ),
+            (
+                "keys_max",
+                state.limited_key_count() as u64,
+                settings.keys_max,
+            ),
+            (
+                "retained_max",
+                state.retained_count() as u64,
+                settings.retained_max,
+            ),
+            (
+                "retained_bytes_max",
+                state.retained_bytes(),
+                settings.retained_bytes_max.as_u64(),
+            ),
+            ("delayed_max", scheduled.messages, settings.delayed_max),
+            (
+                "delayed_bytes_max",
+                scheduled.bytes,
+                settings.delayed_bytes_max.as_u64(),
+            ),
+        ];
+        let part = |used: u64, limit: u64| {
+            used as f64 / limit.div_ceil(partitions.max(1).into()).max(1) as f64
+        };
         Self {
+            limits_used: limited
+                .map(|(setting, used, limit)| (setting, part(used, limit)))
+                .into(),
             sessions_attached: attached,
             sessions_detached: state.session_count().saturating_sub(attached),
             sessions_max: Some(state.limits().sessions_max).filter(|max| *max < u64::MAX),

@@ -39,13 +39,14 @@ fn a_round_has_a_result_for_each_group_unless_the_node_takes_no_batches() {
     let send_all = || {
         futures::future::join_all(followers.iter().map(async |(follower, to)| {
             let client = RaftClient::new(node.channels.to(*to, Purpose::Control));
-            let reply = follower.send(&client, &request).await;
+            let reply = follower.send(&client, &request, SOON).await;
             reply.map(|reply| reply.is_ok())
         }))
     };
     let round = async { tokio::join!(biased; all.round(SOON, || ()), send_all()).1 };
     assert_eq!(node.block_on(round), [Some(false), Some(true), None]);
-    assert_eq!(node.block_on(send_all()), [None; 3], "between rounds");
+    // Between rounds, the caller repeats a heartbeat that got no reply.
+    assert_eq!(node.block_on(send_all()), [None, Some(true), None]);
 }
 
 #[test]
@@ -61,7 +62,7 @@ fn a_busy_group_sends_its_heartbeats_alone() {
                 prev,
                 ..AppendRequest::default()
             };
-            tokio::join!(biased; all.round(SOON, || ()), follower.send(&client, &request))
+            tokio::join!(biased; all.round(SOON, || ()), follower.send(&client, &request, SOON))
                 .1
                 .is_some()
         })

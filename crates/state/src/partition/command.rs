@@ -6,17 +6,17 @@ mod version;
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{QoS, TopicName};
 
-use super::RecordLimits;
 use super::append::Append;
 use super::limits::PartitionLimits;
 use super::push::PushStep;
 use super::sessions::{Loss, QueuedMessage};
+use super::{Backfill, BackfillStep, RecordLimits};
 use crate::record::{
     put_lost_topics, put_positions, read_join_id, read_lost_topics, read_position, read_positions,
 };
 use crate::wire::{
     finish, put_list, put_node, put_option, put_text, read_bool, read_epoch, read_list, read_node,
-    read_option, read_qos, read_topic, read_u8, read_u16, read_u32, read_u64,
+    read_option, read_qos, read_text, read_topic, read_u8, read_u16, read_u32, read_u64,
 };
 use crate::{
     DecodeError, Epoch, JoinId, LostTopic, NodeIncarnation, PartitionId, Position, ShareGroupId,
@@ -172,6 +172,8 @@ pub enum PartitionCommand {
         /// The revision, inclusive.
         upto: Position,
     },
+    /// Enters older memberships and sessions into the directory of memberships.
+    Backfill(Box<BackfillStep>),
 }
 
 /// The assignments of one share group.
@@ -251,6 +253,7 @@ const SINKS: u8 = 65;
 const CONFIRM_MEMBERSHIPS: u8 = 30;
 const COMPLETE_ERASURES: u8 = 31;
 const TRIM_ERASURE_RECORD: u8 = 32;
+const BACKFILL: u8 = 33;
 
 impl PartitionCommand {
     /// Encodes the command as a log entry.
@@ -366,6 +369,12 @@ impl PartitionCommand {
                 out.put_u8(CONFIRM_MEMBERSHIPS);
                 out.put_u64_le(upto.0);
             }
+            Self::Backfill(step) => {
+                out.put_slice(&[BACKFILL, step.stage as u8]);
+                for names in [&step.users, &step.owners] {
+                    put_list(&mut out, names, |out, name| put_text(out, name));
+                }
+            }
             Self::ExpireRetained { now_ms } => {
                 out.put_u8(EXPIRE_RETAINED);
                 out.put_u64_le(*now_ms);
@@ -479,6 +488,11 @@ impl PartitionCommand {
             CONFIRM_MEMBERSHIPS => Self::ConfirmMemberships {
                 upto: read_position(buf)?,
             },
+            BACKFILL => Self::Backfill(Box::new(BackfillStep {
+                stage: Backfill::decode(buf)?,
+                users: read_list(buf, "users", |buf| read_text(buf, "user name"))?,
+                owners: read_list(buf, "owners", |buf| read_text(buf, "user name"))?,
+            })),
             EXPIRE_RETAINED => Self::ExpireRetained {
                 now_ms: read_u64(buf, "wall clock")?,
             },

@@ -1,7 +1,7 @@
 //! Detects diverged replicas, by a checksum of some rows of the state at one log index.
 
 use super::PartitionState;
-use crate::RowValue;
+use crate::{RowValue, Version};
 
 /// The checksum that a replica computed for one [`ComputeDigest`](super::PartitionCommand::ComputeDigest) command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,10 +31,16 @@ impl PartitionState {
     pub(super) fn digest_of(&self, part: u32, parts: u32) -> u64 {
         let mut sum = 0u64;
         let is_in_part = |checksum| checksum % parts == part;
-        for key in self.replicated_keys(is_in_part) {
-            if !is_in_part(crc32fast::hash(&key)) {
-                continue;
-            }
+        // The rows of a user are in the part of its name, so that few are visited. Release 0.4.0 selects them like all others.
+        let by_user = self.version >= Version::SIXTH;
+        let of_users = self
+            .topic_memberships
+            .user_keys(|it| !by_user || is_in_part(it));
+        let of_users = of_users.filter(|key| by_user || is_in_part(crc32fast::hash(key)));
+        let others = self
+            .replicated_keys(is_in_part)
+            .filter(|key| is_in_part(crc32fast::hash(key)));
+        for key in others.chain(of_users) {
             if let Some(RowValue::Bytes(value)) = self.value(&key) {
                 let mut row = crc32fast::Hasher::new();
                 row.update(&key);

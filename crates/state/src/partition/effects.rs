@@ -9,8 +9,8 @@ use crate::wire::read_u16;
 use crate::{DecodeError, LostTopic, PartitionId, Record, partition_of};
 
 impl PartitionState {
-    /// Moves the current command's effects into the outbox and the pending events, and seals the outbox's batches.
-    pub(super) fn send_effects(&mut self) {
+    /// Moves the effects of the entry `index` into the outbox and the pending events, and seals the outbox's batches.
+    pub(super) fn send_effects(&mut self, index: u64) {
         for effect in self.sessions.take_effects() {
             match effect {
                 Effect::Publish(record) => self.send(&record),
@@ -24,6 +24,7 @@ impl PartitionState {
                     release.encode(&mut record);
                     self.send(&record);
                 }
+                Effect::Disowned(owner) => self.send_sessions(&owner, false, index),
                 Effect::Presence { client, event } => {
                     self.events.note(client, event, &mut self.changed);
                 }
@@ -65,6 +66,18 @@ impl PartitionState {
             self.outbox
                 .put(PartitionId(target), record, None, &mut self.changed);
         }
+    }
+
+    /// Puts a record into the outbox for one partition.
+    pub(super) fn put_record(&mut self, target: PartitionId, record: &Record) {
+        let mut bytes = BytesMut::new();
+        record.encode(&mut bytes);
+        let publisher = match record {
+            Record::Publish(publish) => Some(&publish.client),
+            _ => None,
+        };
+        self.outbox
+            .put(target, &bytes, publisher, &mut self.changed);
     }
 
     /// Sets this partition's id and the number of partitions, once. Routes the records that entered the outbox before that.

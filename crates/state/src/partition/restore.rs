@@ -5,6 +5,7 @@
 
 use std::collections::HashSet;
 
+use super::topic_memberships::rebuild_directories;
 use super::{PartitionState, fences, predecessors, received, streams};
 use crate::{
     MembershipChange, NodeIncarnation, PartitionId, Position, Version, partition_of, partitions_of,
@@ -31,6 +32,7 @@ impl Restore {
         for id in ids() {
             end_former_memberships(states, id, partitions);
         }
+        rebuild_directories(states);
         let taken_by: Vec<_> = states
             .iter_mut()
             .map(|state| std::mem::take(&mut state.streams))
@@ -40,10 +42,10 @@ impl Restore {
                 let streams = taken_by.get(usize::from(target.0));
                 streams.map_or(0, |streams| streams.last(NodeIncarnation::outbox(id)))
             });
-            state.restore(id, partitions, self.resume_sessions);
+            state.restore(id, partitions, self);
         }
         self.match_share_groups(states, partitions);
-        match_topic_memberships(states);
+        match_topic_memberships(states, partitions);
         for state in states {
             state.changed = HashSet::default();
         }
@@ -77,9 +79,11 @@ fn end_former_memberships(states: &mut [PartitionState], id: PartitionId, partit
     let ended = state.sessions.memberships().filter(|(user, filter)| {
         let source = partition_of(user, partitions);
         let of_user = &states[usize::from(source.0)];
-        let is_newer =
-            of_user.outbox.last(id) > state.streams.last(NodeIncarnation::outbox(source));
-        is_newer && !of_user.topic_memberships.contains(user, filter.as_str())
+        // It has sent something that is missing here, or has received something that was not sent yet, such as the end of the session.
+        let is_newer = of_user.outbox.last(id)
+            > state.streams.last(NodeIncarnation::outbox(source))
+            || of_user.streams.last(NodeIncarnation::outbox(id)) > state.outbox.last(source);
+        is_newer && of_user.membership(user, filter.as_str()).is_none()
     });
     let ended: Vec<_> = ended.collect();
     let state = &mut states[usize::from(id.0)];
@@ -94,15 +98,18 @@ fn end_former_memberships(states: &mut [PartitionState], id: PartitionId, partit
 }
 
 /// Subscribes each session to its user's topic memberships, which may be newer than the session.
-fn match_topic_memberships(states: &mut [PartitionState]) {
-    for of_users in 0..states.len() {
-        let memberships = std::mem::take(&mut states[of_users].topic_memberships);
-        for membership in memberships.all() {
-            for state in &mut *states {
-                (state.sessions).restore_membership(&membership, &mut state.changed);
+fn match_topic_memberships(states: &mut [PartitionState], partitions: u16) {
+    for at in 0..states.len() {
+        for owner in states[at].session_owners(0, usize::MAX).0 {
+            let of_user = &states[usize::from(partition_of(&owner, partitions).0)];
+            let (memberships, state) = (
+                of_user.memberships_of_user(&owner, "", usize::MAX),
+                &mut states[at],
+            );
+            for membership in &memberships {
+                (state.sessions).restore_membership(membership, &mut state.changed);
             }
         }
-        states[of_users].topic_memberships = memberships;
     }
 }
 
@@ -113,16 +120,24 @@ impl PartitionState {
         position.index() > self.trimmed() || self.kept.contains(position)
     }
 
-    fn restore(&mut self, id: PartitionId, partitions: u16, resume_sessions: bool) {
+    fn restore(
+        &mut self,
+        id: PartitionId,
+        partitions: u16,
+        Restore {
+            index,
+            resume_sessions,
+        }: Restore,
+    ) {
         self.raise(Version::NEWEST);
         self.configure(id, partitions);
-        self.send_effects();
+        self.send_effects(index);
         self.prepare_sessions();
         self.share_groups.restore(&mut self.changed);
         // The connections end as if their nodes had failed, so their wills become due.
         while let Some(stream) = self.holders().into_iter().min() {
             self.end_stream(stream);
-            self.send_effects();
+            self.send_effects(index);
             self.prepare_sessions();
         }
         // Every field is named, so that a new one needs a decision.

@@ -10,12 +10,13 @@ impl PartitionState {
     pub(super) fn row_keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
         let pages = self.erasure_record.unwritten().map(|(key, _)| key);
         self.replicated_keys(|_| true)
+            .chain(self.topic_memberships.user_keys(|_| true))
             .chain(self.kept.keys())
             .chain(pages)
     }
 
-    /// Keys of the rows that are identical on every replica. This excludes the rows of messages, which differ, and those that are only in the store.
-    /// It may leave out the keys for whose checksum `is_wanted` is false.
+    /// Keys of the rows that are identical on every replica. This excludes the rows of messages, which differ, those that are only in the store,
+    /// and those of users. It may leave out the keys for whose checksum `is_wanted` is false.
     pub(super) fn replicated_keys(
         &self,
         is_wanted: impl Fn(u32) -> bool,
@@ -77,8 +78,12 @@ impl PartitionState {
             table::SCHEDULED => self.scheduled.value(key),
             table::EXPIRIES => self.expiries.value(),
             table::OUTBOX => self.outbox.value(key),
-            table::TOPIC_MEMBERSHIP => self.topic_memberships.value(key),
-            table::UNCONFIRMED_USER => self.topic_memberships.unconfirmed_value(key),
+            table::TOPIC_MEMBERSHIP
+            | table::MEMBERSHIP_PAGE
+            | table::UNCONFIRMED_USER
+            | table::MEMBER_PARTITIONS
+            | table::SESSION_PARTITIONS
+            | table::DIRECTORY => self.topic_memberships.value(*table, key),
             table::HISTORY => self.history.value(),
             table::SINKS => self.sinks.value(),
             table::TRIMMED => self.kept.trimmed_value(),
@@ -128,8 +133,12 @@ impl PartitionState {
             table::SCHEDULED => self.scheduled.load(key, value),
             table::EXPIRIES => self.expiries.load(value),
             table::OUTBOX => self.outbox.load(key, value),
-            table::TOPIC_MEMBERSHIP => self.topic_memberships.load(key, value),
-            table::UNCONFIRMED_USER => self.topic_memberships.load_unconfirmed(key, value),
+            table::TOPIC_MEMBERSHIP
+            | table::MEMBERSHIP_PAGE
+            | table::UNCONFIRMED_USER
+            | table::MEMBER_PARTITIONS
+            | table::SESSION_PARTITIONS
+            | table::DIRECTORY => self.topic_memberships.load(table, key, value),
             table::HISTORY => self.history.load(value),
             table::SINKS => self.sinks.load(value),
             table::TRIMMED => self.kept.load_trimmed(&value),

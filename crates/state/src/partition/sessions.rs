@@ -31,16 +31,11 @@ mod table;
 mod timers;
 mod topic_memberships;
 
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 use magpie_codec::{Text, TopicName};
-
-pub use announced::QueuedMessage;
-pub(super) use lifecycle::{AttachError, Ending, NewConnection};
-pub use losses::Loss;
-pub use recipients::{NewestMessage, Recipient};
-pub use timers::TICK_MS_MAX;
 
 use self::session::Session;
 use super::events::{Event, EventKind};
@@ -50,6 +45,12 @@ use crate::wire::{client_of_key, read_u64};
 use crate::{
     ClientId, Cursor, DecodeError, Epoch, NodeIncarnation, PartitionId, Position, Stage, Version,
 };
+
+pub use announced::QueuedMessage;
+pub(super) use lifecycle::{AttachError, Ending, NewConnection};
+pub use losses::Loss;
+pub use recipients::{NewestMessage, Recipient};
+pub use timers::TICK_MS_MAX;
 
 /// All sessions of a partition. Session numbers, and the indexes built on them, are local to this replica. No answer or row depends on
 /// them.
@@ -85,6 +86,8 @@ pub(super) enum Effect {
     Publish(Box<[u8]>),
     /// Makes all partitions release the state of this session, and of the client's earlier ones.
     Release { client: ClientId, session: Epoch },
+    /// A persistent session of this user has ended. If it was the last one, the user's partition is told.
+    Disowned(Arc<str>),
     /// Records a presence event, which is published later.
     Presence { client: ClientId, event: Event },
     /// Names the client in the next `waiting` event.
@@ -176,7 +179,7 @@ impl Sessions {
         self.effect_bytes += match &effect {
             Effect::Publish(record) => record.len() as u64,
             Effect::Release { client, .. } => (client.0.len() as u64 + 32) * self.room.1,
-            Effect::Presence { .. } | Effect::Waits { .. } => 0,
+            Effect::Disowned(_) | Effect::Presence { .. } | Effect::Waits { .. } => 0,
         };
         self.effects.push(effect);
     }
@@ -227,34 +230,17 @@ impl Sessions {
     }
 
     pub(super) fn after(&self, after: Option<&ClientId>, limit: usize) -> Vec<SessionSummary> {
-        let after = after.map(|after| &*after.0);
-        // A max-heap of the `limit` smallest client ids after `after`.
-        let mut found = BinaryHeap::with_capacity(limit.min(self.table.len()));
-        for (number, session) in self.table.iter() {
-            if Some(&*session.client) <= after {
-                continue;
-            }
-            if found.len() < limit {
-                found.push((&session.client, number));
-            } else if let Some(mut greatest) = found.peek_mut()
-                && session.client < *greatest.0
-            {
-                *greatest = (&session.client, number);
-            }
-        }
-        let numbers = found.into_sorted_vec().into_iter();
-        numbers
-            .map(|(_, number)| {
-                let session = self.table.at(number);
-                SessionSummary {
-                    client: session.client_id(),
-                    session: session.incarnation,
-                    attached: session.attached(),
-                    session_expiry_s: session.expiry_s,
-                    subscriptions: session.subscriptions.len(),
-                    owner: session.owner(),
-                    last_seen_ms: self.last_seen_ms(session),
-                }
+        let sessions = self.table.after(after.map(|after| &*after.0));
+        sessions
+            .take(limit)
+            .map(|session| SessionSummary {
+                client: session.client_id(),
+                session: session.incarnation,
+                attached: session.attached(),
+                session_expiry_s: session.expiry_s,
+                subscriptions: session.subscriptions.len(),
+                owner: session.owner(),
+                last_seen_ms: self.last_seen_ms(session),
             })
             .collect()
     }

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use bytes::BytesMut;
 use magpie_codec::TopicFilter;
 
+use super::topic_memberships::rebuild_directories;
 use super::{OutboxBatch, PartitionState};
 use crate::{
     Archived, Cursor, PARTITIONS_MAX, PartitionId, Position, Record, Row, TopicMembershipRecord,
@@ -112,7 +112,9 @@ impl Split {
             children.inherit(state);
             all.extend(self.children(parent).zip(children.states));
         }
-        all.into_values().collect()
+        let mut states = Vec::from_iter(all.into_values());
+        rebuild_directories(&mut states);
+        states
     }
 
     const fn parent(&self, of: PartitionId) -> PartitionId {
@@ -284,6 +286,7 @@ impl Children<'_> {
                     }
                 }
                 Record::TopicMembership(membership) => {
+                    // The others change the directory, which is rebuilt.
                     if let TopicMembershipRecord::Changed { change, start, .. } = &mut **membership
                     {
                         start.since = split.positions(&change.filter, &start.since);
@@ -316,16 +319,5 @@ impl PartitionState {
         };
         self.load_row(row)
             .expect("a state reads the rows that it writes");
-    }
-
-    fn put_record(&mut self, target: PartitionId, record: &Record) {
-        let mut bytes = BytesMut::new();
-        record.encode(&mut bytes);
-        let publisher = match record {
-            Record::Publish(publish) => Some(&publish.client),
-            _ => None,
-        };
-        self.outbox
-            .put(target, &bytes, publisher, &mut self.changed);
     }
 }

@@ -35,5 +35,10 @@ pub(super) const HISTORY: u8 = b'H';
 pub(super) const SINKS: u8 = b'S';
 pub(super) const TRIMMED: u8 = b't';
 pub(super) const VERSION: u8 = b'v';
+/// One row per membership, as before data format 6.
 pub(super) const TOPIC_MEMBERSHIP: u8 = b'M';
 pub(super) const UNCONFIRMED_USER: u8 = b'U';
+pub(super) const MEMBERSHIP_PAGE: u8 = b'N';
+pub(super) const MEMBER_PARTITIONS: u8 = b'W';
+pub(super) const SESSION_PARTITIONS: u8 = b'u';
+pub(super) const DIRECTORY: u8 = b'Y';

@@ -4,6 +4,7 @@ mod amendments;
 mod cohorts;
 mod deliveries;
 mod digest;
+mod directory;
 mod earlier;
 mod erasure_record;
 mod erasures;

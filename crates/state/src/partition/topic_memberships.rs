@@ -1,25 +1,35 @@
 //! The topic memberships of the users whose names hash to this partition. Since data format 4.
 //!
-//! A change takes effect here first, and the outbox carries it to the user's sessions in all partitions. The user stays *unconfirmed* until
+//! A change takes effect here first, and the outbox carries it to the partitions with the user's sessions. The user stays *unconfirmed* until
 //! the leader has seen those batches committed and every node has updated its connections. A *revision* is the position of a change.
 
+mod backfill;
+mod directory;
 mod markers;
+mod member_partitions;
+mod page;
+mod session_partitions;
+mod users;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::ops::Bound::{Excluded, Included, Unbounded};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use magpie_codec::{Text, TopicFilter};
+use bytes::{Bytes, BytesMut};
+use magpie_codec::Text;
 
+pub use self::backfill::BackfillStep;
+pub(super) use self::backfill::rebuild_directories;
+pub use self::directory::Backfill;
+use self::directory::Directory;
+use self::page::Terms;
+use self::users::{User, Users};
 use super::answer::Outcome;
 use super::split::Children;
 use super::{Changed, PartitionState, table};
-use crate::record::{put_terms, read_position, read_terms};
-use crate::wire::{finish, put_text, read_filter, read_text};
+use crate::record::read_position;
+use crate::wire::finish;
 use crate::{
     DecodeError, Marker, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart,
-    NodeIncarnation, Position, Record, TopicMembership, TopicMembershipRecord,
+    NodeIncarnation, Position, Record, TopicMembership, TopicMembershipRecord, Version,
 };
 
 /// The most unconfirmed users. Further changes must be retried. All replicas must use the same value.
@@ -28,18 +38,10 @@ const UNCONFIRMED_MAX: usize = 8192;
 /// wildcard has one per partition. All replicas must use the same value.
 const POSITIONS_MAX: u64 = 1_000_000;
 
-/// A user name and a filter, in either order. Each text is allocated once.
-type Pair = (Arc<str>, Arc<str>);
-
-/// All of a membership but its names.
-type Terms = (MembershipOptions, MembershipStart, Marker);
-
 #[derive(Debug, Default)]
 pub(super) struct TopicMemberships {
-    by_user: BTreeMap<Pair, Terms>,
-    by_filter: BTreeSet<Pair>,
-    /// The number of memberships of each user.
-    counts: HashMap<Arc<str>, u32, foldhash::fast::RandomState>,
+    users: Users,
+    directory: Directory,
     /// The revision of each unconfirmed user's newest change.
     unconfirmed: BTreeMap<Text, Position>,
     /// The revision of the newest change.
@@ -58,8 +60,8 @@ enum Rejection {
 impl PartitionState {
     /// The number of topic memberships.
     #[must_use]
-    pub fn topic_membership_count(&self) -> usize {
-        self.topic_memberships.by_user.len()
+    pub const fn topic_membership_count(&self) -> usize {
+        self.topic_memberships.users.count()
     }
 
     /// Lists up to `limit` memberships of a user, ordered by filter, after the filter `after`.
@@ -70,10 +72,18 @@ impl PartitionState {
         after: &str,
         limit: usize,
     ) -> Vec<TopicMembership> {
-        let by_user = &self.topic_memberships.by_user;
-        let found = by_user.range((Excluded(pair(user, after)), Unbounded));
-        let found = found.take_while(|((of, _), _)| **of == *user);
-        found.take(limit).map(membership).collect()
+        let Some(user) = self.topic_memberships.users.get(user) else {
+            return Vec::new();
+        };
+        let (name, found) = (
+            user.text(),
+            user.entries_from(after)
+                .filter(|it| it.filter != after.as_bytes()),
+        );
+        found
+            .take(limit)
+            .map(|it| it.membership(name.clone()))
+            .collect()
     }
 
     /// Lists up to `limit` memberships of exactly this filter, ordered by user, after the user `after`.
@@ -84,14 +94,14 @@ impl PartitionState {
         after: &str,
         limit: usize,
     ) -> Vec<TopicMembership> {
-        let TopicMemberships {
-            by_user, by_filter, ..
-        } = &self.topic_memberships;
-        let found = by_filter.range((Excluded(pair(filter, after)), Unbounded));
-        let found = found.take_while(|(of, _)| **of == *filter).take(limit);
-        let keys = found.map(|(filter, user)| (Arc::clone(user), Arc::clone(filter)));
-        let entries = keys.filter_map(|key| by_user.get_key_value(&key));
-        entries.map(membership).collect()
+        let found = self
+            .topic_memberships
+            .users
+            .with_filter(filter, after)
+            .take(limit);
+        found
+            .map(|(user, entry)| entry.membership(user.text()))
+            .collect()
     }
 
     /// The revision of the newest change of a topic membership.
@@ -125,7 +135,14 @@ impl PartitionState {
                 start,
                 based_on,
                 limits,
-            } => match self.change_membership(position, change, start, based_on, limits) {
+                registered,
+            } => match self.change_membership(
+                position,
+                change,
+                start,
+                (based_on, registered),
+                limits,
+            ) {
                 Ok(true) => {}
                 Ok(false) => outcome.duplicates.push(ordinal),
                 Err(Rejection::UserLimit) => outcome.refused.push(ordinal),
@@ -141,6 +158,7 @@ impl PartitionState {
                 sessions.membership_changed(&change, &start.since, revision, changed);
             }
             TopicMembershipRecord::Changed { .. } => {}
+            TopicMembershipRecord::Directory(record) => self.apply_directory_record(record),
             TopicMembershipRecord::Mark {
                 user,
                 chat,
@@ -187,17 +205,10 @@ impl PartitionState {
         revision: Position,
         change: MembershipChange,
         start: MembershipStart,
-        based_on: u64,
+        (based_on, registered): (u64, Option<u64>),
         limits: MembershipLimits,
     ) -> Result<bool, Rejection> {
-        let mut record = BytesMut::new();
-        Record::TopicMembership(Box::new(TopicMembershipRecord::Changed {
-            change: change.clone(),
-            start: start.clone(),
-            revision,
-        }))
-        .encode(&mut record);
-        let table = &mut self.topic_memberships;
+        let table = &self.topic_memberships;
         // This record may be left from a request that timed out, and must not undo a later change, confirmed or not. If its caller is still
         // waiting, it proposes the change again. The records of one entry come from one node, in order.
         let unconfirmed = table.unconfirmed.get(&change.user);
@@ -211,45 +222,127 @@ impl PartitionState {
             return Err(Rejection::Retry);
         }
         let (user, filter) = (change.user.as_str(), change.filter.as_str());
-        let is_changed = match change.options {
-            Some(options) => table.set(user, filter, options, start, limits)?,
-            None => table.remove(user, filter),
+        let result = match change.options {
+            Some(options) => self.set_membership(user, filter, options, &start, limits),
+            None => Ok(self
+                .topic_memberships
+                .users
+                .remove(user, filter, &mut self.changed)),
         };
-        table.unconfirmed.insert(change.user.compact(), revision);
-        table.revision = revision;
-        self.changed.extend(is_changed.then(|| key(user, filter)));
-        self.changed.insert(unconfirmed_key(user));
-        self.changed.insert(unconfirmed_key(""));
-        self.send(&record);
-        Ok(is_changed)
+        let mut needs_confirmation = result.is_ok();
+        if self.version >= Version::SIXTH && change.filter.is_exact() {
+            match (change.options, &result) {
+                (Some(_), Ok(_)) if registered.is_some_and(|it| self.is_still_registered(it)) => {}
+                (Some(_), Ok(_)) => self.send_member(filter),
+                (None, Ok(false)) => {}
+                // A join that is refused has left its entry too.
+                _ => needs_confirmation |= self.send_absence(filter, revision),
+            }
+        }
+        if needs_confirmation {
+            let table = &mut self.topic_memberships;
+            table.unconfirmed.insert(change.user.compact(), revision);
+            table.revision = revision;
+            self.changed
+                .extend([unconfirmed_key(user), unconfirmed_key("")]);
+        }
+        if result.is_ok() {
+            self.send_to_sessions(change, start, revision);
+        }
+        result
+    }
+
+    fn set_membership(
+        &mut self,
+        user: &str,
+        filter: &str,
+        options: MembershipOptions,
+        start: &MembershipStart,
+        limits: MembershipLimits,
+    ) -> Result<bool, Rejection> {
+        let users = &self.topic_memberships.users;
+        let known = users.get(user);
+        let count = known.map_or(0, |it| u64::from(it.count));
+        let terms = match known.and_then(|it| it.get(filter)).map(|it| it.terms()) {
+            Some(terms) if terms.options == options => return Ok(false),
+            Some(terms) => Terms { options, ..terms },
+            None if count >= limits.user_max
+                || count * start.since.len() as u64 >= POSITIONS_MAX =>
+            {
+                return Err(Rejection::UserLimit);
+            }
+            None if users.count() as u64 >= limits.partition_max => {
+                return Err(Rejection::PartitionLimit);
+            }
+            None => Terms {
+                options,
+                start: start.clone(),
+                marker: Marker::default(),
+            },
+        };
+        self.put_membership(user, filter, &terms);
+        Ok(true)
+    }
+
+    fn put_membership(&mut self, user: &str, filter: &str, terms: &Terms) {
+        let (users, is_paged) = (
+            &mut self.topic_memberships.users,
+            self.version >= Version::SIXTH,
+        );
+        users.put(user, filter, terms, is_paged, Some(&mut self.changed));
+    }
+
+    fn send_to_sessions(
+        &mut self,
+        change: MembershipChange,
+        start: MembershipStart,
+        revision: Position,
+    ) {
+        let targets = self.session_partitions(&change.user);
+        let record = Record::TopicMembership(Box::new(TopicMembershipRecord::Changed {
+            change,
+            start,
+            revision,
+        }));
+        match targets {
+            Some(targets) => targets
+                .into_iter()
+                .for_each(|it| self.put_record(it, &record)),
+            None => {
+                let mut bytes = BytesMut::new();
+                record.encode(&mut bytes);
+                self.send(&bytes);
+            }
+        }
     }
 }
 
 impl TopicMemberships {
-    pub(super) fn all(&self) -> impl Iterator<Item = TopicMembership> + '_ {
-        self.by_user.iter().map(membership)
-    }
-
     /// Gives each user's memberships to the user's new partition.
     pub(super) fn split(&self, children: &mut Children<'_>) {
         // Every field is named, so that a new one needs a decision.
         let Self {
-            by_user,
+            users,
             unconfirmed,
             revision,
             confirmed,
-            // These are derived.
-            by_filter: _,
-            counts: _,
+            // It is rebuilt.
+            directory: _,
         } = self;
-        for mut it in by_user.iter().map(membership) {
-            it.start.since = children.split.positions(&it.filter, &it.start.since);
-            let child = &mut children.of(&it.user).topic_memberships;
-            child.insert(
-                &it.user,
-                it.filter.as_str(),
-                (it.options, it.start, it.marker),
-            );
+        for user in users.iter() {
+            let name = user.text();
+            for it in user.entries().map(|it| it.membership(name.clone())) {
+                let since = children.split.positions(&it.filter, &it.start.since);
+                let terms = Terms {
+                    options: it.options,
+                    start: MembershipStart { since, ..it.start },
+                    marker: it.marker,
+                };
+                let child = &mut children.of(&name).topic_memberships;
+                child
+                    .users
+                    .put(&name, it.filter.as_str(), &terms, true, None);
+            }
         }
         for (user, revision) in unconfirmed {
             let child = &mut children.of(user).topic_memberships;
@@ -261,68 +354,22 @@ impl TopicMemberships {
         }
     }
 
-    pub(super) fn contains(&self, user: &str, filter: &str) -> bool {
-        self.by_user.contains_key(&pair(user, filter))
-    }
-
-    fn set(
-        &mut self,
-        user: &str,
-        filter: &str,
-        options: MembershipOptions,
-        start: MembershipStart,
-        limits: MembershipLimits,
-    ) -> Result<bool, Rejection> {
-        if let Some((known, ..)) = self.by_user.get_mut(&pair(user, filter)) {
-            return Ok(std::mem::replace(known, options) != options);
-        }
-        let count = u64::from(self.counts.get(user).copied().unwrap_or_default());
-        if count >= limits.user_max || count * start.since.len() as u64 >= POSITIONS_MAX {
-            return Err(Rejection::UserLimit);
-        }
-        if self.by_user.len() as u64 >= limits.partition_max {
-            return Err(Rejection::PartitionLimit);
-        }
-        self.insert(user, filter, (options, start, Marker::default()));
-        Ok(true)
-    }
-
-    fn insert(&mut self, user: &str, filter: &str, terms: Terms) {
-        let count = self.counts.entry(user.into());
-        let user = Arc::clone(count.key());
-        *count.or_default() += 1;
-        let from = pair(filter, "");
-        let filter = match self.by_filter.range((Included(&from), Unbounded)).next() {
-            Some((known, _)) if *known == from.0 => Arc::clone(known),
-            _ => from.0,
-        };
-        self.by_filter
-            .insert((Arc::clone(&filter), Arc::clone(&user)));
-        self.by_user.insert((user, filter), terms);
-    }
-
-    fn remove(&mut self, user: &str, filter: &str) -> bool {
-        let Some(((user, filter), _)) = self.by_user.remove_entry(&pair(user, filter)) else {
-            return false;
-        };
-        match self.counts.get_mut(&user) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => drop(self.counts.remove(&user)),
-        }
-        self.by_filter.remove(&(filter, user))
-    }
-
     /// Removes all memberships of some users, for a restore.
-    pub(super) fn erase_users(&mut self, is_erased: impl Fn(&str) -> bool) {
-        let erased = self.by_user.keys().filter(|(user, _)| is_erased(user));
-        for (user, filter) in Vec::from_iter(erased.cloned()) {
-            self.remove(&user, &filter);
+    pub(super) fn erase_users(&mut self, is_erased: impl Fn(&str) -> bool, changed: &mut Changed) {
+        let erased = self.users.iter().filter(|it| is_erased(&it.name));
+        let erased = erased.flat_map(|user| user.entries().map(|it| it.membership(user.text())));
+        for it in Vec::from_iter(erased) {
+            self.users.remove(&it.user, it.filter.as_str(), changed);
         }
     }
 
-    pub(super) fn confirm(&mut self, upto: Position, changed: &mut Changed) {
-        self.confirmed = self.confirmed.max(upto.min(self.revision));
+    pub(super) fn confirm(&mut self, upto: Position, index: u64, changed: &mut Changed) {
+        let before = self.confirmed;
+        self.confirmed = before.max(upto.min(self.revision));
         changed.insert(unconfirmed_key(""));
+        if self.directory.confirm(before, self.confirmed, index) {
+            changed.insert(vec![table::DIRECTORY]);
+        }
         self.unconfirmed.retain(|user, revision| {
             if *revision <= upto {
                 changed.insert(unconfirmed_key(user));
@@ -331,29 +378,49 @@ impl TopicMemberships {
         });
     }
 
+    /// The keys of the rows that each belong to a user, for the users for whose checksum `is_wanted` is true.
+    pub(super) fn user_keys(
+        &self,
+        is_wanted: impl Fn(u32) -> bool + Copy,
+    ) -> impl Iterator<Item = Vec<u8>> {
+        let users = self.users.iter().filter(move |it| is_wanted(it.checksum));
+        users
+            .flat_map(User::keys)
+            .chain(self.directory.sessions.keys(is_wanted))
+    }
+
+    /// The keys of the other rows.
     pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
-        let memberships = self.by_user.keys().map(|(user, filter)| key(user, filter));
         let unconfirmed = self.unconfirmed.keys().map(|user| unconfirmed_key(user));
         let revisions = (self.revision > Position::START).then(|| unconfirmed_key(""));
-        memberships.chain(unconfirmed).chain(revisions)
+        let directory = self.directory.members.keys().chain(self.directory.key());
+        unconfirmed.chain(revisions).chain(directory)
     }
 
-    pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
-        let (user, filter) = read_key(Bytes::copy_from_slice(key)).ok()?;
-        let (options, start, marker) = self.by_user.get(&pair(&user, filter.as_str()))?;
-        let mut out = Vec::new();
-        put_terms(&mut out, *options, start, *marker);
-        Some(out)
+    pub(super) fn value(&self, table: u8, key: &[u8]) -> Option<Vec<u8>> {
+        match table {
+            table::TOPIC_MEMBERSHIP => self.users.membership_value(key),
+            table::MEMBERSHIP_PAGE => self.users.page_value(key),
+            table::MEMBER_PARTITIONS => self.directory.members.value(key),
+            table::SESSION_PARTITIONS => self.directory.sessions.value(key),
+            table::DIRECTORY => self.directory.value(),
+            _ => self.unconfirmed_value(key),
+        }
     }
 
-    pub(super) fn load(&mut self, key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
-        let (user, filter) = read_key(key)?;
-        self.insert(&user, filter.as_str(), read_terms(&mut value)?);
-        finish(&value, "membership")
+    pub(super) fn load(&mut self, table: u8, key: Bytes, value: Bytes) -> Result<(), DecodeError> {
+        match table {
+            table::TOPIC_MEMBERSHIP => self.users.load_membership(key, value),
+            table::MEMBERSHIP_PAGE => self.users.load_page(key, &value),
+            table::MEMBER_PARTITIONS => self.directory.members.load(&key, &value),
+            table::SESSION_PARTITIONS => self.directory.sessions.load(key, value),
+            table::DIRECTORY => self.directory.load(value),
+            _ => self.load_unconfirmed(key, value),
+        }
     }
 
     /// The row without a user name holds the partition's two revisions.
-    pub(super) fn unconfirmed_value(&self, key: &[u8]) -> Option<Vec<u8>> {
+    fn unconfirmed_value(&self, key: &[u8]) -> Option<Vec<u8>> {
         let revisions = match std::str::from_utf8(key).ok()? {
             "" if self.revision > Position::START => vec![self.revision, self.confirmed],
             user => vec![*self.unconfirmed.get(user)?],
@@ -361,11 +428,7 @@ impl TopicMemberships {
         Some(revisions.iter().flat_map(|it| it.0.to_le_bytes()).collect())
     }
 
-    pub(super) fn load_unconfirmed(
-        &mut self,
-        key: Bytes,
-        mut value: Bytes,
-    ) -> Result<(), DecodeError> {
+    fn load_unconfirmed(&mut self, key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
         let revision = read_position(&mut value)?;
         if key.is_empty() {
             (self.revision, self.confirmed) = (revision, read_position(&mut value)?);
@@ -376,33 +439,6 @@ impl TopicMemberships {
         }
         finish(&value, "membership revision")
     }
-}
-
-fn pair(first: &str, second: &str) -> Pair {
-    (first.into(), second.into())
-}
-
-fn membership(((user, filter), (options, start, marker)): (&Pair, &Terms)) -> TopicMembership {
-    TopicMembership {
-        user: Text::try_from(&**user).expect("it was a user name"),
-        filter: TopicFilter::try_from(&**filter).expect("it was a topic filter"),
-        options: *options,
-        start: start.clone(),
-        marker: *marker,
-    }
-}
-
-fn key(user: &str, filter: &str) -> Vec<u8> {
-    let mut key = Vec::with_capacity(5 + user.len() + filter.len());
-    key.put_u8(table::TOPIC_MEMBERSHIP);
-    put_text(&mut key, user);
-    put_text(&mut key, filter);
-    key
-}
-
-fn read_key(mut key: Bytes) -> Result<(Text, TopicFilter), DecodeError> {
-    let user = read_text(&mut key, "user name")?;
-    Ok((user, read_filter(&mut key, "topic filter")?))
 }
 
 fn unconfirmed_key(user: &str) -> Vec<u8> {

@@ -12,7 +12,9 @@ use crate::wire::{
     finish, put_list, put_option, put_text, read_client, read_epoch, read_filter, read_flags,
     read_list, read_option, read_qos, read_text, read_u8, read_u64,
 };
-use crate::{ClientId, DecodeError, Epoch, PartitionId, Position, StoredSubscription};
+use crate::{
+    ClientId, DecodeError, DirectoryRecord, Epoch, PartitionId, Position, StoredSubscription,
+};
 
 /// One user's membership of one Topic Filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,8 +109,13 @@ pub enum TopicMembershipRecord {
         based_on: u64,
         /// The limits for a new membership.
         limits: MembershipLimits,
+        /// Set if the proposer has [entered](DirectoryRecord::AddMembers) this partition in that of the chat: a read index of this partition
+        /// from before that. Since data format 6.
+        registered: Option<u64>,
     },
-    /// Applies a change to the user's persistent sessions. The user's partition sends it to all partitions through its outbox.
+    /// Changes where a chat has members, or where a user has sessions.
+    Directory(DirectoryRecord),
+    /// Applies a change to the user's persistent sessions. The user's partition sends it through its outbox.
     Changed {
         /// The request.
         change: MembershipChange,
@@ -164,6 +171,8 @@ const CHANGED: u8 = 2;
 const SYNCHRONIZE: u8 = 3;
 const STARTED: u8 = 4;
 const MARK: u8 = 5;
+const REGISTERED_CHANGE: u8 = 6;
+const DIRECTORY: u8 = 7;
 
 // The flags of a membership's options.
 const MAY_PUBLISH: u8 = 1;
@@ -179,13 +188,21 @@ impl TopicMembershipRecord {
                 start,
                 based_on,
                 limits,
+                registered,
             } => {
-                out.put_u8(CHANGE);
+                out.put_u8(registered.map_or(CHANGE, |_| REGISTERED_CHANGE));
                 change.encode(out);
                 start.encode(out);
                 out.put_u64_le(*based_on);
                 out.put_u64_le(limits.user_max);
                 out.put_u64_le(limits.partition_max);
+                if let Some(index) = registered {
+                    out.put_u64_le(*index);
+                }
+            }
+            Self::Directory(record) => {
+                out.put_u8(DIRECTORY);
+                record.encode(out);
             }
             Self::Changed {
                 change,
@@ -245,7 +262,7 @@ impl TopicMembershipRecord {
 
     pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
         Ok(match read_u8(buf, "membership record")? {
-            CHANGE => Self::Change {
+            kind @ (CHANGE | REGISTERED_CHANGE) => Self::Change {
                 change: MembershipChange::decode(buf)?,
                 start: MembershipStart::decode(buf)?,
                 based_on: read_u64(buf, "index")?,
@@ -253,7 +270,11 @@ impl TopicMembershipRecord {
                     user_max: read_u64(buf, "membership limit")?,
                     partition_max: read_u64(buf, "membership limit")?,
                 },
+                registered: (kind == REGISTERED_CHANGE)
+                    .then(|| read_u64(buf, "index"))
+                    .transpose()?,
             },
+            DIRECTORY => Self::Directory(DirectoryRecord::decode(buf)?),
             CHANGED => Self::Changed {
                 change: MembershipChange::decode(buf)?,
                 start: MembershipStart::decode(buf)?,
@@ -334,6 +355,14 @@ impl TopicMembership {
     }
 }
 
+impl VisibleHistory {
+    pub(crate) fn from_u8(number: u8) -> Option<Self> {
+        [Self::None, Self::Joined, Self::All]
+            .get(usize::from(number))
+            .copied()
+    }
+}
+
 impl Marker {
     /// A marker starts at the join.
     pub(crate) fn read_since(self, start: &MembershipStart) -> Position {
@@ -391,12 +420,8 @@ impl MembershipOptions {
             qos,
             may_publish: flags & MAY_PUBLISH != 0,
             receipts: flags & RECEIPTS != 0,
-            history: match read_u8(buf, WHAT)? {
-                0 => VisibleHistory::None,
-                1 => VisibleHistory::Joined,
-                2 => VisibleHistory::All,
-                _ => return Err(DecodeError::new(WHAT, "unknown history")),
-            },
+            history: VisibleHistory::from_u8(read_u8(buf, WHAT)?)
+                .ok_or(DecodeError::new(WHAT, "unknown history"))?,
         };
         Ok((options, flags))
     }

@@ -5,7 +5,7 @@
 use magpie_codec::{Message, SubscriptionOptions};
 
 use super::{
-    Basis, Binding, CloseKind, Erasure, Inflight, MembershipOptions, PublishHead, Record, ReplayChange, ReplayCursor,
+    Basis, Binding, CloseKind, DirectoryRecord, Erasure, Inflight, MembershipOptions, PublishHead, Record, ReplayChange, ReplayCursor,
     ReplayRecord, ScheduleRecord, SessionProgress, StoredSubscription, TopicMembershipRecord as Membership,
 };
 use crate::{ReplayTerms, Version};
@@ -52,7 +52,14 @@ impl Record {
                 ScheduleRecord::Cancel(_) | ScheduleRecord::CancelUser(_) => Version::FIFTH,
             },
             Self::TopicMembership(record) => match &**record {
-                Membership::Change { change, start: _, based_on: _, limits: _ } | Membership::Changed { change, start: _, revision: _ } => {
+                Membership::Change { change: _, start: _, based_on: _, limits: _, registered: Some(_) } => Version::SIXTH,
+                Membership::Directory(
+                    DirectoryRecord::AddMembers(_)
+                    | DirectoryRecord::RemoveMembers(_, _)
+                    | DirectoryRecord::AddSessions { user: _, partition: _, at: _ }
+                    | DirectoryRecord::RemoveSessions { user: _, partition: _, at: _ },
+                ) => Version::SIXTH,
+                Membership::Change { change, start: _, based_on: _, limits: _, registered: None } | Membership::Changed { change, start: _, revision: _ } => {
                     Version::newest_of(change.options, of_options).max(Version::FOURTH)
                 }
                 Membership::Mark { user: _, chat: _, read: _, muted_until_ms: _ } => Version::FIFTH,

@@ -7,13 +7,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use futures::future::try_join_all;
-use magpie_cluster::{Error, HISTORY_SELECTIONS_MAX, HistorySelection, HistoryWindow, Mark};
+use magpie_cluster::{HISTORY_SELECTIONS_MAX, HistorySelection, HistoryWindow, Mark};
 use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_state::{ClientId, PartitionId, Position, TopicMembership, VisibleHistory};
 use serde::{Deserialize, Serialize};
 
 use super::request::{COUNT_DEFAULT, COUNT_MAX};
-use super::{Code, Failure, LIMIT_MAX, PageMessage, Reader, count_request};
+use super::{Code, Failure, LIMIT_MAX, PageMessage, Reader, count_request, unavailable};
 use crate::clock;
 
 /// The members that one request for readers looks at.
@@ -101,6 +101,8 @@ struct Row {
     newest: Position,
     /// An edit of some message follows the newest one.
     has_edits: bool,
+    /// The read index of the partition, which all reads of a list share.
+    index: u64,
     /// The selection of the newest message; `None` if the user may read no history.
     selection: Option<HistorySelection>,
 }
@@ -194,6 +196,7 @@ impl Reader {
         windows: impl Fn(&TopicMembership) -> Option<Vec<HistoryWindow>>,
     ) -> Result<ChatList, Failure> {
         self.require_chats()?;
+        let _startup = self.startups.begin();
         let after = query.after.as_deref().map(parse_cursor).transpose()?;
         let limit = query.limit.unwrap_or(LIMIT_MAX).clamp(1, LIMIT_MAX) as usize;
         let memberships = self.cluster.memberships.of_user(user, "", u32::MAX).await;
@@ -209,6 +212,10 @@ impl Reader {
         };
         let reads = by_partition(rows, |it| it.partition).map(async |(partition, mut rest)| {
             let mut page = Vec::new();
+            if rest.iter().any(|it| it.selection.is_some()) {
+                let index = self.index(partition).await?;
+                rest.iter_mut().for_each(|it| it.index = index);
+            }
             while !rest.is_empty() {
                 let mut rows = rest.split_off(rest.len().saturating_sub(HISTORY_SELECTIONS_MAX));
                 self.find_newest(partition, &mut rows).await?;
@@ -327,6 +334,7 @@ impl Reader {
             read: membership.read(),
             newest: Position::START,
             has_edits: false,
+            index: 0,
             selection: selection.map(|it| HistorySelection {
                 is_newest_first: true,
                 is_for_chats: true,
@@ -344,7 +352,9 @@ impl Reader {
         while !open.is_empty() {
             let (selections, rows): (Vec<_>, Vec<_>) =
                 std::mem::take(&mut open).into_iter().unzip();
-            let pages = self.read(partition, &selections).await?;
+            let pages = self
+                .read_upto(partition, rows[0].index, &selections)
+                .await?;
             let may_be_full = pages.iter().any(|it| !it.messages.is_empty());
             for ((mut selection, row), page) in selections.into_iter().zip(rows).zip(pages) {
                 selection.upto = selection.upto.min(page.upto);
@@ -382,8 +392,9 @@ impl Reader {
                 })
             };
             let pages = self
-                .read(
+                .read_upto(
                     partition,
+                    rows[0].index,
                     &Vec::from_iter(rows.iter().filter_map(selection)),
                 )
                 .await?;
@@ -417,10 +428,10 @@ impl Reader {
         };
         // A row with a newest message has a selection.
         let selections: Vec<_> = rows.iter().filter_map(selection).collect();
-        for (row, page) in rows
-            .into_iter()
-            .zip(self.read(partition, &selections).await?)
-        {
+        let pages = self
+            .read_upto(partition, rows[0].index, &selections)
+            .await?;
+        for (row, page) in rows.into_iter().zip(pages) {
             (row.chat.unread, row.chat.more) = (page.count, page.next.is_some());
         }
         Ok(())
@@ -441,10 +452,6 @@ fn parse_cursor(text: &str) -> Result<(Reverse<u64>, &str), Failure> {
         .split_once(':')
         .and_then(|(ms, topic)| Some((Reverse(ms.parse().ok()?), topic)));
     parsed.ok_or_else(|| Failure::invalid("after", "must be the next of the previous page"))
-}
-
-fn unavailable(error: Error) -> Failure {
-    Failure::new(Code::Unavailable, error.to_string())
 }
 
 fn no_member() -> Failure {

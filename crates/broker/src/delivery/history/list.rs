@@ -105,10 +105,12 @@ impl Reader {
         mut parts: Vec<Part>,
     ) -> BTreeMap<usize, Result<Summary, Failure>> {
         let mut results = BTreeMap::new();
+        let index = self.index(partition).await;
         while !parts.is_empty() {
             let (indexes, selections): (Vec<_>, Vec<_>) =
                 std::mem::take(&mut parts).into_iter().unzip();
-            let pages = match self.read(partition, &selections).await {
+            let reading = async { self.read_upto(partition, index.clone()?, &selections).await };
+            let pages = match reading.await {
                 Ok(pages) => pages,
                 Err(failure) => {
                     results.extend(indexes.into_iter().map(|at| (at, Err(failure.clone()))));

@@ -1,6 +1,7 @@
 //! Group memberships on three nodes: what a user's devices receive and may do, also when changes race with them and a node is killed.
 
 mod churn;
+mod cost;
 mod order;
 
 use std::time::Instant;

@@ -39,6 +39,7 @@ impl PartitionCommand {
             | Self::ExpireRetained { now_ms: _ }
             | Self::ConfirmMemberships { upto: _ } => Version::FOURTH,
             Self::CompleteErasures { upto: _, now_ms: _ } | Self::TrimErasureRecord(RecordLimits { from_ms: _, bytes_max: _ }) => Version::FIFTH,
+            Self::Backfill(_) => Version::SIXTH,
             Self::Sinks(command) => match **command {
                 SinkCommand::Rules(_) | SinkCommand::Step(_) => Version::FOURTH,
             },

@@ -441,6 +441,7 @@ impl Sessions {
                 client: session.client_id(),
                 session: session.incarnation,
             });
+            self.effects.extend(session.owner.map(Effect::Disowned));
         }
     }
 }

@@ -5,6 +5,7 @@ use std::hash::BuildHasher as _;
 use magpie_router::Index;
 
 use super::session::Session;
+use crate::partition::sorted::Sorted;
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
@@ -13,6 +14,8 @@ pub(super) struct Table {
     checksums: Vec<u32>,
     free: Vec<u32>,
     by_client: Index,
+    /// The numbers in the order of the client ids, for pages.
+    ordered: Sorted<u32>,
     hasher: foldhash::fast::FixedState,
 }
 
@@ -27,9 +30,7 @@ impl Table {
     }
 
     pub(super) fn at(&self, number: u32) -> &Session {
-        self.slots[number as usize]
-            .as_deref()
-            .expect("a number is dropped with its row")
+        at(&self.slots, number)
     }
 
     pub(super) fn at_mut(&mut self, number: u32) -> &mut Session {
@@ -50,6 +51,8 @@ impl Table {
             }
         };
         self.checksums[number as usize] = crc32fast::hash(&super::key(&session.client));
+        self.ordered
+            .insert(number, |it| at(&self.slots, it).client < session.client);
         self.slots[number as usize] = Some(Box::new(session));
         self.by_client.insert(hash, number);
         number
@@ -58,10 +61,20 @@ impl Table {
     pub(super) fn remove(&mut self, number: u32) -> Box<Session> {
         let hash = self.hasher.hash_one(&*self.at(number).client);
         self.by_client.remove(hash, number);
+        self.ordered
+            .remove(|it| at(&self.slots, it).client < at(&self.slots, number).client);
         self.free.push(number);
         self.slots[number as usize]
             .take()
             .expect("a number is dropped with its row")
+    }
+
+    /// The sessions after a client id, in the order of their client ids.
+    pub(super) fn after(&self, after: Option<&str>) -> impl Iterator<Item = &Session> {
+        let numbers = self
+            .ordered
+            .iter_from(move |it| Some(&*self.at(it).client) <= after);
+        numbers.map(|it| self.at(it))
     }
 
     /// The sessions for whose row key's checksum `is_wanted` is true.
@@ -90,4 +103,10 @@ impl Table {
             .zip(&self.slots)
             .filter_map(|(number, slot)| Some((number, slot.as_deref()?)))
     }
+}
+
+fn at(slots: &[Option<Box<Session>>], number: u32) -> &Session {
+    slots[number as usize]
+        .as_deref()
+        .expect("a number is dropped with its row")
 }

@@ -1,9 +1,9 @@
 //! Keeps the subscriptions of persistent sessions in step with their user's topic memberships. Since data format 4.
 //!
-//! A session receives every change that commits after it was created, in order, through the outbox of the user's partition. Its connection
+//! A session receives every change that commits after its connection has registered it, in order, through the outbox of the user's partition. Its connection
 //! adds the older memberships at CONNECT. Changes that were still in that outbox then are applied on top, and end in the same state.
 
-use magpie_codec::{QoS, RetainHandling, SubscriptionOptions, TopicFilter};
+use magpie_codec::{QoS, RetainHandling, SubscriptionOptions, Text, TopicFilter};
 
 use super::super::Changed;
 use super::session::{Session, Subscription};
@@ -14,6 +14,25 @@ use crate::{
 };
 
 impl Sessions {
+    pub(in super::super) fn has_persistent(&self, owner: &str) -> bool {
+        !self.owners.persistent_sessions(owner).is_empty()
+    }
+
+    /// The owners of the persistent ones among `limit` sessions, and the `from` for the next call.
+    pub(in super::super) fn persistent_owners(
+        &self,
+        from: u32,
+        limit: usize,
+    ) -> (Vec<Text>, Option<u32>) {
+        let mut sessions = self.table.iter_from(from);
+        let persistent = sessions
+            .by_ref()
+            .take(limit)
+            .filter(|(_, it)| it.is_persistent);
+        let owners = persistent.filter_map(|(_, it)| it.owner()).collect();
+        (owners, sessions.next().map(|(number, _)| number))
+    }
+
     /// Applies a change to all persistent sessions of its user, attached or not.
     pub(in super::super) fn membership_changed(
         &mut self,

@@ -332,6 +332,7 @@ fn is_subscribed_after_restore(has_joined: bool, changes: &[bool]) -> bool {
             change,
             start,
             based_on: old[users].index,
+            registered: None,
             limits: MembershipLimits {
                 user_max: 100,
                 partition_max: 100,

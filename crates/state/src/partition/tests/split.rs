@@ -428,6 +428,7 @@ fn a_membership_moves_with_its_user_and_its_change_stays_ahead_of_later_ones() {
             since: EVERYWHERE.into(),
         },
         based_on: old.replicas[0].index,
+        registered: None,
         limits: MembershipLimits {
             user_max: 9,
             partition_max: 9,

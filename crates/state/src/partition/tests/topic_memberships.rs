@@ -53,6 +53,7 @@ impl World {
                 since: self.now().into(),
             },
             based_on: self.users.index,
+            registered: None,
             limits: self.limits,
         }))
     }

@@ -1,9 +1,5 @@
 //! Read markers and mutes. They change no subscription, so they go to no other partition and need no confirmation. Since data format 5.
 
-use std::ops::Bound::{Excluded, Unbounded};
-use std::sync::Arc;
-
-use super::{key, membership, pair};
 use crate::partition::PartitionState;
 use crate::{Position, TopicMembership};
 
@@ -11,8 +7,8 @@ impl PartitionState {
     /// One membership.
     #[must_use]
     pub fn membership(&self, user: &str, filter: &str) -> Option<TopicMembership> {
-        let by_user = &self.topic_memberships.by_user;
-        by_user.get_key_value(&pair(user, filter)).map(membership)
+        let user = self.topic_memberships.users.get(user)?;
+        Some(user.get(filter)?.membership(user.text()))
     }
 
     /// The members of a chat that have not read the message at `position`, and have not muted the chat. They are ordered by name, after `after`.
@@ -21,17 +17,13 @@ impl PartitionState {
         chat: &'a str,
         position: Position,
         now_ms: u64,
-        after: &str,
+        after: &'a str,
     ) -> impl Iterator<Item = &'a str> {
-        let table = &self.topic_memberships;
-        let members = table
-            .by_filter
-            .range((Excluded(pair(chat, after)), Unbounded));
-        let members = members.take_while(move |(of, _)| **of == *chat);
-        members.filter_map(move |(chat, user)| {
-            let (_, start, marker) = table.by_user.get(&(Arc::clone(user), Arc::clone(chat)))?;
-            (marker.read_since(start) < position && marker.muted_until_ms <= now_ms)
-                .then_some(&**user)
+        let members = self.topic_memberships.users.with_filter(chat, after);
+        members.filter_map(move |(user, entry)| {
+            let terms = entry.terms();
+            let is_unread = terms.marker.read_since(&terms.start) < position;
+            (is_unread && terms.marker.muted_until_ms <= now_ms).then_some(&*user.name)
         })
     }
 
@@ -43,14 +35,16 @@ impl PartitionState {
         read: Position,
         muted_until_ms: Option<u64>,
     ) -> Option<bool> {
-        let (_, start, marker) = self.topic_memberships.by_user.get_mut(&pair(user, chat))?;
-        let before = *marker;
-        if read > marker.read_since(start) {
+        let mut terms = self.topic_memberships.users.get(user)?.get(chat)?.terms();
+        let (before, marker) = (terms.marker, &mut terms.marker);
+        if read > marker.read_since(&terms.start) {
             marker.read = read;
         }
         marker.muted_until_ms = muted_until_ms.unwrap_or(marker.muted_until_ms);
         let is_changed = *marker != before;
-        self.changed.extend(is_changed.then(|| key(user, chat)));
+        if is_changed {
+            self.put_membership(user, chat, &terms);
+        }
         Some(is_changed)
     }
 }

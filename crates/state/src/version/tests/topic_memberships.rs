@@ -33,6 +33,7 @@ fn commands() -> Vec<PartitionCommand> {
             change: change.clone(),
             start: start.clone(),
             based_on: 7,
+            registered: None,
             limits: MembershipLimits {
                 user_max: 8,
                 partition_max: 9,
@@ -144,12 +145,9 @@ fn their_bytes_do_not_change_and_raise_a_state_to_version_4() {
         assert_eq!(state.version(), Version::FOURTH, "{command:?}");
         assert_eq!(PartitionCommand::decode(&bytes), Ok(command));
         lines.push(hex("partition", &bytes));
-        rows.extend(
-            state
-                .rows()
-                .into_iter()
-                .filter(|row| b"MU".contains(&row.key[0])),
-        );
+        for table in *b"MU" {
+            rows.extend(state.rows().into_iter().filter(|row| row.key[0] == table));
+        }
     }
     for row in rows {
         let value = row

@@ -1,0 +1,120 @@
+//! Sends the small queries that are ready for one node at the same moment in one call, whichever partitions and clients they are for.
+//!
+//! No query waits for a timer or for another's reply: the results stream back as they become ready.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use magpie_rpc::{MESSAGE_BYTES_MAX, PeerChannel};
+use magpie_state::NodeId;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tonic::Code;
+
+use crate::proto;
+use crate::proto::partitions_client::PartitionsClient;
+
+/// The most queries in one call.
+pub const BATCH_QUERIES_MAX: usize = 256;
+/// A larger query is sent alone.
+const QUERY_BYTES_MAX: usize = 8 << 10;
+
+/// The queries that are about to be sent, by node. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Batches(Arc<Mutex<HashMap<NodeId, Vec<Waiting>>>>);
+
+struct Waiting {
+    query: proto::BatchedQuery,
+    /// Dropping it fails the query.
+    reply_to: oneshot::Sender<Batched>,
+}
+
+/// What has become of a query that has not failed.
+pub(super) enum Batched {
+    Answered(Bytes),
+    /// The caller must send it: it is large, it has no company, or the node's release takes no batches.
+    Alone,
+}
+
+impl Batches {
+    /// Returns `None` if the query has failed. The node gives it up after `within`.
+    pub(super) async fn send(
+        &self,
+        node: NodeId,
+        channel: &PeerChannel,
+        method: &str,
+        request: &impl prost::Message,
+        within: Duration,
+    ) -> Option<Batched> {
+        if request.encoded_len() > QUERY_BYTES_MAX {
+            return Some(Batched::Alone);
+        }
+        let query = proto::BatchedQuery {
+            method: method.to_owned(),
+            request: request.encode_to_vec().into(),
+            within_ms: u32::try_from(within.as_millis()).unwrap_or(u32::MAX),
+        };
+        let (reply_to, reply) = oneshot::channel();
+        {
+            let mut all = self.0.lock();
+            let waiting = all.entry(node).or_default();
+            waiting.push(Waiting { query, reply_to });
+            if waiting.len() == 1 {
+                magpie_task::spawn(self.clone().flush(node, channel.clone()));
+            }
+        }
+        reply.await.ok()
+    }
+
+    async fn flush(self, node: NodeId, channel: PeerChannel) {
+        // The tasks that are ready get to add their queries first.
+        tokio::task::yield_now().await;
+        let mut waiting = self.0.lock().remove(&node).unwrap_or_default();
+        while waiting.len() > BATCH_QUERIES_MAX {
+            let some = waiting.split_off(waiting.len() - BATCH_QUERIES_MAX);
+            magpie_task::spawn(call(channel.clone(), some));
+        }
+        call(channel, waiting).await;
+    }
+}
+
+async fn call(channel: PeerChannel, waiting: Vec<Waiting>) {
+    let (queries, mut replies): (Vec<_>, Vec<_>) = waiting
+        .into_iter()
+        .map(|it| (it.query, Some(it.reply_to)))
+        .unzip();
+    let within = Duration::from_millis(
+        queries
+            .iter()
+            .map(|it| it.within_ms)
+            .max()
+            .unwrap_or(0)
+            .into(),
+    );
+    let is_sent = queries.len() > 1 && {
+        super::count_call();
+        let calling = async {
+            let mut client =
+                PartitionsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            let mut results = client
+                .batch(proto::BatchRequest { queries })
+                .await?
+                .into_inner();
+            while let Some(proto::BatchResult { number, reply }) = results.message().await? {
+                let reply_to = replies.get_mut(number as usize).and_then(Option::take);
+                // The caller may have stopped waiting.
+                let _ = reply_to
+                    .zip(reply)
+                    .map(|(to, reply)| to.send(Batched::Answered(reply)));
+            }
+            Ok::<_, tonic::Status>(())
+        };
+        let result = tokio::time::timeout(within, calling).await;
+        !matches!(result, Ok(Err(status)) if status.code() == Code::Unimplemented)
+    };
+    for reply_to in replies.into_iter().flatten().filter(|_| !is_sent) {
+        let _ = reply_to.send(Batched::Alone);
+    }
+}

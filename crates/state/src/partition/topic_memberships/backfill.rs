@@ -1,0 +1,109 @@
+//! Enters the memberships and sessions that are older than the [directory](super::directory). Since data format 6.
+//!
+//! The leader lists them, and proposes a few at a time. A step is idempotent, so the next leader starts over.
+
+use magpie_codec::Text;
+
+use super::directory::{Backfill, Directory};
+use super::member_partitions::MemberPartitions;
+use super::users::User;
+use crate::partition::{PartitionState, table};
+use crate::{FilterHash, PartitionId, partition_of};
+
+/// One step of a partition's backfill.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BackfillStep {
+    /// The stage that the partition has reached with it. The stage never decreases.
+    pub stage: Backfill,
+    /// Users whose memberships are entered, and whose rows get the current format.
+    pub users: Vec<Text>,
+    /// Users whose persistent sessions are entered.
+    pub owners: Vec<Text>,
+}
+
+impl PartitionState {
+    /// How far this partition's backfill has come.
+    #[must_use]
+    pub const fn backfill(&self) -> Backfill {
+        self.topic_memberships.directory.backfill
+    }
+
+    /// Lists the users that the backfill has yet to convert, after looking at about `limit` users and memberships. Also returns the `from` for
+    /// the next call; start with 0. The order differs between replicas.
+    #[must_use]
+    pub fn unconverted_users(&self, from: u32, limit: usize) -> (Vec<Text>, Option<u32>) {
+        let (mut found, mut work) = (Vec::new(), 0);
+        for (number, user) in self.topic_memberships.users.iter_from(from) {
+            if work >= limit {
+                return (found, Some(number));
+            }
+            work += if user.is_paged {
+                1
+            } else {
+                user.count as usize
+            };
+            found.extend((!user.is_paged).then(|| user.text()));
+        }
+        (found, None)
+    }
+
+    /// Like [`unconverted_users`](Self::unconverted_users), for the owners of persistent sessions.
+    #[must_use]
+    pub fn session_owners(&self, from: u32, limit: usize) -> (Vec<Text>, Option<u32>) {
+        self.sessions.persistent_owners(from, limit)
+    }
+
+    pub(in crate::partition) fn apply_backfill(&mut self, index: u64, step: &BackfillStep) {
+        let directory = &mut self.topic_memberships.directory;
+        directory.backfill = directory.backfill.max(step.stage);
+        self.changed.insert(vec![table::DIRECTORY]);
+        for user in &step.users {
+            let converted = self
+                .topic_memberships
+                .users
+                .convert(user, Some(&mut self.changed));
+            for chat in Vec::from_iter(converted.into_iter().flat_map(chats).map(str::to_owned)) {
+                self.send_member(&chat);
+            }
+        }
+        for owner in &step.owners {
+            self.send_sessions(owner, true, index);
+        }
+    }
+}
+
+/// Converts all users, and derives where each chat has members, for a restore. The states are in the order of their ids. The sessions are left
+/// to the backfill, which begins again.
+pub(in crate::partition) fn rebuild_directories(states: &mut [PartitionState]) {
+    let partitions = u16::try_from(states.len()).expect("at most 1024 partitions");
+    let mut entries = vec![Vec::new(); states.len()];
+    for (id, state) in (0..).map(PartitionId).zip(&mut *states) {
+        let users = &mut state.topic_memberships.users;
+        for name in Vec::from_iter(users.iter().filter(|it| !it.is_paged).map(User::text)) {
+            users.convert(&name, None);
+        }
+        for chat in users.iter().flat_map(chats) {
+            entries[usize::from(partition_of(chat, partitions).0)].push((FilterHash::of(chat), id));
+        }
+    }
+    for (state, entries) in states.iter_mut().zip(entries) {
+        let Directory {
+            members,
+            sessions,
+            backfill,
+            ..
+        } = &mut state.topic_memberships.directory;
+        (*members, *sessions, *backfill) = (
+            MemberPartitions::new(entries),
+            Default::default(),
+            Backfill::NotBegun,
+        );
+    }
+}
+
+/// A user's filters without a wildcard.
+fn chats(user: &User) -> impl Iterator<Item = &str> {
+    user.entries()
+        .map(|it| it.text())
+        .filter(|it| !it.contains(['+', '#']))
+}

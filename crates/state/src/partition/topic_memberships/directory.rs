@@ -1,0 +1,199 @@
+//! Keeps the two sets that spare a change or a list the other partitions: [where a chat has members](super::member_partitions), and [where a
+//! user has persistent sessions](super::session_partitions). Since data format 6; ADR 45 has the reasons.
+//!
+//! The node that takes a join or a CONNECT adds the entry first. Removals come through the outbox, and so may arrive after a newer addition:
+//!
+//! - The removal of sessions names a position in their partition, and spares an entry with a later one.
+//! - The removal of members is unconditional. If one may have been on its way during a join, the join sends its entry again, behind it.
+
+use bytes::Bytes;
+
+use super::member_partitions::MemberPartitions;
+use super::session_partitions::SessionPartitions;
+use crate::partition::{PartitionState, table};
+use crate::record::read_position;
+use crate::wire::{finish, read_u8, read_u64};
+use crate::{
+    DecodeError, DirectoryRecord, FilterHash, PartitionId, Position, Record, UserDigest,
+    partition_of,
+};
+
+/// How far a partition has come with the sessions and memberships that are older than the sets.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub enum Backfill {
+    /// The cluster has an older data format, or no memberships.
+    #[default]
+    NotBegun = 0,
+    /// Its entries are being sent to the other partitions.
+    Sending = 1,
+    /// They have all arrived.
+    Sent = 2,
+    /// All partitions have sent theirs, so this partition's sets are in use.
+    Complete = 3,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::partition) struct Directory {
+    pub(super) members: MemberPartitions,
+    pub(super) sessions: SessionPartitions,
+    pub(super) backfill: Backfill,
+    /// The revision of the last change that sent a removal of members.
+    last_removal: Position,
+    /// The log index that confirmed it.
+    removal_confirmed_at: u64,
+}
+
+impl PartitionState {
+    /// The partitions that may have members of an exact filter of this partition, ascending; `None` if any may.
+    #[must_use]
+    pub fn member_partitions(&self, chat: &str) -> Option<Vec<PartitionId>> {
+        let directory = &self.topic_memberships.directory;
+        (directory.backfill == Backfill::Complete)
+            .then(|| directory.members.of(FilterHash::of(chat)))
+    }
+
+    /// The partitions that may have persistent sessions of a user of this partition, ascending; `None` if any may.
+    #[must_use]
+    pub fn session_partitions(&self, user: &str) -> Option<Vec<PartitionId>> {
+        let directory = &self.topic_memberships.directory;
+        (directory.backfill == Backfill::Complete).then(|| directory.sessions.of(user).collect())
+    }
+
+    pub(super) fn apply_directory_record(&mut self, record: DirectoryRecord) {
+        let (
+            Directory {
+                members, sessions, ..
+            },
+            changed,
+        ) = (&mut self.topic_memberships.directory, &mut self.changed);
+        match record {
+            DirectoryRecord::AddMembers(entries) => {
+                for (hash, partition) in entries {
+                    members.insert(hash, partition, changed);
+                }
+            }
+            DirectoryRecord::RemoveMembers(hash, partition) => {
+                members.remove(hash, partition, changed)
+            }
+            DirectoryRecord::AddSessions {
+                user,
+                partition,
+                at,
+            } => sessions.insert(user, partition, at, changed),
+            DirectoryRecord::RemoveSessions {
+                user,
+                partition,
+                at,
+            } => sessions.remove(user, partition, at, changed),
+        }
+    }
+
+    /// Whether an entry still stands that was added after this partition's read index `registered`.
+    pub(super) fn is_still_registered(&self, registered: u64) -> bool {
+        let table = &self.topic_memberships;
+        table.directory.last_removal <= table.confirmed
+            && table.directory.removal_confirmed_at <= registered
+    }
+
+    /// Tells a chat's partition that this one has a member.
+    pub(super) fn send_member(&mut self, chat: &str) {
+        self.send_directory_record(chat, |here| {
+            DirectoryRecord::AddMembers(vec![(FilterHash::of(chat), here)])
+        });
+    }
+
+    /// Tells a chat's partition that this one has no member, if that is so for all of its chats with this hash. Returns whether it did.
+    pub(super) fn send_absence(&mut self, chat: &str, revision: Position) -> bool {
+        let (hash, partitions) = (
+            FilterHash::of(chat),
+            self.configured.map_or(1, |(_, count)| count),
+        );
+        let shares_entry = |filter: &str| {
+            FilterHash::of(filter) == hash
+                && partition_of(filter, partitions) == partition_of(chat, partitions)
+        };
+        let mut users = self.topic_memberships.users.with_hash(hash, "");
+        if users.any(|user| {
+            user.get(chat).is_some() || user.entries().any(|it| shares_entry(it.text()))
+        }) {
+            return false;
+        }
+        drop(users);
+        self.topic_memberships.directory.last_removal = revision;
+        self.changed.insert(vec![table::DIRECTORY]);
+        self.send_directory_record(chat, |here| DirectoryRecord::RemoveMembers(hash, here));
+        true
+    }
+
+    /// Tells a user's partition whether this one has persistent sessions of the user after the entry `index`, if that is `expected`.
+    pub(in crate::partition) fn send_sessions(&mut self, owner: &str, expected: bool, index: u64) {
+        if self.topic_memberships.directory.backfill == Backfill::NotBegun
+            || self.sessions.has_persistent(owner) != expected
+        {
+            return;
+        }
+        let (user, at) = (UserDigest::of(owner), Position::end_of(index));
+        self.send_directory_record(owner, |partition| match expected {
+            true => DirectoryRecord::AddSessions {
+                user,
+                partition,
+                at,
+            },
+            false => DirectoryRecord::RemoveSessions {
+                user,
+                partition,
+                at,
+            },
+        });
+    }
+
+    /// Sends a record to the partition of `key`. An unconfigured partition has yet to run its backfill.
+    fn send_directory_record(
+        &mut self,
+        key: &str,
+        record: impl FnOnce(PartitionId) -> DirectoryRecord,
+    ) {
+        if let Some((here, partitions)) = self.configured {
+            self.put_record(partition_of(key, partitions), &Record::from(record(here)));
+        }
+    }
+}
+
+impl Directory {
+    /// Notes that the entry `index` has raised the confirmed revision. Returns whether the row has changed.
+    pub(super) fn confirm(&mut self, before: Position, after: Position, index: u64) -> bool {
+        let is_covered = before < self.last_removal && self.last_removal <= after;
+        if is_covered {
+            self.removal_confirmed_at = index;
+        }
+        is_covered
+    }
+
+    pub(super) fn key(&self) -> Option<Vec<u8>> {
+        self.value().map(|_| vec![table::DIRECTORY])
+    }
+
+    pub(super) fn value(&self) -> Option<Vec<u8>> {
+        let numbers = [self.last_removal.0, self.removal_confirmed_at].map(u64::to_le_bytes);
+        let value = [&[self.backfill as u8], numbers.as_flattened()].concat();
+        value.iter().any(|it| *it != 0).then_some(value)
+    }
+
+    pub(super) fn load(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
+        self.backfill = Backfill::decode(&mut value)?;
+        self.last_removal = read_position(&mut value)?;
+        self.removal_confirmed_at = read_u64(&mut value, "index")?;
+        finish(&value, "directory of memberships")
+    }
+}
+
+impl Backfill {
+    pub(in crate::partition) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+        let all = [Self::NotBegun, Self::Sending, Self::Sent, Self::Complete];
+        let found = all.get(usize::from(read_u8(buf, "backfill")?));
+        found
+            .copied()
+            .ok_or(DecodeError::new("backfill", "unknown stage"))
+    }
+}

@@ -1,0 +1,351 @@
+//! The table of memberships, by user and by filter, and its rows.
+//!
+//! A user is stored as one row per [page](super::page) since data format 6, and as one row per membership before that. The
+//! [backfill](super::backfill) converts the users of an older format.
+
+use std::cmp::Ordering;
+use std::hash::BuildHasher as _;
+
+use bytes::{BufMut as _, Bytes};
+use magpie_codec::Text;
+use magpie_router::Index;
+use smallvec::SmallVec;
+
+use super::page::{Entry, Page, Terms};
+use crate::partition::sorted::Sorted;
+use crate::partition::{Changed, table};
+use crate::record::{put_terms, read_terms};
+use crate::wire::{finish, put_text, read_filter, read_text, read_u32};
+use crate::{DecodeError, FilterHash};
+
+/// User numbers differ between replicas. No answer or row depends on them.
+#[derive(Debug, Default)]
+pub(super) struct Users {
+    /// A free slot has no pages.
+    slots: Vec<User>,
+    free: Vec<u32>,
+    by_name: Index,
+    hasher: foldhash::fast::FixedState,
+    /// The index by filter, ordered by hash and then by user name. A user with two filters of one hash appears twice.
+    members: Sorted<Member>,
+    /// The number of memberships.
+    count: usize,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Member {
+    hash: u32,
+    user: u32,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct User {
+    pub(super) name: Box<str>,
+    /// Ordered by their filters. None is empty.
+    pages: SmallVec<[Page; 1]>,
+    pub(super) count: u32,
+    /// Of the name. A digest selects its few users by it.
+    pub(super) checksum: u32,
+    /// Whether its rows are its pages. Only then are these the same on all replicas.
+    pub(super) is_paged: bool,
+}
+
+impl Users {
+    pub(super) const fn count(&self) -> usize {
+        self.count
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&User> {
+        Some(&self.slots[self.find(name)? as usize])
+    }
+
+    /// The users from a number on, each with its number.
+    pub(super) fn iter_from(&self, from: u32) -> impl Iterator<Item = (u32, &User)> {
+        let slots = self.slots.get(from as usize..).unwrap_or_default();
+        (from..).zip(slots).filter(|(_, it)| !it.pages.is_empty())
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &User> {
+        self.iter_from(0).map(|(_, user)| user)
+    }
+
+    /// The users that have a filter with this hash, ordered by name, after the name `after`.
+    pub(super) fn with_hash<'a>(
+        &'a self,
+        hash: FilterHash,
+        after: &'a str,
+    ) -> impl Iterator<Item = &'a User> {
+        let mut last = None;
+        let members = self
+            .members
+            .iter_from(move |it| it.cmp(&self.slots, hash.0, after).is_le());
+        let numbers = members
+            .take_while(move |it| it.hash == hash.0)
+            .map(|it| it.user);
+        let distinct = numbers.filter(move |it| last.replace(*it) != Some(*it));
+        distinct.map(|it| &self.slots[it as usize])
+    }
+
+    /// The members of exactly this filter, ordered by name, after the name `after`.
+    pub(super) fn with_filter<'a>(
+        &'a self,
+        filter: &'a str,
+        after: &'a str,
+    ) -> impl Iterator<Item = (&'a User, Entry<'a>)> {
+        let users = self.with_hash(FilterHash::of(filter), after);
+        users.filter_map(move |user| Some((user, user.get(filter)?)))
+    }
+
+    /// Adds or replaces a membership. `is_paged` applies to a new user. `changed` is `None` if the rows need no update.
+    pub(super) fn put(
+        &mut self,
+        name: &str,
+        filter: &str,
+        terms: &Terms,
+        is_paged: bool,
+        changed: Option<&mut Changed>,
+    ) {
+        let number = self.find(name).unwrap_or_else(|| self.add(name, is_paged));
+        if !self.slots[number as usize].put(filter, Some(terms), changed) {
+            self.count_in(number, FilterHash::of(filter));
+        }
+    }
+
+    /// Returns whether the user had the membership.
+    pub(super) fn remove(&mut self, name: &str, filter: &str, changed: &mut Changed) -> bool {
+        let Some(number) = self
+            .find(name)
+            .filter(|it| self.slots[*it as usize].get(filter).is_some())
+        else {
+            return false;
+        };
+        let (slots, hash) = (&mut self.slots, FilterHash::of(filter).0);
+        self.members.remove(|it| it.cmp(slots, hash, name).is_lt());
+        let user = &mut slots[number as usize];
+        user.put(filter, None, Some(changed));
+        user.count -= 1;
+        self.count -= 1;
+        if user.count == 0 {
+            *user = User::default();
+            self.by_name.remove(self.hasher.hash_one(name), number);
+            self.free.push(number);
+        }
+        true
+    }
+
+    /// Replaces a user's rows of an older format by pages. Returns the user, unless there was nothing to do.
+    pub(super) fn convert(
+        &mut self,
+        name: &str,
+        mut changed: Option<&mut Changed>,
+    ) -> Option<&User> {
+        let number = self.find(name)?;
+        let user = Some(&mut self.slots[number as usize]).filter(|it| !it.is_paged)?;
+        if let Some(changed) = &mut changed {
+            changed.extend(user.keys());
+        }
+        user.is_paged = true;
+        // The old pages depend on the order in which this replica loaded the rows.
+        for page in std::mem::take(&mut user.pages) {
+            for entry in page.entries() {
+                user.put(entry.text(), Some(&entry.terms()), None);
+            }
+        }
+        if let Some(changed) = changed {
+            changed.extend(user.keys());
+        }
+        Some(user)
+    }
+
+    pub(super) fn membership_value(&self, key: &[u8]) -> Option<Vec<u8>> {
+        let mut key = Bytes::copy_from_slice(key);
+        let user = self
+            .get(&read_text(&mut key, "user name").ok()?)
+            .filter(|it| !it.is_paged)?;
+        let Terms {
+            options,
+            start,
+            marker,
+        } = user
+            .get(&read_text(&mut key, "topic filter").ok()?)?
+            .terms();
+        let mut out = Vec::new();
+        put_terms(&mut out, options, &start, marker);
+        Some(out)
+    }
+
+    pub(super) fn load_membership(
+        &mut self,
+        mut key: Bytes,
+        mut value: Bytes,
+    ) -> Result<(), DecodeError> {
+        let (name, filter) = (
+            read_text(&mut key, "user name")?,
+            read_filter(&mut key, "topic filter")?,
+        );
+        let (options, start, marker) = read_terms(&mut value)?;
+        self.put(
+            &name,
+            filter.as_str(),
+            &Terms {
+                options,
+                start,
+                marker,
+            },
+            false,
+            None,
+        );
+        finish(&value, "membership")
+    }
+
+    pub(super) fn page_value(&self, key: &[u8]) -> Option<Vec<u8>> {
+        let mut key = Bytes::copy_from_slice(key);
+        let user = self
+            .get(&read_text(&mut key, "user name").ok()?)
+            .filter(|it| it.is_paged)?;
+        let id = read_u32(&mut key, "page").ok()?;
+        Some(user.pages.iter().find(|it| it.id == id)?.bytes().to_vec())
+    }
+
+    pub(super) fn load_page(&mut self, mut key: Bytes, value: &[u8]) -> Result<(), DecodeError> {
+        let name = read_text(&mut key, "user name")?;
+        let page = Page::load(read_u32(&mut key, "page")?, value)?;
+        let number = self.find(&name).unwrap_or_else(|| self.add(&name, true));
+        for entry in page.entries() {
+            self.count_in(number, FilterHash::of(entry.filter));
+        }
+        let pages = &mut self.slots[number as usize].pages;
+        pages.insert(
+            pages.partition_point(|it| it.first_filter() < page.first_filter()),
+            page,
+        );
+        finish(&key, "key of a page of memberships")
+    }
+
+    fn find(&self, name: &str) -> Option<u32> {
+        let is_it = |number| *self.slots[number as usize].name == *name;
+        self.by_name.find(self.hasher.hash_one(name), is_it)
+    }
+
+    fn add(&mut self, name: &str, is_paged: bool) -> u32 {
+        let number = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(User::default());
+            u32::try_from(self.slots.len() - 1).expect("fewer than 2^32 users")
+        });
+        self.slots[number as usize] = User {
+            name: name.into(),
+            checksum: crc32fast::hash(name.as_bytes()),
+            is_paged,
+            ..User::default()
+        };
+        self.by_name.insert(self.hasher.hash_one(name), number);
+        number
+    }
+
+    fn count_in(&mut self, user: u32, FilterHash(hash): FilterHash) {
+        let slots = &mut self.slots;
+        self.members.insert(Member { hash, user }, |it| {
+            it.cmp(slots, hash, &slots[user as usize].name).is_lt()
+        });
+        slots[user as usize].count += 1;
+        self.count += 1;
+    }
+}
+
+impl Member {
+    fn cmp(self, slots: &[User], hash: u32, name: &str) -> Ordering {
+        self.hash
+            .cmp(&hash)
+            .then_with(|| (*slots[self.user as usize].name).cmp(name))
+    }
+}
+
+impl User {
+    pub(super) fn text(&self) -> Text {
+        Text::try_from(&*self.name).expect("it was a user name")
+    }
+
+    pub(super) fn get(&self, filter: &str) -> Option<Entry<'_>> {
+        self.entries_from(filter)
+            .next()
+            .filter(|it| it.filter == filter.as_bytes())
+    }
+
+    /// The memberships from a filter on, in order.
+    pub(super) fn entries_from(&self, filter: &str) -> impl Iterator<Item = Entry<'_>> {
+        let entries = self.pages[self.page_of(filter)..]
+            .iter()
+            .flat_map(Page::entries);
+        entries.skip_while(|it| it.filter < filter.as_bytes())
+    }
+
+    pub(super) fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
+        self.pages.iter().flat_map(Page::entries)
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> {
+        let (paged, single) = if self.is_paged {
+            (&self.pages[..], &[][..])
+        } else {
+            (&[][..], &self.pages[..])
+        };
+        let single = single
+            .iter()
+            .flat_map(Page::entries)
+            .map(|it| self.membership_key(it.text()));
+        paged.iter().map(|it| self.page_key(it.id)).chain(single)
+    }
+
+    /// Adds, replaces or removes a membership. Returns whether it existed.
+    fn put(&mut self, filter: &str, terms: Option<&Terms>, changed: Option<&mut Changed>) -> bool {
+        if self.pages.is_empty() {
+            self.pages.push(Page::default());
+        }
+        let (at, next_id) = (
+            self.page_of(filter),
+            self.pages.iter().map(|it| it.id + 1).max().unwrap_or(0),
+        );
+        let page = &mut self.pages[at];
+        let (id, existed) = (page.id, page.put(filter, terms));
+        let second = page.split(next_id);
+        let ids = [Some(id), second.as_ref().map(|it| it.id)];
+        match second {
+            Some(second) => self.pages.insert(at + 1, second),
+            None if page.bytes().is_empty() => drop(self.pages.remove(at)),
+            None => {}
+        }
+        match changed {
+            Some(changed) if self.is_paged => {
+                changed.extend(ids.into_iter().flatten().map(|id| self.page_key(id)))
+            }
+            Some(changed) => drop(changed.insert(self.membership_key(filter))),
+            None => {}
+        }
+        existed
+    }
+
+    /// The page that has a filter, or would get it.
+    fn page_of(&self, filter: &str) -> usize {
+        let later = self.pages.get(1..).unwrap_or_default();
+        later.partition_point(|it| it.first_filter() <= filter.as_bytes())
+    }
+
+    fn page_key(&self, id: u32) -> Vec<u8> {
+        let mut key = self.key(table::MEMBERSHIP_PAGE, size_of::<u32>());
+        key.put_u32_le(id);
+        key
+    }
+
+    fn membership_key(&self, filter: &str) -> Vec<u8> {
+        let mut key = self.key(table::TOPIC_MEMBERSHIP, 2 + filter.len());
+        put_text(&mut key, filter);
+        key
+    }
+
+    fn key(&self, table: u8, more: usize) -> Vec<u8> {
+        let mut key = Vec::with_capacity(3 + self.name.len() + more);
+        key.put_u8(table);
+        put_text(&mut key, &self.name);
+        key
+    }
+}
