@@ -131,7 +131,7 @@ def main() -> None:
             backup = Path(directory) / "magpie.backup"
             with cluster_of(magpie, arguments.nodes, arguments.partitions) as cluster:
                 # The leaders move to their preferred nodes first.
-                time.sleep(8)
+                time.sleep(6)
                 with bench(newest, cluster, flags):
                     pass
                 store = [[int(metric(it, f"magpie_store_{name}")) for it in cluster.nodes] for name in ("file_bytes", "live_bytes", "rewrites_total")]

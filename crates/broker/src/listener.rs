@@ -67,6 +67,7 @@ pub(crate) async fn run(listener: Listener, acceptor: Arc<Acceptor>, stop: Cance
     } = &*acceptor.shared;
     let renewing = admission.renew(|| async {
         tokio::join!(cluster.writes_in_flight(), sessions.startups.done());
+        cluster.memberships.are_used()
     });
     let work = async { tokio::join!(renewing, accept_all(&listener, &admission, &acceptor)) };
     stop.run_until_cancelled(work).await;

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::{BoxFuture, try_join_all};
+use futures::future::{BoxFuture, try_join, try_join_all};
 use magpie_codec::{Text, TopicFilter};
 use magpie_control::{ControlGroup, ControlPlane, Health, Members};
 use magpie_delivery::sessions::Sessions;
@@ -473,27 +473,30 @@ impl TopicMemberships {
                 limit,
                 ..Default::default()
             };
-            // The partition of a chat knows where it has members.
-            let (mut all, mut others) = (Vec::new(), Vec::from_iter(self.partitions.all()));
+            let read_all = async |partitions: Vec<PartitionId>| {
+                let reads = partitions
+                    .into_iter()
+                    .map(|it| self.read(it, request.clone()));
+                let pages = try_join_all(Vec::from_iter(reads)).await?;
+                Ok::<_, Error>(Vec::from_iter(pages.into_iter().flat_map(|(_, page)| page)))
+            };
+            let (mut all, mut unread) = (Vec::new(), Vec::from_iter(self.partitions.all()));
+            // The partition of a chat knows where it has members. A local replica of it spares a round trip, if it is current.
             if filter.is_exact() && self.control.allows(Version::SIXTH) {
                 let own = partition_of(filter.as_str(), self.partitions.count());
-                let mut reply = self.ask(own, request.clone()).await?;
-                let known = reply.member_partitions.take();
-                others.retain(|it| {
-                    *it != own
-                        && known.as_ref().is_none_or(|known| {
-                            known.partitions.binary_search(&it.0.into()).is_ok()
-                        })
-                });
-                (_, all) = decode(reply)?;
+                let local = self.partitions.groups.partition(own);
+                let local = local
+                    .and_then(|it| it.with_state(|state| state.member_partitions(filter.as_str())));
+                let likely = Vec::from_iter(local.into_iter().flatten().filter(|it| *it != own));
+                unread.retain(|it| *it != own && likely.binary_search(it).is_err());
+                let mut reply;
+                (reply, all) = try_join(self.ask(own, request.clone()), read_all(likely)).await?;
+                if let Some(known) = reply.member_partitions.take() {
+                    unread.retain(|it| known.partitions.binary_search(&it.0.into()).is_ok());
+                }
+                all.extend(decode(reply)?.1);
             }
-            let reads = others.into_iter().map(|it| self.read(it, request.clone()));
-            all.extend(
-                try_join_all(Vec::from_iter(reads))
-                    .await?
-                    .into_iter()
-                    .flat_map(|(_, page)| page),
-            );
+            all.extend(read_all(unread).await?);
             all.sort_unstable_by(|a, b| a.user.cmp(&b.user));
             all.truncate(limit as usize);
             Ok(all)

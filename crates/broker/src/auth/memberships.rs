@@ -12,6 +12,7 @@ pub(crate) struct UserMemberships {
     pub(crate) revision: Position,
     /// Ordered by filter.
     all: Box<[Grant]>,
+    has_wildcards: bool,
 }
 
 /// The part of a membership that a connection needs.
@@ -29,6 +30,7 @@ impl UserMemberships {
     /// Reads them from the user's partition, with every change that was committed before the call.
     pub(crate) async fn read(cluster: &Cluster, user: &Text) -> Result<Self, Error> {
         let (revision, all) = cluster.memberships.of_user(user, "", u32::MAX).await?;
+        let has_wildcards = all.iter().any(|it| !it.filter.is_exact());
         let all = all.into_iter().map(|it| Grant {
             filter: it.filter.compact(),
             qos: it.options.qos,
@@ -42,6 +44,7 @@ impl UserMemberships {
         Ok(Self {
             revision,
             all: all.collect(),
+            has_wildcards,
         })
     }
 
@@ -58,12 +61,18 @@ impl UserMemberships {
 
     /// Whether a membership matches every topic that `filter` matches.
     pub(crate) fn covers(&self, filter: &TopicFilter) -> bool {
-        any_covering(
-            &self.all,
-            |it| it.filter.as_str(),
-            filter.as_str(),
-            |_| true,
-        )
+        self.any_covering(filter.as_str(), |_| true)
+    }
+
+    /// As [`any_covering`], but quicker for the usual memberships, which are chats.
+    fn any_covering(&self, filter: &str, accepts: impl FnMut(&Grant) -> bool) -> bool {
+        if self.has_wildcards || filter.starts_with('$') {
+            return any_covering(&self.all, |it| it.filter.as_str(), filter, accepts);
+        }
+        let at = self
+            .all
+            .binary_search_by(|it| it.filter.as_str().cmp(filter));
+        at.ok().map(|at| &self.all[at]).is_some_and(accepts)
     }
 
     pub(crate) fn may_publish_somewhere(&self) -> bool {
@@ -89,7 +98,7 @@ impl UserMemberships {
             earliest = start.into_iter().chain(earliest).min();
             false
         };
-        any_covering(&self.all, |it| it.filter.as_str(), filter, note);
+        self.any_covering(filter, note);
         let above = earliest?;
         let is_denied = policy.undenied(subject, Action::History, filter) == Modes::NONE;
         (!is_denied).then_some(HistoryWindow {
@@ -107,7 +116,7 @@ impl UserMemberships {
         filter: &str,
     ) -> Modes {
         let grants = |it: &Grant| action == Action::Subscribe || it.may_publish;
-        match any_covering(&self.all, |it| it.filter.as_str(), filter, grants) {
+        match self.any_covering(filter, grants) {
             true => policy.undenied(subject, action, filter),
             false => Modes::NONE,
         }

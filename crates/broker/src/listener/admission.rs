@@ -16,6 +16,8 @@ const TURNS_MAX: usize = 64;
 /// A quicker round adds turns, and a slower one halves them.
 const QUICK_ROUND: Duration = Duration::from_millis(10);
 const SLOW_ROUND: Duration = Duration::from_millis(40);
+/// With memberships, a round may take this many times as long. Its connections share their reads of each partition, so larger rounds cost much less.
+const MEMBERSHIPS_FACTOR: u32 = 8;
 /// A partition without a leader slows admission down, but does not stop it.
 const ROUND_MAX: Duration = Duration::from_millis(500);
 
@@ -47,8 +49,9 @@ impl Admission {
         Some(Turn(Arc::clone(self)))
     }
 
-    /// Frees the used turns after each `round`, for ever. It waits for half of them, so that occasional connections cause few rounds.
-    pub(super) async fn renew<F: Future<Output = ()>>(&self, round: impl Fn() -> F) {
+    /// Frees the used turns after each `round`, for ever. It waits for half of them, so that occasional connections cause few rounds. A round
+    /// returns whether connections read memberships.
+    pub(super) async fn renew<F: Future<Output = bool>>(&self, round: impl Fn() -> F) {
         let mut turns = self.turns_min;
         while let Ok(permits) = self.used.acquire_many(turns as u32 / 2).await {
             permits.forget();
@@ -56,8 +59,11 @@ impl Admission {
             let began = tokio::time::Instant::now();
             // The admitted connections get to run first.
             tokio::task::yield_now().await;
-            let _ = tokio::time::timeout(ROUND_MAX, round()).await;
-            let next = match began.elapsed() {
+            let factor = match tokio::time::timeout(ROUND_MAX, round()).await {
+                Ok(true) => MEMBERSHIPS_FACTOR,
+                Ok(false) | Err(_) => 1,
+            };
+            let next = match began.elapsed() / factor {
                 time if time < QUICK_ROUND => turns + self.turns_min,
                 time if time > SLOW_ROUND => turns.div_ceil(2),
                 _ => turns,
@@ -94,6 +100,7 @@ mod tests {
                 .borrow_mut()
                 .push(count.take() * TURNS_MIN / admission.turns_min);
             tokio::time::sleep(time).await;
+            false
         };
         let connecting = async {
             while next.get() < rounds.len() {

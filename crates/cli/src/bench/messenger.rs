@@ -69,6 +69,9 @@ pub(crate) struct MessengerArgs {
     /// Number of single joins, and of member lists
     #[arg(long, default_value_t = 200, value_name = "COUNT")]
     requests: u32,
+    /// Number of import requests in flight, each with 1,000 memberships
+    #[arg(long, default_value_t = 16, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=64))]
+    concurrent_imports: u8,
     /// Use the memberships of an earlier run with the same --users
     #[arg(long)]
     skip_import: bool,
@@ -98,15 +101,20 @@ impl MessengerArgs {
             secret,
         });
         let backend = Backend::new(self.http.node()?, &self.other_http, Arc::clone(&model));
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(self.threads.max(1))
-            .enable_all()
-            .build()
-            .context("cannot start the load generator")?;
-        let _entered = runtime.enter();
+        let runtime = |threads| {
+            let mut builder = tokio::runtime::Builder::new_multi_thread();
+            builder
+                .worker_threads(threads)
+                .enable_all()
+                .build()
+                .context("cannot start the load generator")
+        };
+        // The probe has its own thread, so that it does not wait behind the devices.
+        let (probing, runtime) = (runtime(1)?, runtime(self.threads.max(1))?);
         backend.prepare()?;
-        let probe = runtime.block_on(login.probe(&model))?;
-        let meter = Meter::start(&self.pids, backend.nodes(), probe)?;
+        let probe = probing.block_on(login.probe(&model))?;
+        let meter = Meter::start(&self.pids, backend.nodes(), probe, &probing)?;
+        let _entered = runtime.enter();
         let mut report = MessengerReport::new(&model, self.durable);
         let devices = Devices::new(Arc::clone(&model), login, self.durable);
         let result = self.run_phases(&backend, &devices, &meter, &mut report, interrupt);
@@ -147,7 +155,9 @@ impl MessengerArgs {
     ) -> anyhow::Result<()> {
         let (counts, phases) = (devices.counts(), &mut report.phases);
         if !self.skip_import {
-            phases.push(meter.phase("import", || backend.import(interrupt))?);
+            phases.push(meter.phase("import", || {
+                backend.import(self.concurrent_imports, interrupt)
+            })?);
         }
         backend.check_imported()?;
         phases.push(meter.phase("connect", || {

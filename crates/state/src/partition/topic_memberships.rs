@@ -241,10 +241,16 @@ impl PartitionState {
         }
         if needs_confirmation {
             let table = &mut self.topic_memberships;
-            table.unconfirmed.insert(change.user.compact(), revision);
             table.revision = revision;
-            self.changed
-                .extend([unconfirmed_key(user), unconfirmed_key("")]);
+            match table.unconfirmed.get_mut(user) {
+                // An import has many records of one user in an entry, and no checkpoint comes between them.
+                Some(last) if last.index() == revision.index() => *last = revision,
+                _ => {
+                    table.unconfirmed.insert(change.user.compact(), revision);
+                    self.changed
+                        .extend([unconfirmed_key(user), unconfirmed_key("")]);
+                }
+            }
         }
         if result.is_ok() {
             self.send_to_sessions(change, start, revision);
@@ -299,6 +305,9 @@ impl PartitionState {
         revision: Position,
     ) {
         let targets = self.session_partitions(&change.user);
+        if targets.as_ref().is_some_and(Vec::is_empty) {
+            return;
+        }
         let record = Record::TopicMembership(Box::new(TopicMembershipRecord::Changed {
             change,
             start,

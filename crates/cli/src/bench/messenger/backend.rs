@@ -19,7 +19,6 @@ use crate::node_http::{Method, NodeHttp, segment};
 
 /// The API's limit.
 const CHANGES_PER_REQUEST: u32 = 1000;
-const CONCURRENT_IMPORTS: usize = 4;
 const HISTORY_FOR: Duration = Duration::from_secs(86_400);
 const HISTORY_BYTES: u64 = 1 << 30;
 
@@ -83,7 +82,7 @@ impl Backend {
     }
 
     /// Returns the number of memberships.
-    pub(super) fn import(&self, interrupt: &Interrupt) -> anyhow::Result<u64> {
+    pub(super) fn import(&self, concurrent: u8, interrupt: &Interrupt) -> anyhow::Result<u64> {
         let (users, step) = (self.model.users, CHANGES_PER_REQUEST / CHATS_PER_USER);
         let next = AtomicU32::new(0);
         let import = || loop {
@@ -99,9 +98,7 @@ impl Backend {
             added.inspect_err(|_| next.store(users, Relaxed))?;
         };
         thread::scope(|scope| {
-            let threads: Vec<_> = (0..CONCURRENT_IMPORTS)
-                .map(|_| scope.spawn(import))
-                .collect();
+            let threads: Vec<_> = (0..concurrent).map(|_| scope.spawn(import)).collect();
             let mut results = threads.into_iter().filter_map(|it| it.join().ok());
             results.try_for_each(|it: anyhow::Result<()>| it)
         })?;

@@ -42,13 +42,14 @@ impl Meter {
         pids: &[u32],
         nodes: Vec<NodeHttp>,
         probe: (Client, TopicName),
+        runtime: &tokio::runtime::Runtime,
     ) -> anyhow::Result<Self> {
         let noticed = Arc::new(Mutex::new(Noticed {
             puback_us: Histogram::new_with_bounds(1, 3_600_000_000, 3)?,
             publishes_failed: 0,
             unready: vec![0; nodes.len()],
         }));
-        tokio::spawn(publish(probe, Arc::downgrade(&noticed)));
+        runtime.spawn(publish(probe, Arc::downgrade(&noticed)));
         for (number, node) in nodes.into_iter().enumerate() {
             let noticed = Arc::downgrade(&noticed);
             thread::Builder::new()
