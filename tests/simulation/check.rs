@@ -50,6 +50,7 @@ pub(crate) fn safety(record: &Record) -> Vec<Violation> {
     moderation::is_not_bypassed(record, &mut found);
     chats::push_spares_the_others(record, &mut found);
     access::refusals_have_a_cause(record, &mut found);
+    access::member_lists_are_current(record, &mut found);
     sessions::are_present(record, &mut found);
     sessions::a_minority_answers_nothing(record, &mut found);
     wills::none_is_undue(record, &mut found);

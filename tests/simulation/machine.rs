@@ -78,7 +78,7 @@ impl Machine {
             ("cluster.push_interval", "1s".into()),
             ("cluster.push_payload_bytes", format!("{PREVIEW_BYTES}B")),
             ("cluster.route_linger", "2s".into()),
-            ("cluster.membership_routes_max", "2".into()),
+            ("cluster.membership_routes_max", "1".into()),
         ];
         let mut settings = plan.settings.clone();
         settings.extend(fixed.map(|(key, value)| (key.to_owned(), value)));

@@ -30,6 +30,7 @@ pub(crate) struct Record {
     pub(crate) reads: Vec<HistoryRead>,
     pub(crate) pushes: Vec<Push>,
     pub(crate) member_pushes: Vec<MemberPush>,
+    pub(crate) member_lists: Vec<MemberList>,
     pub(crate) marks: Vec<MarkRequest>,
     pub(crate) views: Vec<ChatView>,
     pub(crate) chat_notices: Vec<ChatNotice>,
@@ -314,6 +315,13 @@ pub(crate) fn withheld(topic: &str, rights: &[Right]) -> Withheld {
     rights.into_iter().map(|it| (topic.into(), it)).collect()
 }
 
+/// The members of a group, as the API has listed them.
+pub(crate) struct MemberList {
+    pub(crate) span: Span,
+    pub(crate) group: usize,
+    pub(crate) users: Vec<usize>,
+}
+
 /// The rights that a user lacks without a membership.
 pub(crate) fn outside(group: usize) -> Withheld {
     withheld(GROUPS[group].0, &[Right::Subscribe, Right::Publish])
@@ -342,6 +350,7 @@ impl Record {
             reads: Vec::new(),
             pushes: Vec::new(),
             member_pushes: Vec::new(),
+            member_lists: Vec::new(),
             marks: Vec::new(),
             views: Vec::new(),
             chat_notices: Vec::new(),

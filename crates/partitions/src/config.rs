@@ -291,8 +291,8 @@ impl Config {
         {
             problem("history.verify_every", "must be 0s, or 1s to 366d");
         }
-        if self.settings.membership_routes_max < 2 {
-            problem("membership_routes_max", "must be at least 2");
+        if self.settings.membership_routes_max == 0 {
+            problem("membership_routes_max", "must be at least 1");
         }
         if self.settings.share_window == 0 {
             problem("share_window", "must be at least 1");

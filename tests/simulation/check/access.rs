@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::facts::group_of;
 use super::{Found, matches};
-use crate::plan::Right;
+use crate::plan::{GROUPS, Right, USERS};
 use crate::record::{At, HistoryRead, Message, Record, Session, Source, Span, Timeline, Withheld};
 
 fn withholds(withheld: &Withheld, filter: &str, right: Right) -> bool {
@@ -186,6 +186,24 @@ pub(super) fn refusals_have_a_cause(record: &Record, found: &mut Found) {
                 it.device, it.right, it.filter, it.span.answered.time
             );
             found.add("a permitted request is not refused", detail);
+        }
+    }
+}
+
+pub(super) fn member_lists_are_current(record: &Record, found: &mut Found) {
+    for (list, user) in record
+        .member_lists
+        .iter()
+        .flat_map(|it| (0..USERS).map(move |user| (it, user)))
+    {
+        let (topic, is_listed) = (GROUPS[list.group].0, list.users.contains(&user));
+        let agrees = |it: &Withheld| withholds(it, topic, Right::Subscribe) != is_listed;
+        let timeline = &record.access[&Source::Membership(user, list.group)];
+        if timeline.possible_until(list.span.answered, agrees) < Some(list.span.sent) {
+            found.add(
+                "a member list has exactly the members",
+                format_args!("user{user} in {topic}: listed is {is_listed}"),
+            );
         }
     }
 }

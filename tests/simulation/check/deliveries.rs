@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Found;
-use crate::plan::Right;
+use crate::plan::{CHAT, Right};
 use crate::record::{At, Kind, Message, Record, Session, Span, Subscription};
 
 pub(super) fn are_allowed(record: &Record, session: &Session, found: &mut Found) {
@@ -97,11 +97,25 @@ pub(super) fn reach_a_connected_subscriber(record: &Record, session: &Session, f
                 && it.span.answered.max(connection.span.answered).plus_s(1) < sent
                 && !record.may_be_withheld(device, &it.filter, Right::Subscribe, since)
         };
+        // A chat may have only a covering route.
+        let by_membership = message.topic == CHAT
+            && record.plan.user(device).is_some()
+            && session.matching(CHAT).next().is_none()
+            && connection.span.answered.plus_s(1) < sent
+            && !record.may_be_withheld(
+                device,
+                CHAT,
+                Right::Subscribe,
+                Span {
+                    answered: At::NEVER,
+                    ..connection.span
+                },
+            );
         if is_read
             && (message.qos == 0 || message.span.is_answered())
             && !message.expires
             && message.schedule.is_none()
-            && session.matching(&message.topic).any(covers)
+            && (by_membership || session.matching(&message.topic).any(covers))
             && !record.is_disturbed(sent, sent)
             && !record.may_be_dropped(message)
             && !record.may_be_erased(id, At::NEVER)

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::api::{Request, in_path};
 use super::{backend, other_broker, receiver, token};
-use crate::plan::{CHATS, Change, EDIT_WITHIN_S, GROUPS, Right, Rule};
-use crate::record::{Erased, Source, Span, Timeline, Withheld, outside, withheld};
+use crate::plan::{CHATS, Change, EDIT_WITHIN_S, GROUPS, Right, Rule, USERS};
+use crate::record::{Erased, MemberList, Source, Span, Timeline, Withheld, outside, withheld};
 use crate::story::{count, kind, tell};
 use crate::world::{CLIENTS, World};
 
@@ -110,7 +110,7 @@ pub(crate) async fn make(world: Rc<World>, change: Change) {
                 request,
             )
             .await;
-            return;
+            return list_members(&world, group).await;
         }
         Change::Leave { user, group } => {
             let request = membership("DELETE", user, group);
@@ -121,7 +121,7 @@ pub(crate) async fn make(world: Rc<World>, change: Change) {
                 request,
             )
             .await;
-            return;
+            return list_members(&world, group).await;
         }
         Change::SetRule(rule) => return set_rule(&world, rule).await,
         Change::EraseUser(user) => erase_user(&world, user).await,
@@ -137,6 +137,26 @@ fn acl_rule(effect: &str, action: &str, pattern: &str, who: &str) -> Value {
 pub(super) fn membership(method: &'static str, user: usize, group: usize) -> Request {
     let (user, filter) = (token::user_name(user), in_path(GROUPS[group].1));
     Request::new(method, format!("users/{user}/memberships/{filter}"))
+}
+
+async fn list_members(world: &World, group: usize) {
+    let mut span = Span::begin();
+    let page = Request::new(
+        "GET",
+        format!("memberships?filter={}", in_path(GROUPS[group].1)),
+    )
+    .insist(world)
+    .await;
+    span.end();
+    let rows = page["memberships"].as_array().expect("a page");
+    let users = (0..USERS)
+        .filter(|user| rows.iter().any(|it| it["user"] == token::user_name(*user)))
+        .collect();
+    world
+        .record
+        .borrow_mut()
+        .member_lists
+        .push(MemberList { span, group, users });
 }
 
 async fn change_access(

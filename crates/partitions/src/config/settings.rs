@@ -132,7 +132,7 @@ pub struct ClusterSettings {
     #[serde(with = "humantime_serde")]
     pub route_linger: Duration,
     /// Once a node's clients have this many memberships below one prefix, such as `app/chat/`, the node tells the others only of `app/chat/#`. A
-    /// connect then writes no routes, but all QoS 0 messages below that prefix reach the node. At least 2.
+    /// connect then writes no routes, but all QoS 0 messages below that prefix reach the node. At least 1.
     pub membership_routes_max: usize,
 }
 
