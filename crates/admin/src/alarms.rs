@@ -20,6 +20,7 @@ mod zones;
 
 pub(crate) use counters::Counts;
 use counters::{CERTIFICATE, CLUSTER_CERTIFICATE, RISING};
+pub(crate) use limits::of_access_limits;
 pub(crate) use settings::{export_digest, of_settings};
 pub(crate) use sinks::of_sinks;
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use magpie_access::{API_KEYS_MAX, BANS_MAX, RULES_MAX, Snapshot, USERS_MAX};
 use magpie_cluster::GroupStatus;
 
 use super::{Alarm, Severity};
@@ -23,4 +24,59 @@ pub(super) fn of_limits(groups: &[GroupStatus]) -> impl Iterator<Item = Alarm> {
         node: None,
         text: format!("A partition has used 80 % or more of its share of cluster.{setting}, and refuses requests at 100 %: raise that limit on all nodes"),
     })
+}
+
+/// These limits have no setting.
+pub(crate) fn of_access_limits(tables: &Snapshot) -> impl Iterator<Item = Alarm> {
+    of_counts([
+        (
+            "users",
+            tables.user_count(),
+            USERS_MAX,
+            "remove some, or let clients log in with tokens",
+        ),
+        (
+            "ACL rules",
+            tables.rules().len(),
+            RULES_MAX,
+            "remove some, or use placeholders or memberships",
+        ),
+        ("bans", tables.ban_count(), BANS_MAX, "remove some"),
+        (
+            "API keys",
+            tables.api_keys().count(),
+            API_KEYS_MAX,
+            "remove some",
+        ),
+    ])
+}
+
+fn of_counts<const N: usize>(
+    counts: [(&'static str, usize, usize, &'static str); N],
+) -> impl Iterator<Item = Alarm> {
+    let full = counts
+        .into_iter()
+        .filter(|(_, count, max, _)| *count as f64 / *max as f64 >= USED_MAX);
+    full.map(|(what, _, max, remedy)| Alarm {
+        severity: Severity::Warning,
+        node: None,
+        text: format!("The cluster has 80 % or more of the {max} {what} that it allows: {remedy}"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_table_that_is_nearly_full_raises_an_alarm() {
+        let texts = Vec::from_iter(
+            of_counts([("users", 79, 100, "wait"), ("bans", 80, 100, "remove some")])
+                .map(|it| it.text),
+        );
+        assert_eq!(
+            texts,
+            ["The cluster has 80 % or more of the 100 bans that it allows: remove some"]
+        );
+    }
 }

@@ -9,7 +9,9 @@ use magpie_failpoint::wall_ms;
 use serde::{Deserialize, Serialize};
 
 pub use crate::alarms::{Alarm, Severity};
-use crate::alarms::{Counts, of_api_key, of_node, of_settings, of_sinks, of_stalled_members};
+use crate::alarms::{
+    Counts, of_access_limits, of_api_key, of_node, of_settings, of_sinks, of_stalled_members,
+};
 use crate::error::ApiError;
 use crate::peer_query::{self, MissingNode, PeerQuery};
 use crate::route::Route;
@@ -61,6 +63,7 @@ impl PeerQuery for AlarmsQuery {
                 .api_keys()
                 .filter_map(|key| of_api_key(key, wall_ms())),
         );
+        alarms.extend(of_access_limits(policy.tables()));
         if state.cluster()?.erasures.has_overdue() {
             alarms.push(Alarm {
                 severity: Severity::Warning,

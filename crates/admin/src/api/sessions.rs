@@ -142,9 +142,11 @@ async fn list(
     let limit = page.limit();
     let after = page.after.as_deref().map(client_id).transpose()?;
     let sessions = cluster.inspector.sessions(after.as_ref(), limit).await?;
-    let next = (sessions.len() == limit)
-        .then(|| sessions.last().map(|session| session.client.to_string()))
-        .flatten();
+    let mut next = None;
+    if let Some(last) = sessions.last().filter(|_| sessions.len() == limit) {
+        let following = cluster.inspector.sessions(Some(&last.client), 1).await?;
+        next = (!following.is_empty()).then(|| last.client.to_string());
+    }
     let members = cluster.status().members;
     let rows = sessions
         .iter()

@@ -58,6 +58,7 @@ pub(super) struct Counts {
     lists_refused: AtomicU64,
     connects_failed: AtomicU64,
     connections_lost: AtomicU64,
+    sent: AtomicU64,
     sending: AtomicU64,
     acknowledged: AtomicU64,
     /// One delivery for each other online member of each acknowledged message.
@@ -74,6 +75,8 @@ pub(super) struct Totals {
     pub(super) connections_lost: u64,
     pub(super) lists_refused: u64,
     pub(super) acknowledged: u64,
+    /// Messages that were refused, or whose device had no connection.
+    pub(super) unacknowledged: u64,
     pub(super) delivered: u64,
     pub(super) missing: u64,
     pub(super) marked: u64,
@@ -129,6 +132,9 @@ impl Login {
     pub(super) async fn probe(&self, model: &Model) -> anyhow::Result<(Client, TopicName)> {
         let (user, topic) = model.probe();
         let client = Box::pin(Client::connect(self.options(0, &user)?)).await;
+        if let Err(magpie_client::Error::Decode(_)) = client {
+            bail!("the first of --hosts does not answer in MQTT: name a node's MQTT port");
+        }
         let client = client.context("cannot log in with a token: check --hosts, and that --jwt-secret-file has the secret of auth.jwt_secret_file")?;
         Ok((client, TopicName::try_from(topic)?))
     }
@@ -183,7 +189,8 @@ impl Devices {
             model.user_of(device),
             (number % u64::from(CHATS_PER_USER)) as u32,
         );
-        let sending = &self.shared.counts.sending;
+        let Counts { sent, sending, .. } = &self.shared.counts;
+        sent.fetch_add(1, Relaxed);
         sending.fetch_add(1, Relaxed);
         if self.running.lock().0[device as usize]
             .try_send(chat)
@@ -208,6 +215,10 @@ impl Devices {
             connections_lost: counts.connections_lost.load(Relaxed),
             lists_refused: counts.lists_refused.load(Relaxed),
             acknowledged: counts.acknowledged.load(Relaxed),
+            unacknowledged: counts
+                .sent
+                .load(Relaxed)
+                .saturating_sub(counts.acknowledged.load(Relaxed)),
             delivered: counts.delivered.load(Relaxed),
             missing: counts
                 .expected

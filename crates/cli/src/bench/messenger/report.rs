@@ -52,9 +52,10 @@ impl MessengerReport {
         }
     }
 
-    /// Whether every device stayed connected, and received its messages.
+    /// Whether every device stayed connected, and could send, receive and mark its messages.
     pub(in crate::bench) const fn kept_promises(&self) -> bool {
-        self.devices.missing == 0 && self.devices.connections_lost == 0
+        let it = &self.devices;
+        it.missing + it.unacknowledged + it.marks_refused + it.connections_lost == 0
     }
 }
 
@@ -95,6 +96,7 @@ impl fmt::Display for MessengerReport {
             connections_lost,
             lists_refused,
             acknowledged,
+            unacknowledged,
             delivered,
             missing,
             marked,
@@ -103,7 +105,7 @@ impl fmt::Display for MessengerReport {
         } = &self.devices;
         writeln!(
             f,
-            "  messages: {acknowledged} acknowledged, {delivered} deliveries, {missing} missing; markers: {marked} set, {marks_refused} refused"
+            "  messages: {acknowledged} acknowledged, {unacknowledged} not acknowledged, {delivered} deliveries, {missing} missing; markers: {marked} set, {marks_refused} refused"
         )?;
         write!(
             f,

@@ -49,9 +49,12 @@ fn every_message_of_the_messenger_is_delivered_and_marked() {
         );
         assert!(devices["delivered"].as_u64().unwrap() > 0);
     }
+    node.ctl("acl add deny publish bench/chat/d/#");
+    let (code, out, _) = node.run(&format!("bench {load} --skip-import"));
+    assert!(code == 1 && out.contains("40 not acknowledged"), "{out}");
     let (code, _, error) = node.run(&format!(
         "bench {} --skip-import",
-        load.replace("60", "120")
+        load.replace("users 60", "users 120")
     ));
     assert!(
         code != 0 && error.contains("run without --skip-import"),

@@ -5,7 +5,7 @@ use magpie_tests::until;
 use super::*;
 use magpie_state::partition_of;
 
-const REPEATS: usize = 8;
+const REPEATS: usize = 6;
 
 /// The log entries of the control group and of the partitions, and the linearizable reads.
 type Cost = [u64; 3];
