@@ -1,6 +1,6 @@
 //! Retained messages, which are stored in the state of their topic's partition.
 //!
-//! [`read`] finds them for a subscription, [`write_behind`] commits those of QoS 0 after their delivery, and [`expiry`] deletes expired
+//! `read` finds them for a subscription, `write_behind` commits those of QoS 0 after their delivery, and `expiry` deletes expired
 //! ones. Sending them to a client is left to the inbox.
 
 mod expiry;

@@ -1,8 +1,8 @@
 //! The parts of session handling that involve several nodes or partitions. The session state itself is in `magpie_state`.
 //!
 //! [`takeover`] attaches a connection to its session and closes the previous one. [`outbox`] sends wills, events and session ends to other
-//! partitions. [`queued_events`] finds the sessions for which a message was queued, and [`denied`] suspends the subscriptions of offline
-//! sessions. [`unreleased`] finds a client's QoS 2 Packet Identifiers.
+//! partitions. `queued_events` finds the sessions for which a message was queued, and `denied` suspends the subscriptions of offline
+//! sessions. `unreleased` finds a client's QoS 2 Packet Identifiers.
 
 pub(crate) mod denied;
 pub(crate) mod first_attempt;
@@ -174,7 +174,7 @@ impl Sessions {
     /// connection finds the attachment and fences it.
     ///
     /// Once this returns, a node that takes the session over gets `last` from this node. So call it before the connection leaves the
-    /// registry that handles [`Event::Supersede`](magpie_partitions::Event::Supersede).
+    /// registry that handles [`Event::Supersede`].
     pub fn detach(&self, detach: Detach) {
         self.takeover.detach(detach);
     }

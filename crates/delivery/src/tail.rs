@@ -1,7 +1,7 @@
 //! Reads a partition's committed log in order, for delivery to this node's subscribers. The broker matches the messages to subscribers.
 //!
-//! A node with a replica reads the entries that it applies from a [`feed`], or from the log on disk when it is behind. A node without one,
-//! or whose replica is still being copied, reads from the leader over gRPC ([`remote`], [`serve`]). Either way the position is an index of
+//! A node with a replica reads the entries that it applies from a `feed`, or from the log on disk when it is behind. A node without one,
+//! or whose replica is still being copied, reads from the leader over gRPC (`remote`, `serve`). Either way the position is an index of
 //! the partition's log, so a tail resumes where it was when a replica is added, is removed, or installs a snapshot. A gap is never silent:
 //! missing messages are reported to the broker at their place in the log order.
 

@@ -211,7 +211,7 @@ where
 }
 
 /// Waits for a leader's reply to a proposal, however slow the commit is. Returns `None` if the leader changes, or is unconfirmed for
-/// [`SILENT_AFTER`].
+/// `SILENT_AFTER`.
 pub async fn committed<T>(
     leaders: &Leaders,
     group: GroupId,

@@ -1,8 +1,8 @@
 //! This node's ordered, exactly-once stream of writes to each partition.
 //!
 //! Submitted records are grouped into numbered batches, and the partition accepts each number once and in order. So a retry, a leader
-//! change or a lost response causes neither duplicates nor reordering. [`sender`] sends the batches to the current leader, where
-//! `cluster/services/partitions.rs` receives them and [`append`] proposes them. The stream reports outcomes; the broker decides what to
+//! change or a lost response causes neither duplicates nor reordering. `sender` sends the batches to the current leader, where
+//! `cluster/services/partitions.rs` receives them and `append` proposes them. The stream reports outcomes; the broker decides what to
 //! acknowledge.
 
 mod append;

@@ -2,7 +2,7 @@
 //!
 //! There is one link per pair of nodes and direction. Messages are numbered; the receiver accepts each number once and in order, and
 //! acknowledges it. Unacknowledged messages are resent when a broken link reconnects, so no QoS 1 or 2 message is lost or duplicated while
-//! both nodes are up. [`sender`] is the sending end, `services/links.rs` the receiving end.
+//! both nodes are up. `sender` is the sending end, `services/links.rs` the receiving end.
 
 pub mod frame;
 pub(crate) mod retained_flush;

@@ -24,9 +24,9 @@
 //! ```
 //!
 //! The new node may fail in between. So from data format 5 on, the partition remembers a superseded connection until it has detached, and
-//! each later attach ends it too. If none follows, the partition's leader does ([`abandoned`]).
+//! each later attach ends it too. If none follows, the partition's leader does (`abandoned`).
 //!
-//! An attachment outlives its connection until nothing that the connection submitted can still commit ([`detaching`]). Otherwise a newer
+//! An attachment outlives its connection until nothing that the connection submitted can still commit (`detaching`). Otherwise a newer
 //! connection would find no predecessor, and would neither ask its node nor raise a fence.
 
 mod abandoned;

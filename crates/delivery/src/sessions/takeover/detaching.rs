@@ -140,7 +140,7 @@ impl Takeover {
         drop(self.begin_detach(detach));
     }
 
-    /// Like [`detach`](Self::detach); the receiver resolves when the detach is committed.
+    /// Like `detach`; the receiver resolves when the detach is committed.
     pub fn begin_detach(&self, detach: Detach) -> oneshot::Receiver<()> {
         let (notify, committed) = oneshot::channel();
         let left = detach.last.clone().map(|progress| Handover {
