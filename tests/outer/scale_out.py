@@ -89,7 +89,7 @@ def kill_under_load(magpie: Path, cluster: Cluster, flags: list[str]) -> None:
 
 def erase(magpie: Path, cluster: Cluster) -> None:
     began, before = time.monotonic(), cpu_s(cluster)
-    ctl(magpie, cluster, "user", "erase", "bench-1", "--messages", "--wait", "--yes")
+    ctl(magpie, cluster, "user", "erase", "bench-probe", "--messages", "--wait", "--yes")
     say(f"  one erasure batch: {time.monotonic() - began:.0f} s, {cpu_s(cluster) - before:.0f} s of CPU")
 
 

@@ -34,6 +34,7 @@ use crate::delivery::subscribers::Subscribers;
 use crate::delivery::tail;
 use crate::drain_pace::{DrainPace, close_and_commit};
 use crate::handle::ClientInfo;
+use crate::limits::closing_turns::ClosingTurns;
 use crate::limits::dropped_publishes::DroppedPublishes;
 use crate::limits::spent_budgets::SpentBudgets;
 use crate::limits::startups::Startups;
@@ -491,6 +492,7 @@ fn build_shared(
             shares: Arc::clone(&shares),
             last_seen: LastSeen::default(),
             startups,
+            closing_turns: ClosingTurns::new(),
         }),
         replays: Arc::new(PageReader {
             cluster: cluster.clone(),

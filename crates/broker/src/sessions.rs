@@ -15,6 +15,7 @@ use magpie_session::Limits;
 
 use crate::auth::access::Access;
 use crate::delivery::share_groups::ShareGroups;
+use crate::limits::closing_turns::ClosingTurns;
 use crate::limits::startups::Startups;
 use crate::publish::check::Checker;
 use crate::registry::Registry;
@@ -31,4 +32,5 @@ pub(crate) struct Sessions {
     pub(crate) shares: Arc<ShareGroups>,
     pub(crate) last_seen: LastSeen,
     pub(crate) startups: Arc<Startups>,
+    pub(crate) closing_turns: ClosingTurns,
 }

@@ -265,7 +265,7 @@ impl Leader<'_> {
                 true => {
                     recipients::ask(
                         partitions,
-                        (self.partition, &self.group),
+                        (self.partition, self.group),
                         rest,
                         &after,
                         may_wait,

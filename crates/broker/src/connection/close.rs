@@ -46,6 +46,13 @@ impl Driver {
         }
         if !matches!(cause, CloseCause::Evicted(_)) {
             self.finish_checks().await;
+            if self
+                .handle
+                .memberships()
+                .is_some_and(|it| it.subscriptions().len() > 0)
+            {
+                self.node.sessions.closing_turns.wait().await;
+            }
         }
         self.submitting_qos2 = None;
         if let Some(waiters) = &mut self.waiters {

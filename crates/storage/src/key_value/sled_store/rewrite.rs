@@ -267,6 +267,8 @@ impl Closed {
 
 #[cfg(test)]
 mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
     use super::*;
     use crate::{KeyValue as _, SledStore};
 
