@@ -205,7 +205,7 @@ impl Registry {
         })
     }
 
-    /// Of each shard, the first `limit` connections after a client id that are `wanted`.
+    /// Returns the first `limit` connections of each shard that follow a client id and are `wanted`.
     pub(crate) fn first_after(
         &self,
         after: Option<&ClientId>,

@@ -31,7 +31,7 @@ struct Waiting {
     reply_to: oneshot::Sender<Batched>,
 }
 
-/// What has become of a query that has not failed.
+/// The outcome of a query that has not failed.
 pub(super) enum Batched {
     Answered(Bytes),
     /// The caller must send it: it is large, it has no company, or the node's release takes no batches.

@@ -86,7 +86,7 @@ pub(super) enum Effect {
     Publish(Box<[u8]>),
     /// Makes all partitions release the state of this session, and of the client's earlier ones.
     Release { client: ClientId, session: Epoch },
-    /// A persistent session of this user has ended. If it was the last one, the user's partition is told.
+    /// A persistent session of this user has ended. If it was the last one, the user's partition receives a removal.
     Disowned(Arc<str>),
     /// Records a presence event, which is published later.
     Presence { client: ClientId, event: Event },

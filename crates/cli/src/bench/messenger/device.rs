@@ -50,7 +50,7 @@ struct Shared {
     stop: CancellationToken,
 }
 
-/// What all devices have done so far.
+/// The running totals of all devices.
 #[derive(Default)]
 pub(super) struct Counts {
     /// The devices that have had their list.

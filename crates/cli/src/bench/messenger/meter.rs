@@ -28,7 +28,7 @@ pub(super) struct Meter {
     noticed: Arc<Mutex<Noticed>>,
 }
 
-/// What the probe has seen in the current phase.
+/// The probe's results in the current phase.
 struct Noticed {
     puback_us: Histogram<u64>,
     publishes_failed: u64,

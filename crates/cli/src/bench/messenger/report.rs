@@ -17,7 +17,7 @@ pub(in crate::bench) struct MessengerReport {
     /// Those that have finished, in order.
     pub(super) phases: Vec<Phase>,
     pub(super) devices: Totals,
-    /// Of each server at the end, in the order of `--pid`.
+    /// The memory of each server at the end, in the order of `--pid`.
     pub(super) resident_bytes: Vec<u64>,
     /// Why the run ended early.
     pub(in crate::bench) failure: Option<String>,

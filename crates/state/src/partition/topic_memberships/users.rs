@@ -44,7 +44,7 @@ pub(super) struct User {
     /// Ordered by their filters. None is empty.
     pages: SmallVec<[Page; 1]>,
     pub(super) count: u32,
-    /// Of the name. A digest selects its few users by it.
+    /// The checksum of the name. A digest selects its few users by it.
     pub(super) checksum: u32,
     /// Whether its rows are its pages. Only then are these the same on all replicas.
     pub(super) is_paged: bool,
