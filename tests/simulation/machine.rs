@@ -199,6 +199,16 @@ impl Machine {
         &self,
         tool: impl FnOnce() -> T + Send + 'static,
     ) -> T {
+        let result = self.run_remote_tool(tool).await;
+        self.disk.close_files().expect("a list of open files");
+        result
+    }
+
+    /// Runs a command that uses no file, so the node may be running.
+    pub(crate) async fn run_remote_tool<T: Send + 'static>(
+        &self,
+        tool: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
         let (process, (done, result)) = (
             Process::new(self.index, Arc::clone(&self.disk)),
             oneshot::channel(),
@@ -206,7 +216,6 @@ impl Machine {
         spawn(Arc::clone(&process), move || drop(done.send(tool())));
         let result = result.await.expect("no panic");
         process.is_dead.store(true, Relaxed);
-        self.disk.close_files().expect("a list of open files");
         result
     }
 }

@@ -51,6 +51,9 @@ pub(crate) struct Plan {
     /// Whether the history rule enables edits. It is then never removed.
     #[serde(default)]
     pub(crate) has_edits: bool,
+    /// Whether most backups are taken by partition.
+    #[serde(default)]
+    pub(crate) has_backup_parts: bool,
     /// The history rule at the start.
     pub(crate) rule: Option<Rule>,
     pub(crate) sink: Option<Sink>,
@@ -410,6 +413,9 @@ pub(crate) enum Fault {
     Restore {
         sources: Sources,
         doubles_partitions: bool,
+        /// With a backup alone: history is filled in while the cluster serves, and while other faults strike.
+        #[serde(default)]
+        is_state_only: bool,
     },
 }
 

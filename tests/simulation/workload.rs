@@ -12,6 +12,7 @@ pub(crate) mod operator;
 pub(crate) mod other_broker;
 mod partial_partition;
 pub(crate) mod receiver;
+mod refill;
 mod session;
 pub(crate) mod teardown;
 mod token;

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 mod counters;
+mod history;
 mod limits;
 mod nodes;
 mod settings;
@@ -20,6 +21,7 @@ mod zones;
 
 pub(crate) use counters::Counts;
 use counters::{CERTIFICATE, CLUSTER_CERTIFICATE, RISING};
+pub(crate) use history::of_history;
 pub(crate) use limits::of_access_limits;
 pub(crate) use settings::{export_digest, of_settings};
 pub(crate) use sinks::of_sinks;

@@ -28,6 +28,7 @@ mod publish;
 pub mod receivers;
 pub mod reload;
 pub(crate) mod resources;
+pub mod restore;
 pub mod retained;
 mod scheduled;
 pub mod sessions;
@@ -69,6 +70,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 reload::routes,
                 upgrade::routes,
                 backup::routes,
+                restore::routes,
                 own_routes,
             ]),
         ),

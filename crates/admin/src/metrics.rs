@@ -146,15 +146,23 @@ fn describe_erasures() {
     );
     describe_gauge!(
         "magpie_erasure_overdue_seconds",
-        "How long the oldest pending erasure has exceeded cluster.erase_within, in a partition that this node leads."
+        "How long the oldest pending erasure has exceeded its deadline, in a partition that this node leads."
     );
     describe_gauge!(
         "magpie_erasure_record_bytes",
         "Size of the record of completed erasures in a partition that this node leads."
     );
+    describe_gauge!(
+        "magpie_erasure_record_unsaved_percent",
+        "Share of that record's limit which the erasures since the last backup need. Near 100, the next backup must be a full one."
+    );
     count(
         "magpie_erasure_scrubs_total",
         "Times that this node cleared its disk of erased messages.",
+    );
+    count(
+        "magpie_erasure_old_passes_total",
+        "Times that a replica on this node removed erased topics and users from its old history.",
     );
     count(
         "magpie_erasure_scrub_failures_total",

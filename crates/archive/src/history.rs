@@ -4,15 +4,17 @@
 //! |---|---|---|
 //! | `lead` | the leader | copies the rules from the control group, and raises the floors |
 //! | `expiry` | the leader | chooses the floors |
-//! | `maintain` | every replica | merges and deletes runs |
+//! | `maintain` | every replica | merges and deletes runs, and writes their directories |
 //! | `verify` | every node | finds damaged files |
 //! | `repair` | every replica | fills holes from other replicas |
+//! | `fill` | the leader | fills the holes that await a backup |
 //! | `read` | any complete replica | serves pages and counts |
 //! | `export` | any complete replica | serves backups |
 
 mod clock;
 mod expiry;
 pub(crate) mod export;
+pub(crate) mod fill;
 mod handle;
 mod lead;
 pub mod maintain;
@@ -24,6 +26,7 @@ use std::sync::Arc;
 
 use magpie_control::{ControlGroup, Health};
 use magpie_partitions::Partitions;
+pub(crate) use magpie_partitions::archive::blocking;
 use tokio::sync::Semaphore;
 
 pub use handle::{History, HistoryUsage};
@@ -60,13 +63,4 @@ impl HistoryTasks {
                     .state(|state| state.settings().partitions.max(1)),
             )
     }
-}
-
-/// Runs file operations on a blocking thread.
-pub async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, magpie_history::Error> + Send + 'static,
-) -> Result<T, magpie_history::Error> {
-    let done = magpie_task::spawn_blocking(work).await;
-    // The task fails only when the runtime is shutting down.
-    done.unwrap_or(Err(magpie_history::Error::Closed))
 }

@@ -21,7 +21,10 @@
 pub mod history;
 pub mod sinks;
 
-pub use history::read::{HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX, HistoryPage, HistorySelection};
+pub use history::fill::AwaitedPartition;
+pub use history::read::{
+    HISTORY_AWAITED, HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX, HistoryPage, HistorySelection,
+};
 pub use history::{History, HistoryUsage};
 pub use sinks::blocked::BlockingMessage;
 pub use sinks::status::SinkStatus;

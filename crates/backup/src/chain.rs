@@ -5,10 +5,10 @@ use std::fmt;
 use std::io::{self, Read};
 use std::path::PathBuf;
 
-use crate::{Error, Header, Manifest, Name, Reader};
+use crate::{Error, FileReader, Header, Manifest, Name, open_file, open_part};
 
 /// The place where a backup is, with any others of its chain.
-pub trait Repository: Send {
+pub trait Repository: Send + Sync {
     /// The backups that have dated names, oldest first, except those that are known to be of another cluster.
     ///
     /// # Errors
@@ -29,6 +29,11 @@ pub trait Repository: Send {
     /// It is missing, unreadable, or encrypted to another key.
     fn open(&self, name: &str) -> io::Result<Box<dyn Read + Send>>;
 
+    /// The size of a file, for a progress bar; 0 if it is unknown.
+    fn size(&self, _name: &str) -> u64 {
+        0
+    }
+
     /// A file's path or URL, for messages.
     fn path(&self, name: &str) -> PathBuf;
 }
@@ -42,7 +47,7 @@ pub struct Link {
     pub header: Header,
     /// Its manifest.
     pub manifest: Manifest,
-    /// Its size, without encryption.
+    /// Its size with that of its verified parts, without encryption.
     pub bytes: u64,
 }
 
@@ -64,12 +69,22 @@ pub struct ChainError {
     pub restorable: Option<Name>,
 }
 
-/// Reads as much of a backup as it wants.
-type Visit<'a> = &'a mut dyn FnMut(&mut Reader<Box<dyn Read + Send>>) -> Result<(), Error>;
+/// Whether the parts of backups by partition are read too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Parts {
+    /// They are verified.
+    Verify,
+    /// They may be missing.
+    Skip,
+}
+
+/// Reads as much of a backup or a part as it wants.
+type Visit<'a> = &'a mut dyn FnMut(&mut FileReader) -> Result<(), Error>;
 
 /// The links that are verified so far, so that none is read twice.
 struct Search<'a> {
     repository: &'a dyn Repository,
+    parts: Parts,
     intact: BTreeMap<String, Link>,
     damaged: BTreeSet<String>,
 }
@@ -82,10 +97,12 @@ impl Chain {
     pub fn verify(
         repository: &dyn Repository,
         name: &str,
+        parts: Parts,
         visit: Visit<'_>,
     ) -> Result<Self, Box<ChainError>> {
         let mut search = Search {
             repository,
+            parts,
             intact: BTreeMap::new(),
             damaged: BTreeSet::new(),
         };
@@ -106,10 +123,7 @@ impl Chain {
 
 impl Search<'_> {
     fn chain(&mut self, name: &str, visit: Visit<'_>) -> Result<Chain, (String, Error)> {
-        let mut links = vec![
-            self.link(name, visit)
-                .map_err(|error| (name.to_owned(), error))?,
-        ];
+        let mut links = vec![self.link(name, visit)?];
         let mut listed = None;
         while let Some(Link {
             name: later,
@@ -134,9 +148,7 @@ impl Search<'_> {
             let name = found
                 .ok_or_else(|| (base.name.clone(), Error::MissingBase(later.clone())))?
                 .to_string();
-            let link = self
-                .link(&name, visit)
-                .map_err(|error| (name.clone(), error))?;
+            let link = self.link(&name, visit)?;
             let is_base = (link.header.cluster, link.header.omits_history)
                 == (header.cluster, header.omits_history)
                 && link.manifest.indexes() == base.indexes;
@@ -148,23 +160,35 @@ impl Search<'_> {
         Ok(Chain { links })
     }
 
-    fn link(&mut self, name: &str, visit: Visit<'_>) -> Result<Link, Error> {
+    fn link(&mut self, name: &str, visit: Visit<'_>) -> Result<Link, (String, Error)> {
         if let Some(link) = self.intact.get(name) {
             return Ok(link.clone());
         }
         // It stays in the set unless it is read to its end. The caller has the real error from the first attempt.
         if !self.damaged.insert(name.to_owned()) {
-            return Err(Error::NotABackup);
+            return Err((name.to_owned(), Error::NotABackup));
         }
-        let mut reader = Reader::open(self.repository.open(name).map_err(Error::Open)?)?;
-        reader.check_data_format()?;
-        visit(&mut reader)?;
-        let manifest = reader.finish()?;
+        let mut read = |reader: Result<FileReader, Error>| {
+            let mut reader = reader?;
+            visit(&mut reader)?;
+            Ok((reader.finish()?, reader))
+        };
+        let (manifest, reader) =
+            read(open_file(self.repository, name)).map_err(|error| (name.to_owned(), error))?;
+        let (header, mut bytes) = (reader.header().clone(), reader.offset());
+        for (partition, index) in header
+            .parts()
+            .zip(manifest.indexes())
+            .filter(|_| self.parts == Parts::Verify)
+        {
+            let (part, reader) = open_part(self.repository, (name, &header), partition, index);
+            bytes += read(reader).map_err(|error| (part, error))?.1.offset();
+        }
         let link = Link {
             name: name.to_owned(),
-            header: reader.header().clone(),
+            header,
             manifest,
-            bytes: reader.offset(),
+            bytes,
         };
         self.damaged.remove(name);
         self.intact.insert(link.name.clone(), link.clone());
@@ -190,6 +214,16 @@ impl Search<'_> {
 impl fmt::Display for ChainError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.error.fmt(f)?;
+        let file = self
+            .path
+            .file_name()
+            .and_then(|it| Name::parse_part(it.to_str()?));
+        if let Some((_, partition)) = file.filter(|_| self.error.is_damage()) {
+            write!(
+                f,
+                ". It has only history of partition {partition}: `magpie restore --state-only` and `magpie ctl restore-history` restore everything else"
+            )?;
+        }
         match self.restorable {
             Some(name) => write!(
                 f,

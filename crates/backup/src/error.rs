@@ -50,6 +50,19 @@ pub enum Error {
     /// The file has the name of an incremental backup's base, but other contents.
     #[error("it is not the backup that {0} continues")]
     WrongBase(String),
+    /// The file is a part, and was named in place of its backup.
+    #[error(
+        "it has only the history of partition {0}; name its backup, whose name ends before .part, or their directory"
+    )]
+    IsPart(magpie_state::PartitionId),
+    /// The file has the name of a backup's part, but other contents.
+    #[error("it is not the part of {0} that its name says")]
+    WrongPart(String),
+    /// A backup by partition has another name than `magpie ctl backup` gave it.
+    #[error(
+        "its history is in a file for each partition, which only its original name and directory identify"
+    )]
+    Unnamed,
     /// Reading the input failed.
     #[error("reading failed at byte {offset}: {error}")]
     Io {
@@ -65,7 +78,7 @@ impl Error {
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {
-            Self::Newer { .. } => false,
+            Self::Newer { .. } | Self::IsPart(_) | Self::Unnamed => false,
             Self::Open(error) | Self::Io { error, .. } => matches!(
                 error.kind(),
                 io::ErrorKind::NotFound | io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
@@ -75,6 +88,7 @@ impl Error {
             | Self::Damaged { .. }
             | Self::Failed(_)
             | Self::MissingBase(_)
+            | Self::WrongPart(_)
             | Self::WrongBase(_) => true,
         }
     }

@@ -21,6 +21,7 @@
 //! reordered frames are detected. Notes are outside that chain.
 //!
 //! An incremental backup has the same format. Its header names its [`Base`], and a [`Chain`] follows these names to a full backup.
+//! A backup by partition has no pieces. Each partition's are in a *part*, a file of the same format beside it, with the newest piece first.
 //!
 //! **Every later release must read this format**; `golden.backup` and `golden-history.backup` pin it. Readers ignore unknown JSON fields. Anything that they must not
 //! ignore needs a new kind of frame and a higher version, or a higher data format.
@@ -31,15 +32,17 @@ mod error;
 mod frame;
 mod manifest;
 mod name;
+mod part;
 mod reader;
 mod restore_time;
 mod writer;
 
-pub use chain::{Chain, ChainError, Link, Repository};
+pub use chain::{Chain, ChainError, Link, Parts, Repository};
 pub use contents::Contents;
 pub use error::Error;
 pub use manifest::{Base, Group, Header, Manifest, Piece, Progress, Section, SectionSize};
 pub use name::Name;
+pub use part::{FileReader, open_file, open_part};
 pub use reader::Reader;
 pub use restore_time::{index_by_clock, restored_at_ms};
 pub use writer::{Writer, failure_note, preamble, progress_note};

@@ -27,6 +27,30 @@ pub struct Header {
     /// Set in an incremental backup. Since data format 5, so earlier releases refuse to restore one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base: Option<Base>,
+    /// Whether history and the backlogs of sinks are in a part for each partition, and not in this file. Since data format 6.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub per_partition: bool,
+    /// Set in such a part. It has one section, without rows, and the pieces of this partition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub part: Option<PartitionId>,
+}
+
+impl Header {
+    /// The groups that have a section, in order.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = Group> {
+        Group::all(self.partitions)
+            .filter(|group| self.part.is_none_or(|it| *group == Group::Partition(it)))
+    }
+
+    /// The partitions whose history is in parts.
+    pub fn parts(&self) -> impl Iterator<Item = PartitionId> + use<> {
+        (0..if self.per_partition {
+            self.partitions
+        } else {
+            0
+        })
+            .map(PartitionId)
+    }
 }
 
 /// The backup that an incremental one continues. The incremental one has all rows, but only the history after its base.

@@ -5,6 +5,7 @@ use std::fmt;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
+use magpie_state::PartitionId;
 
 const DATED: &str = "magpie-%Y%m%dT%H%M%SZ";
 
@@ -32,6 +33,32 @@ impl Name {
             is_encrypted: kind.ends_with("age"),
         };
         (name.to_string() == text).then_some(name)
+    }
+
+    /// The name of one of its parts: `.partN` comes before `.age`.
+    #[must_use]
+    pub fn part(self, PartitionId(partition): PartitionId) -> String {
+        let plain = Self {
+            is_encrypted: false,
+            ..self
+        };
+        format!(
+            "{plain}.part{partition}{}",
+            if self.is_encrypted { ".age" } else { "" }
+        )
+    }
+
+    /// The reverse of [`part`](Self::part).
+    #[must_use]
+    pub fn parse_part(text: &str) -> Option<(Self, PartitionId)> {
+        let (plain, rest) = text.split_once(".part")?;
+        let number = rest.strip_suffix(".age");
+        let name = Self {
+            is_encrypted: number.is_some(),
+            ..Self::parse(plain)?
+        };
+        let partition = PartitionId(number.unwrap_or(rest).parse().ok()?);
+        (name.part(partition) == text).then_some((name, partition))
     }
 
     /// The name that the backup has once the operator has decrypted or encrypted it.

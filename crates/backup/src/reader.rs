@@ -91,7 +91,7 @@ impl<R: Read> Reader<R> {
     pub fn next_section(&mut self) -> Result<Option<Section>, Error> {
         while self.next_row()?.is_some() {}
         let next = self.next.take().expect("a frame has ended the rows");
-        let expected = Group::all(self.header.partitions).nth(self.sections.len());
+        let expected = self.header.groups().nth(self.sections.len());
         match (next.kind, expected) {
             (frame::SECTION, Some(group)) => {
                 let section: Section = self.frames.json(&next)?;
@@ -118,7 +118,9 @@ impl<R: Read> Reader<R> {
         let next = self.next.take().expect("a frame follows the sections");
         if next.kind == frame::PIECE {
             let piece: Piece = self.frames.json(&next)?;
-            if piece.partition.0 >= self.header.partitions {
+            if piece.partition.0 >= self.header.partitions
+                || self.header.part.is_some_and(|it| it != piece.partition)
+            {
                 return Err(self.frames.damaged("it names an unknown partition"));
             }
             (self.frames.group, self.frames.is_history) =

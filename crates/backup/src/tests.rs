@@ -26,6 +26,8 @@ fn header(partitions: u16) -> Header {
         partitions,
         started_ms: 1_790_000_000_000,
         omits_history: false,
+        per_partition: false,
+        part: None,
         base: None,
     }
 }

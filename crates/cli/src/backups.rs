@@ -18,6 +18,8 @@ use crate::stored_backup::{now, parse_cluster, warn_of_unidentified};
 pub(crate) const VERSIONS_STAY: &str = "magpie: warning: the bucket has versioning, so removed backups keep their space and their erased \
     messages until a lifecycle rule expires noncurrent versions";
 
+pub(crate) const UNFINISHED: &str = "it has only parts: its job is still running, or was killed";
+
 #[derive(Subcommand, Debug)]
 pub(crate) enum BackupsCommand {
     /// Show each chain of backups with its cluster.
@@ -58,8 +60,8 @@ impl BackupsCommand {
         let listing = Listing::of(&location).with_context(cannot_list)?;
         let catalog = Catalog::read(&listing, &Identities::default(), now());
         match &self {
-            Self::List(ListArgs { json: true, .. }) => print_json(&catalog),
-            Self::List(_) => print_table(&catalog),
+            Self::List(ListArgs { json: true, .. }) => print_json(&catalog, &listing.unfinished()),
+            Self::List(_) => print_table(&catalog, &listing.unfinished()),
             Self::Remove(args) => args.run(&location, &listing, &catalog)?,
         }
         Ok(ExitCode::SUCCESS)
@@ -74,8 +76,13 @@ impl RemoveArgs {
         catalog: &Catalog,
     ) -> anyhow::Result<()> {
         let place = self.place.display();
-        let mut doomed = Vec::new();
-        if let Some(missing) = self.names.iter().find(|it| !listing.backups().contains(it)) {
+        let mut doomed = listing.unfinished();
+        doomed.retain(|it| self.names.contains(it));
+        if let Some(missing) = self
+            .names
+            .iter()
+            .find(|it| !listing.backups().contains(it) && !doomed.contains(it))
+        {
             bail!(
                 "{place} has no {missing}, so nothing was removed; `magpie backups list` shows its backups"
             );
@@ -92,7 +99,10 @@ impl RemoveArgs {
             warn_of_unidentified(catalog, &self.place, "this does not remove");
         }
         for unknown in catalog.unidentified() {
-            let base = doomed.iter().filter(|it| unknown.may_continue(**it)).max();
+            let base = doomed
+                .iter()
+                .filter(|it| listing.has(**it) && unknown.may_continue(**it))
+                .max();
             if let Some(base) = base.filter(|_| !doomed.contains(&unknown.name)) {
                 eprintln!(
                     "magpie: warning: {} is unidentified, and stays. If it continues {base} or another of these, it can no longer be restored",
@@ -130,7 +140,7 @@ fn chains(catalog: &Catalog) -> impl Iterator<Item = StoredChain<'_>> {
     (catalog.clusters().into_iter()).flat_map(|it| catalog.chains(it))
 }
 
-fn print_table(catalog: &Catalog) {
+fn print_table(catalog: &Catalog, unfinished: &[Name]) {
     let mut table = Table::new(&["CLUSTER", "FIRST", "LAST", "FILES", "SIZE", "STATE"]);
     for chain in chains(catalog) {
         let (first, last) = (chain.links[0], chain.links[chain.links.len() - 1]);
@@ -152,10 +162,13 @@ fn print_table(catalog: &Catalog) {
     for unknown in catalog.unidentified() {
         table.row([&"unknown", &unknown.name, &"-", &1, &"-", &unknown.why]);
     }
+    for name in unfinished {
+        table.row([&"unknown", name, &"-", &0, &"-", &UNFINISHED]);
+    }
     print!("{table}");
 }
 
-fn print_json(catalog: &Catalog) {
+fn print_json(catalog: &Catalog, unfinished: &[Name]) {
     let chain = |chain: StoredChain<'_>| {
         let backups = chain.links.iter().map(|it| json!({ "name": it.name.to_string(), "started_ms": it.started_ms, "bytes": it.bytes }));
         json!({ "cluster_id": chain.links[0].cluster.to_string(), "complete": chain.is_complete(), "backups": Vec::from_iter(backups) })
@@ -167,7 +180,7 @@ fn print_json(catalog: &Catalog) {
     let chains = Vec::from_iter(chains(catalog).map(chain));
     println!(
         "{:#}",
-        json!({ "chains": chains, "unidentified": Vec::from_iter(unknown) })
+        json!({ "chains": chains, "unidentified": Vec::from_iter(unknown), "unfinished": Vec::from_iter(unfinished.iter().map(Name::to_string)) })
     );
 }
 

@@ -23,6 +23,7 @@ mod preview;
 pub(crate) mod question;
 mod receivers;
 mod reload;
+mod restore_history;
 mod retained;
 mod secrets;
 mod sessions;
@@ -80,6 +81,10 @@ enum Command {
     Upgrade(upgrade::UpgradeArgs),
     /// Write a backup of the running cluster: settings, users, ACLs, sessions and messages
     Backup(backup::BackupArgs),
+    /// Send the history that `restore --state-only` has left in a backup to the running cluster
+    ///
+    /// Clients are served meanwhile, and the newest history comes first. If it is interrupted, repeat it: it sends only what is missing.
+    RestoreHistory(restore_history::RestoreHistoryArgs),
     /// List connected clients, or show one with its subscriptions
     Clients(clients::ClientsArgs),
     /// Disconnect a client, whichever node it is on
@@ -139,6 +144,7 @@ impl CtlArgs {
             Command::Reload(_) => unreachable!("handled above"),
             Command::Upgrade(args) => args.run(&node, self.json),
             Command::Backup(args) => args.run(&node, self.json),
+            Command::RestoreHistory(args) => args.run(&node, self.json),
             Command::Clients(args) => args.run(&node, self.json),
             Command::Kick(args) => args.run(&node, self.json),
             Command::Receivers(args) => args.run(&node, self.json),

@@ -10,7 +10,7 @@ use anyhow::{Context as _, anyhow};
 use bytesize::ByteSize;
 use clap::Args;
 use jiff::Timestamp;
-use magpie_backup::{Chain, Contents, Error, Group, Link, Reader, Repository};
+use magpie_backup::{Chain, Contents, Error, Group, Header, Link, Parts, Reader, Repository};
 use magpie_restore::BackupSource;
 use serde::Serialize;
 
@@ -92,16 +92,32 @@ impl InspectArgs {
 /// Reads all files of a chain.
 fn summarize_chain(repository: &dyn Repository, name: &str) -> anyhow::Result<BackupSummary> {
     let mut contents: Option<Contents> = None;
-    let chain = Chain::verify(repository, name, &mut |reader| match &mut contents {
-        Some(contents) => contents.add_pieces(reader),
-        None => Contents::of_backup(reader).map(|it| contents = Some(it)),
-    });
+    let chain = Chain::verify(
+        repository,
+        name,
+        Parts::Verify,
+        &mut |reader| match &mut contents {
+            Some(contents) => contents.add_pieces(reader),
+            None => Contents::of_backup(reader).map(|it| contents = Some(it)),
+        },
+    );
     let chain = chain.map_err(|error| anyhow!("{} is refused: {error}", error.path.display()))?;
     Ok(summarize(&chain.links, contents.unwrap_or_default()))
 }
 
 fn summarize_stream(input: impl Read, name: String) -> Result<BackupSummary, Error> {
     let mut reader = Reader::open(input)?;
+    match reader.header() {
+        Header {
+            part: Some(partition),
+            ..
+        } => return Err(Error::IsPart(*partition)),
+        Header {
+            per_partition: true,
+            ..
+        } => return Err(Error::Unnamed),
+        _ => {}
+    }
     let contents = Contents::of_backup(&mut reader)?;
     let link = Link {
         name,

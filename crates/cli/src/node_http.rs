@@ -11,7 +11,9 @@ use anyhow::{Context as _, bail};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use clap::Args;
-use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, USER_AGENT};
+use hyper::header::{
+    AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION, USER_AGENT,
+};
 use hyper::{Request, Uri};
 use magpie_admin::api::ErrorBody;
 use magpie_admin::api::reload::Reloaded;
@@ -198,6 +200,41 @@ impl NodeHttp {
     pub(crate) fn download(&self, path: &str, body: &impl Serialize) -> anyhow::Result<impl Read> {
         let response = self.post_if_supported(path, serde_json::to_vec(body)?)?;
         Ok(self.accepted(response)?.into_body())
+    }
+
+    /// Sends a `POST` with a binary body, and returns that of the response.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get), with whether a retry may succeed.
+    pub(crate) fn exchange(
+        &self,
+        path: &str,
+        body: &[u8],
+    ) -> Result<Vec<u8>, (anyhow::Error, bool)> {
+        let mut request = request(
+            Method::POST,
+            &self.url(&format!("/api/v1{path}")),
+            self.token.as_deref(),
+            body.to_vec(),
+        );
+        if let Ok(request) = &mut request {
+            request.headers_mut().insert(
+                CONTENT_TYPE,
+                HeaderValue::from_static("application/octet-stream"),
+            );
+        }
+        let response = self
+            .call(request, Instant::now())
+            .map_err(|error| (error, true))?;
+        let is_temporary = response.status().is_server_error() || response.status() == 429;
+        let (body, mut bytes) = (
+            self.accepted(response)
+                .map_err(|error| (error, is_temporary))?
+                .into_body(),
+            Vec::new(),
+        );
+        let read = body.take(RESPONSE_BYTES_MAX).read_to_end(&mut bytes);
+        read.map(|_| bytes).map_err(|error| (error.into(), true))
     }
 
     /// Has the node reload its files. The result may list failures.

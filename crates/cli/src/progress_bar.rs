@@ -26,6 +26,22 @@ impl ProgressBar {
         }
     }
 
+    /// One that draws nothing, for one of several concurrent transfers.
+    pub(crate) const fn hidden() -> Self {
+        Self {
+            is_shown: false,
+            drawn: None,
+            total_bytes: 0,
+        }
+    }
+
+    /// Erases the line, so that a message can take its place.
+    pub(crate) fn clear(&mut self) {
+        if self.drawn.take().is_some() {
+            replace_line("");
+        }
+    }
+
     /// The node is collecting the rows.
     pub(crate) fn collecting(&mut self, progress: Progress) {
         self.total_bytes = progress.bytes + progress.history_bytes;
@@ -59,9 +75,7 @@ impl ProgressBar {
 
 impl Drop for ProgressBar {
     fn drop(&mut self) {
-        if self.drawn.is_some() {
-            replace_line("");
-        }
+        self.clear();
     }
 }
 

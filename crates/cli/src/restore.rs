@@ -43,6 +43,9 @@ pub(crate) struct RestoreArgs {
     /// Answer the first CONNECT of each session with Session Present 1. Use it only if no client was served after the sources were made
     #[arg(long)]
     resume_sessions: bool,
+    /// Leave history and the backlogs of sinks in the backup. `magpie ctl restore-history` sends them to the running cluster, each node its share
+    #[arg(long)]
+    state_only: bool,
 }
 
 impl RestoreArgs {
@@ -96,7 +99,13 @@ impl RestoreArgs {
                 "--at, --cluster and --identity apply to a backup, but all sources are data directories"
             );
         }
+        if self.state_only && !directories.is_empty() {
+            bail!(
+                "--state-only needs a backup as the only source, because history cannot be filled in from data directories later"
+            );
+        }
         Ok(Sources {
+            is_state_only: self.state_only,
             directories,
             backup: files
                 .pop()
@@ -117,6 +126,8 @@ impl RestoreArgs {
             gaps,
             lost_messages,
             later_erasures,
+            awaits_history,
+            forgone_history,
             is_clock_wrong,
         } = restored;
         println!("\nRestored as cluster {cluster}.\n");
@@ -141,6 +152,13 @@ impl RestoreArgs {
                 partitions.join(", ")
             );
         }
+        if let Some(earlier) = forgone_history {
+            eprintln!(
+                "magpie: warning: the old cluster was still awaiting history from a backup of cluster {earlier}. That history cannot be filled into a \
+                 partition without a source, or after a backup without history. To keep it instead of the changes since, remove the new directory, and \
+                 restore that backup again, with --cluster {earlier}"
+            );
+        }
         if *lost_messages > 0 {
             eprintln!(
                 "magpie: warning: {lost_messages} queued messages are not restored, because their files in payloads/ are damaged or missing. Another \
@@ -162,6 +180,11 @@ impl RestoreArgs {
             "\nStart one node with --data-dir {}, and then the others with empty directories. Give all of them --cluster-id {cluster}",
             self.data_dir.display()
         );
+        if *awaits_history {
+            println!(
+                "History is still in the backup. Once all nodes have joined, run `magpie ctl restore-history SOURCE`, and keep the backup until that has succeeded"
+            );
+        }
     }
 }
 
@@ -209,6 +232,12 @@ fn print_plan(plan: &Plan, has_directories: bool) {
     if let Some(failure) = &plan.erasure_failure {
         eprintln!(
             "magpie: warning: the erasures in a later backup cannot be applied, because {failure}"
+        );
+    }
+    if plan.lacks_erasures {
+        eprintln!(
+            "magpie: warning: some messages that were erased after this backup may come back, because the later backups no longer record those erasures. \
+             Restore a later backup, or pass an export from that time with --erasures"
         );
     }
     if plan.omits_history {

@@ -1,10 +1,10 @@
 //! Finds the backup that the arguments of `restore` or `inspect` name, and decrypts it.
 
-use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytesize::ByteSize;
@@ -50,7 +50,7 @@ struct Backups {
     location: Location,
     identities: Identities,
     /// Read when it is first needed. A single full backup can be inspected without permission to list.
-    catalog: OnceCell<io::Result<Catalog>>,
+    catalog: OnceLock<io::Result<Catalog>>,
     /// The backup that is read.
     chosen: Option<Name>,
     /// The cluster whose later erasures apply, unless it is that of `chosen`.
@@ -74,13 +74,13 @@ impl ChoiceArgs {
 
     /// Finds a file, a stream, or the newest backup of a directory or a prefix.
     pub(crate) fn find(&self, path: &Path, purpose: Purpose) -> anyhow::Result<BackupSource> {
-        let identities = self.identities()?;
+        let identities = read_identities(&self.identity)?;
         let cannot_read = || format!("{} cannot be read", path.display());
         let open = |place, identities| {
             anyhow::Ok(Backups {
                 location: Location::open(place).with_context(cannot_read)?,
                 identities,
-                catalog: OnceCell::new(),
+                catalog: OnceLock::new(),
                 chosen: None,
                 meant: self.cluster,
             })
@@ -230,23 +230,24 @@ impl ChoiceArgs {
             ),
         }
     }
+}
 
-    fn identities(&self) -> anyhow::Result<Identities> {
-        let mut identities = Identities::default();
-        for path in &self.identity {
-            if path.to_string_lossy().starts_with("AGE-SECRET-KEY-") {
-                bail!("--identity takes the name of a file that has the key, not the key itself");
-            }
-            let text = magpie_config::read_text(path).map_err(|error| error.to_string());
-            text.and_then(|it| identities.add(&it))
-                .map_err(|why| anyhow!("--identity {}: {why}", path.display()))?;
+/// Reads the files of `--identity`.
+pub(crate) fn read_identities(paths: &[PathBuf]) -> anyhow::Result<Identities> {
+    let mut identities = Identities::default();
+    for path in paths {
+        if path.to_string_lossy().starts_with("AGE-SECRET-KEY-") {
+            bail!("--identity takes the name of a file that has the key, not the key itself");
         }
-        Ok(identities)
+        let text = magpie_config::read_text(path).map_err(|error| error.to_string());
+        text.and_then(|it| identities.add(&it))
+            .map_err(|why| anyhow!("--identity {}: {why}", path.display()))?;
     }
+    Ok(identities)
 }
 
 /// Whether a path or URL names a directory or a prefix, as opposed to one file.
-fn holds_backups(path: &Path) -> io::Result<bool> {
+pub(crate) fn holds_backups(path: &Path) -> io::Result<bool> {
     if !Location::is_url(path) {
         return Ok(path.metadata()?.is_dir());
     }

@@ -5,13 +5,14 @@
 //! 3. It copies the rows into a [`spool`] file, which releases the pins. If a node fails or an outbox batch is lost, it starts again.
 //! 4. It sends the file to the client. A slow client therefore holds no pin.
 //! 5. It streams the [`history`] up to each checkpoint from the replicas to the client. That needs neither a pin nor disk space. An
-//!    incremental backup begins where its [`base`] ends.
+//!    incremental backup begins where its [`base`] ends. For a backup by partition, the client asks for each [`part`] instead.
 //!
 //! Nothing here is replicated or stored under a name: a backup that is dropped, or whose coordinator dies, leaves nothing behind.
 
 mod base;
 mod collect;
 mod history;
+mod part;
 pub(crate) mod source;
 mod source_client;
 mod spool;
@@ -22,7 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use magpie_backup::Progress;
+use magpie_backup::{Header, Progress};
 use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_delivery::sessions::Sessions;
 use magpie_delivery::sessions::outbox::OutboxPause;
@@ -31,7 +32,7 @@ use magpie_partitions::Partitions;
 use magpie_state::NodeId;
 use magpie_state::control::{ControlCommand, ControlState};
 use magpie_task::Backoff;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::Error;
 use crate::erasure::Eraser;
@@ -41,6 +42,7 @@ use source_client::Sources;
 use spool::Spool;
 
 pub use base::BackupBase;
+pub use part::{HistoryPart, WantedPart};
 
 /// How often the rows are collected before the backup fails.
 const ATTEMPTS_MAX: usize = 5;
@@ -62,6 +64,9 @@ pub enum BackupError {
     /// stopping.
     #[error("{0}; `magpie ctl status` shows the state of the cluster")]
     Unavailable(String),
+    /// The request does not fit the cluster as it is now.
+    #[error("{0}")]
+    Refused(&'static str),
     /// A node failed during the last attempt.
     #[error("{1}; try again when `magpie ctl nodes` shows a stable cluster")]
     Source(NodeId, String),
@@ -86,6 +91,7 @@ pub struct Backup {
     backups: Backups,
     sources: Sources,
     omits_history: bool,
+    is_per_partition: bool,
     base: Option<BackupBase>,
 }
 
@@ -103,6 +109,8 @@ pub struct Backups {
     pinned: Arc<AtomicUsize>,
     /// The total size of the spool files.
     spool_bytes: Arc<AtomicU64>,
+    /// One permit for each part that this node sends.
+    parts: Arc<Semaphore>,
 }
 
 impl Backups {
@@ -122,6 +130,7 @@ impl Backups {
             lock: Arc::default(),
             pinned: Arc::default(),
             spool_bytes: Arc::default(),
+            parts: Arc::new(Semaphore::new(part::CONCURRENT_MAX)),
         }
     }
 
@@ -136,6 +145,7 @@ impl Backups {
                 backups: self.clone(),
                 sources: Sources::open(self).await?,
                 omits_history: false,
+                is_per_partition: false,
                 base: None,
             })
         })
@@ -155,6 +165,49 @@ impl Backups {
             let _ = tokio::time::timeout(self.partitions.config.publish_deadline, applied).await;
             Ok(())
         })
+    }
+
+    /// The header of a full backup in one file.
+    fn header(&self, started_ms: u64, omits_history: bool) -> Header {
+        self.control.state(|state| Header {
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            data_format: state.version(),
+            cluster: state.cluster().unwrap_or_default(),
+            partitions: state.settings().partitions,
+            started_ms,
+            omits_history,
+            base: None,
+            per_partition: false,
+            part: None,
+        })
+    }
+
+    /// Runs `sending`, and ends a failed output with a note that has the reason.
+    async fn deliver(
+        &self,
+        output: &mpsc::Sender<Bytes>,
+        sending: impl Future<Output = Result<u64, BackupError>>,
+    ) -> Result<u64, BackupError> {
+        let explained = async {
+            let result = sending.await;
+            if let Err(error) = &result
+                && !matches!(error, BackupError::Abandoned)
+            {
+                let _ = send(output, magpie_backup::failure_note(&error.to_string())).await;
+            }
+            result
+        };
+        let result = tokio::select! {
+            biased;
+            result = explained => result,
+            () = output.closed() => Err(BackupError::Abandoned),
+            () = self.partitions.stop.cancelled() => Err(BackupError::Unavailable("the node is stopping".to_owned())),
+        };
+        if let Err(error) = &result {
+            metrics::counter!("magpie_backups_failed_total").increment(1);
+            tracing::warn!(%error, "backup failed");
+        }
+        result
     }
 
     /// The state of backups, for metrics and the API.
@@ -184,6 +237,18 @@ impl Backup {
         Self { base, ..self }
     }
 
+    /// Leaves all history and sink backlogs to the [parts](Backups::part).
+    ///
+    /// # Errors
+    /// [`BackupError::Refused`] before data format 6: older releases would restore it without history.
+    pub fn per_partition(self) -> Result<Self, BackupError> {
+        self.backups.check_parts()?;
+        Ok(Self {
+            is_per_partition: true,
+            ..self
+        })
+    }
+
     /// Sends the backup file to `output`. It covers everything that was acknowledged before this call. Dropping the future or the receiver
     /// cancels the backup.
     ///
@@ -191,33 +256,13 @@ impl Backup {
     /// See [`BackupError`]. The output then has no manifest.
     pub fn run(self, output: mpsc::Sender<Bytes>) -> BoxFuture<'static, Result<(), BackupError>> {
         Box::pin(async move {
-            let stop = self.backups.partitions.stop.clone();
-            let result = tokio::select! {
-                biased;
-                result = self.send_or_explain(&output) => result,
-                () = output.closed() => Err(BackupError::Abandoned),
-                () = stop.cancelled() => Err(BackupError::Unavailable("the node is stopping".to_owned())),
-            };
-            match &result {
-                Ok(bytes) => tracing::info!(bytes, "backup sent"),
-                Err(error) => {
-                    metrics::counter!("magpie_backups_failed_total").increment(1);
-                    tracing::warn!(%error, "backup failed");
-                }
-            }
-            result.map(drop)
+            let backups = self.backups.clone();
+            let bytes = backups
+                .deliver(&output, Box::pin(self.send(&output)))
+                .await?;
+            tracing::info!(bytes, "backup sent");
+            Ok(())
         })
-    }
-
-    /// Ends a failed backup with a note that has the reason.
-    async fn send_or_explain(self, output: &mpsc::Sender<Bytes>) -> Result<u64, BackupError> {
-        let result = self.send(output).await;
-        if let Err(error) = &result
-            && !matches!(error, BackupError::Abandoned)
-        {
-            let _ = send(output, magpie_backup::failure_note(&error.to_string())).await;
-        }
-        result
     }
 
     /// Sends notes while the rows are collected, then the spool file, and then the history. Returns their size.
@@ -235,7 +280,11 @@ impl Backup {
         let preparing = async {
             let Collected { writer, spans } = self.collect(&progress).await?;
             self.sources.close_remote();
-            let export = Export::list(self.backups.clone(), spans, self.omits_history).await?;
+            let spans = self.backups.partitions.all().zip(spans);
+            let mut export = Export::list(self.backups.clone(), spans, self.omits_history).await?;
+            if self.is_per_partition {
+                export.clear();
+            }
             progress.send_modify(|progress| progress.history_bytes = export.bytes());
             Ok::<_, BackupError>((writer, export))
         };
@@ -252,7 +301,7 @@ impl Backup {
             offset += send(output, chunk).await?;
         }
         drop(spool);
-        Ok(offset + export.send(writer, output).await?)
+        Ok(offset + export.send(writer, false, output).await?)
     }
 
     /// Collects all rows in a spool file, in as many attempts as it takes.
@@ -270,6 +319,7 @@ impl Backup {
                 failed_nodes: &failed_nodes,
                 started_ms,
                 omits_history: self.omits_history,
+                is_per_partition: self.is_per_partition,
                 base: self.base.as_ref(),
                 progress,
             };

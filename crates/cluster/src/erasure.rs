@@ -8,10 +8,12 @@
 //! | `recent` | every node | hides messages that are already on their way to a client |
 //! | `lead` | a partition's leader | releases a batch, and forgets it when all replicas are done |
 //! | `scrub` | every node | clears the disk |
+//! | `old_history` | every node | rewrites old history files for erased topics and users |
 //! | `record` | a partition's leader | trims and serves the record of completed erasures |
 
 mod batches;
 pub(crate) mod lead;
+mod old_history;
 pub(crate) mod pages;
 pub(crate) mod recent;
 pub(crate) mod record;
@@ -37,7 +39,7 @@ pub struct Eraser {
     health: Health,
     disk: Disk,
     retained: Retained,
-    /// Keeps merges and copies of history files away during a scrub.
+    /// Rewrites of history files take turns with merges and copies.
     rewrites: Arc<Semaphore>,
     recent_erasures: Arc<RecentErasures>,
 }
@@ -67,6 +69,7 @@ impl Eraser {
         let Partitions { groups, stop, .. } = &self.partitions;
         groups.lead(stop, self.clone(), Self::lead);
         groups.lead(stop, self.clone(), Self::trim_record);
-        stop.run_until_cancelled(self.scrub()).await;
+        let clearing = async { tokio::join!(self.scrub(), self.erase_old_history()) };
+        stop.run_until_cancelled(clearing).await;
     }
 }

@@ -25,13 +25,14 @@ mod services;
 mod start;
 
 pub use api::{Cluster, Features};
-pub use backup::{Backup, BackupBase, BackupError, BackupStatus, Backups};
+pub use backup::{Backup, BackupBase, BackupError, BackupStatus, Backups, HistoryPart, WantedPart};
 pub use erasure::Eraser;
 pub use erasure::pages::{RecordCursor, RecordPage};
 pub use erasure::requests::PendingErasures;
 pub use magpie_archive::{
-    BlockingMessage, HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX, History, HistoryPage,
-    HistorySelection, HistoryUsage, NewSink, SinkError, SinkStatus, SinkUpdate, Sinks,
+    AwaitedPartition, BlockingMessage, HISTORY_AWAITED, HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX,
+    History, HistoryPage, HistorySelection, HistoryUsage, NewSink, SinkError, SinkStatus,
+    SinkUpdate, Sinks,
 };
 pub use magpie_chats::{MembershipOutcome, TopicMemberships};
 pub use magpie_control::{

@@ -158,6 +158,10 @@ impl ControlPlane {
             disk: disk.clone(),
             registry: registry.clone(),
             feed_of: parts.feed_of,
+            history_cache: magpie_history::Cache::new(
+                node.config.history_files_max,
+                node.config.history_index_bytes,
+            ),
         };
         let follower = Follower {
             node: node.clone(),

@@ -139,6 +139,10 @@ impl<'a> Reader<'a> {
         self.at >= self.bytes.len()
     }
 
+    pub(crate) const fn offset(&self) -> usize {
+        self.at
+    }
+
     pub(crate) fn number(&mut self) -> Option<u64> {
         let mut number = 0;
         for shift in (0..64).step_by(7) {

@@ -4,21 +4,37 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::block::Slot;
+use crate::budget::Cached;
 use crate::filter::Filter;
 use crate::memtable::Memtable;
-use crate::run::{Opened, Run};
+use crate::run::{Index, IndexPage, Key, Run};
 use crate::{BlockWriter, Entry, Error, Found, Selection, Span};
 
 /// A position in one run or memtable.
 pub(crate) struct Cursor<'a> {
     selection: Selection<'a>,
     filter: &'a Filter,
-    /// The run, and the number of its next block. A memtable is one block.
-    run: Option<(&'a Run, Arc<Opened>, usize)>,
+    /// `None` for a memtable, which is one block.
+    blocks: Option<Blocks<'a>>,
     block: Vec<u8>,
     slot: Slot,
     skips_damage: bool,
+    skips_erased: bool,
 }
+
+/// The blocks of a run that a cursor has yet to read.
+struct Blocks<'a> {
+    run: &'a Run,
+    index: Arc<Cached<Index>>,
+    page: IndexPage,
+    next_page: usize,
+    next_block: usize,
+}
+
+/// The cursors that have an entry, in descending order. The last one usually stays the last, as a topic's entries are adjacent.
+#[derive(Default)]
+#[expect(clippy::vec_box, reason = "reordering moves only pointers")]
+pub(crate) struct Merge<'a>(Vec<Box<Cursor<'a>>>);
 
 impl<'a> Cursor<'a> {
     pub(crate) fn of_run(
@@ -26,16 +42,39 @@ impl<'a> Cursor<'a> {
         selection: Selection<'a>,
         filter: &'a Filter,
     ) -> Result<Self, Error> {
-        let opened = run.open()?;
-        let first = opened.blocks_upto(selection.start()).saturating_sub(1);
+        let index = run.index()?;
+        let blocks = Blocks {
+            run,
+            next_page: index.pages_upto(selection.start()).saturating_sub(1),
+            index,
+            page: IndexPage::default(),
+            next_block: 0,
+        };
         Ok(Self {
+            blocks: Some(blocks),
+            ..Self::of_block(Vec::new(), selection, filter)
+        })
+    }
+
+    /// The entries of the block must be in order.
+    pub(crate) fn of_block(block: Vec<u8>, selection: Selection<'a>, filter: &'a Filter) -> Self {
+        Self {
             selection,
             filter,
-            run: Some((run, opened, first)),
-            block: Vec::new(),
+            blocks: None,
+            block,
             slot: Slot::default(),
             skips_damage: false,
-        })
+            skips_erased: false,
+        }
+    }
+
+    /// Leaves out the entries that the filter hides.
+    pub(crate) fn skipping_erased(self) -> Self {
+        Self {
+            skips_erased: true,
+            ..self
+        }
     }
 
     pub(crate) fn of_memtable(
@@ -47,14 +86,7 @@ impl<'a> Cursor<'a> {
         for entry in memtable.select(&selection) {
             block.push(&entry);
         }
-        Self {
-            selection,
-            filter,
-            run: None,
-            block: block.finish(),
-            slot: Slot::default(),
-            skips_damage: false,
-        }
+        Self::of_block(block.finish(), selection, filter)
     }
 
     /// Cursors that skip the blocks which fail their checksum, for those runs whose index is intact.
@@ -77,18 +109,18 @@ impl<'a> Cursor<'a> {
         Ok(cursors)
     }
 
-    fn entry(&self) -> Entry<'_> {
+    pub(crate) fn entry(&self) -> Entry<'_> {
         self.slot.entry(&self.block)
     }
 
     /// Moves to the next selected entry, and returns whether there is one.
-    fn advance(&mut self) -> Result<bool, Error> {
+    pub(crate) fn advance(&mut self) -> Result<bool, Error> {
         loop {
             let has_entry = self
                 .slot
                 .advance(&self.block)
-                .ok_or_else(|| match &self.run {
-                    Some((run, ..)) => run.damaged("a block is malformed"),
+                .ok_or_else(|| match &self.blocks {
+                    Some(blocks) => blocks.run.damaged("a block is malformed"),
                     None => Error::Malformed,
                 })?;
             if !has_entry {
@@ -96,7 +128,9 @@ impl<'a> Cursor<'a> {
                     return Ok(false);
                 }
             } else if self.selection.includes(&self.entry()) {
-                return Ok(true);
+                if !(self.skips_erased && (self.filter)(&self.entry())) {
+                    return Ok(true);
+                }
             } else if self.selection.ends_before(self.entry().key()) {
                 return Ok(false);
             }
@@ -104,19 +138,36 @@ impl<'a> Cursor<'a> {
     }
 
     fn next_block(&mut self) -> Result<bool, Error> {
-        let Some((run, opened, next)) = &mut self.run else {
+        let (Some(blocks), selection) = (&mut self.blocks, &self.selection) else {
             return Ok(false);
         };
-        let selection = &self.selection;
-        while let Some(info) = opened.blocks.get(*next) {
-            if selection.ends_before(opened.first_key(info)) {
-                break;
+        let Blocks {
+            run,
+            index,
+            page,
+            next_page,
+            next_block,
+        } = blocks;
+        loop {
+            let Some(info) = page.blocks.get(*next_block) else {
+                if *next_page == index.page_count() {
+                    return Ok(false);
+                }
+                *page = run.page(index, *next_page)?;
+                (*next_page, *next_block) = (
+                    *next_page + 1,
+                    page.blocks_upto(selection.start()).saturating_sub(1),
+                );
+                continue;
+            };
+            if selection.ends_before(page.first_key(info)) {
+                return Ok(false);
             }
-            *next += 1;
+            *next_block += 1;
             if info.latest_ms < selection.from_ms || info.span.intersect(selection.span).is_none() {
                 continue;
             }
-            match run.read_block(opened, *next - 1) {
+            match run.block(index, info) {
                 Ok(block) => {
                     (self.block, self.slot) = (block, Slot::default());
                     return Ok(true);
@@ -125,47 +176,64 @@ impl<'a> Cursor<'a> {
                 Err(error) => return Err(error),
             }
         }
-        Ok(false)
+    }
+}
+
+impl<'a> Merge<'a> {
+    /// Adds a cursor whose entries do not precede those that were visited.
+    pub(crate) fn add(&mut self, cursor: Cursor<'a>) -> Result<(), Error> {
+        self.requeue(Box::new(cursor))
+    }
+
+    /// The key of the next entry.
+    pub(crate) fn next_key(&self) -> Option<Key<'_>> {
+        self.0.last().map(|it| it.entry().key())
+    }
+
+    /// Visits the next entry, unless another cursor has it too. Breaks with `None` if there is none.
+    pub(crate) fn step<B>(
+        &mut self,
+        visit: impl FnOnce(&Found<'_>) -> ControlFlow<B>,
+    ) -> Result<ControlFlow<Option<B>>, Error> {
+        let Some(cursor) = self.0.pop() else {
+            return Ok(ControlFlow::Break(None));
+        };
+        let entry = cursor.entry();
+        let is_duplicate = self
+            .next_key()
+            .is_some_and(|(topic, position)| position == entry.position && topic == entry.topic);
+        if !is_duplicate
+            && let ControlFlow::Break(result) = visit(&Found::new(&entry, cursor.filter))
+        {
+            return Ok(ControlFlow::Break(Some(result)));
+        }
+        self.requeue(cursor).map(ControlFlow::Continue)
+    }
+
+    fn requeue(&mut self, mut cursor: Box<Cursor<'a>>) -> Result<(), Error> {
+        if cursor.advance()? {
+            let key = cursor.entry().key();
+            let is_later = |other: &Cursor<'_>| other.entry().key() > key;
+            let at = match self.0.last() {
+                Some(next) if !is_later(next) => self.0.partition_point(|other| is_later(other)),
+                _ => self.0.len(),
+            };
+            self.0.insert(at, cursor);
+        }
+        Ok(())
     }
 }
 
 /// Visits the entries of all cursors by topic and position, until `visit` breaks. An entry that several have is visited once.
 pub(crate) fn merge<B>(
-    all: Vec<Cursor<'_>>,
+    cursors: Vec<Cursor<'_>>,
     mut visit: impl FnMut(&Found<'_>) -> ControlFlow<B>,
 ) -> Result<Option<B>, Error> {
-    // The cursors that have an entry, in descending order. The last one usually stays the last, as a topic's entries are adjacent.
-    let mut cursors: Vec<Box<Cursor<'_>>> = Vec::with_capacity(all.len());
-    for cursor in all {
-        requeue(&mut cursors, Box::new(cursor))?;
-    }
-    while let Some(cursor) = cursors.pop() {
-        let entry = cursor.entry();
-        let is_duplicate = cursors
-            .last()
-            .is_some_and(|next| next.entry().position == entry.position);
-        if !is_duplicate
-            && let ControlFlow::Break(result) = visit(&Found::new(&entry, cursor.filter))
-        {
-            return Ok(Some(result));
+    let mut merge = Merge::default();
+    cursors.into_iter().try_for_each(|it| merge.add(it))?;
+    loop {
+        if let ControlFlow::Break(result) = merge.step(&mut visit)? {
+            return Ok(result);
         }
-        requeue(&mut cursors, cursor)?;
     }
-    Ok(None)
-}
-
-fn requeue<'a>(
-    cursors: &mut Vec<Box<Cursor<'a>>>,
-    mut cursor: Box<Cursor<'a>>,
-) -> Result<(), Error> {
-    if cursor.advance()? {
-        let key = cursor.entry().key();
-        let is_later = |other: &Cursor<'_>| other.entry().key() > key;
-        let at = match cursors.last() {
-            Some(next) if !is_later(next) => cursors.partition_point(|other| is_later(other)),
-            _ => cursors.len(),
-        };
-        cursors.insert(at, cursor);
-    }
-    Ok(())
 }

@@ -5,7 +5,7 @@ use crate::Error;
 /// One message. Entries are ordered by topic, then by position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
-    /// The Topic Name.
+    /// The Topic Name. It is not empty, and does not begin with a zero byte.
     pub topic: &'a [u8],
     /// The position in the partition's log.
     pub position: u64,
@@ -57,6 +57,14 @@ impl Span {
         self.above < position && position <= self.upto
     }
 
+    /// The smallest span that covers both.
+    pub(crate) fn hull(self, other: Self) -> Self {
+        Self {
+            above: self.above.min(other.above),
+            upto: self.upto.max(other.upto),
+        }
+    }
+
     pub(crate) const fn covers(self, other: Self) -> bool {
         self.above <= other.above && other.upto <= self.upto
     }
@@ -86,7 +94,12 @@ impl Order {
     /// [`Error::Malformed`] unless it lies in the span, and follows the last one by topic and position.
     pub fn check(&mut self, entry: &Entry<'_>) -> Result<(), Error> {
         let (topic, position) = &mut self.last;
-        if !self.span.contains(entry.position) || (&topic[..], *position) >= entry.key() {
+        // Directories use the other keys.
+        let is_topic = entry.topic.first().is_some_and(|it| *it != 0);
+        if !is_topic
+            || !self.span.contains(entry.position)
+            || (&topic[..], *position) >= entry.key()
+        {
             return Err(Error::Malformed);
         }
         entry.topic.clone_into(topic);

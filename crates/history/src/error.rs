@@ -20,7 +20,7 @@ pub enum Error {
     /// Entries from another node are malformed, out of order or outside their span.
     #[error("the history entries are malformed")]
     Malformed,
-    /// The series was removed or closed meanwhile.
+    /// The series was removed or closed meanwhile, or the file was replaced.
     #[error("the history is closed")]
     Closed,
     /// The disk refused an operation, for example because it is full.

@@ -1,11 +1,14 @@
 //! Hides erased entries from readers, and keeps them out of new runs.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use crate::Entry;
 
 /// Whether an entry is erased, according to the erasures of one moment.
 pub(crate) type Filter = Arc<dyn Fn(&Entry<'_>) -> bool + Send + Sync>;
+
+/// Hides nothing.
+pub(crate) static UNFILTERED: LazyLock<Filter> = LazyLock::new(|| Arc::new(|_| false));
 
 /// Returns the current filter.
 pub(crate) type FilterSource = Arc<dyn Fn() -> Filter + Send + Sync>;

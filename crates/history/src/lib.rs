@@ -2,7 +2,8 @@
 //!
 //! A [`Store`] is a directory with one [`Series`] per history rule. A series collects messages in memory, in log order, and writes them as
 //! a *run*: an immutable file that covers a [`Span`] of positions and is sorted by topic. Neighbouring runs are merged, and expire as whole
-//! files. So a page of one topic costs about one block per run, and no memory per topic.
+//! files. *Directories* name the runs of each topic, so a page costs about one block per run that has its messages, and no memory per topic.
+//! Open files and block indexes are in a [`Cache`].
 //!
 //! ```text
 //!            floor                                                      durable      appended
@@ -16,11 +17,16 @@
 //! no read returns those, and no new run has them.
 
 mod block;
+mod budget;
 mod cursor;
+mod directory;
 mod entry;
 mod error;
+mod files;
 mod filter;
+mod mark;
 mod memtable;
+mod read;
 mod run;
 mod series;
 mod store;
@@ -30,10 +36,12 @@ pub use block::{BlockWriter, entries};
 pub use entry::{Entry, ExpiryOf, Order, Selection, Span, Topics};
 pub use error::Error;
 pub use filter::Found;
-pub use run::{Check, Summary};
-pub use series::{Fill, MergeLimits, Rewrites, Series, Suspects};
+pub use mark::Erased;
+pub use read::{newest_first, scan, scan_damaged};
+pub use run::{Cache, Check, Summary};
+pub use series::{Fill, MergeLimits, Rewrites, Series, SuspectRun, Suspects};
 pub use store::{Store, StoreFiles};
-pub use view::{View, newest_first, scan, scan_damaged};
+pub use view::View;
 
 #[cfg(test)]
 mod tests;

@@ -10,31 +10,36 @@
 //! The trailer's checksum covers the span too, so a file under a wrong name is refused. A file with `MAGIC_WITH_TOPICS`, from data format 5 on,
 //! has a [Bloom filter](topics) of its topics, and its earliest expiry. The checksum then also covers `expires_ms` and `topics_bytes`.
 
+mod cache;
 mod check;
+mod index;
 mod topics;
 mod writer;
 
 use std::fs::File;
 use std::io;
-use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::Mutex;
-
-use crate::block::Reader;
+use crate::budget::{Cached, Slot};
 use crate::{Error, Span};
+pub use cache::Cache;
 pub use check::Check;
+pub(crate) use index::{BlockInfo, Index, IndexPage, Key};
 use topics::PAGE_BYTES;
 pub(crate) use topics::TopicHash;
 pub(crate) use writer::RunWriter;
 
+/// The end of a run's file name.
+pub(crate) const RUN: &str = ".run";
 /// Identifies the file type and its version.
 const MAGIC: u64 = u64::from_le_bytes(*b"MAGPIEH1");
 const MAGIC_WITH_TOPICS: u64 = u64::from_le_bytes(*b"MAGPIEH2");
 const TRAILER_BYTES: usize = 9 * 8;
+const DAMAGED_BLOCK: &str = "a block fails its checksum";
+const DAMAGED_INDEX: &str = "its index fails the checksum";
 const DAMAGED_TOPICS: &str = "its filter of topics fails the checksum";
 /// The error number of a failed read from the medium.
 const EIO: i32 = 5;
@@ -56,42 +61,36 @@ pub struct Summary {
     pub expires_ms: Option<u64>,
 }
 
-#[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) path: PathBuf,
     pub(crate) summary: Summary,
+    shared: Arc<Shared>,
     is_damaged: AtomicBool,
-    last_position: OnceLock<u64>,
+    entries: OnceLock<Option<Span>>,
     /// The earliest expiry of a run whose summary has none, once it has been read.
     pub(crate) scanned_expiry_ms: OnceLock<u64>,
-    /// The open file, and whether it was used since the last [`close_if_idle`](Self::close_if_idle).
-    opened: Mutex<Option<(Arc<Opened>, bool)>>,
+    file: Arc<Slot<OpenFile>>,
+    index: Arc<Slot<Index>>,
 }
 
-/// An open run with its block index. It stays readable when the file is replaced or deleted.
-#[derive(Debug)]
-pub(crate) struct Opened {
+/// The state that the runs of a store share.
+pub(crate) struct Shared {
+    pub(crate) cache: Cache,
+    /// Counts the runs that were found damaged, so that a reader need not check each.
+    pub(crate) damages: AtomicU64,
+}
+
+/// A file with the places of its parts.
+pub(crate) struct OpenFile {
     file: File,
-    index: Vec<u8>,
-    pub(crate) blocks: Vec<BlockInfo>,
+    index: Part,
     senders: Part,
     /// The pages of the Bloom filter, which have checksums of their own. Empty if there is none.
     topics: Part,
 }
 
-#[derive(Debug)]
-pub(crate) struct BlockInfo {
-    part: Part,
-    /// The first entry's topic, as a range of the index.
-    topic: Range<usize>,
-    position: u64,
-    /// From its lowest to its highest position.
-    pub(crate) span: Span,
-    pub(crate) latest_ms: u64,
-}
-
 /// A checksummed range of the file.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 struct Part {
     offset: u64,
     bytes: u64,
@@ -99,38 +98,40 @@ struct Part {
 }
 
 impl Run {
-    pub(crate) fn file_name(series: u64, span: Span) -> String {
-        format!("{series:x}-{:x}-{:x}.run", span.above, span.upto)
+    pub(crate) fn file_name(series: u64, span: Span, suffix: &str) -> String {
+        format!("{series:x}-{:x}-{:x}{suffix}", span.above, span.upto)
     }
 
     /// The reverse of [`file_name`](Self::file_name).
-    pub(crate) fn parse_name(name: &str) -> Option<(u64, Span)> {
-        let mut parts = name.strip_suffix(".run")?.splitn(3, '-');
+    pub(crate) fn parse_name(name: &str, suffix: &str) -> Option<(u64, Span)> {
+        let mut parts = name.strip_suffix(suffix)?.splitn(3, '-');
         let mut number = || u64::from_str_radix(parts.next()?, 16).ok();
         let (series, above, upto) = (number()?, number()?, number()?);
         (above < upto).then_some((series, Span { above, upto }))
     }
 
-    pub(crate) fn new(path: PathBuf, summary: Summary) -> Self {
+    pub(crate) fn new(path: PathBuf, summary: Summary, shared: &Arc<Shared>) -> Self {
         Self {
             path,
             summary,
+            shared: Arc::clone(shared),
             is_damaged: AtomicBool::new(false),
-            last_position: OnceLock::new(),
+            entries: OnceLock::new(),
             scanned_expiry_ms: OnceLock::new(),
-            opened: Mutex::new(None),
+            file: Arc::default(),
+            index: Arc::default(),
         }
     }
 
     /// Reads the trailer only. A file that fails the check becomes a damaged run.
-    pub(crate) fn load(path: PathBuf, span: Span) -> Result<Self, Error> {
+    pub(crate) fn load(path: PathBuf, span: Span, shared: &Arc<Shared>) -> Result<Self, Error> {
         let summary = Summary {
             span,
             ..Summary::default()
         };
-        let mut run = Self::new(path, summary);
+        let mut run = Self::new(path, summary, shared);
         match run.read_trailer() {
-            Ok((_, summary, _)) => run.summary = summary,
+            Ok((_, summary)) => run.summary = summary,
             Err(Error::Damaged { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -144,45 +145,54 @@ impl Run {
     /// Marks the run as damaged.
     pub(crate) fn damaged(&self, why: &'static str) -> Error {
         self.is_damaged.store(true, Ordering::Relaxed);
+        self.shared.damages.fetch_add(1, Ordering::Release);
         Error::Damaged {
             path: self.path.clone(),
             why,
         }
     }
 
-    pub(crate) fn open(&self) -> Result<Arc<Opened>, Error> {
-        let mut slot = self.opened.lock();
-        let opened = match slot.take() {
-            Some((opened, _)) => opened,
-            None => Arc::new(self.read_index()?),
+    /// The open file. Callers do not keep it between reads, so that a scan of many runs stays within the budget.
+    fn file(&self) -> Result<Arc<Cached<OpenFile>>, Error> {
+        let open = || Ok((self.read_trailer()?.0, 1));
+        self.shared.cache.files.get(&self.file, |_| true, open)
+    }
+
+    pub(crate) fn index(&self) -> Result<Arc<Cached<Index>>, Error> {
+        let file = self.file()?;
+        let load = || {
+            let index = self.read_index(&file)?;
+            let cost = index.memory();
+            Ok((index, cost))
         };
-        *slot = Some((Arc::clone(&opened), true));
-        Ok(opened)
+        self.shared
+            .cache
+            .indexes
+            .get(&self.index, |it| it.part == file.index, load)
     }
 
-    /// Releases the file descriptor and the block index, unless they were used since the last call.
-    pub(crate) fn close_if_idle(&self) {
-        let mut slot = self.opened.lock();
-        *slot = slot
-            .take()
-            .and_then(|(opened, was_used)| was_used.then_some((opened, false)));
+    /// The file that an index describes. Fails if a rewrite has taken its name since.
+    fn file_of(&self, index: &Index) -> Result<Arc<Cached<OpenFile>>, Error> {
+        Some(self.file()?)
+            .filter(|it| it.index == index.part)
+            .ok_or(Error::Closed)
     }
 
-    pub(crate) fn read_block(&self, opened: &Opened, number: usize) -> Result<Vec<u8>, Error> {
-        self.read(
-            &opened.file,
-            opened.blocks[number].part,
-            "a block fails its checksum",
-        )
+    pub(crate) fn page(&self, index: &Index, number: usize) -> Result<IndexPage, Error> {
+        self.read_page(&*self.file_of(index)?, index, number)
     }
 
-    /// The highest position of an entry, or 0. Only the first call opens the file.
-    pub(crate) fn last_position(&self) -> Result<u64, Error> {
-        if let Some(known) = self.last_position.get() {
+    pub(crate) fn block(&self, index: &Index, block: &BlockInfo) -> Result<Vec<u8>, Error> {
+        self.read(&*self.file_of(index)?, block.part, DAMAGED_BLOCK)
+    }
+
+    /// The span from the lowest to the highest position of an entry. Only the first call reads the file.
+    pub(crate) fn entries(&self) -> Result<Option<Span>, Error> {
+        if let Some(known) = self.entries.get() {
             return Ok(*known);
         }
-        let last = self.open()?.blocks.iter().map(|it| it.span.upto).max();
-        Ok(*self.last_position.get_or_init(|| last.unwrap_or(0)))
+        let entries = self.index()?.entries;
+        Ok(*self.entries.get_or_init(|| entries))
     }
 
     /// The earliest expiry of an entry, if that is known without reading the file.
@@ -195,7 +205,15 @@ impl Run {
     /// Positions that divide the run into at most `parts` spans of similar size, ascending. Each has all bits of `mask` set.
     pub(crate) fn cuts(&self, parts: usize, mask: u64) -> Result<Vec<u64>, Error> {
         // The first entries of the blocks are a sample that is weighted by size.
-        let mut sample = Vec::from_iter(self.open()?.blocks.iter().map(|it| it.position | mask));
+        let (index, mut sample) = (self.index()?, Vec::new());
+        for number in 0..index.page_count() {
+            sample.extend(
+                self.page(&index, number)?
+                    .blocks
+                    .iter()
+                    .map(|it| it.position | mask),
+            );
+        }
         sample.sort_unstable();
         let mut cuts = Vec::from_iter(
             (1..parts).filter_map(|part| sample.get(part * sample.len() / parts).copied()),
@@ -205,32 +223,29 @@ impl Run {
         Ok(cuts)
     }
 
-    /// Whether it may have an entry of one of these senders.
-    pub(crate) fn may_have(&self, senders: &[&[u8]]) -> Result<bool, Error> {
-        let hashes = self.read_senders(&*self.open()?)?;
-        let (hashes, _) = hashes.as_chunks();
-        let has = |sender| {
-            hashes
-                .binary_search_by_key(&crc32fast::hash(sender), |it| u32::from_le_bytes(*it))
-                .is_ok()
-        };
-        Ok(senders.iter().copied().any(has))
+    /// The CRC-32 of each sender, ascending.
+    pub(crate) fn senders(&self) -> Result<Vec<u32>, Error> {
+        self.read_senders(&*self.file()?)
     }
 
-    fn read_senders(&self, opened: &Opened) -> Result<Vec<u8>, Error> {
-        self.read(
-            &opened.file,
-            opened.senders,
-            "the list of senders fails its checksum",
-        )
+    fn read_senders(&self, file: &OpenFile) -> Result<Vec<u32>, Error> {
+        let bytes = self.read(file, file.senders, "the list of senders fails its checksum")?;
+        Ok(bytes
+            .as_chunks()
+            .0
+            .iter()
+            .copied()
+            .map(u32::from_le_bytes)
+            .collect())
     }
 
-    /// Whether it may have an entry of this topic.
-    pub(crate) fn may_have_topic(&self, opened: &Opened, topic: TopicHash) -> Result<bool, Error> {
-        match opened.topics.bytes / PAGE_BYTES as u64 {
+    /// Whether it may have an entry of this topic. This needs no index.
+    pub(crate) fn may_have_topic(&self, topic: TopicHash) -> Result<bool, Error> {
+        let file = self.file()?;
+        match file.topics.bytes / PAGE_BYTES as u64 {
             0 => Ok(true),
             pages => {
-                let page = self.read_topics(opened, topic.page(pages))?;
+                let page = self.read_topics(&file, topic.page(pages))?;
                 topic
                     .is_in(&page)
                     .ok_or_else(|| self.damaged(DAMAGED_TOPICS))
@@ -238,25 +253,30 @@ impl Run {
         }
     }
 
-    /// Reads the whole Bloom filter.
-    pub(crate) fn verify_topics(&self, opened: &Opened) -> Result<(), Error> {
-        for page in 0..opened.topics.bytes / PAGE_BYTES as u64 {
-            if !topics::is_intact(&self.read_topics(opened, page)?) {
+    /// Reads the list of senders and the whole Bloom filter.
+    pub(crate) fn verify_filters(&self) -> Result<(), Error> {
+        self.read_filters(&*self.file()?)
+    }
+
+    fn read_filters(&self, file: &OpenFile) -> Result<(), Error> {
+        self.read_senders(file)?;
+        for page in 0..file.topics.bytes / PAGE_BYTES as u64 {
+            if !topics::is_intact(&self.read_topics(file, page)?) {
                 return Err(self.damaged(DAMAGED_TOPICS));
             }
         }
         Ok(())
     }
 
-    fn read_topics(&self, opened: &Opened, page: u64) -> Result<[u8; PAGE_BYTES], Error> {
+    fn read_topics(&self, file: &OpenFile, page: u64) -> Result<[u8; PAGE_BYTES], Error> {
         let mut bytes = [0; PAGE_BYTES];
-        let read = opened
+        let read = file
             .file
-            .read_exact_at(&mut bytes, opened.topics.offset + page * PAGE_BYTES as u64);
+            .read_exact_at(&mut bytes, file.topics.offset + page * PAGE_BYTES as u64);
         read.map(|()| bytes).map_err(|error| self.failed(error))
     }
 
-    fn read_trailer(&self) -> Result<(File, Summary, [Part; 3]), Error> {
+    fn read_trailer(&self) -> Result<(OpenFile, Summary), Error> {
         let file = File::open(&self.path).map_err(|error| self.failed(error))?;
         let bytes = file.metadata().map_err(|error| self.failed(error))?.len();
         let too_short = || self.damaged("it is too short");
@@ -311,26 +331,34 @@ impl Run {
             latest_ms,
             expires_ms: added.first_chunk().map(|it| u64::from_le_bytes(*it)),
         };
-        Ok((file, summary, [index, senders, topics]))
+        Ok((
+            OpenFile {
+                file,
+                index,
+                senders,
+                topics,
+            },
+            summary,
+        ))
     }
 
-    fn read_index(&self) -> Result<Opened, Error> {
-        let (file, _, [index_part, senders, topics]) = self.read_trailer()?;
-        let index = self.read(&file, index_part, "its index fails the checksum")?;
-        let blocks = parse_index(&index, index_part.offset);
-        Ok(Opened {
-            blocks: blocks.ok_or_else(|| self.damaged("its index does not fit the file"))?,
-            file,
-            index,
-            senders,
-            topics,
-        })
+    fn read_index(&self, file: &OpenFile) -> Result<Index, Error> {
+        let bytes = self.read(file, file.index, DAMAGED_INDEX)?;
+        Index::parse(&bytes, file.index)
+            .ok_or_else(|| self.damaged("its index does not fit the file"))
+    }
+
+    fn read_page(&self, file: &OpenFile, index: &Index, number: usize) -> Result<IndexPage, Error> {
+        let info = &index.pages[number];
+        let bytes = self.read(file, info.part, DAMAGED_INDEX)?;
+        IndexPage::parse(bytes, info.blocks_at).ok_or_else(|| self.damaged(DAMAGED_INDEX))
     }
 
     /// The part lies within the file, which bounds the allocation.
-    fn read(&self, file: &File, part: Part, why: &'static str) -> Result<Vec<u8>, Error> {
+    fn read(&self, file: &OpenFile, part: Part, why: &'static str) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![0; part.bytes as usize];
-        file.read_exact_at(&mut bytes, part.offset)
+        file.file
+            .read_exact_at(&mut bytes, part.offset)
             .map_err(|error| self.failed(error))?;
         match is_match(crc32fast::hash(&bytes), part.crc) {
             true => Ok(bytes),
@@ -352,39 +380,6 @@ impl Run {
     pub(crate) fn delete(&self) -> Result<(), Error> {
         remove_file(&self.path)
     }
-}
-
-impl Opened {
-    /// The topic and position of a block's first entry.
-    pub(crate) fn first_key(&self, block: &BlockInfo) -> (&[u8], u64) {
-        (&self.index[block.topic.clone()], block.position)
-    }
-
-    /// The number of blocks that begin at or before `key`.
-    pub(crate) fn blocks_upto(&self, key: (&[u8], u64)) -> usize {
-        self.blocks
-            .partition_point(|block| self.first_key(block) <= key)
-    }
-}
-
-/// Returns `None` unless the blocks fill the file exactly up to `end`.
-fn parse_index(index: &[u8], end: u64) -> Option<Vec<BlockInfo>> {
-    let (mut reader, mut blocks, mut offset) = (Reader::new(index), Vec::new(), 0_u64);
-    while !reader.is_empty() {
-        let (bytes, crc) = (reader.number()?, reader.number()?);
-        blocks.push(BlockInfo {
-            part: Part { offset, bytes, crc },
-            topic: reader.range()?,
-            position: reader.number()?,
-            span: Span {
-                above: reader.number()?.saturating_sub(1),
-                upto: reader.number()?,
-            },
-            latest_ms: reader.number()?,
-        });
-        offset = offset.checked_add(bytes)?;
-    }
-    (offset == end).then_some(blocks)
 }
 
 fn trailer_crc(fields: &[u8], span: Span) -> u32 {

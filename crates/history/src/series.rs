@@ -3,6 +3,8 @@
 //! Two callers may write at the same time. One follows the log: it appends, flushes and moves the floor. The other does the
 //! maintenance. Neither touches a run that the other may replace.
 
+mod directories;
+mod erasure;
 mod expiry;
 mod maintenance;
 
@@ -13,12 +15,14 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
+use crate::files::Files;
 use crate::filter::FilterSource;
 use crate::memtable::Memtable;
-use crate::run::{Run, RunWriter};
+use crate::run::{RUN, Run, RunWriter};
 use crate::{Entry, Error, ExpiryOf, Selection, Span, View};
+pub use erasure::{SuspectRun, Suspects};
 pub use expiry::Rewrites;
-pub use maintenance::{Fill, MergeLimits, Suspects};
+pub use maintenance::{Fill, MergeLimits};
 
 /// The history of one rule on one replica.
 pub struct Series {
@@ -28,6 +32,8 @@ pub struct Series {
     filter: FilterSource,
     /// Numbers the temporary files.
     writers: AtomicU64,
+    /// Held while a fill ends, because two may overlap.
+    filling: Mutex<()>,
     is_closed: AtomicBool,
     /// Set once new runs are written in data format 5. The store's series share it.
     expiry_of: Arc<OnceLock<ExpiryOf>>,
@@ -41,19 +47,18 @@ struct Contents {
 }
 
 impl Series {
-    /// `runs` are ascending and disjoint.
     pub(crate) fn new(
         id: u64,
         dir: &Path,
-        runs: Vec<Arc<Run>>,
+        files: Arc<Files>,
         filter: &FilterSource,
         expiry_of: &Arc<OnceLock<ExpiryOf>>,
     ) -> Arc<Self> {
-        let end = runs.last().map_or(0, |run| run.summary.span.upto);
+        let end = files.runs.last().map_or(0, |run| run.summary.span.upto);
         let view = View {
             filter: Arc::new(|_| true),
             floor: 0,
-            runs,
+            files,
             memtable: Arc::new(Memtable::after(end)),
         };
         Arc::new(Self {
@@ -65,6 +70,7 @@ impl Series {
                 damaged: Vec::new(),
             }),
             writers: AtomicU64::new(0),
+            filling: Mutex::new(()),
             is_closed: AtomicBool::new(false),
             expiry_of: Arc::clone(expiry_of),
         })
@@ -132,7 +138,7 @@ impl Series {
                 && run.summary.span.upto == buffered.above
                 && !run.is_damaged()
         };
-        let absorbed = view.runs.last().filter(is_absorbed);
+        let absorbed = view.files.runs.last().filter(is_absorbed);
         let above = absorbed.map_or(buffered.above, |run| run.summary.span.above);
         let mut writer = self.writer(Span { above, ..buffered })?;
         let entries = view.memtable.select(&Selection::of(visible));
@@ -168,32 +174,34 @@ impl Series {
     }
 
     fn writer(&self, span: Span) -> Result<RunWriter, Error> {
+        self.writer_with(span, self.expiry_of.get().copied())
+    }
+
+    fn writer_with(&self, span: Span, expiry_of: Option<ExpiryOf>) -> Result<RunWriter, Error> {
         self.check_open()?;
         create_dir(&self.dir)?;
         let number = self.writers.fetch_add(1, Ordering::Relaxed);
         let path = self.dir.join(format!("{:x}-{number}.tmp", self.id));
-        RunWriter::create(path, span, self.expiry_of.get().copied())
+        RunWriter::create(path, span, expiry_of)
     }
 
     /// Makes a run durable, in place of the runs that it covers and, for a flush, of the memtable. After a crash in between, the store
     /// deletes the covered runs when it opens.
     fn install(&self, writer: RunWriter, memtable: Option<Memtable>) -> Result<(), Error> {
-        let run = self.make_durable(writer)?;
-        self.replace(vec![run], memtable)
+        let run = self.make_durable(writer, RUN)?;
+        self.replace(vec![Arc::new(run)], memtable)
     }
 
-    fn make_durable(&self, mut writer: RunWriter) -> Result<Arc<Run>, Error> {
+    fn make_durable(&self, mut writer: RunWriter, suffix: &str) -> Result<Run, Error> {
         let summary = writer.finish()?;
-        let run = Arc::new(Run::new(
-            self.dir.join(Run::file_name(self.id, summary.span)),
-            summary,
-        ));
-        {
-            // Under the lock, so that no run appears after `close`.
-            let _contents = self.contents.lock();
+        let path = self.dir.join(Run::file_name(self.id, summary.span, suffix));
+        let run = {
+            // Under the lock, so that no file appears after `close`.
+            let contents = self.contents.lock();
             self.check_open()?;
-            writer.rename(&run.path)?;
-        }
+            writer.rename(&path)?;
+            Run::new(path, summary, &contents.view.files.shared)
+        };
         sync_dir(&self.dir).map(|()| run)
     }
 
@@ -208,11 +216,12 @@ impl Series {
         contents.damaged.retain(|old| !is_overwritten(old));
         let view = &mut contents.view;
         let is_covered = |old: &mut Arc<Run>| span.covers(old.summary.span);
-        let covered: Vec<_> = view.runs.extract_if(.., is_covered).collect();
-        let at = view
-            .runs
-            .partition_point(|old| old.summary.span.upto <= span.above);
-        view.runs.splice(at..at, runs.iter().cloned());
+        let covered = view.files.edit(|files| {
+            let covered: Vec<_> = files.runs.extract_if(.., is_covered).collect();
+            let at = files.overlapping(span).start;
+            files.runs.splice(at..at, runs.iter().cloned());
+            covered
+        });
         if let Some(memtable) = memtable {
             view.memtable = Arc::new(memtable);
         }

@@ -4,15 +4,17 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
+use crate::directory::{DIRECTORY, Directory};
+use crate::files::Files;
 use crate::filter::FilterSource;
-use crate::run::{Run, remove_file};
-use crate::series::{create_dir, sync_dir};
-use crate::{Entry, Error, ExpiryOf, Series, Span};
+use crate::mark::Mark;
+use crate::run::{RUN, Run, Shared, remove_file};
+use crate::{Cache, Entry, Erased, Error, ExpiryOf, Series, Span};
 
 /// An open directory. It cannot be read until it has its filter:
 ///
@@ -29,7 +31,8 @@ use crate::{Entry, Error, ExpiryOf, Series, Span};
 /// ```
 pub struct StoreFiles {
     dir: PathBuf,
-    runs: BTreeMap<u64, Vec<Arc<Run>>>,
+    series: BTreeMap<u64, Arc<Files>>,
+    shared: Arc<Shared>,
     names: Vec<String>,
 }
 
@@ -37,6 +40,7 @@ pub struct StoreFiles {
 pub struct Store {
     dir: PathBuf,
     series: Mutex<BTreeMap<u64, Arc<Series>>>,
+    shared: Arc<Shared>,
     filter: FilterSource,
     expiry_of: Arc<OnceLock<ExpiryOf>>,
     erased: Mark,
@@ -46,41 +50,73 @@ pub struct Store {
 const ERASED: &str = "erased-";
 const DISCARDED: &str = "discarded-";
 
-/// A position that only rises. An empty file has it in its name.
-struct Mark {
-    prefix: &'static str,
-    position: AtomicU64,
-}
-
 impl StoreFiles {
     /// Opens a directory, and deletes what a crash has left: unfinished files, and runs that a merge has replaced.
     ///
     /// # Errors
     /// [`Error::Io`]. A damaged file is no error; it is a hole.
-    pub fn open(dir: PathBuf) -> Result<Self, Error> {
-        let (runs, leftovers) = list(&dir)?;
+    pub fn open(dir: PathBuf, cache: &Cache) -> Result<Self, Error> {
+        let (files, leftovers) = Self::load(dir, cache)?;
         leftovers.iter().try_for_each(|path| remove_file(path))?;
-        Self::with_runs(dir, runs)
+        Ok(files)
     }
 
     /// Opens the directory of a stopped node for reading, and changes nothing in it.
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub fn inspect(dir: PathBuf) -> Result<Self, Error> {
-        let (runs, _) = list(&dir)?;
-        Self::with_runs(dir, runs)
+    pub fn inspect(dir: PathBuf, cache: &Cache) -> Result<Self, Error> {
+        Self::load(dir, cache).map(|(files, _)| files)
     }
 
-    fn with_runs(dir: PathBuf, files: Vec<RunFile>) -> Result<Self, Error> {
-        let mut runs: BTreeMap<u64, Vec<Arc<Run>>> = BTreeMap::new();
-        for (id, span, path) in files {
-            runs.entry(id)
-                .or_default()
-                .push(Arc::new(Run::load(path, span)?));
+    /// Also returns the files that are not needed.
+    fn load(dir: PathBuf, cache: &Cache) -> Result<(Self, Vec<PathBuf>), Error> {
+        let shared = Arc::new(Shared {
+            cache: cache.clone(),
+            damages: AtomicU64::new(0),
+        });
+        let (names, mut series) = (file_names(&dir)?, BTreeMap::<_, Files>::new());
+        let unfinished = names.iter().filter(|it| it.ends_with(".tmp"));
+        let mut leftovers = Vec::from_iter(unfinished.map(|it| dir.join(it)));
+        for (id, span, path) in list(&dir, &names, DIRECTORY, &mut leftovers) {
+            match Directory::load(Run::load(path.clone(), span, &shared)?)? {
+                Some(it) => series
+                    .entry(id)
+                    .or_insert_with(|| Files::new(&shared))
+                    .directories
+                    .push(Arc::new(it)),
+                None => leftovers.push(path),
+            }
         }
-        let names = file_names(&dir)?;
-        Ok(Self { dir, runs, names })
+        for (id, span, path) in list(&dir, &names, RUN, &mut leftovers) {
+            let files = series.entry(id).or_insert_with(|| Files::new(&shared));
+            // A rewrite changes the size. If that is as listed, the file need not be opened.
+            let listed = files
+                .directories_in(span)
+                .iter()
+                .find_map(|it| it.listed_at(span.upto));
+            let run = match listed.filter(|it| {
+                it.span == span && path.metadata().is_ok_and(|file| file.len() == it.bytes)
+            }) {
+                Some(summary) => Run::new(path, *summary, &shared),
+                None => Run::load(path, span, &shared)?,
+            };
+            files.runs.push(Arc::new(run));
+        }
+        let series = series.into_iter().map(|(id, files)| {
+            let mut files = Arc::new(files);
+            files.edit(|_| ());
+            (id, files)
+        });
+        Ok((
+            Self {
+                dir,
+                series: series.collect(),
+                shared,
+                names,
+            },
+            leftovers,
+        ))
     }
 
     /// Whether the directory is known not to exist.
@@ -92,11 +128,11 @@ impl StoreFiles {
     /// Whether it has messages, but no record of any erasure that it has completed or made up for.
     #[must_use]
     pub fn has_runs_without_mark(&self) -> bool {
-        let mut runs = self.runs.values().flatten();
+        let mut runs = self.series.values().flat_map(|it| &it.runs);
         runs.any(|it| it.summary.messages > 0)
             && [ERASED, DISCARDED]
                 .iter()
-                .all(|it| Mark::find(it, &self.names).get() == 0)
+                .all(|it| Mark::find(it, &self.names).get().recent == 0)
     }
 
     /// The store, without erased entries. `current` returns a test for whether an entry is erased, by the erasures that are known when it
@@ -105,13 +141,19 @@ impl StoreFiles {
     where
         F: Fn(&Entry<'_>) -> bool + Send + Sync + 'static,
     {
-        let Self { dir, runs, names } = self;
+        let Self {
+            dir,
+            series: files,
+            shared,
+            names,
+        } = self;
         let filter: FilterSource = Arc::new(move || Arc::new(current()));
         let expiry_of = Arc::default();
-        let series = |(id, runs)| (id, Series::new(id, &dir, runs, &filter, &expiry_of));
+        let series = |(id, files)| (id, Series::new(id, &dir, files, &filter, &expiry_of));
         Store {
-            series: Mutex::new(runs.into_iter().map(series).collect()),
+            series: Mutex::new(files.into_iter().map(series).collect()),
             dir,
+            shared,
             filter,
             expiry_of,
             erased: Mark::find(ERASED, &names),
@@ -121,24 +163,45 @@ impl StoreFiles {
 }
 
 impl Store {
-    /// The position up to which the replica has completed all erasures; 0 if it has completed none.
+    /// The positions up to which the replica has completed erasures; 0 if it has completed none.
     #[must_use]
-    pub fn erased(&self) -> u64 {
-        self.erased.get()
+    pub fn erased(&self) -> Erased {
+        let Erased { recent, old } = self.erased.get();
+        Erased {
+            recent,
+            old: old.max(self.discarded.get().old).min(recent),
+        }
+    }
+
+    /// The free space of its file system; 0 if that is unknown.
+    #[must_use]
+    pub fn free_bytes(&self) -> u64 {
+        let space = self
+            .dir
+            .ancestors()
+            .find_map(|it| rustix::fs::statvfs(it).ok());
+        space.map_or(0, |it| it.f_bavail.saturating_mul(it.f_frsize))
+    }
+
+    /// The cache that it shares with the node's other stores.
+    #[must_use]
+    pub fn cache(&self) -> &Cache {
+        &self.shared.cache
     }
 
     /// Raises [`erased`](Self::erased), durably.
     ///
     /// # Errors
     /// [`Error::Io`].
-    pub fn set_erased(&self, position: u64) -> Result<(), Error> {
-        self.erased.raise(&self.dir, position)
+    pub fn set_erased(&self, erased: Erased) -> Result<(), Error> {
+        self.erased.raise(&self.dir, erased)
     }
 
-    /// Whether no file has a message of the erasures up to `position`: they were completed, or the files were [discarded](Self::discard).
+    /// Whether these erasures were completed, or the files were [discarded](Self::discard) after them.
     #[must_use]
-    pub fn is_clear_of(&self, position: u64) -> bool {
-        position <= self.erased.get().max(self.discarded.get())
+    pub fn is_clear_of(&self, erasures: Erased) -> bool {
+        let clear = self.erased.get().max(self.discarded.get());
+        clear.max(erasures) == clear
     }
 
     /// Deletes all series because they have missed the erasures up to `position`, and records that durably. What is stored afterwards may
@@ -148,13 +211,21 @@ impl Store {
     /// [`Error::Io`].
     pub fn discard(&self, position: u64) -> Result<(), Error> {
         self.ids().into_iter().try_for_each(|id| self.remove(id))?;
-        self.discarded.raise(&self.dir, position)
+        self.discarded.raise(&self.dir, Erased::upto(position))
     }
 
     /// The series with this id, which is empty if it is new.
     #[must_use]
     pub fn series(&self, id: u64) -> Arc<Series> {
-        let new = || Series::new(id, &self.dir, Vec::new(), &self.filter, &self.expiry_of);
+        let new = || {
+            Series::new(
+                id,
+                &self.dir,
+                Arc::new(Files::new(&self.shared)),
+                &self.filter,
+                &self.expiry_of,
+            )
+        };
         Arc::clone(self.series.lock().entry(id).or_insert_with(new))
     }
 
@@ -203,67 +274,33 @@ impl Store {
     }
 }
 
-impl Mark {
-    fn find(prefix: &'static str, file_names: &[String]) -> Self {
-        let marks = file_names.iter().filter_map(|it| it.strip_prefix(prefix));
-        let positions = marks.filter_map(|mark| u64::from_str_radix(mark, 16).ok());
-        let position = AtomicU64::new(positions.max().unwrap_or(0));
-        Self { prefix, position }
-    }
-
-    fn get(&self) -> u64 {
-        self.position.load(Ordering::Acquire)
-    }
-
-    fn raise(&self, dir: &Path, position: u64) -> Result<(), Error> {
-        if position <= self.get() {
-            return Ok(());
-        }
-        create_dir(dir)?;
-        // The deletion of the runs with erased messages must be durable first.
-        sync_dir(dir)?;
-        let older = file_names(dir)?;
-        let path = dir.join(format!("{}{position:x}", self.prefix));
-        // A rename keeps the directory at one such file.
-        match older.iter().find(|name| name.starts_with(self.prefix)) {
-            Some(older) => std::fs::rename(dir.join(older), &path),
-            None => std::fs::write(&path, []),
-        }
-        .map_err(Error::io(&path))?;
-        sync_dir(dir)?;
-        self.position.store(position, Ordering::Release);
-        Ok(())
-    }
-}
-
-/// The series, the span and the path of a run.
-type RunFile = (u64, Span, PathBuf);
-
-/// Returns the runs, ascending and disjoint within each series, and the files that are not needed.
-fn list(dir: &Path) -> Result<(Vec<RunFile>, Vec<PathBuf>), Error> {
-    let (mut found, mut leftovers) = (Vec::new(), Vec::new());
-    for name in file_names(dir)? {
-        match Run::parse_name(&name) {
-            Some((id, span)) => found.push((id, span, dir.join(name))),
-            None if name.ends_with(".tmp") => leftovers.push(dir.join(name)),
-            None => {}
-        }
-    }
-    // A merged run comes before those that it covers.
+/// The series, the span and the path of each file of one kind, ascending and disjoint within each series. Those that a newer one has replaced
+/// are added to `leftovers`.
+fn list(
+    dir: &Path,
+    names: &[String],
+    suffix: &str,
+    leftovers: &mut Vec<PathBuf>,
+) -> Vec<(u64, Span, PathBuf)> {
+    let parsed = names.iter().filter_map(|name| {
+        Run::parse_name(name, suffix).map(|(id, span)| (id, span, dir.join(name)))
+    });
+    let mut found = Vec::from_iter(parsed);
+    // A merged file comes before those that it covers.
     found.sort_by_key(|(id, span, _)| (*id, span.above, Reverse(span.upto)));
-    let mut runs: Vec<RunFile> = Vec::new();
+    let mut files: Vec<(u64, Span, PathBuf)> = Vec::new();
     for (id, span, path) in found {
-        match runs.last() {
+        match files.last() {
             Some((last_id, last, _)) if *last_id == id && span.above < last.upto => {
                 leftovers.push(path)
             }
-            _ => runs.push((id, span, path)),
+            _ => files.push((id, span, path)),
         }
     }
-    Ok((runs, leftovers))
+    files
 }
 
-fn file_names(dir: &Path) -> Result<Vec<String>, Error> {
+pub(crate) fn file_names(dir: &Path) -> Result<Vec<String>, Error> {
     let listed = std::fs::read_dir(dir).and_then(|files| {
         let names = files.map(|file| Ok(file?.file_name().to_string_lossy().into_owned()));
         names.collect()

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod directories;
 mod expiry;
 
 use std::convert::Infallible;
@@ -14,7 +15,7 @@ use proptest::test_runner::RngSeed;
 use tempfile::TempDir;
 
 use crate::{
-    BlockWriter, Entry, Error, Found, MergeLimits, Rewrites, Selection, Series, Span, Store,
+    BlockWriter, Cache, Entry, Error, Found, MergeLimits, Rewrites, Selection, Series, Span, Store,
     StoreFiles, Suspects, Topics, View, entries, newest_first, scan,
 };
 
@@ -112,6 +113,19 @@ impl Replica {
         self.series.flush().unwrap();
     }
 
+    fn erase(&self, suspects: &Suspects<'_>, rewrites: Rewrites) -> Result<(), Error> {
+        for run in self.series.suspect_runs(suspects)? {
+            self.series.erase_in(run, rewrites)?;
+        }
+        self.series.finish_erasure()
+    }
+
+    fn update_directories(&self) {
+        while self.series.can_update_directory() {
+            self.series.update_directory().unwrap();
+        }
+    }
+
     fn restart(&mut self) {
         let floor = self.series.view().span().above;
         self.series = open(&self.dir).series(7);
@@ -144,7 +158,7 @@ impl Replica {
 }
 
 fn open(dir: &TempDir) -> Store {
-    let files = StoreFiles::open(dir.path().into()).unwrap();
+    let files = StoreFiles::open(dir.path().into(), &Cache::new(3, 600)).unwrap();
     let store = files.filtered_by(|| |_| false);
     store.use_fifth_format(|_| None);
     store
@@ -189,6 +203,7 @@ enum Step {
     Append(u64),
     AppendAndFlush(u64),
     Merge,
+    UpdateDirectories,
     Restart,
     RaiseFloor(u64),
     /// The log is gone for this many positions, which another replica has.
@@ -198,8 +213,9 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         2 => (0..30_u64).prop_map(Step::Append),
-        12 => (0..30_u64).prop_map(Step::AppendAndFlush),
-        3 => Just(Step::Merge),
+        12 => (0..12_u64).prop_map(Step::AppendAndFlush),
+        2 => Just(Step::Merge),
+        3 => Just(Step::UpdateDirectories),
         1 => Just(Step::Restart),
         1 => (0..40_u64).prop_map(Step::RaiseFloor),
         1 => (1..60_u64).prop_map(Step::Snapshot),
@@ -211,7 +227,7 @@ proptest! {
 
     #[test]
     fn every_read_agrees_with_a_list(
-        steps in prop::collection::vec(step(), 1..40),
+        steps in prop::collection::vec(step(), 1..80),
         (above, length, from_ms, after) in (0..200_u64, 0..600_u64, 900..1400_u64, 1..300_u64),
     ) {
         let (mut replica, donor) = (Replica::new(), Replica::new());
@@ -220,6 +236,7 @@ proptest! {
             match step {
                 Step::Append(more) | Step::AppendAndFlush(more) => end += more,
                 Step::Merge => drop(replica.series.merge(UNLIMITED).unwrap()),
+                Step::UpdateDirectories => replica.update_directories(),
                 Step::Restart => replica.restart(),
                 Step::RaiseFloor(by) => {
                     floor = end.min(floor + by);
@@ -268,7 +285,7 @@ proptest! {
         std::fs::write(path, bytes).unwrap();
         replica.restart();
         let suspects = Suspects { senders: vec![b"ann"], ..Suspects::default() };
-        prop_assert!(replica.all().is_err() || replica.series.erase(&suspects, UNLIMITED.rewrites).is_err() || replica.series.view().verify(|_| ()).is_err());
+        prop_assert!(replica.all().is_err() || replica.erase(&suspects, UNLIMITED.rewrites).is_err() || replica.series.view().verify(|_| ()).is_err());
         prop_assert!(matches!(replica.all(), Err(Error::Incomplete)));
         replica.copy_from(&donor);
         replica.restart();
@@ -289,7 +306,7 @@ proptest! {
 #[test]
 fn the_file_format_never_changes() {
     let dir = tempfile::tempdir().unwrap();
-    let files = StoreFiles::open(dir.path().into()).unwrap();
+    let files = StoreFiles::open(dir.path().into(), &Cache::new(3, 600)).unwrap();
     let series = files.filtered_by(|| |_| false).series(7);
     // Without a filter of topics, and with one.
     for (replica, expected) in [
@@ -414,7 +431,7 @@ fn a_crash_in_a_merge_leaves_each_message_once() {
 fn erased_entries_are_hidden_and_leave_every_file() {
     let mut replica = Replica::with_runs(4);
     let is_erased = |entry: &Entry<'_>| entry.topic == b"a/1" || entry.sender == b"ben";
-    let files = StoreFiles::open(replica.dir.path().into()).unwrap();
+    let files = StoreFiles::open(replica.dir.path().into(), &Cache::new(3, 600)).unwrap();
     replica.series = files.filtered_by(move || is_erased).series(7);
     // These entries reach the files by a flush and by a copy.
     replica.append_upto(60);
@@ -442,9 +459,9 @@ fn erased_entries_are_hidden_and_leave_every_file() {
     let suspects = Suspects {
         topics: vec![b"a/1"],
         senders: vec![b"ben"],
-        expired_ms: None,
+        ..Suspects::default()
     };
-    replica.series.erase(&suspects, UNLIMITED.rewrites).unwrap();
+    replica.erase(&suspects, UNLIMITED.rewrites).unwrap();
     replica.restart();
     assert_eq!(replica.all().unwrap(), kept);
     let on_disk: Vec<u8> = replica

@@ -6,6 +6,7 @@
 
 pub mod completeness;
 mod erasure;
+mod fill;
 mod rule_start;
 pub mod serve;
 pub mod window;
@@ -25,12 +26,15 @@ use magpie_state::partition::{
 };
 use magpie_state::{Archived, HistoryRule, PartitionId, Position, Version};
 use magpie_task::Backoff;
+use tokio::sync::Semaphore;
 
 use crate::replica_task::Partition;
 use crate::sink_notes::SinkNotes;
 
 const LOG: &str = "magpie_cluster::partitions::archive";
 
+/// A copy of history leaves this much free space, so that the log keeps accepting messages.
+pub const FREE_BYTES_MIN: u64 = 256 << 20;
 /// Bytes of the log that are read at once.
 const READ_BYTES: Size<usize> = Size::new(1 << 20, "log read", 300);
 /// Entries that are applied within this time are archived together.
@@ -54,6 +58,8 @@ pub struct Archive {
     following: Arc<tokio::sync::Mutex<()>>,
     /// By the id of a new rule: the latest time of a matching message that precedes it in the log.
     missed_ms: tokio::sync::Mutex<BTreeMap<u64, u64>>,
+    /// Held while a page from a backup is written.
+    filling: Arc<tokio::sync::Mutex<fill::Filling>>,
 }
 
 /// A history rule as it applies to this replica.
@@ -89,15 +95,27 @@ impl Archive {
             sink_notes: parking_lot::Mutex::default(),
             following: Arc::default(),
             missed_ms: tokio::sync::Mutex::default(),
+            filling: Arc::default(),
         });
         magpie_task::spawn(Arc::clone(&archive).run());
         archive
     }
 
-    /// Whether this replica lacks a part of any series.
+    /// Whether this replica lacks a part of any series, apart from awaited history.
     pub fn has_holes(&self) -> bool {
-        let has_holes = |it: &AnySeries| !it.series.view().holes(Span::ALL).is_empty();
-        self.all().iter().any(has_holes)
+        let expected = Span {
+            above: self.awaited(),
+            ..Span::ALL
+        };
+        self.all()
+            .iter()
+            .any(|it| !it.series.view().holes(expected).is_empty())
+    }
+
+    /// The position up to which history is still to be restored from a backup; 0 if none is.
+    pub fn awaited(&self) -> u64 {
+        self.group
+            .with_state(|state| state.awaited_history().map_or(0, |it| it.upto.0))
     }
 
     /// The rules that are in force, each with its series.
@@ -182,8 +200,7 @@ impl Archive {
                 } else {
                     self.read(rules, archived + 1, upto).await?
                 };
-            let done = magpie_task::spawn_blocking(move || (work(), guard).0);
-            done.await.map_err(|_| Error::Closed)??;
+            blocking(move || (work(), guard).0).await?;
         }
     }
 
@@ -348,4 +365,23 @@ pub const fn archived_of<'a>(entry: &Entry<'a>) -> Archived<'a> {
         flags: entry.flags,
         body: entry.body,
     }
+}
+
+/// Runs file operations on a blocking thread.
+pub async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let done = magpie_task::spawn_blocking(work).await;
+    // The task fails only when the runtime is shutting down.
+    done.unwrap_or(Err(Error::Closed))
+}
+
+/// Runs file operations while no other rewrite or copy runs on this node.
+pub async fn in_turn<T: Send + 'static>(
+    turns: &Arc<Semaphore>,
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    // The permit moves into the blocking task, so that a cancelled caller does not release it early.
+    let permit = Arc::clone(turns).acquire_owned().await;
+    blocking(move || (work(), permit).0).await
 }

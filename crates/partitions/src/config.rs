@@ -2,7 +2,7 @@
 //!
 //! The caller builds a [`Config`] and passes it to `Cluster::start`. This module reads no file, flag or environment variable.
 
-mod erasure_schedule;
+pub(crate) mod erasure_schedule;
 mod push;
 pub(crate) mod settings;
 mod timing;
@@ -73,6 +73,14 @@ pub struct Config {
     pub publish_deadline: Duration,
     /// The time within which expired messages are removed from all disks. It also bounds `cluster.erase_within`. Default 24 h.
     pub expire_within: Duration,
+    /// The time within which erased topics and users leave old history files. Zero means `cluster.erase_within`, which is the default.
+    pub erase_old_within: Duration,
+    /// The most history files that stay open. Default 256.
+    pub history_files_max: u64,
+    /// The memory for the indexes of history files. Default 64 MiB.
+    pub history_index_bytes: u64,
+    /// The rate at which this node copies history from other replicas. Default 64 MiB/s.
+    pub copy_bytes_per_s: u64,
     /// The interval at which all history files are verified. Zero means never. Default 7 days.
     pub verify_every: Duration,
     /// The rate at which they are read. Default 8 MiB/s.
@@ -132,6 +140,10 @@ impl Default for Config {
             down_after: Duration::from_secs(10),
             publish_deadline: Duration::from_secs(10),
             expire_within: Duration::from_secs(86_400),
+            erase_old_within: Duration::ZERO,
+            history_files_max: 256,
+            history_index_bytes: 64 << 20,
+            copy_bytes_per_s: 64 << 20,
             verify_every: Duration::from_secs(7 * 86_400),
             verify_bytes_per_s: 8 << 20,
             settings: ClusterSettings::default(),
@@ -278,6 +290,26 @@ impl Config {
                 "will_wait",
                 "must be at most half of session.publish_deadline, which limits the wait for CONNACK; raise that too",
             );
+        }
+        if !self.erase_old_within.is_zero()
+            && !(self.erasure_deadline()..=Duration::from_secs(366 * 86_400))
+                .contains(&self.erase_old_within)
+        {
+            problem(
+                "history.erase_old_within",
+                "must be 0s, or from cluster.erase_within to 366d",
+            );
+        }
+        if self.history_files_max < 16 {
+            problem("history.open_files", "must be at least 16");
+        }
+        for (key, bytes) in [
+            ("history.index_memory", self.history_index_bytes),
+            ("history.copy_rate", self.copy_bytes_per_s),
+        ] {
+            if bytes < 64 << 10 {
+                problem(key, "must be at least 64KiB");
+            }
         }
         if self.verify_bytes_per_s < 64 << 10 {
             problem(

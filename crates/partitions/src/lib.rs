@@ -30,6 +30,7 @@ pub mod stream;
 pub use archive::completeness::HistoryRange;
 pub use archive::window::HistoryWindow;
 pub use archive::{archived_of, entry_of, erasure_filter, expiry_of, history_dir};
+pub use config::erasure_schedule::OldPass;
 pub use config::settings::{ClusterSettings, RetentionRule};
 pub use config::{Config, ConfigError};
 pub use handle::{FRESH_WITHIN, Partitions};

@@ -7,7 +7,7 @@ use std::io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
 
 use jiff::Timestamp;
 use magpie_backup::{Group, Manifest, Name, Reader};
-use magpie_state::ClusterId;
+use magpie_state::{ClusterId, PartitionId};
 
 use crate::sidecar::sidecar_of;
 use crate::{Identities, Listing, Sidecar, is_misdated};
@@ -31,9 +31,9 @@ pub struct Entry {
     pub cluster: ClusterId,
     /// When it began, by the cluster's clock, in Unix milliseconds.
     pub started_ms: u64,
-    /// The size of its file; 0 if that is missing.
+    /// The size of its file with its parts; 0 if they are missing.
     pub bytes: u64,
-    /// Whether its file is known to be there to its end. Only a restore or `inspect` finds other damage.
+    /// Whether its files are known to be there to their ends. Only a restore or `inspect` finds other damage.
     pub is_complete: bool,
     /// Whether message history was left out.
     pub omits_history: bool,
@@ -184,12 +184,14 @@ fn from_sidecar(listing: &Listing<'_>, name: Name) -> io::Result<Entry> {
         return Err(unusable(InvalidData, "has another size for it"));
     }
     let cluster = ClusterId::parse(&sidecar.cluster_id);
+    let (part_bytes, has_parts) =
+        parts(listing, name, sidecar.part_bytes.iter().copied().map(Some));
     Ok(Entry {
         name,
         cluster: cluster.ok_or_else(|| unusable(InvalidData, "has no valid cluster_id"))?,
         started_ms: sidecar.started_ms,
-        bytes: bytes.unwrap_or(0),
-        is_complete: bytes.is_some(),
+        bytes: bytes.unwrap_or(0) + part_bytes,
+        is_complete: bytes.is_some() && has_parts,
         omits_history: sidecar.omits_history,
         base: sidecar.base.as_deref().and_then(Name::parse),
         indexes: sidecar.indexes.clone(),
@@ -210,8 +212,7 @@ fn from_header(listing: &Listing<'_>, name: Name, keys: &Identities) -> io::Resu
         let file = name.to_string();
         let (input, bytes) = listing.location.read(&file)?;
         let mut reader = Reader::open(keys.decrypt(input)?).map_err(invalid)?;
-        let end = bytes.saturating_sub(Manifest::FRAME_BYTES_MAX)..bytes;
-        let manifest = Manifest::at_end_of(&listing.location.read_range(&file, end)?);
+        let manifest = manifest_of(listing, &file, bytes)?;
         let mut indexes = manifest.as_ref().map_or_else(Vec::new, Manifest::indexes);
         while manifest.is_none()
             && let Some(section) = reader.next_section().map_err(invalid)?
@@ -222,12 +223,20 @@ fn from_header(listing: &Listing<'_>, name: Name, keys: &Identities) -> io::Resu
             }
         }
         let header = reader.header();
+        let (part_bytes, mut is_complete) = parts(listing, name, header.parts().map(|_| None));
+        is_complete &= manifest.is_some();
+        for file in header.parts().map(|it| name.part(it)) {
+            is_complete = match listing.size(&file).filter(|_| is_complete) {
+                Some(bytes) => manifest_of(listing, &file, bytes)?.is_some(),
+                None => false,
+            };
+        }
         Ok(Entry {
             name,
             cluster: header.cluster,
             started_ms: header.started_ms,
-            bytes,
-            is_complete: manifest.is_some(),
+            bytes: bytes + part_bytes,
+            is_complete,
             omits_history: header.omits_history,
             base: header.base.as_ref().and_then(|it| Name::parse(&it.name)),
             indexes,
@@ -238,4 +247,29 @@ fn from_header(listing: &Listing<'_>, name: Name, keys: &Identities) -> io::Resu
     read().map_err(|error: io::Error| {
         io::Error::new(error.kind(), format!("the backup cannot be read ({error})"))
     })
+}
+
+/// `None` if the file is cut short, or encrypted.
+fn manifest_of(listing: &Listing<'_>, file: &str, bytes: u64) -> io::Result<Option<Manifest>> {
+    let end = bytes.saturating_sub(Manifest::FRAME_BYTES_MAX)..bytes;
+    Ok(Manifest::at_end_of(
+        &listing.location.read_range(file, end)?,
+    ))
+}
+
+/// The total size of a backup's parts, and whether each is there. `expected` has an item for each: its size, if that is known.
+fn parts(
+    listing: &Listing<'_>,
+    name: Name,
+    expected: impl Iterator<Item = Option<u64>>,
+) -> (u64, bool) {
+    let (mut total, mut are_there) = (0, true);
+    for (partition, expected) in (0..=u16::MAX).map(PartitionId).zip(expected) {
+        let found = listing.part_size(name, partition);
+        total += found.map_or(0, |it| it.0);
+        are_there &= found.is_some_and(|(bytes, is_as_written)| {
+            !is_as_written || expected.is_none_or(|it| it == bytes)
+        });
+    }
+    (total, are_there)
 }

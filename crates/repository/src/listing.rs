@@ -5,6 +5,7 @@ use std::io;
 
 use jiff::{SignedDuration, Timestamp};
 use magpie_backup::Name;
+use magpie_state::PartitionId;
 
 use crate::Location;
 use crate::sidecar::{SUFFIX, sidecar_of};
@@ -18,6 +19,8 @@ pub struct Listing<'a> {
     sizes: BTreeMap<String, u64>,
     /// A backup of which only the sidecar is left is among them, so that its loss is noticed.
     backups: Vec<Name>,
+    /// The files of the parts, by the unencrypted name of their backup.
+    parts: BTreeMap<Name, Vec<String>>,
 }
 
 impl<'a> Listing<'a> {
@@ -37,8 +40,15 @@ impl<'a> Listing<'a> {
                 backups.insert(name);
             }
         }
+        let mut parts = BTreeMap::<_, Vec<_>>::new();
+        for file in sizes.keys() {
+            if let Some((name, _)) = Name::parse_part(file) {
+                parts.entry(plain(name)).or_default().push(file.clone());
+            }
+        }
         Ok(Self {
             location,
+            parts,
             sizes,
             backups: backups.into_iter().collect(),
         })
@@ -48,6 +58,27 @@ impl<'a> Listing<'a> {
     #[must_use]
     pub fn backups(&self) -> &[Name] {
         &self.backups
+    }
+
+    /// The backups of which there are only parts. A job is writing them, or was killed.
+    #[must_use]
+    pub fn unfinished(&self) -> Vec<Name> {
+        let is_known = |name: &Name| {
+            [*name, name.twin()]
+                .iter()
+                .any(|it| self.backups.binary_search(it).is_ok())
+        };
+        self.parts
+            .keys()
+            .copied()
+            .filter(|it| !is_known(it))
+            .collect()
+    }
+
+    /// The size of a part, and whether it is encrypted as its backup is; `None` if it is missing.
+    pub(crate) fn part_size(&self, name: Name, partition: PartitionId) -> Option<(u64, bool)> {
+        let size = |of: Name| Some((self.size(&of.part(partition))?, of == name));
+        size(name).or_else(|| size(name.twin()))
     }
 
     /// Whether the file of a backup is there, encrypted or not.
@@ -71,18 +102,22 @@ impl<'a> Listing<'a> {
             true => time + SignedDuration::from_secs(1),
             false => time,
         };
-        self.backups.iter().fold(now, skip)
+        BTreeSet::from_iter(self.backups.iter().chain(self.parts.keys()))
+            .into_iter()
+            .fold(now, skip)
     }
 
-    /// Removes a backup, and then its sidecar. In the other order, an interruption would leave a file that nothing identifies.
+    /// Removes a backup with its parts, and then its sidecar. In the other order, an interruption would leave a file that nothing identifies.
     ///
     /// # Errors
     /// A file cannot be removed. The message names it.
     pub fn remove(&self, name: Name) -> io::Result<()> {
-        let mut files = vec![name.to_string(), sidecar_of(name)];
+        let mut files = vec![name.to_string()];
         if self.size(&name.twin().to_string()).is_none() {
+            files.extend(self.parts.get(&plain(name)).into_iter().flatten().cloned());
             files.push(sidecar_of(name.twin()));
         }
+        files.push(sidecar_of(name));
         for file in files.iter().filter(|it| self.size(it).is_some()) {
             match self.location.remove(file) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -95,8 +130,17 @@ impl<'a> Listing<'a> {
         Ok(())
     }
 
-    pub(crate) fn size(&self, file: &str) -> Option<u64> {
+    /// The size of a file; `None` if it is missing.
+    #[must_use]
+    pub fn size(&self, file: &str) -> Option<u64> {
         self.sizes.get(file).copied()
+    }
+}
+
+const fn plain(name: Name) -> Name {
+    Name {
+        is_encrypted: false,
+        ..name
     }
 }
 

@@ -135,7 +135,11 @@ impl Location {
         matches!(&self.0, Place::Bucket(bucket) if bucket.has_version(name))
     }
 
-    pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
+    /// Removes a file.
+    ///
+    /// # Errors
+    /// It is missing, or the place cannot be written.
+    pub fn remove(&self, name: &str) -> io::Result<()> {
         match &self.0 {
             Place::Directory(directory) => fs::remove_file(directory.join(name)),
             Place::Bucket(bucket) => bucket.remove(name),

@@ -37,6 +37,9 @@ pub struct Sidecar {
     pub indexes: Vec<u64>,
     /// The same for the chain's full backup.
     pub full_indexes: Vec<u64>,
+    /// For a backup by partition, the size of each partition's part.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub part_bytes: Vec<u64>,
 }
 
 /// The name of a backup's sidecar.

@@ -70,6 +70,8 @@ impl Directory {
             backup.base.map(|it| it.to_string()),
         );
         let header = Header {
+            per_partition: false,
+            part: None,
             release: String::new(),
             data_format: Version::FIFTH,
             cluster,
@@ -96,6 +98,7 @@ impl Directory {
             bytes.splice(..0, *b"age-encryption.org/v1\n");
         }
         let sidecar = Sidecar {
+            part_bytes: Vec::new(),
             name: name.to_string(),
             cluster_id: cluster.to_string(),
             started_ms,

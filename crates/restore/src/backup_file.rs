@@ -4,14 +4,18 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use magpie_backup::{Chain, Group, Header, Link, Name, Piece, Reader, Repository, Section};
+use magpie_backup::{
+    Chain, FileReader, Group, Header, Link, Name, Parts, Piece, Reader, Repository, Section,
+    open_file, open_part,
+};
 use magpie_history::Entry;
 use magpie_raft::StoredRow;
 use magpie_state::control::ControlState;
 use magpie_state::partition::PartitionState;
-use magpie_state::{Row, StateMachine as _};
+use magpie_state::{PartitionId, Position, Row, StateMachine as _};
 use tempfile::TempPath;
 
+use crate::erasures::LaterErasures;
 use crate::{ErasureList, Error};
 
 /// The backup to restore.
@@ -30,14 +34,22 @@ pub(crate) struct BackupFile {
     /// Newest first.
     links: Vec<Link>,
     /// The second reading, which only moves forward: through the newest link, and then through the pieces of the older ones.
-    reader: Reader<Box<dyn Read + Send>>,
-    /// The link that `reader` is in.
+    reader: FileReader,
+    /// The link that `reader` is in, the number of its parts that were opened, and the name of the file.
     reading: usize,
+    parts_opened: usize,
+    file: String,
+    /// For each link and partition, the newest erasure that its record has dropped.
+    unrecorded: Vec<Vec<Position>>,
 }
 
 impl BackupFile {
     /// Verifies a backup, and returns it with its erasures. A stream is first copied to a temporary file in `scratch`.
-    pub(crate) fn open(source: BackupSource, scratch: &Path) -> Result<(Self, ErasureList), Error> {
+    pub(crate) fn open(
+        source: BackupSource,
+        scratch: &Path,
+        parts: Parts,
+    ) -> Result<(Self, ErasureList), Error> {
         let (repository, name): (Box<dyn Repository>, _) = match source {
             BackupSource::Stored(repository, name) => (repository, name),
             BackupSource::Stream(stream, path) => {
@@ -46,10 +58,22 @@ impl BackupFile {
                 (Box::new(Copied(copy)), name)
             }
         };
-        let (path, mut erasures) = (repository.path(&name), None);
-        let chain = Chain::verify(&*repository, &name, &mut |reader| {
-            if erasures.is_none() {
-                erasures = Some(ErasureList::of_backup(path.clone(), reader)?);
+        let (path, mut erasures, mut unrecorded) =
+            (repository.path(&name), None::<ErasureList>, Vec::new());
+        let chain = Chain::verify(&*repository, &name, parts, &mut |reader| {
+            if reader.header().part.is_some() {
+                return Ok(());
+            }
+            let mut list = ErasureList::of_backup(path.clone(), reader)?;
+            unrecorded.push(list.unrecorded.clone());
+            match (&mut erasures, &reader.header().base) {
+                (None, _) => erasures = Some(list),
+                // The record need only reach back to the base. So the older links have the erasures that apply to the links before them.
+                (Some(newest), Some(base)) => {
+                    list.keep_needed(&newest.unrecorded, &base.indexes, false);
+                    newest.erasures.append(&mut list.erasures);
+                }
+                (Some(_), None) => {}
             }
             Ok(())
         });
@@ -57,6 +81,9 @@ impl BackupFile {
         let this = Self {
             reader: read(&*repository, &name)?,
             reading: 0,
+            parts_opened: 0,
+            file: name,
+            unrecorded,
             header: links[0].header.clone(),
             path,
             repository,
@@ -65,26 +92,38 @@ impl BackupFile {
         Ok((this, erasures.expect("the newest link was visited")))
     }
 
-    /// The erasures in the later backups beside this one: the newest that can be read of this cluster, and of each that descends from it and
-    /// has replaced it. Also returns why a still newer one cannot be read.
-    pub(crate) fn later_erasures(&self) -> (Vec<ErasureList>, Option<Error>) {
-        let later = match self.repository.later() {
-            Ok(later) => later,
-            Err(error) => return (Vec::new(), Some(Error::io(self.repository.path(""))(error))),
-        };
-        let (mut lists, mut failure) = (Vec::new(), None);
+    /// The erasures in the later backups beside this one: of this cluster, and of each that descends from it and has replaced it. It reads
+    /// each cluster's from the newest back, until a record reaches this backup.
+    pub(crate) fn later_erasures(&self, has_newer_sources: bool) -> LaterErasures {
+        let mut found = LaterErasures::default();
+        let later = self.repository.later().unwrap_or_else(|error| {
+            found.failure = Some(Error::io(self.repository.path(""))(error));
+            Vec::new()
+        });
+        let indexes = self.links[0].manifest.indexes();
         for names in later {
+            let mut lists: Vec<ErasureList> = Vec::new();
+            let is_enough = |lists: &[ErasureList]| lists.last().map(|it| it.reaches(&indexes));
             for name in names {
                 match self.erasures_in(&name.to_string()) {
-                    Ok(list) => {
-                        lists.extend(list);
-                        break;
+                    Ok(None) => break,
+                    Ok(Some(mut list)) => {
+                        if let Some(newer) = lists.last() {
+                            found.has_hole |= !newer.reaches(&list.indexes);
+                            list.keep_needed(&newer.unrecorded, &indexes, has_newer_sources);
+                        }
+                        lists.push(list);
                     }
-                    Err(error) => failure = failure.or(Some(error)),
+                    Err(error) => found.failure = found.failure.or(Some(error)),
+                }
+                if is_enough(&lists) == Some(true) {
+                    break;
                 }
             }
+            found.has_hole |= is_enough(&lists) == Some(false);
+            found.lists.append(&mut lists);
         }
-        (lists, failure)
+        found
     }
 
     /// Returns `None` if the backup is of a cluster that does not descend from this one, such as another restore of the same ancestor.
@@ -92,7 +131,6 @@ impl BackupFile {
         let (path, own) = (self.repository.path(name), self.header.cluster);
         let mut reader = read(&*self.repository, name)?;
         let mut list = || {
-            reader.check_data_format()?;
             reader.next_section()?;
             if reader.header().cluster != own
                 && !reader.load::<ControlState>()?.replaced().contains(&own)
@@ -107,6 +145,23 @@ impl BackupFile {
     /// The number of files in the chain.
     pub(crate) const fn files(&self) -> usize {
         self.links.len()
+    }
+
+    /// Whether the erasures that apply to the current link's history are known, given all of them after the position `known_after`.
+    pub(crate) fn are_erasures_known(&self, partition: PartitionId, known_after: Position) -> bool {
+        let (at, mut known_after) = (usize::from(partition.0), known_after.index());
+        for (link, unrecorded) in self
+            .links
+            .iter()
+            .zip(&self.unrecorded)
+            .take(self.reading + 1)
+        {
+            if link.manifest.sections[at + 1].section.index < known_after {
+                return false;
+            }
+            known_after = known_after.min(unrecorded[at].index());
+        }
+        true
     }
 
     /// A group's section in the file that is being read.
@@ -158,9 +213,30 @@ impl BackupFile {
                 // The newest file has what an older one says about dropped and lost ranges.
                 Some(piece)
                     if self.reading > 0 && piece.dropped_ms.or(piece.lost_until_ms).is_some() => {}
+                None if let Some(partition) = self.links[self.reading]
+                    .header
+                    .parts()
+                    .nth(self.parts_opened) =>
+                {
+                    let Link {
+                        name,
+                        header,
+                        manifest,
+                        ..
+                    } = &self.links[self.reading];
+                    let (file, reader) = open_part(
+                        &*self.repository,
+                        (name, header),
+                        partition,
+                        manifest.indexes()[self.parts_opened],
+                    );
+                    (self.file, self.parts_opened) = (file, self.parts_opened + 1);
+                    self.reader = reader.map_err(|error| self.invalid(error))?;
+                }
                 None if self.reading + 1 < self.links.len() => {
-                    self.reading += 1;
-                    self.reader = read(&*self.repository, &self.links[self.reading].name)?;
+                    (self.reading, self.parts_opened) = (self.reading + 1, 0);
+                    self.file.clone_from(&self.links[self.reading].name);
+                    self.reader = read(&*self.repository, &self.file)?;
                 }
                 piece => return Ok(piece),
             }
@@ -168,7 +244,7 @@ impl BackupFile {
     }
 
     fn invalid(&self, error: magpie_backup::Error) -> Error {
-        invalid(&self.repository.path(&self.links[self.reading].name), error)
+        invalid(&self.repository.path(&self.file), error)
     }
 
     /// Passes the entries of the current piece to `each`.
@@ -208,11 +284,8 @@ fn invalid(path: &Path, error: magpie_backup::Error) -> Error {
     Error::Backup { path, error }
 }
 
-fn read(repository: &dyn Repository, name: &str) -> Result<Reader<Box<dyn Read + Send>>, Error> {
-    let opened = repository.open(name).map_err(magpie_backup::Error::Open);
-    opened
-        .and_then(Reader::open)
-        .map_err(|error| invalid(&repository.path(name), error))
+fn read(repository: &dyn Repository, name: &str) -> Result<FileReader, Error> {
+    open_file(repository, name).map_err(|error| invalid(&repository.path(name), error))
 }
 
 fn copy_of(mut stream: impl Read, scratch: &Path) -> io::Result<TempPath> {

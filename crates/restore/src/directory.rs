@@ -10,7 +10,7 @@ use magpie_backup::Group;
 use magpie_cluster::{
     StoredIdentity, archived_of, entry_of, erasure_filter, expiry_of, history_dir,
 };
-use magpie_history::{Entry, Span, Store, StoreFiles};
+use magpie_history::{Cache, Entry, Span, Store, StoreFiles};
 use magpie_raft::{StoppedReplica, StoredRow, Stores};
 use magpie_state::partition::{
     DigestFilter, KnownErasures, PartitionCommand, PartitionState, Queueable, Skip, queueable,
@@ -86,7 +86,7 @@ impl Directory {
         partition: PartitionId,
         state: &PartitionState,
     ) -> Result<Store, Error> {
-        let files = StoreFiles::inspect(history_dir(&self.path, partition))?;
+        let files = StoreFiles::inspect(history_dir(&self.path, partition), &Cache::default())?;
         Ok(filtered(files, state, DigestFilter::default()))
     }
 

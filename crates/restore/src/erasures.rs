@@ -4,8 +4,12 @@ use std::io::Read;
 use std::path::PathBuf;
 
 use magpie_backup::{Group, Reader};
-use magpie_state::partition::KnownErasures;
-use magpie_state::{ClusterId, PartitionId, RecordedErasure};
+use magpie_state::partition::{KnownErasures, PartitionState};
+use magpie_state::{
+    ClusterId, Erasure, PartitionId, Position, RecordedErasure, Row, StateMachine as _,
+};
+
+use crate::Error;
 
 /// The erasures of one cluster, as a backup or an export has them.
 #[derive(Debug)]
@@ -18,6 +22,20 @@ pub struct ErasureList {
     pub partitions: u16,
     /// Each with its partition.
     pub erasures: Vec<(PartitionId, RecordedErasure)>,
+    /// For each partition of a backup, the newest erasure that its record has dropped. Empty for an export.
+    pub unrecorded: Vec<Position>,
+    /// For each partition of a backup, the log index at which it ends. Empty for an export.
+    pub indexes: Vec<u64>,
+}
+
+/// The erasures in the backups after the restored one.
+#[derive(Default)]
+pub(crate) struct LaterErasures {
+    pub(crate) lists: Vec<ErasureList>,
+    /// Why one of those backups cannot be read.
+    pub(crate) failure: Option<Error>,
+    /// Whether their records have dropped an erasure that no earlier one has.
+    pub(crate) has_hole: bool,
 }
 
 impl ErasureList {
@@ -26,15 +44,26 @@ impl ErasureList {
         source: PathBuf,
         reader: &mut Reader<impl Read>,
     ) -> Result<Self, magpie_backup::Error> {
-        let mut erasures = Vec::new();
+        let (mut erasures, mut unrecorded, mut indexes) = (Vec::new(), Vec::new(), Vec::new());
         while let Some(section) = reader.next_section()? {
-            while let Group::Partition(partition) = section.group
-                && let Some((key, value)) = reader.next_row()?
-            {
+            let Group::Partition(partition) = section.group else {
+                continue;
+            };
+            let mut state = PartitionState::default();
+            while let Some((key, value)) = reader.next_row()? {
                 let found =
                     KnownErasures::in_row(&key, &value).map_err(|error| reader.damaged(&error))?;
                 erasures.extend(found.into_iter().map(|it| (partition, it)));
+                if PartitionState::UNRECORDED_KEYS.contains(&&key[..]) {
+                    let row = Row {
+                        key,
+                        value: Some(value.to_vec().into()),
+                    };
+                    state.load(row).map_err(|error| reader.damaged(&error))?;
+                }
             }
+            unrecorded.push(state.unrecorded_erasure());
+            indexes.push(section.index);
         }
         let header = reader.header();
         Ok(Self {
@@ -42,7 +71,42 @@ impl ErasureList {
             cluster: header.cluster,
             partitions: header.partitions,
             erasures,
+            unrecorded,
+            indexes,
         })
+    }
+
+    /// Whether it has every erasure after a backup that ends at these log indexes.
+    pub(crate) fn reaches(&self, indexes: &[u64]) -> bool {
+        self.unrecorded
+            .iter()
+            .zip(indexes.iter().cycle())
+            .all(|(erasure, index)| erasure.index() <= *index)
+    }
+
+    /// Keeps only the erasures that a `newer` list has dropped, and that can have an effect on a backup which ends at `indexes`. Most
+    /// deletes follow their message closely, so this leaves few of them. With `has_newer_sources`, deletes of later messages stay too.
+    pub(crate) fn keep_needed(
+        &mut self,
+        newer: &[Position],
+        indexes: &[u64],
+        has_newer_sources: bool,
+    ) {
+        self.erasures.retain(|(partition, it)| {
+            let at = usize::from(partition.0);
+            let Some(end) = at
+                .checked_rem(indexes.len())
+                .map(|at| Position::end_of(indexes[at]))
+            else {
+                return true;
+            };
+            let is_of_later_message =
+                matches!(it.erasure, Erasure::Message(_, original) if original > end);
+            it.at > end
+                && newer.get(at).is_none_or(|newer| it.at <= *newer)
+                && (has_newer_sources || !is_of_later_message)
+        });
+        self.erasures.shrink_to_fit();
     }
 
     /// Adds each erasure to the partitions, one for each entry of `known`, that are ancestors or descendants of its own.

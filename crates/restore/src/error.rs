@@ -117,6 +117,9 @@ pub enum Error {
         /// The partitions of those ranges.
         partitions: Vec<u16>,
     },
+    /// The running cluster refuses its history, or cannot be reached.
+    #[error("{0}")]
+    Refill(String),
     /// The disk is nearly full.
     #[error("{}: less than {} MiB of disk space is left: free some, and try again", path.display(), needed >> 20)]
     DiskFull {

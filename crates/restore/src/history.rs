@@ -2,7 +2,8 @@
 //!
 //! Each series begins as one hole, from its floor to the end of its partition's chosen source. Every source then fills what it can, the newest
 //! first. A source from before an erasure that is missing from the record fills nothing, because its erased messages cannot be told from the
-//! others. The remaining holes become gaps, as does the range between the old log and the new one.
+//! others. The remaining holes become gaps, as does the range between the old log and the new one. Only those that a running
+//! cluster is to fill from a backup stay open.
 
 mod series;
 
@@ -12,7 +13,7 @@ use std::path::Path;
 use magpie_backup::{Contents, Group, Piece};
 use magpie_cluster::history_dir;
 use magpie_failpoint::wall_ms;
-use magpie_history::{Entry, Span, StoreFiles, View};
+use magpie_history::{Cache, Entry, Span, StoreFiles, View};
 use magpie_state::control::ControlState;
 use magpie_state::partition::{
     DigestFilter, HistoryCommand, HistoryFloor, HistoryGap, PartitionCommand, PartitionState,
@@ -47,6 +48,8 @@ pub(crate) struct Erased {
     pub(crate) filter: DigestFilter,
     /// The last erasure of messages that the filter lacks, according to the chosen source.
     pub(crate) unrecorded: Position,
+    /// The erasures of topics and users above this position are still pending there.
+    pub(crate) cleared: Position,
 }
 
 /// The series of all old partitions, while they are copied.
@@ -64,6 +67,7 @@ struct Parent<'a> {
     series: Vec<NewSeries<'a>>,
     /// See [`Erased::unrecorded`].
     erased: Position,
+    cleared: Position,
     /// Whether a source was left out because it is older than that.
     has_outdated_source: bool,
     /// The directories' files of each series, as they were read. These know which runs are damaged.
@@ -110,7 +114,7 @@ impl<'a> NewHistory<'a> {
             state.apply(index, &rules);
             let erased = &erased[usize::from(id.0)];
             let stores = split.children(id).map(|child| {
-                StoreFiles::open(history_dir(dir, child))
+                StoreFiles::open(history_dir(dir, child), &Cache::default())
                     .map(|it| filtered(it, state, erased.filter.clone()))
             });
             let stores = stores.collect::<Result<Vec<_>, _>>()?;
@@ -124,6 +128,7 @@ impl<'a> NewHistory<'a> {
                     .map(begin)
                     .collect::<Result<_, _>>()?,
                 erased: erased.unrecorded,
+                cleared: erased.cleared,
                 has_outdated_source: false,
                 read: BTreeMap::new(),
             });
@@ -167,8 +172,13 @@ impl<'a> NewHistory<'a> {
     ) -> Result<BTreeMap<String, Shortfall>, Error> {
         let (mut shortfalls, now_ms) = (BTreeMap::<String, Shortfall>::new(), wall_ms());
         for (mut parent, state) in self.parents.into_iter().zip(states) {
+            let (awaited, mut is_awaited) =
+                (state.awaited_history().map_or(0, |it| it.upto.0), false);
             for mut series in parent.series {
                 let rule = series.wanted.id;
+                if !self.omits_history || SinkProgress::sink_of_series(rule).is_some() {
+                    is_awaited |= series.leave_open(awaited);
+                }
                 // Nothing will read the backlog of a sink that the control group lacks.
                 let name = match (
                     SinkProgress::sink_of_series(rule),
@@ -214,6 +224,7 @@ impl<'a> NewHistory<'a> {
                     );
                 }
             }
+            state.await_history(state.awaited_history().filter(|_| is_awaited));
         }
         Ok(shortfalls)
     }
@@ -234,7 +245,6 @@ impl Parent<'_> {
         else {
             return Ok(());
         };
-        let section = backup.section(Group::Partition(self.id));
         if let Some(time_ms) = piece.dropped_ms {
             let index = Position(piece.upto).index();
             series.dropped = HistoryFloor { index, time_ms };
@@ -245,7 +255,7 @@ impl Parent<'_> {
                 upto,
                 until_ms,
             });
-        } else if section.is_some_and(|it| it.index >= self.erased.index()) {
+        } else if backup.are_erasures_known(self.id, self.erased) {
             series.fill(piece.span(), |push| backup.for_each_entry(push))?;
         } else {
             self.has_outdated_source = true;
@@ -270,7 +280,10 @@ impl Parent<'_> {
         replicas.sort_by_key(|it| (is_chosen(it), it.last()));
         for replica in replicas.iter().rev() {
             let store = replica.directory.history(self.id, state)?;
-            let is_current = store.is_clear_of(self.erased.0);
+            let is_current = store.is_clear_of(magpie_history::Erased {
+                recent: self.erased.0,
+                old: self.erased.min(self.cleared).0,
+            });
             self.has_outdated_source |= !is_current && !store.ids().is_empty();
             for series in self.series.iter_mut().filter(|_| is_current) {
                 let view = store.series(series.wanted.id).view();

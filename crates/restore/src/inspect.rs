@@ -104,7 +104,14 @@ fn add_history(
         };
         let is_lost =
             unflushed.above < unflushed.upto && unflushed.intersect(logged) != Some(unflushed);
-        holes += view.holes(Span::ALL).len() + usize::from(is_lost);
+        let awaited = state.awaited_history().map_or(0, |it| it.upto.0);
+        holes += view
+            .holes(Span {
+                above: awaited,
+                ..Span::ALL
+            })
+            .len()
+            + usize::from(is_lost);
         if let Some(span) = unflushed.intersect(logged) {
             replica.for_each_chunk(state, span, false, |_, entries| {
                 count += entries.iter().filter(|it| wanted.matches(it)).count();

@@ -7,6 +7,8 @@
 //! 3. [`magpie_state::partition::Restore`] transforms the states, and `history` copies their history and sink backlogs.
 //! 4. [`magpie_state::partition::Split`] divides the states, which are then written too. Only then can a node start on the directory.
 //!
+//! With [`Sources::is_state_only`], step 3 copies nothing. [`Refill`] later sends the history to the running cluster.
+//!
 //! All states are in memory at once, as they are on the node that starts from them. Queued messages and history are not.
 
 mod backup_file;
@@ -16,6 +18,7 @@ mod error;
 mod history;
 mod inspect;
 mod plan;
+mod refill;
 mod restore;
 mod target;
 
@@ -25,6 +28,7 @@ pub use error::Error;
 pub use history::Shortfall;
 pub use inspect::{Inspected, inspect};
 pub use plan::{Choice, Coverage, Plan};
+pub use refill::{Awaited, CallError, Refill, RefillEvent, Refilled, RunningCluster};
 pub use restore::{Restore, Restored, Sources};
 
 /// The page cache of each key-value store that is opened.

@@ -29,6 +29,8 @@ pub struct Plan {
     pub erasure_sources: Vec<PathBuf>,
     /// Why the newest backup's erasures are not among them.
     pub erasure_failure: Option<Error>,
+    /// Whether the later backups show that there were erasures which none of them has.
+    pub lacks_erasures: bool,
 }
 
 /// The source of one group.

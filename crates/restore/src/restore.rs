@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use magpie_backup::{Contents, Group, index_by_clock};
+use magpie_backup::{Contents, Group, Parts, index_by_clock};
 use magpie_cluster::StoredIdentity;
 use magpie_failpoint::{fail_point, wall_ms};
 use magpie_raft::StoredRow;
 use magpie_state::control::{ControlCommand, ControlState};
-use magpie_state::partition::{self, KnownErasures, PartitionState, Split};
+use magpie_state::partition::{self, AwaitedHistory, KnownErasures, PartitionState, Split};
 use magpie_state::{
     Archived, ClusterId, NodeId, PartitionId, Position, StateMachine as _, Version,
 };
@@ -33,6 +33,8 @@ pub struct Sources {
     pub backup: Option<BackupSource>,
     /// An export of the record of erasures.
     pub erasures: Option<ErasureList>,
+    /// Leaves history and the backlogs of sinks in the backup, which must be the only source.
+    pub is_state_only: bool,
 }
 
 /// A restore that has verified its sources and made its plan. Either [run](Self::run) or [cancel](Self::cancel) it.
@@ -54,6 +56,10 @@ pub struct Restored {
     pub lost_messages: usize,
     /// The number of erasures that were requested after the sources were made, and are applied. That of a user counts in each partition.
     pub later_erasures: usize,
+    /// Whether the new cluster awaits history from a backup.
+    pub awaits_history: bool,
+    /// The sources awaited history from a backup of this cluster, and the new cluster cannot take all of that.
+    pub forgone_history: Option<ClusterId>,
     /// Whether this machine's clock is behind the sources or implausible. Two such restores of one source give the same ids to new messages.
     pub is_clock_wrong: bool,
 }
@@ -65,6 +71,7 @@ struct Loader {
     control: ControlState,
     directories: Vec<Directory>,
     backup: Option<BackupFile>,
+    is_state_only: bool,
     /// By old partition.
     erasures: Vec<KnownErasures>,
 }
@@ -76,6 +83,8 @@ struct Loaded {
     erased: Vec<Erased>,
     lost_messages: usize,
     later_erasures: usize,
+    /// The cluster from whose backup one of them awaited history.
+    awaited: Option<ClusterId>,
 }
 
 impl Restore {
@@ -151,9 +160,14 @@ impl Loader {
         let directories = (sources.directories.iter().enumerate())
             .map(|(number, path)| Directory::open(path, &scratch.join(number.to_string())))
             .collect::<Result<Vec<_>, _>>()?;
+        let parts = if sources.is_state_only {
+            Parts::Skip
+        } else {
+            Parts::Verify
+        };
         let (mut backup, of_backup) = sources
             .backup
-            .map(|it| BackupFile::open(it, scratch))
+            .map(|it| BackupFile::open(it, scratch, parts))
             .transpose()?
             .unzip();
         let cluster = common_cluster(&directories, backup.as_ref())?;
@@ -192,18 +206,22 @@ impl Loader {
                 other: (list.source.clone(), list.cluster),
             });
         }
-        let (later, erasure_failure) = backup
+        let later = backup
             .as_ref()
-            .map(BackupFile::later_erasures)
+            .map(|it| it.later_erasures(!directories.is_empty()))
             .unwrap_or_default();
         let erasure_sources = sources
             .erasures
             .iter()
-            .chain(&later)
+            .chain(&later.lists)
             .map(|it| it.source.clone())
             .collect();
         let mut erasures = Vec::from_iter((0..found).map(|_| KnownErasures::default()));
-        for list in of_backup.into_iter().chain(later).chain(sources.erasures) {
+        for list in of_backup
+            .into_iter()
+            .chain(later.lists)
+            .chain(sources.erasures)
+        {
             list.add_to(&mut erasures);
         }
         let fenced = directories.iter();
@@ -218,12 +236,14 @@ impl Loader {
                 fenced: fenced.collect(),
                 backup_files: backup.as_ref().map_or(0, BackupFile::files),
                 erasure_sources,
-                erasure_failure,
+                erasure_failure: later.failure,
+                lacks_erasures: later.has_hole,
             },
             split,
             control,
             directories,
             backup,
+            is_state_only: sources.is_state_only,
             erasures,
         })
     }
@@ -240,6 +260,7 @@ impl Loader {
             erased,
             lost_messages,
             later_erasures,
+            awaited,
         } = self.load_partitions(&mut new_groups)?;
 
         let choices = self.plan.groups.iter().flat_map(|(_, choice)| choice);
@@ -274,8 +295,11 @@ impl Loader {
             restore,
             &erased,
         )?;
-        history.copy(&self.directories, self.backup.as_mut(), &states)?;
+        if !self.is_state_only {
+            history.copy(&self.directories, self.backup.as_mut(), &states)?;
+        }
         let gaps = history.finish(&mut states, &mut contents)?;
+        let awaits_history = states.iter().any(|it| it.awaited_history().is_some());
         for (new, state) in new_groups.into_iter().zip(self.split.apply(states)) {
             contents.add_partition(&state);
             new.finish(&state, node, index)?;
@@ -291,6 +315,10 @@ impl Loader {
             gaps,
             lost_messages,
             later_erasures,
+            awaits_history,
+            forgone_history: awaited.filter(|_| {
+                self.plan.omits_history || self.plan.groups.iter().any(|it| it.1.is_none())
+            }),
             is_clock_wrong: by_clock.is_none(),
         })
     }
@@ -333,7 +361,22 @@ impl Loader {
             loaded.erased.push(Erased {
                 filter: known.filter().clone(),
                 unrecorded: state.unrecorded_erasure(),
+                cleared: state.erasure_progress().cleared,
             });
+            loaded.awaited = loaded
+                .awaited
+                .or_else(|| Some(state.awaited_history()?.cluster));
+            if let Some(BackupFile { header, .. }) =
+                self.backup.as_ref().filter(|_| self.is_state_only)
+            {
+                state.await_history(Some(AwaitedHistory {
+                    cluster: header.cluster,
+                    started_ms: header.started_ms,
+                    nodes: self.control.members().len() as u64,
+                    upto: end,
+                    unrecorded: state.unrecorded_erasure(),
+                }));
+            }
             known.apply(&mut state, end, &left_out, wall_ms());
             loaded.states.push(state);
         }

@@ -19,7 +19,7 @@ use magpie_router::{Limits, NODES_MAX, RouteTable};
 
 pub use command::{ControlAnswer, ControlCommand, Requirement, RouteChange};
 pub use member::{Member, MemberState, Settings};
-pub use placement::plan;
+pub use placement::{Moves, plan};
 pub use raise::Raise;
 pub use zones::Zones;
 

@@ -9,6 +9,7 @@
 
 mod answer;
 mod append;
+mod awaited_history;
 mod command;
 mod digest;
 mod effects;
@@ -51,6 +52,7 @@ use bytes::Bytes;
 
 pub use answer::{AppendAnswer, Attached, Outcome, PartitionAnswer, Rejection, Superseded};
 pub use append::Append;
+pub use awaited_history::AwaitedHistory;
 pub use command::{
     Assignment, GroupAssignments, OrderedAssignments, PartitionCommand, TopicAssignments,
 };
@@ -469,13 +471,18 @@ impl StateMachine for PartitionState {
             }
             PartitionCommand::ForgetKept { positions } => self.kept.forget(&positions, changed),
             PartitionCommand::ReleaseErasures { upto } => self.release_erasures(index, upto),
-            PartitionCommand::ForgetErasures { upto } => self.forget_erasures(index, upto, None),
+            PartitionCommand::ForgetErasures { upto } => {
+                self.forget_erasures(index, [upto; 2], None)
+            }
             PartitionCommand::CompleteErasures { upto, now_ms } => {
-                self.forget_erasures(index, upto, Some(now_ms))
+                self.forget_erasures(index, [upto; 2], Some(now_ms))
             }
-            PartitionCommand::TrimErasureRecord(limits) => {
-                self.erasure_record.trim(limits, changed)
-            }
+            PartitionCommand::DeferErasures {
+                upto,
+                cleared,
+                now_ms,
+            } => self.forget_erasures(index, [upto, cleared], Some(now_ms)),
+            PartitionCommand::TrimErasureRecord(limits) => self.trim_erasure_record(limits),
             PartitionCommand::Assign { assignments } => {
                 for group in &assignments {
                     self.share_groups.assign(index, group, changed);

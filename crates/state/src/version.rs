@@ -47,8 +47,8 @@ impl Version {
     /// deletes, and scheduled messages.
     pub const FIFTH: Self = Self(5);
 
-    /// Release 0.5.0. It adds the rate limit of a sink, pages of memberships and their directory, and records the expiry times of retries and
-    /// of refused messages.
+    /// Release 0.5.0. It adds the rate limit of a sink, pages of memberships and their directory, deferred erasures, awaited
+    /// history and the directories of history files, and records the expiry times of retries and of refused messages.
     pub const SIXTH: Self = Self(6);
 
     /// The newest format that this release reads and writes.

@@ -159,6 +159,7 @@ impl Plan {
         for kind in [Use::Join, Use::Join, Use::Subscribe, Use::Subscribe] {
             it.add(kind);
         }
+        it.maybe_add_old_history();
         let fault_in = it.pick(&[4, 8, 16]);
         for _ in 0..it.rng.usize(50..=110) {
             it.at_ms += it.pick(&[0, 0, 0, 5, 20, 50, 100, 300, 1000]);
@@ -238,6 +239,7 @@ impl Generator {
             has_access,
             has_history,
             has_edits,
+            has_backup_parts: rng.bool(),
             rule: (has_history && (has_edits || rng.u8(..5) > 0)).then(|| pick(&mut rng, &RULES)),
             sink: pick(
                 &mut rng,
@@ -328,6 +330,27 @@ impl Generator {
 
     fn one_in(&mut self, count: u8) -> bool {
         self.rng.u8(..count) == 0
+    }
+
+    /// Begins some plans with history in many files, which is older than `cluster.erase_within` when later steps read and erase it.
+    fn maybe_add_old_history(&mut self) {
+        if !matches!(self.plan.rule, Some(Rule::Ample)) || !self.one_in(3) {
+            return;
+        }
+        let settings = &mut self.plan.settings;
+        settings.insert("cluster.erase_within".into(), "10s".into());
+        settings
+            .entry("history.erase_old_within".into())
+            .or_insert_with(|| "12s".into());
+        for _ in 0..12 {
+            self.focus = Some(self.any_focus());
+            self.add(Use::Publish);
+            self.at_ms += 300;
+        }
+        self.focus = None;
+        self.at_ms += 11_000;
+        self.uses
+            .extend([(Use::ReadHistory, 1), (Use::Erase, 1), (Use::EraseUser, 4)]);
     }
 
     fn add(&mut self, kind: Use) {
@@ -551,11 +574,12 @@ impl Generator {
 }
 
 fn settings(rng: &mut Rng) -> BTreeMap<String, String> {
-    let choices: [(_, &[_]); 12] = [
+    let choices: [(_, &[_]); 13] = [
         ("partitions", &["1", "2", "3"]),
         ("cluster.log_retain", &["1s", "1s", "10s", "1m"]),
         ("cluster.erase_within", &["10s", "1h"]),
         (EXPIRE_WITHIN, &["", "", "6s"]),
+        ("history.erase_old_within", &["", "12s", "2h"]),
         ("cluster.delayed", &["", "true"]),
         (QUEUE_LIMIT, &["", "", "", "2KiB"]),
         ("cluster.share_window", &["2", "256"]),
@@ -566,7 +590,19 @@ fn settings(rng: &mut Rng) -> BTreeMap<String, String> {
         ("mailbox.bytes_max", &["8KiB", "8MiB"]),
     ];
     let chosen = choices.map(|(key, values)| (key.to_owned(), pick(rng, values).to_owned()));
-    chosen.into_iter().filter(|it| !it.1.is_empty()).collect()
+    let mut settings = BTreeMap::from_iter(chosen.into_iter().filter(|it| !it.1.is_empty()));
+    // The second deadline must be the longer one. With a short `expire_within`, the disks are searched without a flush, so it must be short too.
+    let (is_short, is_searched) = (
+        settings["cluster.erase_within"] == "10s",
+        settings.contains_key(EXPIRE_WITHIN),
+    );
+    if let Some(old) = settings
+        .get_mut("history.erase_old_within")
+        .filter(|_| is_searched || !is_short)
+    {
+        *old = if is_searched { "12s" } else { "2h" }.into();
+    }
+    settings
 }
 
 fn profile(rng: &mut Rng, is_worker: bool) -> Profile {

@@ -20,7 +20,7 @@ pub(super) const RETRY_AFTER: Duration = Duration::from_millis(500);
 pub(crate) struct Request {
     method: &'static str,
     path: String,
-    body: Option<Value>,
+    body: Bytes,
     /// The statuses besides 2xx that are a valid answer.
     accepted: &'static [u16],
 }
@@ -35,14 +35,18 @@ impl Request {
         Self {
             method,
             path: path.into(),
-            body: None,
+            body: Bytes::new(),
             accepted: &[],
         }
     }
 
     pub(super) fn with(self, body: Value) -> Self {
+        self.with_bytes(body.to_string().into())
+    }
+
+    pub(super) fn with_bytes(self, body: Vec<u8>) -> Self {
         Self {
-            body: Some(body),
+            body: body.into(),
             ..self
         }
     }
@@ -54,7 +58,6 @@ impl Request {
     /// Sends it to one node. An error means that the outcome is unknown.
     pub(super) async fn send(&self, node: usize) -> anyhow::Result<(u16, Bytes)> {
         let Self { method, path, .. } = self;
-        let body = self.body.as_ref().map(Value::to_string).unwrap_or_default();
         let prefix = if path.starts_with('/') {
             ""
         } else {
@@ -66,7 +69,7 @@ impl Request {
             .header("host", name_of(node))
             .header("authorization", format!("Bearer {SECRET}"))
             .header("content-type", "application/json")
-            .body(Full::new(Bytes::from(body)))?;
+            .body(Full::new(self.body.clone()))?;
         let exchange = async {
             let socket = TcpStream::connect((name_of(node), HTTP_PORT)).await?;
             let (mut sender, connection) =

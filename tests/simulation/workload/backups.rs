@@ -23,6 +23,7 @@ const EVERY: Duration = Duration::from_secs(7);
 #[derive(Clone, Default)]
 pub(crate) struct Backups {
     files: BTreeMap<Name, Vec<u8>>,
+    parts: BTreeMap<String, Vec<u8>>,
     /// The request's `base` for the next one.
     base: Value,
 }
@@ -30,16 +31,19 @@ pub(crate) struct Backups {
 impl Backups {
     /// The newest backup with its chain.
     pub(super) fn into_source(self) -> BackupSource {
-        let newest = self
-            .files
-            .keys()
-            .next_back()
-            .expect("a backup was taken")
-            .to_string();
+        let newest = self.newest();
         BackupSource::Stored(Box::new(self), newest)
     }
 
-    fn add(&mut self, file: Vec<u8>, header: &Header, manifest: &Manifest) {
+    pub(super) fn newest(&self) -> String {
+        self.files
+            .keys()
+            .next_back()
+            .expect("a backup was taken")
+            .to_string()
+    }
+
+    fn add(&mut self, file: Vec<u8>, parts: Vec<Vec<u8>>, header: &Header, manifest: &Manifest) {
         let mut name = Name::parse("magpie-20270101T000000Z.backup").expect("a valid name");
         name.time += Duration::from_secs(self.files.len() as u64);
         name.is_incremental = header.base.is_some();
@@ -49,6 +53,8 @@ impl Backups {
             json!(manifest.indexes())
         };
         self.base = json!({ "name": name.to_string(), "cluster_id": header.cluster.to_string(), "indexes": manifest.indexes(), "full_indexes": full });
+        self.parts
+            .extend(header.parts().map(|it| name.part(it)).zip(parts));
         self.files.insert(name, file);
     }
 }
@@ -61,6 +67,7 @@ impl Repository for Backups {
     fn open(&self, name: &str) -> io::Result<Box<dyn Read + Send>> {
         let file = Name::parse(name)
             .and_then(|it| self.files.get(&it))
+            .or_else(|| self.parts.get(name))
             .ok_or(io::ErrorKind::NotFound)?;
         Ok(Box::new(Cursor::new(file.clone())))
     }
@@ -82,27 +89,44 @@ pub(crate) async fn follow_schedule(world: Rc<World>) {
 pub(crate) async fn extend_chain(world: &World) -> Span {
     let _turn = world.backup_turn.lock().await;
     let base = world.backups.borrow().base.clone();
-    let (file, header, manifest, span) = take(world, &base).await;
+    // A chain may have both kinds.
+    let per_partition = world.plan.has_backup_parts && world.backups.borrow().files.len() % 4 != 2;
+    let (file, header, manifest, span, parts) = loop {
+        let (file, header, manifest, span) = take(
+            world,
+            &json!({ "base": base, "per_partition": per_partition }),
+        )
+        .await;
+        if let Some(parts) = take_parts(world, &header, &manifest).await {
+            break (file, header, manifest, span, parts);
+        }
+    };
+    if per_partition {
+        count("backup: by partition");
+    }
     count(match (&header.base, base.is_null()) {
         (Some(_), _) => "backup: incremental",
         (None, false) => "backup: a chain ends",
         (None, true) => "backup: the first",
     });
-    world.backups.borrow_mut().add(file, &header, &manifest);
+    world
+        .backups
+        .borrow_mut()
+        .add(file, parts, &header, &manifest);
     span
 }
 
 /// Takes a full backup that is not kept.
 pub(crate) async fn take_backup(world: &World) -> Vec<u8> {
-    take(world, &Value::Null).await.0
+    take(world, &json!({})).await.0
 }
 
 /// Repeats it until it has a whole one.
-async fn take(world: &World, base: &Value) -> (Vec<u8>, Header, Manifest, Span) {
+async fn take(world: &World, request: &Value) -> (Vec<u8>, Header, Manifest, Span) {
     loop {
         let (span, request) = (
             Span::begin(),
-            Request::new("POST", "backup").with(json!({ "base": base })),
+            Request::new("POST", "backup").with(request.clone()),
         );
         if let Ok((200, file)) = request.send(world.any_node()).await {
             match Reader::open(&file[..]).and_then(|mut it| Ok((it.header().clone(), it.finish()?)))
@@ -113,4 +137,25 @@ async fn take(world: &World, base: &Value) -> (Vec<u8>, Header, Manifest, Span) 
         }
         sleep(RETRY_AFTER * 2).await;
     }
+}
+
+/// Returns `None` if one of them fails.
+async fn take_parts(world: &World, header: &Header, manifest: &Manifest) -> Option<Vec<Vec<u8>>> {
+    let mut parts = Vec::new();
+    for (partition, index) in header.parts().zip(manifest.indexes()) {
+        let request = json!({
+            "cluster_id": header.cluster.to_string(), "started_ms": header.started_ms, "omits_history": false, "partition": partition.0,
+            "base_index": header.base.as_ref().map(|it| it.indexes[usize::from(partition.0)]), "index": index,
+        });
+        let (_, part) = Request::new("POST", "backup/part")
+            .with(request)
+            .send(world.any_node())
+            .await
+            .ok()?;
+        Reader::open(&part[..])
+            .and_then(|mut it| it.finish())
+            .ok()?;
+        parts.push(part.into());
+    }
+    Some(parts)
 }

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
-use super::{operator, partial_partition};
+use super::{operator, partial_partition, refill};
 use crate::hooks::ARMED;
 use crate::machine::Machine;
 use crate::os::{lock, random};
@@ -32,7 +32,16 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         backup = Some((world.backups.borrow().clone(), span));
         sleep(time).await;
     }
-    let (_shared, _exclusive) = match fault {
+    let unfilled = backup.clone().filter(|_| {
+        matches!(
+            fault,
+            Fault::Restore {
+                is_state_only: true,
+                ..
+            }
+        )
+    });
+    let turn = match fault {
         Fault::RemoveNode(_)
         | Fault::LoseNewNode(_)
         | Fault::ReplaceNode(_)
@@ -58,11 +67,18 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         "the operator's procedure ends",
         apply(&world, &fault, time, backup),
     );
-    let result = applying.await.flatten();
-    let mut record = world.record.borrow_mut();
-    record.violations.extend(result.err());
-    record.faults[index].1.end();
+    let mut result = applying.await.flatten();
+    world.record.borrow_mut().faults[index].1.end();
     tell("fault", format_args!("{fault:?} ends"));
+    drop(turn);
+    if let (Some((backups, _)), Ok(())) = (unfilled, &result) {
+        sleep(time).await;
+        result = world
+            .within("history is restored", refill::run(&world, backups))
+            .await
+            .flatten();
+    }
+    world.record.borrow_mut().violations.extend(result.err());
 }
 
 async fn apply(
@@ -178,8 +194,9 @@ async fn apply(
         Fault::Restore {
             sources,
             doubles_partitions,
+            is_state_only,
         } => {
-            operator::restore(world, sources, doubles_partitions, backup).await?;
+            operator::restore(world, sources, (doubles_partitions, is_state_only), backup).await?;
         }
     }
     Ok(())

@@ -122,7 +122,7 @@ pub(super) async fn unmount(world: &World, time: Duration) -> Result<(), Violati
 pub(super) async fn restore(
     world: &World,
     sources: Sources,
-    doubles_partitions: bool,
+    (doubles_partitions, is_state_only): (bool, bool),
     backup: Option<(Backups, Span)>,
 ) -> Result<(), Violation> {
     world.all_ready().await?;
@@ -156,6 +156,7 @@ pub(super) async fn restore(
             directories,
             backup,
             erasures: None,
+            is_state_only,
         };
         magpie_restore::Restore::prepare(sources, &target, Some(partitions))?.run(!is_lossy)
     });

@@ -136,6 +136,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "cluster",
             "failpoint",
             "history",
+            "partitions",
             "raft",
             "state",
             "storage",

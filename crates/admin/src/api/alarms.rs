@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::alarms::{Alarm, Severity};
 use crate::alarms::{
-    Counts, of_access_limits, of_api_key, of_node, of_settings, of_sinks, of_stalled_members,
+    Counts, of_access_limits, of_api_key, of_history, of_node, of_settings, of_sinks,
+    of_stalled_members,
 };
 use crate::error::ApiError;
 use crate::peer_query::{self, MissingNode, PeerQuery};
@@ -64,13 +65,7 @@ impl PeerQuery for AlarmsQuery {
                 .filter_map(|key| of_api_key(key, wall_ms())),
         );
         alarms.extend(of_access_limits(policy.tables()));
-        if state.cluster()?.erasures.has_overdue() {
-            alarms.push(Alarm {
-                severity: Severity::Warning,
-                node: None,
-                text: "Erased messages are still on a disk after cluster.erase_within: magpie ctl erasure status names the nodes. Start a node that is down or remove it, and free up disk space".to_owned(),
-            });
-        }
+        alarms.extend(of_history(state.cluster()?));
         alarms.extend(state.cluster()?.disk.disk_shortfall().map(|text| Alarm {
             severity: Severity::Warning,
             node: Some(status.node_name.clone()),

@@ -156,6 +156,9 @@ mod schema {
         newest_edit: Option<HistoryMessage>,
         /// An id to resume the topic from; null without history.
         upto: Option<String>,
+        /// True while the history of the chat is being restored from a backup, so that `newest` and `unread` may lack older messages. Otherwise absent.
+        #[cfg_attr(test, schemars(default, skip_serializing_if = "std::ops::Not::not"))]
+        incomplete: bool,
     }
 
     /// A user's marker in a chat.

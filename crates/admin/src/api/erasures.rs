@@ -75,7 +75,7 @@ struct Params {
 pub struct ErasedMessages {
     /// Whether they may still be on a disk; false after `wait=true`.
     pub on_disk: bool,
-    /// The time within which they leave the disks, in seconds (`cluster.erase_within`).
+    /// The time within which they leave the disks, in seconds: `cluster.erase_within`, or for a topic or a user `history.erase_old_within` if that is set.
     pub within_s: u64,
 }
 
@@ -85,10 +85,13 @@ pub struct ErasedMessages {
 pub struct ErasureStatus {
     /// Their number. That of a user counts once in each partition.
     pub pending: u64,
-    /// Whether one is older than `within_s`.
+    /// Whether one has passed its deadline.
     pub overdue: bool,
     /// The time within which erased messages leave the disks, in seconds (`cluster.erase_within`).
     pub within_s: u64,
+    /// The same for the old history of erased topics and users (`history.erase_old_within`).
+    #[serde(default)]
+    pub old_within_s: u64,
     /// The names of the nodes that have not finished the disk work. Empty until that work begins.
     pub waiting_for: Vec<String>,
     /// The partitions that have work left.
@@ -105,6 +108,9 @@ pub struct PartitionErasures {
     pub pending: u64,
     /// When the oldest was requested, as Unix time in milliseconds.
     pub oldest_ms: u64,
+    /// Whether only old history still has the messages.
+    #[serde(default)]
+    pub only_old_history: bool,
     /// The names of its replicas' nodes that have not finished the disk work.
     pub waiting_for: Vec<String>,
 }
@@ -148,6 +154,11 @@ pub(super) async fn erase_messages(
     erasure: Erasure,
     wait: bool,
 ) -> Result<ErasedMessages, ApiError> {
+    let within = if erasure.is_deferrable() {
+        cluster.erasures.erase_old_within()
+    } else {
+        cluster.erasures.erase_within()
+    };
     // In a task of its own, so that all nodes learn of it even if the caller disconnects.
     let owned = cluster.clone();
     let erased = tokio::spawn(async move { owned.erasures.erase(erasure).await }).await;
@@ -159,7 +170,7 @@ pub(super) async fn erase_messages(
     }
     Ok(ErasedMessages {
         on_disk: !wait,
-        within_s: cluster.erasures.erase_within().as_secs(),
+        within_s: within.as_secs(),
     })
 }
 
@@ -196,11 +207,13 @@ fn status(cluster: &Cluster, pending: Vec<PendingErasures>) -> ErasureStatus {
         pending: pending.iter().map(|it| it.count).sum(),
         overdue: pending.iter().any(|it| it.is_overdue),
         within_s: cluster.erasures.erase_within().as_secs(),
+        old_within_s: cluster.erasures.erase_old_within().as_secs(),
         waiting_for: nodes.into_iter().collect(),
         partitions: Vec::from_iter(pending.into_iter().map(|it| PartitionErasures {
             partition: it.partition.0,
             pending: it.count,
             oldest_ms: it.oldest_ms,
+            only_old_history: it.is_deferred,
             waiting_for: it.waiting_for,
         })),
     }

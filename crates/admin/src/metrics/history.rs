@@ -25,6 +25,26 @@ pub(super) fn describe() {
         "magpie_history_repair_stalled_seconds",
         "Time for which this node's replica of a partition has failed to copy missing history from other replicas; 0 if it has not."
     );
+    describe_gauge!(
+        "magpie_history_open_files",
+        "History files that this node has open; see history.open_files."
+    );
+    describe_gauge!(
+        "magpie_history_index_bytes",
+        "Memory for the indexes of history files on this node; see history.index_memory."
+    );
+    describe_gauge!(
+        "magpie_history_awaited",
+        "1 while a partition with a replica on this node awaits history from a backup."
+    );
+    count(
+        "magpie_history_directory_updates_total",
+        "Times that this node wrote or deleted a directory, which names the history files of each topic.",
+    );
+    count(
+        "magpie_history_restored_bytes_total",
+        "History that this node has received from magpie ctl restore-history.",
+    );
     count(
         "magpie_history_repaired_bytes_total",
         "History that this node has copied from other replicas.",

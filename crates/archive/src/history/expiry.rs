@@ -119,7 +119,8 @@ mod tests {
 
     /// The index and time of the floor, if the log entries 1, 2 and so on have one message each, with these times in seconds.
     fn floor_of(times_s: &[u64], expired_s: u64) -> (u64, u64) {
-        let files = StoreFiles::inspect("/nonexistent".into()).unwrap();
+        let files =
+            StoreFiles::inspect("/nonexistent".into(), &magpie_history::Cache::default()).unwrap();
         let series = files.filtered_by(|| |_| false).series(1);
         for (index, time_s) in (1..).zip(times_s) {
             let entry = Entry {

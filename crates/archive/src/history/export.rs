@@ -37,7 +37,7 @@ async fn serve(
                 bytes: wanted.map(|run| run.bytes).sum::<u64>() + it.series.buffered_bytes() as u64,
             }
         });
-        reply.series = listed.collect();
+        (reply.series, reply.awaited) = (listed.collect(), archive.awaited());
         return Ok(reply);
     };
     let find = || archive.all().into_iter().find(|it| it.spec.id == id);
@@ -64,8 +64,15 @@ async fn serve(
     };
     if request.after.is_none() {
         // One piece for each run keeps the sizes of the files, and the periods after which they expire.
-        span.upto = view.first_piece(span).map_or(span.upto, |piece| piece.upto);
-        reply.upto = span.upto;
+        match request.is_newest_first {
+            true => {
+                span.above = view
+                    .last_piece(span)
+                    .map_or(span.above, |piece| piece.above)
+            }
+            false => span.upto = view.first_piece(span).map_or(span.upto, |piece| piece.upto),
+        }
+        (reply.above, reply.upto) = (span.above, span.upto);
     }
     let page = read_page(view, span, request.after).await;
     (reply.entries, reply.next) = page.map_err(unavailable)?;

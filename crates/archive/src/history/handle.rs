@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, try_join_all};
 use magpie_codec::Message;
-use magpie_control::{ControlGroup, ControlPlane, Health};
+use magpie_control::{ControlGroup, ControlPlane, Health, Members};
 use magpie_partitions::query::RetryPause;
 use magpie_partitions::{Error, Partitions, proto};
 use magpie_state::control::ControlCommand;
@@ -39,6 +39,7 @@ pub struct HistoryUsage {
 pub struct History {
     pub(super) partitions: Partitions,
     pub(super) control: ControlGroup,
+    pub(super) members: Members,
     /// One merge, copy or scrub runs at a time on a node, which bounds their disk space and their effect on the log's writes.
     pub rewrites: Arc<Semaphore>,
 }
@@ -49,6 +50,7 @@ impl History {
         Self {
             partitions: partitions.clone(),
             control: plane.control.clone(),
+            members: plane.members.clone(),
             rewrites: Arc::new(Semaphore::new(1)),
         }
     }
@@ -60,6 +62,7 @@ impl History {
                 partitions,
                 control,
                 rewrites,
+                ..
             },
             clock,
         ) = (self.clone(), Arc::default());
@@ -237,6 +240,7 @@ impl History {
         let status_of = async |partition: u16| {
             let request = proto::HistoryStatusRequest {
                 partition: partition.into(),
+                counts_awaited: false,
             };
             let mut again = RetryPause::new(&self.partitions.leaders);
             loop {

@@ -98,7 +98,8 @@ impl HistoryTasks {
             expired_ms,
             self.share_of(rule.bytes_max),
         );
-        if is_exact {
+        // Awaited history cannot be read, and must not hold up the rules.
+        if is_exact && archive.awaited() == 0 {
             let read =
                 blocking(move || drop_expired(&view, &mut extent, expired_ms).map(|()| extent));
             extent = read.await.ok()?;

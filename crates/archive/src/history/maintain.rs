@@ -1,12 +1,14 @@
-//! The upkeep of one replica's history files: it deletes what has expired or belongs to no rule, repairs holes, and merges runs.
+//! The upkeep of one replica's history files: it deletes what has expired or belongs to no rule, repairs holes, merges runs, and writes
+//! their directories.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use magpie_failpoint::Size;
 use magpie_history::{Error, MergeLimits, Span};
-use magpie_partitions::archive::Archive;
+use magpie_partitions::archive::{Archive, FREE_BYTES_MIN, in_turn};
 use magpie_partitions::leader_gauges::LeaderGauges;
-use magpie_state::{PartitionId, Position};
+use magpie_state::{PartitionId, Position, Version};
 use tokio::time::Instant;
 
 use super::{HistoryTasks, blocking};
@@ -14,17 +16,16 @@ use super::{HistoryTasks, blocking};
 const LOG: &str = "magpie_cluster::history::maintain";
 
 const ROUND_EVERY: Duration = Duration::from_secs(1);
-/// A run that is not read for one or two of these is closed.
-const CLOSE_IDLE_EVERY: Duration = Duration::from_secs(60);
 /// A merged run has at most this part of a rule's period and budget, because runs expire whole.
 const RUN_PARTS: u64 = 8;
 /// Bounds the time of one merge, and of the repair of one damaged file.
-const RUN_BYTES_MAX: u64 = 1 << 30;
+const RUN_BYTES_MAX: Size<u64> = Size::new(1 << 30, "history file", 3000);
 /// The backlog of a sink is read once, so only its small runs are merged.
 const BACKLOG_RUN_BYTES_MAX: u64 = 4 << 20;
 
 /// Every replica reports these, unlike other gauges of a partition.
-const GAUGES: [&str; 5] = [
+const GAUGES: [&str; 6] = [
+    "magpie_history_awaited",
     "magpie_history_bytes",
     "magpie_history_files",
     "magpie_history_holes",
@@ -34,7 +35,7 @@ const GAUGES: [&str; 5] = [
 
 impl HistoryTasks {
     pub(super) async fn maintain(self, partition: PartitionId) {
-        let (mut gauges, mut closed_at, mut has_failed) = (None, Instant::now(), false);
+        let (mut gauges, mut has_failed) = (None, false);
         // Since when the rounds have ended with a hole.
         let mut stalled_since: Option<Instant> = None;
         loop {
@@ -43,7 +44,7 @@ impl HistoryTasks {
             let Some(archive) = self.partitions.groups.archive(partition) else {
                 continue;
             };
-            if archive.store.ids().is_empty() {
+            if archive.store.ids().is_empty() && archive.awaited() == 0 {
                 (gauges, stalled_since) = (None, None);
                 continue;
             }
@@ -63,15 +64,14 @@ impl HistoryTasks {
             stalled_since = archive
                 .has_holes()
                 .then(|| stalled_since.unwrap_or_else(Instant::now));
-            if closed_at.elapsed() >= CLOSE_IDLE_EVERY {
-                closed_at = Instant::now();
-                let rules = archive.all();
-                rules.iter().for_each(|it| it.series.close_idle_runs());
-            }
+            let cache = archive.store.cache();
+            metrics::gauge!("magpie_history_open_files").set(cache.open_files() as f64);
+            metrics::gauge!("magpie_history_index_bytes").set(cache.index_bytes() as f64);
         }
     }
 
     async fn round(&self, partition: PartitionId, archive: &Arc<Archive>) -> Result<(), Error> {
+        archive.tidy_fill().await;
         let owned = Arc::clone(archive);
         blocking(move || collect_garbage(&owned)).await?;
         let rules = archive.rules();
@@ -79,12 +79,11 @@ impl HistoryTasks {
             let series = Arc::clone(&it.series);
             blocking(move || series.empty_expired_run()).await?;
             // After a restart, the series may still have the checkpoint's floor, and lack the runs that expired since.
-            let kept = Span {
-                above: Position::end_of(it.spec.floor).0,
-                ..Span::ALL
-            };
-            for hole in it.series.view().holes(kept) {
-                self.repair(partition, archive, &it, hole).await?;
+            let (floor, awaited) = (Position::end_of(it.spec.floor).0, archive.awaited());
+            for (above, upto) in [(floor.max(awaited), u64::MAX), (floor, awaited)] {
+                for hole in it.series.view().holes(Span { above, upto }) {
+                    self.repair(partition, archive, &it, hole).await?;
+                }
             }
             let rule = rules.iter().find(|rule| rule.rule.id == it.spec.id);
             let rewrites = self
@@ -97,26 +96,27 @@ impl HistoryTasks {
                 rewrites,
             };
             let mut limits = rule.map_or(of_backlog, |it| MergeLimits {
-                bytes: (self.share_of(it.rule.bytes_max) / RUN_PARTS).min(RUN_BYTES_MAX),
+                bytes: (self.share_of(it.rule.bytes_max) / RUN_PARTS).min(RUN_BYTES_MAX.get()),
                 period_ms: it.rule.retention_s.saturating_mul(1000 / RUN_PARTS),
                 rewrites,
             });
             // A merge needs the space of its result, and must leave enough for the log.
-            limits.bytes = limits.bytes.min(self.free_bytes() / 4);
+            limits.bytes = limits.bytes.min(archive.store.free_bytes() / 4);
             while it.series.can_merge(limits) {
-                let (permit, series) = (
-                    Arc::clone(&self.rewrites).acquire_owned().await,
-                    Arc::clone(&it.series),
-                );
-                blocking(move || (series.merge(limits), permit).0).await?;
+                let series = Arc::clone(&it.series);
+                in_turn(&self.rewrites, move || series.merge(limits)).await?;
+            }
+            let may_list = archive
+                .group
+                .with_state(|state| state.version() >= Version::SIXTH)
+                && archive.store.free_bytes() >= FREE_BYTES_MIN;
+            while may_list && it.series.can_update_directory() {
+                let series = Arc::clone(&it.series);
+                in_turn(&self.rewrites, move || series.update_directory()).await?;
+                metrics::counter!("magpie_history_directory_updates_total").increment(1);
             }
         }
         Ok(())
-    }
-
-    pub(super) fn free_bytes(&self) -> u64 {
-        let space = rustix::fs::statvfs(&self.partitions.config.data_dir);
-        space.map_or(0, |space| space.f_bavail.saturating_mul(space.f_frsize))
     }
 }
 
@@ -132,7 +132,7 @@ pub fn collect_garbage(archive: &Archive) -> Result<(), Error> {
 }
 
 /// The values of [`GAUGES`].
-fn measure(archive: &Archive, stalled_s: u64) -> [u64; 5] {
+fn measure(archive: &Archive, stalled_s: u64) -> [u64; 6] {
     let [mut bytes, mut files, mut holes, mut lag] = [0; 4];
     let applied = archive.group.applied();
     for view in archive.all().iter().map(|it| it.series.view()) {
@@ -141,5 +141,12 @@ fn measure(archive: &Archive, stalled_s: u64) -> [u64; 5] {
         holes += view.holes(Span::ALL).len() as u64;
         lag = lag.max(applied.saturating_sub(Position(view.span().upto).index()));
     }
-    [bytes, files, holes, lag, stalled_s]
+    [
+        (archive.awaited() > 0).into(),
+        bytes,
+        files,
+        holes,
+        lag,
+        stalled_s,
+    ]
 }

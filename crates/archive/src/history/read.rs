@@ -33,6 +33,9 @@ const REPLY_BYTES_MAX: usize = 2 << 20;
 const VISITS_MAX: Size<u32> = Size::new(200_000, "history page", 5);
 /// A selection for a chat list stops after this many entries beyond its limit, because a list has many selections.
 const CHAT_SKIPS_MAX: u32 = 1000;
+/// The error of a read that needs history which `magpie ctl restore-history` has not copied yet.
+pub const HISTORY_AWAITED: &str =
+    "this part of the history is still being restored from a backup; retry later";
 /// The timeout of one replica's answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
@@ -68,6 +71,8 @@ pub struct HistorySelection {
     pub except_sender: Option<Text>,
     /// Only the edits of the message at this position.
     pub edits_of: Option<Position>,
+    /// Returns a page that [`is_awaited`](HistoryPage::is_awaited) even if it has no message. Otherwise that is an error.
+    pub accepts_awaited: bool,
 }
 
 /// The result of one selection.
@@ -93,6 +98,8 @@ pub struct HistoryPage {
     pub ranges: Vec<HistoryRange>,
     /// Whether a selection for a chat list has left out an edit.
     pub has_edits: bool,
+    /// The page has ended at history that is still to be restored from a backup.
+    pub is_awaited: bool,
 }
 
 impl HistorySelection {
@@ -114,6 +121,7 @@ impl HistorySelection {
             is_for_chats: false,
             except_sender: None,
             edits_of: None,
+            accepts_awaited: false,
         }
     }
 
@@ -168,6 +176,7 @@ fn decode(partition: PartitionId, page: proto::HistoryPage, upto: Position) -> O
         floor: page.floor.map(|floor| (Position(floor), page.floor_ms)),
         crosses_gap: page.crosses_gap,
         has_edits: page.has_edits,
+        is_awaited: page.is_awaited,
         ranges: page.ranges.iter().map(HistoryRange::decode).collect(),
         // Release 0.3.0 sends only the floor.
         complete_from_ms: page.complete_from_ms.max(page.floor_ms),
@@ -190,8 +199,8 @@ impl History {
         let asking = self.partitions.asking();
         let mut again = RetryPause::new(asking.leaders);
         loop {
-            let mut replicas = vec![asking.node];
-            replicas.extend(asking.leaders.leader(group_of(partition)));
+            let (leader, mut partial) = (asking.leaders.leader(group_of(partition)), None);
+            let mut replicas = Vec::from_iter([asking.node].into_iter().chain(leader));
             replicas.extend(
                 self.control
                     .state(|state| state.placement().get(&partition).cloned())
@@ -201,20 +210,47 @@ impl History {
                 if !replicas[..at].contains(node)
                     && let Some(reply) = asking.node(*node, request.clone(), ANSWER_WITHIN).await
                 {
-                    let pages = reply
-                        .pages
-                        .into_iter()
-                        .map(|page| decode(partition, page, Position::end_of(index)));
-                    let pages = pages
-                        .collect::<Option<Vec<_>>>()
-                        .filter(|pages| pages.len() == selections.len());
-                    return pages.ok_or(Error::NotProposed(
-                        "a replica returned history that cannot be read",
-                    ));
+                    // Restored history reaches the leader first.
+                    if at > 0
+                        || leader == Some(*node)
+                        || reply.pages.iter().all(|it| !it.is_awaited)
+                    {
+                        return decode_all(partition, reply, index, selections);
+                    }
+                    partial = Some(reply);
                 }
+            }
+            if let Some(reply) = partial {
+                return decode_all(partition, reply, index, selections);
             }
             again.pause().await;
         }
+    }
+}
+
+fn decode_all(
+    partition: PartitionId,
+    reply: proto::HistoryReadReply,
+    index: u64,
+    selections: &[HistorySelection],
+) -> Result<Vec<HistoryPage>, Error> {
+    let pages = reply
+        .pages
+        .into_iter()
+        .map(|page| decode(partition, page, Position::end_of(index)));
+    let pages = pages
+        .collect::<Option<Vec<_>>>()
+        .filter(|pages| pages.len() == selections.len());
+    let pages = pages.ok_or(Error::NotProposed(
+        "a replica returned history that cannot be read",
+    ))?;
+    match pages
+        .iter()
+        .zip(selections)
+        .any(|(page, it)| page.is_awaited && page.count == 0 && !it.accepts_awaited)
+    {
+        true => Err(Error::NotProposed(HISTORY_AWAITED)),
+        false => Ok(pages),
     }
 }
 
@@ -231,9 +267,11 @@ async fn serve(
     let archive = archive_of(groups, request.partition)?;
     follow(&archive, request.index).await?;
     let rules = archive.dated_rules().await.map_err(unavailable)?;
+    let awaited = archive.awaited();
     let read = move || {
         let mut reader = Reader {
             rules,
+            awaited,
             upto: Position::end_of(request.index).0,
             now_ms: wall_ms(),
             bytes_left: REPLY_BYTES_MAX,
@@ -251,6 +289,8 @@ async fn serve(
 /// The state of one request.
 struct Reader {
     rules: Vec<RuleSeries>,
+    /// Holes up to this position await a backup.
+    awaited: u64,
     upto: u64,
     now_ms: u64,
     bytes_left: usize,
@@ -369,7 +409,7 @@ impl Reader {
             span.upto = span
                 .upto
                 .min(after.map_or(u64::MAX, |(_, position)| position.saturating_sub(1)));
-            newest_first(&views, filter.filter().as_bytes(), span, visit)?
+            newest_first(&views, filter.filter().as_bytes(), span, visit)
         } else {
             let (topics, from_ms) = (topics_of(&filter), wanted.from_ms);
             scan(
@@ -381,11 +421,22 @@ impl Reader {
                     after,
                 },
                 visit,
-            )?
+            )
         };
+        let expected = Span {
+            above: span.above.max(self.awaited),
+            ..span
+        };
+        let is_awaited = matches!(next, Err(magpie_history::Error::Incomplete))
+            && self.awaited > 0
+            && views.iter().all(|it| it.holes(expected).is_empty());
+        let next = if is_awaited { last } else { next? };
         // The range that this page answers for. With a wildcard, each topic begins at the start of the selection.
         span.above = wanted.above;
-        let end = next.as_ref().map(|it| it.position);
+        let end = next
+            .as_ref()
+            .map(|it| it.position)
+            .or_else(|| is_awaited.then_some(span.upto));
         if wanted.is_newest_first {
             span.above = end.unwrap_or(span.above);
         } else if filter.is_exact() {
@@ -403,6 +454,7 @@ impl Reader {
             complete_from_ms: completeness.complete_from_ms(),
             ranges,
             has_edits,
+            is_awaited,
         })
     }
 }

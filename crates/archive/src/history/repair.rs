@@ -1,7 +1,7 @@
 //! Fills a hole in a replica's history from another replica. One call serves new replicas, snapshots and damaged files.
 //!
 //! A hole counts as lost only when every other member of the Raft group has answered that it lacks all of it. While one is unreachable, the
-//! hole stays, and other replicas serve the reads. A loss of history is committed as a gap before the hole is closed, so that readers are
+//! hole stays, and other replicas serve the reads. So does one that awaits a backup. A loss of history is committed as a gap before the hole is closed, so that readers are
 //! notified. Only the leader can do that. A replica that has a damaged file there then closes the hole with its intact blocks, or else the
 //! leader with nothing, and the others copy the result.
 
@@ -13,13 +13,14 @@ use bytes::Bytes;
 use magpie_failpoint::{Size, wall_ms};
 use magpie_history::{BlockWriter, Error, Found, Selection, Span, View, scan};
 use magpie_partitions::archive::serve::{archive_of, follow};
-use magpie_partitions::archive::{AnySeries, Archive, RuleSeries};
+use magpie_partitions::archive::{AnySeries, Archive, FREE_BYTES_MIN, RuleSeries, in_turn};
 use magpie_partitions::groups::Groups;
 use magpie_partitions::proto;
 use magpie_partitions::query::unavailable;
 use magpie_partitions::replica_task::propose;
 use magpie_state::partition::{HistoryCommand, HistoryGap, PartitionCommand, SinkProgress};
 use magpie_state::{NodeId, PartitionId, Position, Version};
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::{HistoryTasks, blocking};
@@ -28,9 +29,9 @@ const LOG: &str = "magpie_cluster::history::repair";
 
 /// The size of one reply, unless a single message is larger.
 const PAGE_BYTES: Size<usize> = Size::new(1 << 20, "history page", 300);
+/// A shorter pause would be rounded up to the resolution of the timer.
+const PAUSE_MICROS_MIN: u64 = 1000;
 const PAGE_WITHIN: Duration = Duration::from_secs(10);
-/// A copy leaves this much free space, so that the log keeps accepting messages.
-const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// The result of asking one replica.
 enum Copied {
@@ -57,7 +58,7 @@ impl HistoryTasks {
             let mut members: Vec<NodeId> = archive.group.members().all().collect();
             // Otherwise an unresponsive member would cost a timeout for every piece.
             members.sort_by_key(|node| Some(*node) != last_donor);
-            let mut is_lost = members.contains(&this);
+            let mut is_lost = members.contains(&this) && hole.above >= archive.awaited();
             let mut savers = Vec::from_iter(rule.series.has_remains(hole).then_some(this));
             for donor in members.into_iter().filter(|node| *node != this) {
                 match self.copy(partition, donor, archive, rule, hole).await? {
@@ -80,9 +81,8 @@ impl HistoryTasks {
             if !is_saver {
                 break;
             }
-            let permit = Arc::clone(&self.rewrites).acquire_owned().await;
             let series = Arc::clone(&rule.series);
-            let saved = blocking(move || (series.salvage(hole), permit).0).await?;
+            let saved = in_turn(&self.rewrites, move || series.salvage(hole)).await?;
             metrics::counter!("magpie_history_losses_total").increment(1);
             let (above, upto) = (Position(hole.above), Position(hole.upto));
             tracing::error!(target: LOG, %partition, filters = ?rule.spec.filters, %above, %upto, saved, "no replica has an intact copy of this history or sink backlog; the unreadable part is lost");
@@ -135,9 +135,9 @@ impl HistoryTasks {
         };
         let mut fill = None;
         loop {
-            let asking = self.partitions.asking();
+            let (asking, began) = (self.partitions.asking(), Instant::now());
             let reply = asking.node(donor, request.clone(), PAGE_WITHIN).await;
-            let Some(reply) = reply.filter(|_| self.free_bytes() >= FREE_BYTES_MIN) else {
+            let Some(reply) = reply.filter(|_| archive.store.free_bytes() >= FREE_BYTES_MIN) else {
                 return Ok(Copied::Failed);
             };
             let piece = Span {
@@ -155,8 +155,8 @@ impl HistoryTasks {
                 });
             }
             (request.above, request.upto, request.after) = (piece.above, piece.upto, reply.next);
-            metrics::counter!("magpie_history_repaired_bytes_total")
-                .increment(reply.entries.len() as u64);
+            let bytes = reply.entries.len() as u64;
+            metrics::counter!("magpie_history_repaired_bytes_total").increment(bytes);
             let (series, is_last) = (Arc::clone(&rule.series), request.after.is_none());
             fill = blocking(move || {
                 let mut fill = fill.map_or_else(|| series.fill(piece), Ok)?;
@@ -167,6 +167,11 @@ impl HistoryTasks {
                 }
             })
             .await?;
+            // The permit is held meanwhile, so this bounds the rate of the whole node.
+            let micros = bytes * 1_000_000 / self.partitions.config.copy_bytes_per_s;
+            if micros >= PAUSE_MICROS_MIN {
+                tokio::time::sleep_until(began + Duration::from_micros(micros)).await;
+            }
             if is_last {
                 return Ok(Copied::Piece);
             }

@@ -65,7 +65,7 @@ impl HistoryTasks {
         loop {
             let step;
             (step, check) = blocking(move || Ok((check.step(STEP_BYTES), check))).await?;
-            if !check.applies_to(&series.view()) {
+            if !series.view().has_file_of(&check) {
                 return Ok(());
             }
             let (bytes, is_complete) = step?;

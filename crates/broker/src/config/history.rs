@@ -6,7 +6,7 @@ use bytesize::ByteSize;
 use magpie_config::Problem;
 use serde::{Deserialize, Serialize};
 
-/// Limits on reading message history, the removal of expired messages, and the verification of its files.
+/// Limits on reading message history, the removal of expired and erased messages, and the upkeep of its files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct HistoryConfig {
@@ -30,6 +30,18 @@ pub struct HistoryConfig {
     /// its log and its store, and reads its queued messages. Default 24h.
     #[serde(with = "humantime_serde")]
     pub expire_within: Duration,
+    /// A longer deadline for erasing users and topics from old history, such as 30d; 0s means `cluster.erase_within`. The messages are still hidden at
+    /// once, and those from the last `cluster.erase_within` still leave the disks in that time. Twice in this time, one paced pass rewrites the older
+    /// files for all erasures since the last. Needs data format 6. Default 0s.
+    #[serde(with = "humantime_serde")]
+    pub erase_old_within: Duration,
+    /// The most history files that the node keeps open, at least 16. Others are opened for each read. Default 256.
+    pub open_files: u64,
+    /// The memory for the indexes of history files, at least 64KiB. A GiB of history needs about 40KiB. Others are read again when they are needed.
+    /// Default 64MiB.
+    pub index_memory: ByteSize,
+    /// The bytes per second at which the node copies history from other replicas: for a replica that moves to it, or to repair one. Default 64MiB.
+    pub copy_rate: ByteSize,
     /// How often the node reads all its history files to find damage, which it then repairs from other replicas; 0s means never. The first time
     /// is 10 minutes after its start. Default 7d.
     #[serde(with = "humantime_serde")]
@@ -49,6 +61,10 @@ impl Default for HistoryConfig {
             replays_per_client: 2048,
             concurrent_replay_reads: 16,
             expire_within: cluster.expire_within,
+            erase_old_within: cluster.erase_old_within,
+            open_files: cluster.history_files_max,
+            index_memory: ByteSize(cluster.history_index_bytes),
+            copy_rate: ByteSize(cluster.copy_bytes_per_s),
             verify_every: cluster.verify_every,
             verify_rate: ByteSize(cluster.verify_bytes_per_s),
         }

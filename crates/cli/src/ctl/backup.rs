@@ -2,6 +2,7 @@
 
 mod destination;
 mod download;
+mod parts;
 mod prune;
 mod transfer;
 
@@ -14,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow};
 use bytesize::ByteSize;
 use clap::Args;
-use magpie_admin::api::backup::{BaseBackup, LastBackup, StoredBackup};
+use magpie_admin::api::backup::{BaseBackup, LastBackup, NewBackup, StoredBackup};
 use magpie_backup::{Header, Manifest, Name};
 use magpie_repository::{
     Catalog, Identities, Listing, Location, Output, Recipient, Sidecar, Upload, Wanted, is_misdated,
@@ -24,9 +25,11 @@ use serde_json::json;
 
 use crate::interrupt::Interrupt;
 use crate::node_http::{Method, NodeHttp};
+use crate::progress_bar::ProgressBar;
 use crate::stored_backup::now;
 use destination::{Destination, cannot_write};
 use download::Download;
+use parts::Parts;
 use transfer::Stored;
 
 /// After a signal, the command has this long to remove its partial file.
@@ -56,6 +59,12 @@ pub(super) struct BackupArgs {
     /// Leave out message history. It then begins at the restore
     #[arg(long)]
     no_history: bool,
+    /// In a directory or S3: write each partition's history as a file of its own, so that a restore can read them in parallel
+    #[arg(long)]
+    per_partition: bool,
+    /// With --per-partition: the number of partitions that are written at once
+    #[arg(long, value_name = "COUNT", default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..=32), requires = "per_partition")]
+    parallel: u8,
 }
 
 /// One run of the command.
@@ -96,7 +105,8 @@ impl BackupArgs {
         let needs_directory = self
             .keep
             .map(|_| "--keep")
-            .or_else(|| self.incremental.then_some("--incremental"));
+            .or_else(|| self.incremental.then_some("--incremental"))
+            .or_else(|| self.per_partition.then_some("--per-partition"));
         match Destination::open(&self.file, needs_directory)? {
             Destination::File(upload, path) => println!("{}", job.take_as(upload, path)?),
             // The stream may be standard output, also under another name.
@@ -112,18 +122,14 @@ impl Job<'_> {
     fn take_as(&self, upload: Box<dyn Upload>, path: PathBuf) -> anyhow::Result<String> {
         let stored = transfer::copy(
             self.download(None),
+            ProgressBar::new(),
             |_, _| self.output(Ok(upload), path),
             |_, _| Ok(()),
         )?;
-        Ok(self.report(&stored))
+        Ok(self.report(&stored, 0))
     }
 
     fn take_dated(&self, location: &Location) -> anyhow::Result<()> {
-        // Two clusters with the same schedule choose the same name.
-        let is_collision = |error: &anyhow::Error| {
-            (error.downcast_ref::<io::Error>())
-                .is_some_and(|it| it.kind() == io::ErrorKind::AlreadyExists)
-        };
         let (mut collisions, mut broken) = (0, None);
         let (name, cluster) = loop {
             match self.add_to(location, broken.as_ref()) {
@@ -175,6 +181,7 @@ impl Job<'_> {
         };
         // Scripts that were written for plain backups expect no other files in their directory.
         let has_sidecar = args.incremental
+            || args.per_partition
             || !recipients.is_empty()
             || Location::is_url(&args.file)
             || listing.has_sidecars();
@@ -199,17 +206,36 @@ impl Job<'_> {
             let name = name(header.base.is_some()).to_string();
             self.output(location.create(&name, bytes), location.path(&name))
         };
-        let stored = transfer::copy(self.download(offered), open, |header, manifest| {
-            check_base(location, header, manifest)
-        })?;
+        let mut parts = None;
+        let stored = transfer::copy(
+            self.download(offered),
+            ProgressBar::new(),
+            open,
+            |header, manifest| {
+                if header.per_partition {
+                    parts = Some(Parts::take(
+                        self,
+                        location,
+                        name(header.base.is_some()),
+                        (header, manifest),
+                    )?);
+                }
+                check_base(location, header, manifest)
+            },
+        )
+        .map_err(explain_older)?;
+        let part_bytes = parts.map(Parts::keep).unwrap_or_default();
         let (name, continued) = (
             name(stored.header.base.is_some()),
             offered.filter(|_| stored.header.base.is_some()),
         );
         if has_sidecar {
-            let written = stored
-                .sidecar(name, recipients.clone(), continued)
-                .write(location);
+            let sidecar = stored.sidecar(name, recipients.clone(), continued);
+            let written = Sidecar {
+                part_bytes: part_bytes.clone(),
+                ..sidecar
+            }
+            .write(location);
             written.map_err(|error| anyhow!("the backup is complete, but the next one cannot continue it: {}.json cannot be written: {error}", stored.path.display()))?;
         }
         if let (Some(base), None) = (&base, continued) {
@@ -219,7 +245,7 @@ impl Job<'_> {
                     .map_or_else(String::clone, |it| why_refused(it, &stored).to_owned())
             );
         }
-        println!("{}", self.report(&stored));
+        println!("{}", self.report(&stored, part_bytes.iter().sum()));
         Ok((name, stored.header.cluster))
     }
 
@@ -230,12 +256,16 @@ impl Job<'_> {
             indexes: it.indexes,
             full_indexes: it.full_indexes,
         });
-        Download::start(
-            self.node,
-            self.args.no_history,
+        let request = NewBackup {
             base,
-            self.interrupt.clone(),
-        )
+            per_partition: self.args.per_partition.then_some(true),
+        };
+        let path = if self.args.no_history {
+            "/backup?history=false"
+        } else {
+            "/backup"
+        };
+        Download::start(self.node, path, request, self.interrupt.clone())
     }
 
     fn output(
@@ -256,7 +286,9 @@ impl Job<'_> {
             bytes,
             ..
         }: &Stored,
+        part_bytes: u64,
     ) -> String {
+        let bytes = bytes + part_bytes;
         let started_ms = Some(header.started_ms);
         if let Err(error) =
             self.node
@@ -279,7 +311,11 @@ impl Job<'_> {
                 "{:#}",
                 json!({ "file": file, "bytes": bytes, "cluster_id": cluster, "started_ms": started_ms, "base": base })
             ),
-            false => format!("wrote {file}: {} in {seconds:.1} s", ByteSize(*bytes)),
+            false if header.per_partition => format!(
+                "wrote {file} and a part for each partition: {} in {seconds:.1} s",
+                ByteSize(bytes)
+            ),
+            false => format!("wrote {file}: {} in {seconds:.1} s", ByteSize(bytes)),
         }
     }
 }
@@ -299,7 +335,26 @@ impl Stored {
             indexes: self.manifest.indexes(),
             full_indexes: base
                 .map_or_else(|| self.manifest.indexes(), |it| it.full_indexes.clone()),
+            part_bytes: Vec::new(),
         }
+    }
+}
+
+/// Two clusters with the same schedule choose the same name.
+fn is_collision(error: &anyhow::Error) -> bool {
+    error
+        .downcast_ref::<io::Error>()
+        .is_some_and(|it| it.kind() == io::ErrorKind::AlreadyExists)
+}
+
+/// A node of 0.4.0 rejects the field as unknown.
+fn explain_older(error: anyhow::Error) -> anyhow::Error {
+    let text = format!("{error:#}");
+    match text.contains("unknown field") && text.contains("per_partition") {
+        true => anyhow!(
+            "the node runs an older release, which does not know --per-partition; upgrade the cluster"
+        ),
+        false => error,
     }
 }
 
@@ -331,7 +386,7 @@ fn why_refused(base: &Sidecar, stored: &Stored) -> &'static str {
     } else if stored.header.data_format < magpie_state::Version::FIFTH {
         "incremental backups need data format 5: run `magpie ctl upgrade` once all nodes have this release"
     } else {
-        "the record of erasures does not reach back to the last full one. If this repeats, raise cluster.erasure_record_bytes or cluster.erasure_record_age"
+        "the record of erasures does not reach back to the last one. If this repeats, raise cluster.erasure_record_bytes or cluster.erasure_record_age"
     }
 }
 
@@ -348,6 +403,8 @@ mod tests {
             "magpie-20261229T170000Z.backup",
         );
         let header = Header {
+            per_partition: false,
+            part: None,
             release: String::new(),
             data_format: magpie_state::Version::FIFTH,
             cluster: ClusterId(1),

@@ -118,6 +118,7 @@ fn print_status(status: &ErasureStatus) {
     let mut table = Table::new(&["PARTITION", "PENDING", "OLDEST", "WAITING FOR"]);
     for it in &status.partitions {
         let nodes = match it.waiting_for.is_empty() {
+            true if it.only_old_history => "the pass over old history".to_owned(),
             true => "the next batch".to_owned(),
             false => it.waiting_for.join(", "),
         };
@@ -134,7 +135,13 @@ fn print_status(status: &ErasureStatus) {
     } else {
         "has not passed"
     };
-    println!("the deadline of {} {state}", seconds(status.within_s));
+    let old = (status.old_within_s > status.within_s)
+        .then(|| format!(", or {} for old history,", seconds(status.old_within_s)));
+    println!(
+        "the deadline of {}{} {state}",
+        seconds(status.within_s),
+        old.unwrap_or_default()
+    );
 }
 
 fn seconds(count: u64) -> humantime::FormattedDuration {

@@ -64,6 +64,8 @@ fn parse(path: &Path) -> anyhow::Result<ErasureList> {
         source: path.to_owned(),
         cluster: ClusterId::parse(&record.cluster_id).context("it has no valid cluster_id")?,
         partitions: record.partitions,
+        unrecorded: Vec::new(),
+        indexes: Vec::new(),
         erasures: (1..)
             .zip(&record.erasures)
             .map(convert)

@@ -6,7 +6,7 @@ use tracing::{debug, info, warn};
 
 /// Below this, clients of an ordinary installation run into the limit.
 const LOW_LIMIT: u64 = 8192;
-/// Descriptors for the log (one per 64 MiB), the store, and connections to other nodes. At most three eighths of the limit.
+/// Descriptors for the log (one per 64 MiB), the store, history files, and connections to other nodes. At most three eighths of the limit.
 const RESERVED: u64 = 1024;
 
 /// How many connections fit into the limit of open files.

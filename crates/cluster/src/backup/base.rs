@@ -33,11 +33,17 @@ impl BackupBase {
         }
         let unrecorded = backups.eraser.unrecorded_erasures().await;
         let unrecorded = unrecorded.map_err(|error| BackupError::Unavailable(error.to_string()))?;
-        // Otherwise the chain may have erased messages that nothing identifies any more.
+        // Otherwise the chain may have erased messages that nothing identifies any more. From data format 6 on, a restore takes the earlier
+        // erasures from the earlier backups.
+        let known = if backups.control.allows(Version::SIXTH) {
+            &self.indexes
+        } else {
+            &self.full_indexes
+        };
         let is_covered = unrecorded
             .iter()
-            .zip(&self.full_indexes)
-            .all(|(erasure, full)| erasure.index() <= *full);
+            .zip(known)
+            .all(|(erasure, known)| erasure.index() <= *known);
         Ok(is_covered.then(|| Base {
             name: self.name.clone(),
             indexes: self.indexes.clone(),

@@ -29,6 +29,7 @@ pub(super) struct Attempt<'a> {
     pub(super) failed_nodes: &'a [NodeId],
     pub(super) started_ms: u64,
     pub(super) omits_history: bool,
+    pub(super) is_per_partition: bool,
     pub(super) base: Option<&'a BackupBase>,
     pub(super) progress: &'a watch::Sender<Progress>,
 }
@@ -121,15 +122,11 @@ impl Attempt<'_> {
             Some(base) => base.if_usable(backups).await?,
             None => None,
         };
-        let header = backups.control.state(|state| Header {
-            release: env!("CARGO_PKG_VERSION").to_owned(),
-            data_format: state.version(),
-            cluster: state.cluster().unwrap_or_default(),
-            partitions: state.settings().partitions,
-            started_ms: self.started_ms,
-            omits_history: self.omits_history,
+        let header = Header {
             base: base.clone(),
-        });
+            per_partition: self.is_per_partition,
+            ..backups.header(self.started_ms, self.omits_history)
+        };
         let mut writer = Spool::create(backups, header).await?;
         let mut numbers = OutboxNumbers::default();
         for group in Group::all(backups.partitions.count()) {

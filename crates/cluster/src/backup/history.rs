@@ -22,6 +22,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 /// How long a page is retried, while replicas restart or repair a file. Clients give up after 60 s of silence.
 const RETRY_FOR: Duration = Duration::from_secs(25);
 
+const AWAITED: &str = "history is still being restored, so a backup would lack it: finish `magpie ctl restore-history` first, or pass --no-history";
+
 /// The series that a backup has yet to copy.
 pub(super) struct Export {
     backups: Backups,
@@ -32,10 +34,10 @@ pub(super) struct Export {
 }
 
 impl Export {
-    /// Lists the series of all partitions, each of which has its entry in `spans`.
+    /// Lists the series of some partitions, each with the positions to copy.
     pub(super) async fn list(
         backups: Backups,
-        spans: Vec<Span>,
+        spans: impl Iterator<Item = (PartitionId, Span)>,
         omits_history: bool,
     ) -> Result<Self, BackupError> {
         let mut this = Self {
@@ -46,12 +48,18 @@ impl Export {
         if !this.backups.control.allows(Version::FOURTH) {
             return Ok(this);
         }
-        for (partition, span) in (0..).map(PartitionId).zip(spans) {
-            let listed = this
-                .ask(partition, request(partition, None, span.above, span.upto))
-                .await?
-                .series;
+        for (partition, span) in spans {
+            let listed = this.ask(partition, request(partition, None, span)).await?;
+            if listed.awaited > 0 && !omits_history {
+                return Err(BackupError::Refused(AWAITED));
+            }
+            // A restore of this backup awaits the older part of a backlog again.
+            let span = Span {
+                above: span.above.max(listed.awaited),
+                ..span
+            };
             let wanted = listed
+                .series
                 .into_iter()
                 .filter(|it| is_backlog(it) || !omits_history);
             this.series.extend(wanted.map(|it| (partition, span, it)));
@@ -66,10 +74,16 @@ impl Export {
         self.series.iter().map(|(.., it)| it.bytes).sum()
     }
 
-    /// Sends all series and then the manifest. Returns their size.
+    /// Leaves out all series.
+    pub(super) fn clear(&mut self) {
+        self.series.clear();
+    }
+
+    /// Sends all series and then the manifest. Returns their size. The pieces of a series ascend, unless `is_newest_first`.
     pub(super) async fn send(
         mut self,
         mut writer: Writer<Vec<u8>>,
+        is_newest_first: bool,
         output: &mpsc::Sender<Bytes>,
     ) -> Result<u64, BackupError> {
         let mut sent = 0;
@@ -82,28 +96,36 @@ impl Export {
                 dropped_ms,
                 lost_until_ms: None,
             };
-            let (mut next, mut floor, mut floor_ms) =
-                (request(partition, Some(id), span.above, span.upto), 0, 0);
-            while next.above < span.upto {
-                let page = self.ask(partition, next.clone()).await?;
-                (floor, floor_ms) = (page.floor.max(floor), page.floor_ms.max(floor_ms));
-                let above = next.above.max(page.floor);
-                let begins = (next.after.is_none() && above < page.upto)
-                    .then(|| piece(above, page.upto, None));
-                next = match page.next {
-                    Some(after) => HistoryExportRequest {
-                        after: Some(after),
-                        ..request(partition, Some(id), above, page.upto)
-                    },
-                    None => request(partition, Some(id), page.upto, span.upto),
+            let (mut left, mut open, mut floor, mut floor_ms) = (span, None, 0, 0);
+            while left.above < left.upto {
+                let (asked, after) = open.take().unwrap_or((left, None));
+                let is_first_page = after.is_none();
+                let request = HistoryExportRequest {
+                    after,
+                    is_newest_first,
+                    ..request(partition, Some(id), asked)
                 };
+                let page = self.ask(partition, request).await?;
+                (floor, floor_ms) = (page.floor.max(floor), page.floor_ms.max(floor_ms));
+                let (above, upto) = (asked.above.max(page.floor).max(page.above), page.upto);
+                let begins = (is_first_page && above < upto).then(|| piece(above, upto, None));
+                match page.next {
+                    Some(after) => open = Some((Span { above, upto }, Some(after))),
+                    None if is_newest_first => {
+                        left = Span {
+                            above: left.above.max(floor),
+                            upto: above.min(upto),
+                        }
+                    }
+                    None => left.above = upto,
+                }
                 // The copy itself may find damage, after the partition's state was read.
                 let gaps = page.gaps.iter().map(|gap| Piece {
                     lost_until_ms: Some(gap.until_ms),
                     ..piece(gap.above, gap.upto, None)
                 });
                 let ends = gaps.chain([piece(0, floor, Some(floor_ms))]);
-                let ends: Vec<_> = ends.filter(|_| next.above >= span.upto).collect();
+                let ends: Vec<_> = ends.filter(|_| left.above >= left.upto).collect();
                 let compress = move || {
                     begins.map_or(Ok(()), |piece| writer.piece(piece))?;
                     if !page.entries.is_empty() {
@@ -154,8 +176,7 @@ const fn is_backlog(series: &HistorySeries) -> bool {
 fn request(
     partition: PartitionId,
     series: Option<u64>,
-    above: u64,
-    upto: u64,
+    Span { above, upto }: Span,
 ) -> HistoryExportRequest {
     HistoryExportRequest {
         partition: partition.0.into(),
@@ -163,5 +184,6 @@ fn request(
         above,
         upto,
         after: None,
+        is_newest_first: false,
     }
 }

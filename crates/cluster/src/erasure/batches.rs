@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use magpie_failpoint::wall_ms;
-use magpie_state::{Erasure, PartitionId, Position, Version};
+use magpie_state::{Erasure, PartitionId, Version};
 
 use super::Eraser;
 use crate::Readiness;
@@ -96,7 +96,7 @@ impl Eraser {
             .any(|(_, group)| {
                 group.with_state(|state| {
                     state
-                        .erasures_above(Position::START)
+                        .erasures_above(state.erasure_progress().forgotten)
                         .any(|(_, it)| it.erasure.names_messages() && period_ms.contains(&it.at_ms))
                 })
             })

@@ -2,7 +2,7 @@
 //!
 //! When a batch of erasures is due, the leader trims the log past it, deletes the kept messages that it names, and *releases* it. Each
 //! replica then clears its disk (`scrub`). The leader *forgets* the batch when all members of the Raft group have done so. A member
-//! that is down delays only that last step.
+//! that is down delays only that last step. Erased topics and users are *deferred* until all have rewritten their old history too.
 
 use std::time::Duration;
 
@@ -11,6 +11,8 @@ use magpie_delivery::queued::retention::trim;
 use magpie_delivery::queued::sweep::sweep;
 use magpie_delivery::queued::undelivered::UndeliveredQuery;
 use magpie_failpoint::wall_ms;
+use magpie_history::Erased;
+use magpie_partitions::OldPass;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::proto;
@@ -32,6 +34,9 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(10);
 /// The interval at which a report checks an outbox that it waits for.
 const OUTBOX_LOOK_EVERY: Duration = Duration::from_millis(20);
 
+/// The interval at which replicas are asked about a pass over old history, which may take days.
+const DEFERRED_ASK_EVERY: Duration = Duration::from_secs(5);
+
 const GAUGES: [&str; 2] = ["magpie_erasures_pending", "magpie_erasure_overdue_seconds"];
 
 impl Eraser {
@@ -40,19 +45,27 @@ impl Eraser {
         let mut next_round = rounds(ROUND_EVERY);
         loop {
             group
-                .until(|it| it.newest_erasure() > it.erasure_progress().forgotten)
+                .until(|it| it.newest_erasure() > it.erasure_progress().cleared)
                 .await;
             next_round().await;
             let (gauges, mut due_since) = (LeaderGauges::new(partition, &GAUGES), None);
-            while let (pending, Some(oldest_ms)) = group.with_state(measure) {
-                let overdue_s = self
+            let mut asked_at = None;
+            while let Backlog {
+                pending,
+                oldest_ms: oldest_ms @ Some(_),
+                oldest_open_ms,
+            } = group.with_state(Backlog::of)
+            {
+                let overdue_ms = self
                     .partitions
                     .config
-                    .erasure_overdue_ms(oldest_ms)
-                    .div_ceil(1000);
-                gauges.set([pending, overdue_s]);
-                // A later round, or the next leader, completes unfinished work.
-                let _ = self.forget_erasures(partition, &group).await;
+                    .erasure_overdue_ms(oldest_ms, oldest_open_ms);
+                gauges.set([pending, overdue_ms.div_ceil(1000)]);
+                if group.with_state(|state| self.may_be_completed(state, asked_at)) {
+                    asked_at = Some(Instant::now());
+                    // A later round, or the next leader, completes unfinished work.
+                    let _ = self.forget_erasures(partition, &group).await;
+                }
                 let since = due_since.take().unwrap_or_else(Instant::now);
                 if let Some(upto) =
                     group.with_state(|state| self.partitions.config.due_erasures(state))
@@ -62,7 +75,19 @@ impl Eraser {
                 }
                 next_round().await;
             }
+            // The last erasures are gone, but a replica had not recorded that for its old history.
+            let _ = self.forget_erasures(partition, &group).await;
         }
+    }
+
+    /// Whether the replicas should be asked for their progress.
+    fn may_be_completed(&self, state: &PartitionState, asked_at: Option<Instant>) -> bool {
+        let (progress, config) = (state.erasure_progress(), &self.partitions.config);
+        progress.released > progress.forgotten
+            || config.old_pass(state, progress.cleared) == OldPass::Urgent
+            || asked_at.is_none_or(|it| {
+                it.elapsed() >= DEFERRED_ASK_EVERY.min(config.old_erasure_deadline() / 16)
+            })
     }
 
     async fn release_erasures(
@@ -103,37 +128,65 @@ impl Eraser {
 
     async fn forget_erasures(&self, partition: PartitionId, group: &Partition) -> Option<u64> {
         let progress = group.with_state(PartitionState::erasure_progress);
-        if progress.released == progress.forgotten {
+        if progress.released == progress.cleared {
             return None;
         }
         let completed =
             completed_by(self.partitions.asking(), partition, group.members().all()).await;
-        let upto = completed.into_iter().map(|(_, upto)| upto).min()??;
-        let upto = Some(upto.min(progress.released)).filter(|upto| *upto > progress.forgotten)?;
+        let completed = completed
+            .into_iter()
+            .map(|(_, it)| it)
+            .collect::<Option<Vec<_>>>()?;
+        let upto = Position(completed.iter().map(|it| it.recent).min()?).min(progress.released);
+        let cleared = Position(completed.iter().map(|it| it.old).min()?).min(upto);
+        if upto <= progress.forgotten && cleared <= progress.cleared {
+            return None;
+        }
+        let now_ms = wall_ms();
         let command = match self.control.allows(Version::FIFTH) {
-            true => PartitionCommand::CompleteErasures {
+            true if cleared < upto => PartitionCommand::DeferErasures {
                 upto,
-                now_ms: wall_ms(),
+                cleared,
+                now_ms,
             },
+            true => PartitionCommand::CompleteErasures { upto, now_ms },
             false => PartitionCommand::ForgetErasures { upto },
         };
         propose(group, &command).await
     }
 }
 
-/// The number of pending erasures that name messages, and the time of the oldest one of any kind.
-pub(crate) fn measure(state: &PartitionState) -> (u64, Option<u64>) {
-    let all = || state.erasures_above(Position::START).map(|(_, it)| it);
-    let pending = all().filter(|it| it.erasure.names_messages()).count();
-    (pending as u64, all().map(|it| it.at_ms).min())
+/// The pending erasures of a partition.
+pub(crate) struct Backlog {
+    /// The number of those that name messages.
+    pub(crate) pending: u64,
+    /// The time of the oldest one of any kind.
+    pub(crate) oldest_ms: Option<u64>,
+    /// The same without the deferred ones.
+    pub(crate) oldest_open_ms: Option<u64>,
 }
 
-/// Asks replicas up to which erasure they have cleared their disks; `None` for one that does not respond.
+impl Backlog {
+    pub(crate) fn of(state: &PartitionState) -> Self {
+        let above = |position| state.erasures_above(position).map(|(_, it)| it);
+        Self {
+            pending: above(Position::START)
+                .filter(|it| it.erasure.names_messages())
+                .count() as u64,
+            oldest_ms: above(Position::START).map(|it| it.at_ms).min(),
+            oldest_open_ms: above(state.erasure_progress().forgotten)
+                .map(|it| it.at_ms)
+                .min(),
+        }
+    }
+}
+
+/// Asks replicas up to which erasures they have cleared their disks; `None` for one that does not respond.
 pub(crate) async fn completed_by(
     asking: QueryContext<'_>,
     partition: PartitionId,
     nodes: impl Iterator<Item = NodeId>,
-) -> Vec<(NodeId, Option<Position>)> {
+) -> Vec<(NodeId, Option<Erased>)> {
     let request = proto::ErasureStatusRequest {
         partition: partition.0.into(),
         ..Default::default()
@@ -141,7 +194,13 @@ pub(crate) async fn completed_by(
     let asked: Vec<_> = nodes
         .map(|node| async move {
             let reply = asking.node(node, request, ANSWER_WITHIN).await;
-            (node, reply.map(|it| Position(it.completed)))
+            (
+                node,
+                reply.map(|it| Erased {
+                    recent: it.completed,
+                    old: it.completed_old.unwrap_or(it.completed),
+                }),
+            )
         })
         .collect();
     join_all(asked).await
@@ -166,15 +225,22 @@ async fn serve_status(
             }
         }
     }
-    let ((pending, oldest_ms), progress) =
-        group.with_state(|state| (measure(state), state.erasure_progress()));
+    let (backlog, progress) =
+        group.with_state(|state| (Backlog::of(state), state.erasure_progress()));
+    let erased = groups
+        .archive(partition)
+        .map(|it| it.store.erased())
+        .unwrap_or_default();
     Ok(proto::ErasureStatusReply {
-        pending,
-        oldest_ms,
+        pending: backlog.pending,
+        oldest_ms: backlog.oldest_ms,
+        oldest_open_ms: backlog.oldest_open_ms,
+        cleared: Some(progress.cleared.0),
         released: progress.released.0,
         forgotten: progress.forgotten.0,
         unrecorded: group.with_state(PartitionState::unrecorded_erasure).0,
-        completed: groups.archive(partition).map_or(0, |it| it.store.erased()),
+        completed: erased.recent,
+        completed_old: Some(erased.old),
         members: group.members().all().map(|node| node.0).collect(),
     })
 }

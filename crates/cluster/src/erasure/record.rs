@@ -24,7 +24,13 @@ const PAGE_BYTES: usize = 128 << 10;
 impl Eraser {
     /// Trims the partition's record during one term.
     pub(super) async fn trim_record(self, partition: PartitionId, group: Partition) {
-        let gauges = LeaderGauges::new(partition, &["magpie_erasure_record_bytes"]);
+        let gauges = LeaderGauges::new(
+            partition,
+            &[
+                "magpie_erasure_record_bytes",
+                "magpie_erasure_record_unsaved_percent",
+            ],
+        );
         let age_ms = u64::try_from(
             self.partitions
                 .config
@@ -34,22 +40,16 @@ impl Eraser {
         )
         .unwrap_or(u64::MAX);
         loop {
-            gauges.set([group.with_state(PartitionState::erasure_record_bytes)]);
+            gauges.set([
+                group.with_state(PartitionState::erasure_record_bytes),
+                self.unsaved_percent(&group),
+            ]);
             // The clock is read before the sleep, so that the other nodes have had time to contradict it.
             let from_ms = wall_ms().saturating_sub(age_ms);
             magpie_task::tick(TRIM_EVERY).await;
-            let partitions = self
-                .control
-                .state(|state| state.settings().partitions.max(1));
             let limits = RecordLimits {
                 from_ms,
-                bytes_max: self
-                    .partitions
-                    .config
-                    .settings
-                    .erasure_record_bytes
-                    .as_u64()
-                    / u64::from(partitions),
+                bytes_max: self.record_bytes_max(),
             };
             if !self.members.has_wrong_clock()
                 && group.with_state(|state| state.exceeds_erasure_record(limits))
@@ -57,6 +57,53 @@ impl Eraser {
                 propose(&group, &PartitionCommand::TrimErasureRecord(limits)).await;
             }
         }
+    }
+
+    /// The highest share of its record, in percent, that a partition which this node leads needs for the erasures since the last backup. Near
+    /// 100, the record drops some of them, and then this stays at 100.
+    #[must_use]
+    pub fn record_unsaved_percent(&self) -> u64 {
+        let led = self
+            .partitions
+            .groups
+            .partitions()
+            .into_iter()
+            .filter(|(_, group)| group.is_leader());
+        led.map(|(_, group)| self.unsaved_percent(&group))
+            .max()
+            .unwrap_or(0)
+    }
+
+    fn unsaved_percent(&self, group: &Partition) -> u64 {
+        let Some(last_ms) = self.control.state(|state| state.last_backup_ms()) else {
+            return 0;
+        };
+        let bytes_max = self.record_bytes_max().max(1);
+        group.with_state(|state| {
+            let percent = state
+                .erasure_record_bytes_since(last_ms)
+                .saturating_mul(100)
+                / bytes_max;
+            match state.awaited_history() {
+                // The record is not trimmed meanwhile.
+                Some(_) => 0,
+                None if state.has_erasure_record_overflowed_since(last_ms) => percent.max(100),
+                None => percent,
+            }
+        })
+    }
+
+    /// A partition's share of the record.
+    fn record_bytes_max(&self) -> u64 {
+        let partitions = self
+            .control
+            .state(|state| state.settings().partitions.max(1));
+        self.partitions
+            .config
+            .settings
+            .erasure_record_bytes
+            .as_u64()
+            / u64::from(partitions)
     }
 }
 

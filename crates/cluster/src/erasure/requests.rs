@@ -15,7 +15,7 @@ use tonic::Status;
 
 use super::Eraser;
 use crate::Error;
-use crate::erasure::lead::{completed_by, measure};
+use crate::erasure::lead::{Backlog, completed_by};
 use crate::erasure::recent::Source;
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -31,8 +31,10 @@ pub struct PendingErasures {
     pub count: u64,
     /// When the oldest was requested, in Unix milliseconds.
     pub oldest_ms: u64,
-    /// Whether that is longer ago than `erase_within`.
+    /// Whether one has passed its deadline.
     pub is_overdue: bool,
+    /// Whether only old history still has their messages.
+    pub is_deferred: bool,
     /// The names of the nodes that have not finished the disk work. Empty until that work begins.
     pub waiting_for: Vec<String>,
 }
@@ -117,8 +119,8 @@ impl Eraser {
             let target = |it: &Report| positions[usize::from(it.partition.0)].0;
             loop {
                 magpie_task::tick(LOOK_EVERY).await;
-                let mut reports = self.erasure_reports().await?;
-                reports.retain(|it| it.status.forgotten < target(it));
+                let mut reports = self.erasure_reports(true).await?;
+                reports.retain(|it| it.status.cleared.unwrap_or(it.status.forgotten) < target(it));
                 let mut reachable = self.members.reachable_others();
                 reachable.push(self.partitions.local.node);
                 let is_stuck = |it: &Report| {
@@ -140,13 +142,13 @@ impl Eraser {
     pub fn pending(&self) -> BoxFuture<'_, Result<Vec<PendingErasures>, Error>> {
         Box::pin(async move {
             match self.control.allows(Version::FOURTH) {
-                true => Ok(self.pending_of(self.erasure_reports().await?)),
+                true => Ok(self.pending_of(self.erasure_reports(false).await?)),
                 false => Ok(Vec::new()),
             }
         })
     }
 
-    /// Whether a partition that this node leads has an erasure that is older than `erase_within`.
+    /// Whether a partition that this node leads has an erasure that has passed its deadline.
     #[must_use]
     pub fn has_overdue(&self) -> bool {
         let led = self
@@ -155,14 +157,28 @@ impl Eraser {
             .partitions()
             .into_iter()
             .filter(|(_, group)| group.is_leader());
-        let mut oldest = led.filter_map(|(_, group)| group.with_state(measure).1);
-        oldest.any(|at_ms| self.partitions.config.erasure_overdue_ms(at_ms) > 0)
+        let mut backlogs = led.map(|(_, group)| group.with_state(Backlog::of));
+        backlogs.any(|it| {
+            self.partitions
+                .config
+                .erasure_overdue_ms(it.oldest_ms, it.oldest_open_ms)
+                > 0
+        })
     }
 
     /// The time within which erased messages are removed from the disks.
     #[must_use]
     pub fn erase_within(&self) -> Duration {
         self.partitions.config.erasure_deadline()
+    }
+
+    /// The same for the old history of erased topics and users.
+    #[must_use]
+    pub fn erase_old_within(&self) -> Duration {
+        match self.control.allows(Version::SIXTH) {
+            true => self.partitions.config.old_erasure_deadline(),
+            false => self.erase_within(),
+        }
     }
 
     /// Whether a message that this node has in memory was erased since it was read. Check it before sending the message to a client.
@@ -280,15 +296,33 @@ impl Eraser {
             .ok_or(Error::NotProposed(late))
     }
 
-    async fn erasure_reports(&self) -> Result<Vec<Report>, Error> {
+    fn is_overdue(&self, status: &proto::ErasureStatusReply) -> bool {
+        let oldest_open_ms = status
+            .cleared
+            .map_or(status.oldest_ms, |_| status.oldest_open_ms);
+        self.partitions
+            .config
+            .erasure_overdue_ms(status.oldest_ms, oldest_open_ms)
+            > 0
+    }
+
+    /// A replica whose old history is not rewritten yet counts as lagging only for a flush, or after the deadline.
+    async fn erasure_reports(&self, is_flush: bool) -> Result<Vec<Report>, Error> {
         let report = |partition| async move {
             let status = self.erasure_status(partition, false).await?;
-            let is_open = status.released > status.forgotten;
+            let awaits_old = is_flush || self.is_overdue(&status);
+            let is_open = status.released
+                > status
+                    .cleared
+                    .filter(|_| awaits_old)
+                    .unwrap_or(status.forgotten);
             let members = if is_open { &status.members[..] } else { &[] };
             let members: Vec<_> = members.iter().copied().map(NodeId).collect();
             let mut completed =
                 completed_by(self.partitions.asking(), partition, members.into_iter()).await;
-            completed.retain(|(_, upto)| *upto < Some(Position(status.released)));
+            completed.retain(|(_, it)| {
+                it.is_none_or(|it| (if awaits_old { it.old } else { it.recent }) < status.released)
+            });
             let lagging = completed.into_iter().map(|(node, _)| node).collect();
             Ok::<_, Error>(Report {
                 partition,
@@ -312,7 +346,8 @@ impl Eraser {
                 partition: it.partition,
                 count: it.status.pending,
                 oldest_ms,
-                is_overdue: self.partitions.config.erasure_overdue_ms(oldest_ms) > 0,
+                is_overdue: self.is_overdue(&it.status),
+                is_deferred: it.status.cleared.is_some() && it.status.oldest_open_ms.is_none(),
                 waiting_for: it.lagging.iter().map(name).collect(),
             })
         });

@@ -7,9 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_archive::history::blocking;
 use magpie_archive::history::maintain::collect_garbage;
-use magpie_partitions::archive::Archive;
+use magpie_partitions::archive::{Archive, blocking};
 use magpie_partitions::replica_task::Partition;
 use magpie_state::Position;
 use magpie_task::Backoff;
@@ -70,7 +69,9 @@ impl Eraser {
             });
             are_more_coming |= is_due;
             let archive = self.partitions.groups.archive(partition);
-            if let Some(archive) = archive.filter(|it| it.store.erased() < progress.released.0) {
+            if let Some(archive) =
+                archive.filter(|it| it.store.erased().recent < progress.released.0)
+            {
                 match group
                     .discard(progress.released.index(), progress.released_at)
                     .await
@@ -91,15 +92,14 @@ impl Eraser {
                 result = Err(error.to_string());
                 continue;
             }
-            let permit = Arc::clone(&self.rewrites).acquire_owned().await;
             let owned = Arc::clone(&archive);
             let collected = blocking(move || collect_garbage(&owned)).await;
             match collected.and(
                 archive
-                    .erase(upto, self.partitions.config.rewrites(0), permit)
+                    .erase(upto, &self.partitions.config, &self.rewrites)
                     .await,
             ) {
-                Ok(()) => rewritten.push((archive, upto)),
+                Ok(erased) => rewritten.push((archive, erased)),
                 Err(error) => result = Err(error.to_string()),
             }
         }
@@ -108,8 +108,8 @@ impl Eraser {
         }
         self.disk.scrub_disk().await?;
         let replicas = rewritten.len();
-        for (archive, upto) in rewritten {
-            let recorded = blocking(move || archive.store.set_erased(upto.0)).await;
+        for (archive, erased) in rewritten {
+            let recorded = blocking(move || archive.store.set_erased(erased)).await;
             recorded.map_err(|error| error.to_string())?;
         }
         metrics::counter!("magpie_erasure_scrubs_total").increment(1);

@@ -78,6 +78,7 @@ service! {
         history_read(HistoryReadRequest) -> HistoryReadReply;
         history_copy(HistoryCopyRequest) -> HistoryCopyReply;
         history_export(HistoryExportRequest) -> HistoryExportReply;
+        history_fill(HistoryFillRequest) -> HistoryFillReply;
         history_status(HistoryStatusRequest) -> HistoryStatusReply;
         first_attempt(FirstAttemptRequest) -> FirstAttemptReply;
         scheduled(ScheduledRequest) -> ScheduledReply;

@@ -66,7 +66,9 @@ async fn make_blank(node: &Node, partition: PartitionId) -> tempfile::TempDir {
     };
     let (blank, access) = RaftGroup::start(blank).await.unwrap();
     let replaced = inner.partitions.groups.partition(partition).unwrap();
-    let history = magpie_history::StoreFiles::open("absent".into()).unwrap();
+    let history =
+        magpie_history::StoreFiles::open("absent".into(), &magpie_history::Cache::default())
+            .unwrap();
     inner
         .partitions
         .groups

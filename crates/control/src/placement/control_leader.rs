@@ -169,13 +169,17 @@ impl ControlLeader {
             .await;
         }
         loop {
-            let Some((partition, replicas)) = self.control.state(plan) else {
+            let moves = self.members.moves();
+            let is_known = moves.is_some();
+            let moves = moves.unwrap_or_default();
+            let Some((partition, replicas)) = self.control.state(|state| plan(state, &moves))
+            else {
                 return;
             };
             let is_new = self
                 .control
                 .state(|state| !state.placement().contains_key(&partition));
-            if !is_new && !self.is_settled() {
+            if !is_new && !is_known {
                 return;
             }
             tracing::info!(target: LOG, %partition, ?replicas, "placing a partition");
@@ -189,25 +193,6 @@ impl ControlLeader {
                 return;
             }
         }
-    }
-
-    /// Whether every partition's group has the members that its placement names, so that the next replica may move. A placement that names
-    /// a former member does not count: its group may wait for that node until the partition is placed again.
-    fn is_settled(&self) -> bool {
-        let age = self.node.config.quorum_lost_after;
-        self.control.state(|state| {
-            let is_member = |node: &NodeId| state.members().contains_key(node);
-            state.founders().is_empty()
-                && state.placement().iter().all(|(partition, replicas)| {
-                    let wanted: BTreeSet<_> = replicas.iter().copied().collect();
-                    let report = self.members.peers.report_of(group_of(*partition));
-                    report.is_some_and(|report| {
-                        let has_moved = !report.members.is_joint && report.members.voters == wanted;
-                        report.asked.elapsed() <= age
-                            && (has_moved || !wanted.iter().all(is_member))
-                    })
-                })
-        })
     }
 }
 

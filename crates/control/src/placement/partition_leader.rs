@@ -233,6 +233,8 @@ impl PartitionLeader {
         }
         let request = magpie_partitions::proto::HistoryStatusRequest {
             partition: partition.0.into(),
+            // Awaited history that a move loses is copied from the backup again.
+            counts_awaited: group.with_state(|state| state.awaited_history().is_none()),
         };
         for node in wanted {
             let status = self

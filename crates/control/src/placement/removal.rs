@@ -73,6 +73,7 @@ impl Removal {
         let is_at_risk = |partition: PartitionId| async move {
             let request = magpie_partitions::proto::HistoryStatusRequest {
                 partition: partition.0.into(),
+                counts_awaited: false,
             };
             let asking = self.partitions.asking();
             let status = asking

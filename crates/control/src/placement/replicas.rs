@@ -59,6 +59,7 @@ pub(crate) struct Replicas {
     pub(crate) disk: Disk,
     pub(crate) registry: Registry,
     pub(crate) feed_of: FeedOf,
+    pub(crate) history_cache: magpie_history::Cache,
 }
 
 impl Replicas {
@@ -100,7 +101,8 @@ impl Replicas {
 
     async fn start_replica(&self, partition: PartitionId) -> Result<(), Fatal> {
         let dir = history_dir(&self.node.config.data_dir, partition);
-        let history = on_disk(move || magpie_history::StoreFiles::open(dir)).await?;
+        let cache = self.history_cache.clone();
+        let history = on_disk(move || magpie_history::StoreFiles::open(dir, &cache)).await?;
         let (observer, hold) = (self.feed_of)(partition);
         let starting = self.start_group(group_of(partition), observer, hold);
         let (group, access) = starting.await?;

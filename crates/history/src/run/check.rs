@@ -3,37 +3,28 @@
 use std::fs::File;
 use std::sync::Arc;
 
-use super::{Opened, Run};
-use crate::{Error, View};
+use super::{DAMAGED_BLOCK, Index, IndexPage, OpenFile, Run};
+use crate::Error;
 
 /// The verification of one file. If it finds damage, the run counts as a hole from then on.
 pub struct Check {
-    run: Arc<Run>,
+    pub(crate) run: Arc<Run>,
     /// Its own handle and index, which readers do not share.
-    opened: Option<Opened>,
+    opened: Option<(OpenFile, Index)>,
+    page: IndexPage,
+    next_page: usize,
     next_block: usize,
 }
 
-impl View {
-    /// A check for each run that is not known to be damaged.
-    #[must_use]
-    pub fn checks(&self) -> Vec<Check> {
-        let intact = self.runs.iter().filter(|run| !run.is_damaged());
-        intact
-            .map(|run| Check {
-                run: Arc::clone(run),
-                opened: None,
-                next_block: 0,
-            })
-            .collect()
-    }
-}
-
 impl Check {
-    /// Whether the file is still part of the series. Otherwise it was merged or has expired, and the check means nothing.
-    #[must_use]
-    pub fn applies_to(&self, view: &View) -> bool {
-        view.runs.iter().any(|run| Arc::ptr_eq(run, &self.run))
+    pub(crate) fn of(run: &Arc<Run>) -> Self {
+        Self {
+            run: Arc::clone(run),
+            opened: None,
+            page: IndexPage::default(),
+            next_page: 0,
+            next_block: 0,
+        }
     }
 
     /// Reads about `bytes_max` bytes. Returns their number, and whether the check is complete.
@@ -42,26 +33,33 @@ impl Check {
     /// [`Error::Damaged`], [`Error::Io`].
     pub fn step(&mut self, bytes_max: u64) -> Result<(u64, bool), Error> {
         let (run, mut bytes) = (&self.run, 0);
-        let opened = match &mut self.opened {
+        let (file, index) = match &mut self.opened {
             Some(opened) => opened,
             slot => {
                 evict(&File::open(&run.path).map_err(|error| run.failed(error))?);
-                let opened = slot.insert(run.read_index()?);
-                run.read_senders(opened)?;
-                run.verify_topics(opened)?;
-                bytes = opened.index.len() as u64 + opened.senders.bytes + opened.topics.bytes;
-                opened
+                let (file, _) = run.read_trailer()?;
+                let index = run.read_index(&file)?;
+                run.read_filters(&file)?;
+                bytes = file.index.bytes + file.senders.bytes + file.topics.bytes;
+                slot.insert((file, index))
             }
         };
-        while self.next_block < opened.blocks.len() {
-            if bytes >= bytes_max {
-                return Ok((bytes, false));
+        loop {
+            match self.page.blocks.get(self.next_block) {
+                Some(_) if bytes >= bytes_max => return Ok((bytes, false)),
+                Some(block) => {
+                    bytes += run.read(file, block.part, DAMAGED_BLOCK)?.len() as u64;
+                    self.next_block += 1;
+                }
+                None if self.next_page == index.page_count() => break,
+                None => {
+                    self.page = run.read_page(file, index, self.next_page)?;
+                    (self.next_page, self.next_block) = (self.next_page + 1, 0);
+                }
             }
-            bytes += run.read_block(opened, self.next_block)?.len() as u64;
-            self.next_block += 1;
         }
         // Old history must not displace what readers use.
-        evict(&opened.file);
+        evict(&file.file);
         Ok((bytes, true))
     }
 }

@@ -26,6 +26,7 @@ pub(crate) struct RunWriter {
     summary: Summary,
     synced_bytes: u64,
     block: BlockWriter,
+    block_bytes: usize,
     /// The topic and position of the block's first entry, encoded for the index.
     first_key: Vec<u8>,
     /// The lowest and highest position and the latest time in the block.
@@ -58,6 +59,7 @@ impl RunWriter {
             },
             synced_bytes: 0,
             block: BlockWriter::default(),
+            block_bytes: BLOCK_BYTES.get(),
             first_key: Vec::new(),
             bounds: [0; 3],
             index: Vec::new(),
@@ -65,6 +67,11 @@ impl RunWriter {
             topics: Vec::new(),
             expiry_of,
         })
+    }
+
+    /// Makes the blocks smaller, for a file whose entries are small.
+    pub(crate) fn limit_blocks(&mut self, bytes: usize) {
+        self.block_bytes = self.block_bytes.min(bytes);
     }
 
     /// Appends an entry, which must be ordered after all earlier ones.
@@ -98,7 +105,7 @@ impl RunWriter {
         }
         self.note_sender(entry.sender);
         self.block.push(entry);
-        match self.block.bytes().len() >= BLOCK_BYTES.get() {
+        match self.block.bytes().len() >= self.block_bytes {
             true => self.end_block(),
             false => Ok(()),
         }

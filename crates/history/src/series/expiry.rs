@@ -11,8 +11,8 @@ use magpie_failpoint::Size;
 
 use super::Series;
 use crate::cursor::{Cursor, merge};
-use crate::filter::Filter;
-use crate::run::Run;
+use crate::filter::UNFILTERED;
+use crate::run::{RUN, Run};
 use crate::{Error, Selection, Span, Summary, View};
 
 /// The number of runs into which one is divided.
@@ -64,6 +64,7 @@ impl Series {
         let contents = self.contents.lock();
         let filled = contents
             .view
+            .files
             .runs
             .iter()
             .filter(|run| run.summary.messages > 0);
@@ -75,9 +76,9 @@ impl Series {
         let (None, Some(expiry_of)) = (run.expires_ms(), self.expiry_of.get()) else {
             return Ok(run.expires_ms().unwrap_or(u64::MAX));
         };
-        let (mut earliest_ms, unfiltered): (_, Filter) = (u64::MAX, Arc::new(|_| false));
+        let mut earliest_ms = u64::MAX;
         merge::<()>(
-            vec![Cursor::of_run(run, Selection::of(Span::ALL), &unfiltered)?],
+            vec![Cursor::of_run(run, Selection::of(Span::ALL), &UNFILTERED)?],
             |found| {
                 earliest_ms = found
                     .entry()
@@ -110,8 +111,8 @@ impl Series {
         })?;
         let mut parts = Vec::new();
         for writer in writers {
-            match self.make_durable(writer) {
-                Ok(part) => parts.push(part),
+            match self.make_durable(writer, RUN) {
+                Ok(part) => parts.push(Arc::new(part)),
                 // No later erasure would find a file that is not listed.
                 Err(error) => return parts.iter().try_for_each(|it| it.delete()).and(Err(error)),
             }

@@ -1,4 +1,4 @@
-//! Rewrites the runs of a series: merges, expiry, erasure, and the filling of holes. Call these one at a time.
+//! Rewrites the runs of a series: merges, expiry, and the filling of holes. Call these one at a time; only fills may overlap with the rest.
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -8,13 +8,11 @@ use magpie_failpoint::Size;
 use super::{Rewrites, Series};
 use crate::cursor::{Cursor, merge};
 use crate::filter::Filter;
-use crate::run::{Run, RunWriter, TopicHash};
-use crate::{Entry, Error, Found, Order, Selection, Span, Summary, View, entries};
+use crate::run::{Run, RunWriter};
+use crate::{Entry, Error, Order, Selection, Span, Summary, View, entries};
 
 /// The number of neighbours in a merge.
-const MERGE_WIDTH: Size<usize> = Size::new(8, "history file", 2);
-/// A merged run is at least this many times as large as its largest input, which bounds how often an entry is rewritten.
-const MERGE_GROWTH: u64 = 4;
+const MERGE_WIDTH: Size<usize> = Size::new(8, "history file", 4);
 /// Runs below this size count as equally large.
 const SMALL_RUN_BYTES: u64 = 32 << 10;
 
@@ -29,27 +27,17 @@ pub struct MergeLimits {
     pub rewrites: Rewrites,
 }
 
-/// Where entries to erase may be.
-#[derive(Clone, Debug, Default)]
-pub struct Suspects<'a> {
-    /// In these topics.
-    pub topics: Vec<&'a [u8]>,
-    /// Among the entries of these senders.
-    pub senders: Vec<&'a [u8]>,
-    /// Among the entries that have expired by this time.
-    pub expired_ms: Option<u64>,
-}
-
-/// A run for a part of a hole, which is being copied from another replica.
+/// A run for a part of a hole, which is being copied from another replica or from a backup.
 pub struct Fill {
     series: Arc<Series>,
+    span: Span,
     writer: RunWriter,
     order: Order,
     is_erased: Filter,
 }
 
 impl Series {
-    /// Deletes the runs below the floor, and the damaged runs that have been replaced. Sets aside the runs that are newly found damaged.
+    /// Deletes the files below the floor, and the damaged runs that have been replaced. Sets aside the runs that are newly found damaged.
     ///
     /// # Errors
     /// [`Error::Io`].
@@ -57,14 +45,39 @@ impl Series {
         let mut guard = self.contents.lock();
         let contents = &mut *guard;
         let (view, damaged) = (&mut contents.view, &mut contents.damaged);
-        damaged.extend(view.runs.extract_if(.., |run| run.is_damaged()));
-        let floor = view.floor;
-        let mut garbage: Vec<_> = view
-            .runs
-            .extract_if(.., |run| run.summary.span.upto <= floor)
-            .collect();
+        let dropped = Span {
+            above: 0,
+            upto: view.floor,
+        };
+        let (mut garbage, mut directories) = (Vec::new(), Vec::new());
+        let files = &mut view.files;
+        if files.may_have_damage()
+            || files
+                .runs
+                .first()
+                .is_some_and(|it| dropped.covers(it.summary.span))
+            || files
+                .directories
+                .first()
+                .is_some_and(|it| dropped.covers(it.span()))
+        {
+            files.edit(|files| {
+                damaged.extend(files.runs.extract_if(.., |run| run.is_damaged()));
+                garbage.extend(
+                    files
+                        .runs
+                        .extract_if(.., |run| dropped.covers(run.summary.span)),
+                );
+                directories.extend(
+                    files
+                        .directories
+                        .extract_if(.., |it| dropped.covers(it.span())),
+                );
+            });
+        }
         garbage.extend(damaged.extract_if(.., |run| view.holes(run.summary.span).is_empty()));
         drop(guard);
+        directories.iter().try_for_each(|it| it.file.delete())?;
         garbage.iter().try_for_each(|run| run.delete())
     }
 
@@ -77,8 +90,8 @@ impl Series {
         let view = self.view();
         let straddles =
             |run: &&Arc<Run>| run.summary.messages > 0 && run.summary.span.contains(view.floor + 1);
-        match view.runs.first().filter(straddles) {
-            Some(run) if run.last_position()? <= view.floor => {
+        match view.files.runs.first().filter(straddles) {
+            Some(run) if run.entries()?.is_none_or(|it| it.upto <= view.floor) => {
                 self.rewrite(std::slice::from_ref(run), &view)
             }
             _ => Ok(()),
@@ -94,23 +107,12 @@ impl Series {
         let view = self.view();
         let straddles =
             |run: &&Arc<Run>| run.summary.messages > 0 && run.summary.span.above < view.floor;
-        match view.runs.first().filter(straddles) {
-            Some(run)
-                if run
-                    .open()?
-                    .blocks
-                    .iter()
-                    .any(|it| it.span.above < view.floor) =>
-            {
+        match view.files.runs.first().filter(straddles) {
+            Some(run) if run.entries()?.is_some_and(|it| it.above < view.floor) => {
                 self.rewrite(std::slice::from_ref(run), &view)
             }
             _ => Ok(()),
         }
-    }
-
-    /// Releases the file descriptors and block indexes of the runs that were not read since the last call.
-    pub fn close_idle_runs(&self) {
-        self.view().runs.iter().for_each(|run| run.close_if_idle());
     }
 
     /// Whether [`merge`](Self::merge) has work.
@@ -129,49 +131,8 @@ impl Series {
         let Some(chosen) = choose_merge(&summaries, limits) else {
             return Ok(false);
         };
-        self.rewrite(&view.runs[chosen], &view)?;
+        self.rewrite(&view.files.runs[chosen], &view)?;
         Ok(true)
-    }
-
-    /// Rewrites every run that has a suspected entry which is erased. Flush first. When this succeeds, no file of the series has one.
-    ///
-    /// # Errors
-    /// [`Error::Incomplete`] while a damaged file awaits its replacement; otherwise as [`merge`](Self::merge).
-    pub fn erase(&self, suspects: &Suspects<'_>, rewrites: Rewrites) -> Result<(), Error> {
-        let view = self.view();
-        for run in &view.runs {
-            let has_erased = |selection| {
-                let check = |found: &Found<'_>| match found.entry() {
-                    Some(_) => ControlFlow::Continue(()),
-                    None => ControlFlow::Break(()),
-                };
-                let cursor = Cursor::of_run(run, selection, &view.filter)?;
-                merge(vec![cursor], check).map(|erased| erased.is_some())
-            };
-            let has_expired = match suspects.expired_ms {
-                Some(until_ms) => self.expiry_of_run(run)? <= until_ms,
-                None => false,
-            };
-            let mut is_affected = has_expired
-                || (!suspects.senders.is_empty()
-                    && run.may_have(&suspects.senders)?
-                    && has_erased(Selection::of(Span::ALL))?);
-            for topic in &suspects.topics {
-                is_affected = is_affected
-                    || (run.may_have_topic(&*run.open()?, TopicHash::of(topic))?
-                        && has_erased(Selection::of_topic(topic, Span::ALL))?);
-            }
-            if has_expired && rewrites.divide(&run.summary) {
-                self.divide(run, &view, rewrites.end_mask)?;
-            } else if is_affected {
-                self.rewrite(std::slice::from_ref(run), &view)?;
-            }
-        }
-        self.collect_garbage()?;
-        match self.contents.lock().damaged.is_empty() {
-            true => Ok(()),
-            false => Err(Error::Incomplete),
-        }
     }
 
     /// Begins a run for `span`, which must be a part of a hole.
@@ -186,6 +147,7 @@ impl Series {
         }
         Ok(Fill {
             series: Arc::clone(self),
+            span,
             writer: self.writer(span)?,
             order: Order::of(span),
             is_erased: view.filter,
@@ -196,7 +158,7 @@ impl Series {
     #[must_use]
     pub fn has_remains(&self, hole: Span) -> bool {
         let contents = self.contents.lock();
-        let runs = contents.view.runs.iter().chain(&contents.damaged);
+        let runs = contents.view.files.runs.iter().chain(&contents.damaged);
         let mut damaged = runs.filter(|it| it.is_damaged()).map(|it| it.summary.span);
         damaged.any(|it| it.above < hole.upto && hole.above < it.upto)
     }
@@ -214,7 +176,7 @@ impl Series {
     }
 
     /// Replaces adjacent runs of a view by one.
-    fn rewrite(&self, runs: &[Arc<Run>], view: &View) -> Result<(), Error> {
+    pub(super) fn rewrite(&self, runs: &[Arc<Run>], view: &View) -> Result<(), Error> {
         let mut writer = self.writer(Span {
             above: runs[0].summary.span.above,
             upto: runs[runs.len() - 1].summary.span.upto,
@@ -274,12 +236,29 @@ impl Fill {
         }
     }
 
-    /// Makes the run durable and visible.
+    /// The positions that it fills.
+    #[must_use]
+    pub const fn span(&self) -> Span {
+        self.span
+    }
+
+    /// Makes the run durable and visible, unless another fill has taken a part of its span meanwhile.
     ///
     /// # Errors
     /// [`Error::Io`], [`Error::Closed`].
     pub fn finish(self) -> Result<(), Error> {
-        self.series.install(self.writer, None)?;
+        let _turn = self.series.filling.lock();
+        let is_free = self
+            .series
+            .contents
+            .lock()
+            .view
+            .files
+            .runs_in(self.span)
+            .is_empty();
+        if is_free {
+            self.series.install(self.writer, None)?;
+        }
         self.series.collect_garbage()
     }
 }
@@ -307,7 +286,8 @@ fn choose_merge(runs: &[Summary], limits: MergeLimits) -> Option<Range<usize>> {
         let is_allowed = group
             .windows(2)
             .all(|pair| pair[0].span.upto == pair[1].span.above)
-            && sizes().max()? * MERGE_GROWTH <= sizes().sum()
+            // The result is much larger than each input, which bounds how often an entry is rewritten.
+            && sizes().max()? * (group.len() as u64 / 2) <= sizes().sum()
             && bytes <= limits.bytes
             && latest_ms.saturating_sub(earliest_ms) <= limits.period_ms
             && !limits.rewrites.forbid(&merged);

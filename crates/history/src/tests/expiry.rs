@@ -20,7 +20,7 @@ fn expiry_of(entry: &Entry<'_>) -> Option<u64> {
 
 fn reopen(replica: &mut Replica, until_ms: &Arc<AtomicU64>) {
     let until_ms = Arc::clone(until_ms);
-    let store = StoreFiles::open(replica.dir.path().into())
+    let store = StoreFiles::open(replica.dir.path().into(), &Cache::new(3, 600))
         .unwrap()
         .filtered_by(move || {
             let until_ms = until_ms.load(Relaxed);
@@ -36,7 +36,7 @@ fn expire(replica: &Replica, until_ms: &AtomicU64, rewrites: Rewrites) {
         expired_ms: Some(rewrites.now_ms),
         ..Suspects::default()
     };
-    replica.series.erase(&suspects, rewrites).unwrap();
+    replica.erase(&suspects, rewrites).unwrap();
     assert!(replica.series.next_expiry_ms() > Some(rewrites.now_ms));
 }
 
@@ -82,6 +82,7 @@ fn writes_upto(replica: &mut Replica, end: u64, each_period: impl Fn(&Replica, R
         for (path, run) in replica
             .series
             .view()
+            .files
             .runs
             .iter()
             .map(|it| (&it.path, it.summary))
@@ -114,7 +115,7 @@ fn writes_upto(replica: &mut Replica, end: u64, each_period: impl Fn(&Replica, R
 #[test]
 fn a_run_of_an_older_format_is_read_for_its_expiry_and_divided() {
     let (mut replica, until_ms) = (Replica::new(), Arc::default());
-    replica.series = StoreFiles::open(replica.dir.path().into())
+    replica.series = StoreFiles::open(replica.dir.path().into(), &Cache::new(3, 600))
         .unwrap()
         .filtered_by(|| |_| false)
         .series(7);

@@ -18,7 +18,7 @@ use super::{NodeConfig, Problem};
 const EQUAL: &[(&str, &str)] = &[
     ("session", "session_expiry_max"),
     ("publish_check", "url filters on_failure"),
-    ("history", "expire_within"),
+    ("history", "expire_within erase_old_within"),
     (
         "cluster",
         "pause_max heartbeat election_timeout quorum_lost_after down_after will_wait log_retain_bytes log_retain message_hold_bytes \
@@ -58,7 +58,7 @@ const OWN: &[(&str, &str)] = &[
     (
         "history",
         "requests_per_second pending_requests answer_size concurrent_reads replays_per_client concurrent_replay_reads verify_every \
-        verify_rate",
+        verify_rate open_files index_memory copy_rate",
     ),
     ("sys_topics", "interval"),
     ("websocket", "path origins trusted_proxies"),

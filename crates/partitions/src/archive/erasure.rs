@@ -1,57 +1,138 @@
-//! Keeps erased messages out of a replica's history files.
+//! Keeps erased messages out of a replica's history files. Each step takes a permit from `turns`, which merges and copies take too.
 
 use std::sync::Arc;
 
-use magpie_history::{Error, Rewrites, Suspects};
-use magpie_state::Position;
-use tokio::sync::OwnedMutexGuard;
+use magpie_history::{Erased, Error, Series, SuspectRun, Suspects};
+use magpie_state::partition::SinkProgress;
+use magpie_state::{Erasures, Position, Version};
+use tokio::sync::{OwnedMutexGuard, Semaphore};
 
-use super::Archive;
+use super::{Archive, blocking, in_turn};
+use crate::Config;
 
 const LOG: &str = "magpie_cluster::partitions::archive::erasure";
 
 impl Archive {
     /// Removes the messages of the erasures up to `upto` from all series, in memory and on disk, and everything below their floors. The
-    /// log must be purged up to there. The caller holds `exclusive` to keep merges and copies away.
+    /// log must be purged up to there. From data format 6 on, it leaves erased topics and users in old runs to [`erase_old`](Self::erase_old).
+    ///
+    /// Returns the progress to record once the rest of the disk is clear.
     pub async fn erase(
         &self,
         upto: Position,
-        rewrites: Rewrites,
-        exclusive: impl Send + 'static,
-    ) -> Result<(), Error> {
+        config: &Config,
+        turns: &Arc<Semaphore>,
+    ) -> Result<Erased, Error> {
         self.follow(upto.index()).await?;
-        let all = || Vec::from_iter(self.store.ids().into_iter().map(|id| self.store.series(id)));
-        let guard = Arc::clone(&self.following).lock_owned().await;
-        let series = all();
-        let flush = move || {
+        self.abandon_fill().await;
+        let (guard, series) = (
+            Arc::clone(&self.following).lock_owned().await,
+            self.stored_series(),
+        );
+        blocking(move || {
             let _guard = guard;
-            let mut buffering = series.iter().filter(|it| it.buffered().above < upto.0);
-            buffering.try_for_each(|it| it.flush())
-        };
-        let flushed = magpie_task::spawn_blocking(flush).await;
-        flushed.map_err(|_| Error::Closed)??;
+            let mut buffering = series.iter().filter(|(_, it)| it.buffered().above < upto.0);
+            buffering.try_for_each(|(_, it)| it.flush())
+        })
+        .await?;
+        // Dropped history goes too. And a push event or dead letter that a sink has delivered may quote an erased message.
+        let series = self.stored_series();
+        in_turn(turns, move || {
+            series.iter().try_for_each(|(_, it)| it.cut_at_floor())
+        })
+        .await?;
 
-        let (series, above) = (all(), Position(self.store.erased()));
-        let erasures = self
-            .group
-            .with_state(|state| state.erasures_between(above, upto));
-        let rewrite = move || {
-            let _exclusive = exclusive;
-            // Dropped history goes too. And a push event or dead letter that a sink has delivered may quote an erased message.
-            series.iter().try_for_each(|it| it.cut_at_floor())?;
-            let suspects = Suspects {
-                topics: erasures.topics(),
-                senders: erasures.senders(),
-                expired_ms: erasures.expired_ms(),
-            };
-            series
-                .iter()
-                .try_for_each(|it| it.erase(&suspects, rewrites))
-        };
-        let rewritten = magpie_task::spawn_blocking(rewrite).await;
-        rewritten.map_err(|_| Error::Closed)??;
+        let before = self.store.erased();
+        let (erasures, requested_ms) = self.group.with_state(|state| {
+            let batch = state
+                .erasures_above(Position(before.recent))
+                .take_while(|(at, _)| *at <= upto);
+            let deferred =
+                batch.filter(|(_, it)| it.erasure.is_deferrable() && it.erasure.names_messages());
+            let requested_ms = deferred
+                .map(|(_, it)| it.at_ms)
+                .min()
+                .filter(|_| state.version() >= Version::SIXTH);
+            (
+                state.erasures_between(Position(before.recent), upto),
+                requested_ms,
+            )
+        });
+        let recent_ms = u64::try_from(config.erasure_deadline().as_millis()).unwrap_or(u64::MAX);
+        let from_ms = requested_ms.map_or(0, |it| it.saturating_sub(recent_ms));
+        let leaves_old = self
+            .remove(erasures, from_ms, config, turns, |_| async {})
+            .await?;
         // The partition does not wait for a replica that has just joined. If it has forgotten an erasure meanwhile, this discards the files.
-        self.follow(upto.index()).await
+        self.follow(upto.index()).await?;
+        let old = if leaves_old || before.old < before.recent {
+            before.old
+        } else {
+            upto.0
+        };
+        Ok(Erased {
+            recent: upto.0,
+            old,
+        })
+    }
+
+    /// Rewrites the old runs for all erasures whose batches this replica has completed, and records that. `pause` gets the size of each run.
+    pub async fn erase_old<F: Future<Output = ()>>(
+        &self,
+        config: &Config,
+        turns: &Arc<Semaphore>,
+        pause: impl Fn(u64) -> F,
+    ) -> Result<(), Error> {
+        let Erased { recent, old } = self.store.erased();
+        let erasures = self.group.with_state(|state| {
+            let completed = state
+                .erasures_above(Position(old))
+                .take_while(|(at, _)| at.0 <= recent);
+            completed
+                .map(|(at, it)| (at, &it.erasure))
+                .filter(|(_, it)| it.is_deferrable())
+                .collect()
+        });
+        self.remove(erasures, 0, config, turns, pause).await?;
+        // As after a batch.
+        self.follow(0).await?;
+        let store = Arc::clone(&self.store);
+        blocking(move || store.set_erased(Erased::upto(recent))).await
+    }
+
+    /// Rewrites the runs that have erased messages. For topics and users, it leaves out the runs of history that end before `from_ms`, and
+    /// returns whether there are any.
+    async fn remove<F: Future<Output = ()>>(
+        &self,
+        erasures: Erasures,
+        from_ms: u64,
+        config: &Config,
+        turns: &Arc<Semaphore>,
+        pause: impl Fn(u64) -> F,
+    ) -> Result<bool, Error> {
+        let mut leaves_old = false;
+        for (id, series) in self.stored_series() {
+            let from_ms = SinkProgress::sink_of_series(id).map_or(from_ms, |_| 0);
+            let (owned, erasures) = (Arc::clone(&series), erasures.clone());
+            let (suspects, has_old) =
+                in_turn(turns, move || suspect_runs(&owned, &erasures, from_ms)).await?;
+            leaves_old |= has_old;
+            for suspect in suspects {
+                let (series, rewrites) = (Arc::clone(&series), config.rewrites(0));
+                pause(in_turn(turns, move || series.erase_in(suspect, rewrites)).await?).await;
+            }
+            in_turn(turns, move || series.finish_erasure()).await?;
+        }
+        Ok(leaves_old)
+    }
+
+    fn stored_series(&self) -> Vec<(u64, Arc<Series>)> {
+        Vec::from_iter(
+            self.store
+                .ids()
+                .into_iter()
+                .map(|id| (id, self.store.series(id))),
+        )
     }
 
     /// Deletes all series if the partition has forgotten an erasure that this replica has not completed. That happens if it was no member
@@ -60,18 +141,38 @@ impl Archive {
         &self,
         following: OwnedMutexGuard<()>,
     ) -> Result<OwnedMutexGuard<()>, Error> {
-        let forgotten = self
-            .group
-            .with_state(|state| state.erasure_progress().forgotten.0);
-        if self.store.is_clear_of(forgotten) {
+        let progress = self.group.with_state(|state| state.erasure_progress());
+        let forgotten = progress.forgotten.0;
+        if self.store.is_clear_of(Erased {
+            recent: forgotten,
+            old: progress.cleared.0,
+        }) {
             return Ok(following);
         }
         if !self.store.ids().is_empty() {
             tracing::info!(target: LOG, group = %self.group.group(), "this replica has missed an erasure, and copies its history again");
         }
         let store = Arc::clone(&self.store);
-        let discard = move || store.discard(forgotten).map(|()| following);
-        let discarded = magpie_task::spawn_blocking(discard).await;
-        discarded.map_err(|_| Error::Closed)?
+        blocking(move || store.discard(forgotten).map(|()| following)).await
     }
+}
+
+/// Also returns whether the series has a run that ends before `from_ms`.
+fn suspect_runs(
+    series: &Series,
+    erasures: &Erasures,
+    from_ms: u64,
+) -> Result<(Vec<SuspectRun>, bool), Error> {
+    let has_old = series
+        .view()
+        .runs()
+        .any(|it| it.messages > 0 && it.latest_ms < from_ms);
+    let suspects = Suspects {
+        messages: erasures.first_messages(),
+        topics: erasures.whole_topics(),
+        senders: erasures.senders(),
+        from_ms,
+        expired_ms: erasures.expired_ms(),
+    };
+    Ok((series.suspect_runs(&suspects)?, has_old))
 }

@@ -23,6 +23,14 @@ async fn serve_status(
     let revision = archive.group.with_state(|state| state.history_revision());
     follow(&archive, archive.group.applied()).await?;
     let rules = archive.dated_rules().await.map_err(unavailable)?;
+    let expected = Span {
+        above: if request.counts_awaited {
+            0
+        } else {
+            archive.awaited()
+        },
+        ..Span::ALL
+    };
     let usage = archive.all().into_iter().map(|it| {
         let rule = rules.iter().find(|rule| rule.rule.id == it.spec.id);
         let view = it.series.view();
@@ -34,7 +42,7 @@ async fn serve_status(
                 Completeness::of_rule(&it.rule, &it.extent, 0).complete_from_ms()
             }),
             has_gap: rule.is_some_and(|it| !it.extent.gaps.is_empty()),
-            holes: view.holes(Span::ALL).len() as u64,
+            holes: view.holes(expected).len() as u64,
         }
     });
     Ok(proto::HistoryStatusReply {

@@ -3,6 +3,7 @@
 //! Wall clock time is cut into periods of half of `erase_within`, and the erasures of one period form a batch. So all partitions begin at
 //! the same time, and each node scrubs its disk once for all of them. A batch begins `log_retain` after its period, when the log has been
 //! trimmed past it anyway; that spares slow readers. Expired messages join the batch at the end of an expiry period, which is a multiple of that.
+//! The pass over old history has periods of half of `erase_old_within` in the same way.
 
 use std::time::Duration;
 
@@ -12,6 +13,17 @@ use magpie_state::partition::{ERASURE_BYTES_MAX, PartitionState, PendingErasure}
 use magpie_state::{Erasure, Position};
 
 use crate::Config;
+
+/// The state of the pass over old history for some erasures.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OldPass {
+    /// Their period has not ended.
+    Waiting,
+    /// It is due, and has time.
+    Paced,
+    /// It runs at full speed: there is no second deadline, an operator waits, or the list of pending erasures is filling up.
+    Urgent,
+}
 
 impl Config {
     /// The start of the period that contains a time, in Unix milliseconds.
@@ -45,10 +57,53 @@ impl Config {
         self.due_erasures_at(state, wall_ms())
     }
 
-    /// How long the deadline of an erasure has passed, in milliseconds; 0 if it has not.
-    pub fn erasure_overdue_ms(&self, at_ms: u64) -> u64 {
-        let age_ms = wall_ms().saturating_sub(at_ms);
-        age_ms.saturating_sub(2 * self.erasure_period_ms())
+    /// The time within which erased topics and users leave old history too.
+    pub fn old_erasure_deadline(&self) -> Duration {
+        self.erase_old_within.max(self.erasure_deadline())
+    }
+
+    /// How long a deadline has passed, in milliseconds; 0 if none has. The times are those of a partition's oldest pending erasure, and of the
+    /// oldest that is not deferred.
+    pub fn erasure_overdue_ms(&self, oldest_ms: Option<u64>, oldest_open_ms: Option<u64>) -> u64 {
+        let overdue = |at_ms: Option<u64>, deadline| {
+            at_ms.map_or(0, |it| {
+                wall_ms()
+                    .saturating_sub(it)
+                    .saturating_sub(2 * half_ms(deadline))
+            })
+        };
+        overdue(oldest_ms, self.old_erasure_deadline())
+            .max(overdue(oldest_open_ms, self.erasure_deadline()))
+    }
+
+    /// The state of the pass over old history for the erasures above a position.
+    pub fn old_pass(&self, state: &PartitionState, above: Position) -> OldPass {
+        self.old_pass_at(state, above, wall_ms())
+    }
+
+    fn old_pass_at(&self, state: &PartitionState, above: Position, now_ms: u64) -> OldPass {
+        let deferrable = || {
+            state
+                .erasures_above(above)
+                .map(|(_, it)| it)
+                .filter(|it| it.erasure.is_deferrable())
+        };
+        let (bytes, period_ms) = (
+            deferrable().map(|it| it.erasure.bytes()).sum::<usize>(),
+            half_ms(self.erase_old_within),
+        );
+        if period_ms == 0
+            || !(1..ERASURE_BYTES_MAX / 4).contains(&bytes)
+            || deferrable().any(|it| !it.erasure.names_messages())
+        {
+            return OldPass::Urgent;
+        }
+        // A time far in the future comes from a wrong clock.
+        let current = now_ms - now_ms % period_ms..now_ms.saturating_add(period_ms);
+        match deferrable().all(|it| current.contains(&it.at_ms)) {
+            true => OldPass::Waiting,
+            false => OldPass::Paced,
+        }
     }
 
     fn due_erasures_at(&self, state: &PartitionState, now_ms: u64) -> Option<Position> {
@@ -60,7 +115,12 @@ impl Config {
             .min(u128::from(period_ms / 2)) as u64;
         let end_ms = self.erasure_period_at(now_ms.saturating_sub(delay_ms));
         // Waiting would fill the list. While a batch is open, for example because a node is down, another one would free nothing.
-        let is_crowded = state.erasure_bytes() > ERASURE_BYTES_MAX / 4
+        let deferred = state
+            .erasures_above(Position::START)
+            .take_while(|(at, _)| *at <= progress.forgotten);
+        let is_crowded = state.erasure_bytes()
+            - deferred.map(|(_, it)| it.erasure.bytes()).sum::<usize>()
+            > ERASURE_BYTES_MAX / 4
             && progress.released == progress.forgotten;
         let is_due = |it: &PendingErasure| {
             // A time far in the future comes from a wrong clock.
@@ -96,8 +156,8 @@ mod tests {
 
     const MINUTE: u64 = 60_000;
 
-    /// The log index of the last due erasure. They are given with their minutes, and stand at the indexes 1, 2 and so on.
-    fn due(erasures: &[(&Erasure, u64)], now_minute: u64) -> Option<u64> {
+    /// The erasures are given with their minutes, and stand at the indexes 1, 2 and so on.
+    fn state_with(erasures: &[(&Erasure, u64)]) -> PartitionState {
         let mut state = PartitionState::default();
         for (index, (erasure, minute)) in (1..).zip(erasures) {
             let (erasure, at_ms, mut records) =
@@ -112,8 +172,35 @@ mod tests {
             };
             state.apply(index, &PartitionCommand::Append(append).encode());
         }
-        let due = Config::default().due_erasures_at(&state, now_minute * MINUTE);
+        state
+    }
+
+    /// The log index of the last due erasure.
+    fn due(erasures: &[(&Erasure, u64)], now_minute: u64) -> Option<u64> {
+        let due = Config::default().due_erasures_at(&state_with(erasures), now_minute * MINUTE);
         due.map(Position::index)
+    }
+
+    #[test]
+    fn old_history_waits_for_the_end_of_the_longer_period_unless_it_is_flushed() {
+        let pass = |hours: u64, erasures: &[(&Erasure, u64)], now_minute: u64| {
+            let config = Config {
+                erase_old_within: Duration::from_secs(hours * 3600),
+                ..Config::default()
+            };
+            config.old_pass_at(&state_with(erasures), Position::START, now_minute * MINUTE)
+        };
+        let (topic, flush) = (
+            &Erasure::Topic(TopicName::from_static("a")),
+            &Erasure::Leftovers { is_urgent: true },
+        );
+        assert_eq!(pass(0, &[(topic, 310)], 311), OldPass::Urgent);
+        assert_eq!(pass(10, &[(topic, 310)], 599), OldPass::Waiting);
+        assert_eq!(pass(10, &[(topic, 310), (topic, 600)], 600), OldPass::Paced);
+        assert_eq!(
+            pass(10, &[(topic, 310), (flush, 311)], 311),
+            OldPass::Urgent
+        );
     }
 
     #[test]

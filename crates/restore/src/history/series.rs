@@ -29,6 +29,8 @@ pub(super) struct NewSeries<'a> {
     children: Vec<Arc<Series>>,
     /// The end of the old log, and the start of the new one. No source has a message between them.
     jump: Span,
+    /// The holes up to this position stay open.
+    awaited: u64,
     /// The floor of the series in the old cluster when a backup ended.
     pub(super) dropped: HistoryFloor,
     /// Its gaps at that time.
@@ -61,6 +63,7 @@ impl<'a> NewSeries<'a> {
             parent,
             children,
             jump,
+            awaited: 0,
             dropped: HistoryFloor::default(),
             lost: Vec::new(),
         })
@@ -69,9 +72,16 @@ impl<'a> NewSeries<'a> {
     /// The parts of the old log that no source has filled yet.
     pub(super) fn holes(&self) -> Vec<Span> {
         self.children[0].view().holes(Span {
-            above: 0,
+            above: self.awaited,
             upto: self.jump.above,
         })
+    }
+
+    /// Exempts the holes up to a position from all further steps. Returns whether there are any.
+    pub(super) fn leave_open(&mut self, upto: u64) -> bool {
+        let has_holes = self.holes().first().is_some_and(|it| it.above < upto);
+        self.awaited = upto;
+        has_holes
     }
 
     /// Whether the series begins with the new log.

@@ -1,7 +1,7 @@
 //! Plans the placement of replicas and preferred leaders, one step at a time.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ControlState, MemberState};
 use crate::{NodeId, PartitionId};
@@ -14,15 +14,41 @@ use crate::{NodeId, PartitionId};
 /// 3. Loads differ by at most one, as far as single moves within the second goal can achieve that. So do preferred leaderships.
 ///
 /// A replica on a member that is down moves only once that member is removed, because the member usually returns, and a wiped one inherits its former
-/// replicas when it joins. A step changes one partition, and only one of its existing replicas, so that only one copy is transferred at a time.
+/// replicas when it joins. A step changes one partition, and only one of its existing replicas. It takes no partition and no node that is among
+/// the unfinished `moves`, so the result is also `None` if the next step must wait for those.
 #[must_use]
-pub fn plan(state: &ControlState) -> Option<(PartitionId, Vec<NodeId>)> {
-    let planner = Planner::new(state);
-    (0..state.settings.partitions)
-        .find_map(|number| planner.complete(PartitionId(number)))
-        .or_else(|| planner.spread_zones())
-        .or_else(|| planner.spread_replicas())
-        .or_else(|| planner.spread_leaders())
+pub fn plan(state: &ControlState, moves: &Moves) -> Option<(PartitionId, Vec<NodeId>)> {
+    let planner = Planner::new(state, moves);
+    let partitions = (0..state.settings.partitions).map(PartitionId);
+    let mut additions = partitions
+        .filter(|it| !moves.partitions.contains(it))
+        .filter_map(|it| planner.complete(it))
+        .peekable();
+    if additions.peek().is_some() {
+        return additions.find(|(partition, replicas)| {
+            let before = state.placement.get(partition);
+            before.is_none_or(|before| {
+                replicas
+                    .iter()
+                    .all(|it| before.contains(it) || !moves.nodes.contains(it))
+            })
+        });
+    }
+    for goal in [Planner::spread_zones, Planner::spread_replicas] {
+        if goal(&planner, &BTreeSet::new()).is_some() {
+            return goal(&planner, &moves.nodes);
+        }
+    }
+    planner.spread_leaders().filter(|_| moves.nodes.is_empty())
+}
+
+/// The replicas that are being copied.
+#[derive(Debug, Default)]
+pub struct Moves {
+    /// The partitions whose Raft groups do not match their placement yet.
+    pub partitions: BTreeSet<PartitionId>,
+    /// The nodes that receive or give up a replica of one of them.
+    pub nodes: BTreeSet<NodeId>,
 }
 
 /// A partition and its new replicas.
@@ -31,6 +57,7 @@ type Step = (PartitionId, Vec<NodeId>);
 /// The figures that one step is derived from.
 struct Planner<'a> {
     state: &'a ControlState,
+    moves: &'a Moves,
     /// The number of replicas that each partition should have.
     factor: usize,
     /// The most replicas of one partition in one zone. Members that are down count, so that an outage does not raise it.
@@ -42,7 +69,7 @@ struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    fn new(state: &'a ControlState) -> Self {
+    fn new(state: &'a ControlState, moves: &'a Moves) -> Self {
         let members = state.members.keys().copied().collect();
         let factor = usize::from(state.settings.replication_factor)
             .min(state.members.len())
@@ -59,6 +86,7 @@ impl<'a> Planner<'a> {
         }
         Self {
             state,
+            moves,
             factor,
             per_zone_max: state.zones.per_zone_max(&members, factor),
             loads,
@@ -97,39 +125,49 @@ impl<'a> Planner<'a> {
         };
         let others = self.loads.iter();
         let others = others.filter(|(node, _)| !replicas.contains(node));
-        let best = others.min_by_key(|(node, load)| (excess(**node), **load));
+        let best = others
+            .min_by_key(|(node, load)| (excess(**node), **load, self.moves.nodes.contains(node)));
         best.map(|(node, _)| *node)
     }
 
     /// Moves one replica out of a zone that has too many of its partition.
-    fn spread_zones(&self) -> Option<Step> {
-        self.best_move(|replicas, from, _| {
+    fn spread_zones(&self, busy: &BTreeSet<NodeId>) -> Option<Step> {
+        self.best_move(busy, |replicas, from, _| {
             let in_zone = self.state.zones.count_with(from, replicas.iter().copied());
             (in_zone > self.per_zone_max).then_some(usize::MAX)
         })
     }
 
-    /// Moves one replica to a member that has at least two fewer.
-    fn spread_replicas(&self) -> Option<Step> {
-        self.best_move(|_, _, load| load.checked_sub(2))
+    /// Moves one replica to a member that has at least two fewer. While the best pair is busy, a move must cross the mean load, so that no later
+    /// one has to undo it.
+    fn spread_replicas(&self, busy: &BTreeSet<NodeId>) -> Option<Step> {
+        let (total, members) = (self.loads.values().sum::<usize>(), self.loads.len());
+        self.best_move(busy, |_, _, load| match busy.is_empty() {
+            true => load.checked_sub(2),
+            false if load * members > total => {
+                Some(load.checked_sub(2)?.min(total.checked_sub(1)? / members))
+            }
+            false => None,
+        })
     }
 
     /// The move from the most loaded to the least loaded member that the zones allow. `target_load_max` gets a partition's replicas, one of
     /// them and its load. It returns the highest load of a member that may take this replica, or `None` if the replica stays.
     fn best_move(
         &self,
+        busy: &BTreeSet<NodeId>,
         target_load_max: impl Fn(&[NodeId], NodeId, usize) -> Option<usize>,
     ) -> Option<Step> {
         let mut targets: Vec<_> = self.loads.iter().map(|(to, load)| (*load, *to)).collect();
+        targets.retain(|(_, to)| !busy.contains(to));
         targets.sort_unstable();
-        let placement = self.state.placement.iter();
-        let sources = placement.flat_map(|(partition, replicas)| {
+        let sources = self.settled().flat_map(|(partition, replicas)| {
             replicas
                 .iter()
                 .map(move |from| (*partition, replicas, *from))
         });
         let moves = sources.filter_map(|(partition, replicas, from)| {
-            let load = *self.loads.get(&from)?;
+            let load = *self.loads.get(&from).filter(|_| !busy.contains(&from))?;
             let load_max = target_load_max(replicas, from, load)?;
             let staying = || replicas.iter().copied().filter(|node| *node != from);
             let mut targets = targets.iter().take_while(|(load, _)| *load <= load_max);
@@ -147,14 +185,21 @@ impl<'a> Planner<'a> {
 
     /// Moves one preferred leadership within a partition's replicas, if that evens them out.
     fn spread_leaders(&self) -> Option<Step> {
-        let mut placement = self.state.placement.iter();
-        placement.find_map(|(partition, replicas)| {
+        self.settled().find_map(|(partition, replicas)| {
             let leads = |at: usize| self.leads(replicas[at]);
             let at = (1..replicas.len()).find(|at| leads(*at) + 1 < leads(0))?;
             let mut reordered = replicas.clone();
             reordered.swap(0, at);
             Some((*partition, reordered))
         })
+    }
+
+    /// The partitions that are not moving, with their replicas.
+    fn settled(&self) -> impl Iterator<Item = (&PartitionId, &Vec<NodeId>)> {
+        self.state
+            .placement
+            .iter()
+            .filter(|it| !self.moves.partitions.contains(it.0))
     }
 
     fn leads(&self, node: NodeId) -> usize {

@@ -1,6 +1,6 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 
@@ -47,7 +47,7 @@ fn announce(member: Member) -> ControlCommand {
 /// Applies the planner's steps until there are none, and returns their number.
 fn settle(state: &mut ControlState) -> usize {
     for steps in 0..1000 {
-        let Some((partition, replicas)) = plan(state) else {
+        let Some((partition, replicas)) = plan(state, &Moves::default()) else {
             return steps;
         };
         assert_eq!(
@@ -163,7 +163,7 @@ fn a_fourth_node_takes_its_share_one_replica_at_a_time() {
         },
     );
     let before = state.placement.clone();
-    let (partition, replicas) = plan(&state).unwrap();
+    let (partition, replicas) = plan(&state, &Moves::default()).unwrap();
     let kept = replicas
         .iter()
         .filter(|node| before[&partition].contains(node))
@@ -172,6 +172,61 @@ fn a_fourth_node_takes_its_share_one_replica_at_a_time() {
     settle(&mut state);
     assert!(loads(&state).values().all(|(load, _)| *load == 6));
     assert!(state.placement.values().all(|replicas| replicas.len() == 3));
+}
+
+/// Takes all steps that can run at once, lets them end, and repeats that. Returns the number of replicas that are copied in each round.
+fn copies_per_round(state: &mut ControlState) -> Vec<usize> {
+    let mut rounds = Vec::new();
+    loop {
+        let mut moves = Moves::default();
+        while let Some((partition, replicas)) = plan(state, &moves) {
+            let [old, new] = [&state.placement[&partition], &replicas]
+                .map(|it| BTreeSet::from_iter(it.iter().copied()));
+            for node in old.symmetric_difference(&new) {
+                assert!(moves.nodes.insert(*node), "{node} takes part in two moves");
+                moves.partitions.insert(partition);
+            }
+            apply(
+                state,
+                ControlCommand::SetReplicas {
+                    partition,
+                    replicas,
+                },
+            );
+        }
+        if moves.partitions.is_empty() {
+            return rounds;
+        }
+        rounds.push(moves.partitions.len());
+    }
+}
+
+#[test]
+fn new_nodes_receive_their_replicas_at_the_same_time() {
+    // A cluster that doubles, and one that was restored onto its first node.
+    for (nodes, rounds_max, copies_max) in [(3, 4, 12), (1, 8, 20)] {
+        let mut state = formed(nodes);
+        settle(&mut state);
+        for id in nodes + 1..=6 {
+            apply(
+                &mut state,
+                ControlCommand::Join {
+                    member: member(id, 1),
+                    replaces: None,
+                    newest: Version::FIRST,
+                },
+            );
+        }
+        let rounds = copies_per_round(&mut state);
+        assert!(
+            rounds.len() <= rounds_max && rounds.iter().sum::<usize>() <= copies_max,
+            "{rounds:?}"
+        );
+        assert_eq!(
+            Vec::from_iter(loads(&state).values().map(|it| it.0)),
+            [4; 6]
+        );
+    }
 }
 
 #[test]
@@ -677,7 +732,7 @@ fn a_restored_cluster_has_one_member_a_new_id_and_the_old_mark() {
     assert_eq!(new.cluster().map(mark), Some(mark(old_id)));
     assert_eq!(new.replaced(), [old_id]);
     assert_eq!(loads(&new), BTreeMap::from([(9, (8, 8))]));
-    assert!(new.founders().is_empty() && plan(&new).is_none());
+    assert!(new.founders().is_empty() && plan(&new, &Moves::default()).is_none());
     let first_start = ControlCommand::Announce {
         member: member(9, 1),
         previous: Incarnation::default(),

@@ -109,6 +109,15 @@ pub enum PartitionCommand {
         /// The leader's wall clock, in Unix milliseconds.
         now_ms: u64,
     },
+    /// As [`CompleteErasures`](Self::CompleteErasures), but the erasures of topics and users stay pending while old history has their messages.
+    DeferErasures {
+        /// The position of the last erasure whose batch every replica has completed.
+        upto: Position,
+        /// The position of the last one for which every replica has rewritten its old history too.
+        cleared: Position,
+        /// The leader's wall clock, in Unix milliseconds.
+        now_ms: u64,
+    },
     /// Drops what is beyond the limits from the record of erasures.
     TrimErasureRecord(RecordLimits),
     /// Assigns messages of the log to members of share groups. An assignment is ignored if an earlier one or the member's leaving has made it stale.
@@ -254,6 +263,7 @@ const CONFIRM_MEMBERSHIPS: u8 = 30;
 const COMPLETE_ERASURES: u8 = 31;
 const TRIM_ERASURE_RECORD: u8 = 32;
 const BACKFILL: u8 = 33;
+const DEFER_ERASURES: u8 = 34;
 
 impl PartitionCommand {
     /// Encodes the command as a log entry.
@@ -329,6 +339,16 @@ impl PartitionCommand {
             Self::CompleteErasures { upto, now_ms } => {
                 out.put_u8(COMPLETE_ERASURES);
                 out.put_u64_le(upto.0);
+                out.put_u64_le(*now_ms);
+            }
+            Self::DeferErasures {
+                upto,
+                cleared,
+                now_ms,
+            } => {
+                out.put_u8(DEFER_ERASURES);
+                out.put_u64_le(upto.0);
+                out.put_u64_le(cleared.0);
                 out.put_u64_le(*now_ms);
             }
             Self::TrimErasureRecord(RecordLimits { from_ms, bytes_max }) => {
@@ -463,6 +483,11 @@ impl PartitionCommand {
             },
             COMPLETE_ERASURES => Self::CompleteErasures {
                 upto: read_position(buf)?,
+                now_ms: read_u64(buf, "time of an erasure")?,
+            },
+            DEFER_ERASURES => Self::DeferErasures {
+                upto: read_position(buf)?,
+                cleared: read_position(buf)?,
                 now_ms: read_u64(buf, "time of an erasure")?,
             },
             TRIM_ERASURE_RECORD => Self::TrimErasureRecord(RecordLimits {

@@ -9,12 +9,14 @@ use bytes::{BufMut as _, Bytes};
 use super::{Changed, PartitionState, table};
 use crate::record::read_position;
 use crate::wire::{finish, read_u8, read_u64};
-use crate::{DecodeError, Erasure, Position, RecordedErasure};
+use crate::{DecodeError, Erasure, Position, RecordedErasure, Version};
 
 /// The most erasures in one page. All replicas must use the same value.
 const PAGE_ERASURES_MAX: usize = 1024;
 /// The cost of a page beside its erasures: its summary in memory, and two rows.
 const PAGE_OVERHEAD_BYTES: u64 = 256;
+/// The size of a recorded delete, which is the largest kind.
+const ERASURE_BYTES: u64 = 67;
 
 /// The limits on a partition's record of erasures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +34,8 @@ pub(super) struct ErasureRecord {
     unwritten: BTreeMap<u64, Vec<u8>>,
     /// The newest erasure of messages that is neither pending nor recorded. `None` before the record has begun.
     unrecorded: Option<Position>,
+    /// When the newest erasure that was dropped for lack of space had been completed; 0 if none was. Since data format 6.
+    overflowed_ms: u64,
     /// The log index of the last change since this replica started. It is not stored.
     changed_at: u64,
 }
@@ -49,6 +53,9 @@ struct Summary {
 impl PartitionState {
     /// The prefix of the keys of the rows that hold the record's pages. Each value is a [sequence](RecordedErasure::decode_all) of erasures.
     pub const ERASURE_PAGES: &[u8] = &[table::ERASURE_PAGE];
+
+    /// The keys of the only rows that [`unrecorded_erasure`](Self::unrecorded_erasure) depends on.
+    pub const UNRECORDED_KEYS: [&[u8]; 2] = [&[table::ERASURE], &[table::ERASURE_RECORD]];
 
     /// No erasure of messages above this position is missing from both the pending ones and the record. A copy of the partition from
     /// before it may have messages that were erased, and nothing identifies them any more.
@@ -75,10 +82,36 @@ impl PartitionState {
             .sum()
     }
 
+    /// About the size that the record needs for the erasures that were pending at this time or are newer.
+    #[must_use]
+    pub fn erasure_record_bytes_since(&self, time_ms: u64) -> u64 {
+        let pages = self
+            .erasure_record
+            .summaries
+            .values()
+            .filter(|it| it.completed_ms >= time_ms);
+        pages.map(|it| it.bytes).sum::<u64>()
+            + self.erasures_above(Position::START).count() as u64 * ERASURE_BYTES
+    }
+
+    /// Whether the record has dropped an erasure for lack of space that was pending at this time or is newer.
+    #[must_use]
+    pub const fn has_erasure_record_overflowed_since(&self, time_ms: u64) -> bool {
+        self.erasure_record.overflowed_ms >= time_ms
+    }
+
+    /// Applies [`TrimErasureRecord`](super::PartitionCommand::TrimErasureRecord). History that is still to be restored needs the whole record.
+    pub(super) fn trim_erasure_record(&mut self, limits: RecordLimits) {
+        if self.awaited_history().is_none() {
+            self.erasure_record
+                .trim(limits, self.version, &mut self.changed);
+        }
+    }
+
     /// Whether [`TrimErasureRecord`](super::PartitionCommand::TrimErasureRecord) would drop anything.
     #[must_use]
     pub fn exceeds_erasure_record(&self, limits: RecordLimits) -> bool {
-        !self.erasure_record.excess(limits).is_empty()
+        self.awaited_history().is_none() && !self.erasure_record.excess(limits).is_empty()
     }
 
     /// The pending erasures above a position, in the form of the record.
@@ -87,11 +120,11 @@ impl PartitionState {
             .filter_map(|(at, it)| RecordedErasure::new(at, &it.erasure, it.at_ms, None))
     }
 
-    /// Forgets the erasures up to a position. They enter the record if the time of their completion is given.
+    /// Forgets the erasures up to the first position; deferrable ones only up to the second. They enter the record if the time of their completion is given.
     pub(super) fn forget_erasures(
         &mut self,
         index: u64,
-        upto: Position,
+        upto: [Position; 2],
         completed_ms: Option<u64>,
     ) {
         let unrecorded = self.unrecorded_erasure();
@@ -147,23 +180,29 @@ impl ErasureRecord {
         }
     }
 
-    pub(super) fn trim(&mut self, limits: RecordLimits, changed: &mut Changed) {
-        for (number, last) in self.excess(limits) {
-            self.summaries.remove(&number);
+    fn trim(&mut self, limits: RecordLimits, version: Version, changed: &mut Changed) {
+        for number in self.excess(limits) {
+            let Summary {
+                completed_ms, last, ..
+            } = self.summaries.remove(&number).expect("a listed page");
+            if version >= Version::SIXTH && completed_ms >= limits.from_ms.max(self.overflowed_ms) {
+                self.overflowed_ms = completed_ms;
+                changed.insert(vec![table::ERASURE_RECORD]);
+            }
             self.unwritten.remove(&number);
             changed.extend(keys_of(number));
             self.raise_unrecorded(last, changed);
         }
     }
 
-    /// The pages that are beyond the limits, each with its last erasure of messages.
-    fn excess(&self, limits: RecordLimits) -> Vec<(u64, Position)> {
+    /// The pages that are beyond the limits.
+    fn excess(&self, limits: RecordLimits) -> Vec<u64> {
         let mut excess = Vec::new();
         // The size and the pages of each kind, newest first.
         let mut kinds: BTreeMap<u8, (u64, Vec<u64>)> = BTreeMap::new();
         for (number, page) in self.summaries.iter().rev() {
             if page.completed_ms < limits.from_ms {
-                excess.push((*number, page.last));
+                excess.push(*number);
             } else {
                 let (bytes, numbers) = kinds.entry(page.kind).or_default();
                 *bytes += page.bytes;
@@ -174,9 +213,8 @@ impl ErasureRecord {
             && let Some((bytes, numbers)) = kinds.values_mut().max_by_key(|it| it.0)
             && let Some(number) = numbers.pop()
         {
-            let page = &self.summaries[&number];
-            *bytes -= page.bytes;
-            excess.push((number, page.last));
+            *bytes -= self.summaries[&number].bytes;
+            excess.push(number);
         }
         excess
     }
@@ -215,7 +253,11 @@ impl ErasureRecord {
 
     pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         if key.is_empty() {
-            return self.unrecorded.map(|it| it.0.to_le_bytes().to_vec());
+            let mut out = self.unrecorded?.0.to_le_bytes().to_vec();
+            if self.overflowed_ms > 0 {
+                out.put_u64_le(self.overflowed_ms);
+            }
+            return Some(out);
         }
         let Summary {
             kind,
@@ -234,6 +276,9 @@ impl ErasureRecord {
         const WHAT: &str = "record of erasures";
         if key.is_empty() {
             self.unrecorded = Some(read_position(&mut value)?);
+            if !value.is_empty() {
+                self.overflowed_ms = read_u64(&mut value, WHAT)?;
+            }
         } else {
             let summary = Summary {
                 kind: read_u8(&mut value, WHAT)?,

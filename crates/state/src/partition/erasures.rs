@@ -1,8 +1,10 @@
-//! The pending erasures of a partition, from their commit until every replica has cleared its disk. See ADR 26. Since data format 4.
+//! The pending erasures of a partition, from their commit until every replica has cleared its disk. See ADRs 26 and 46. Since data format 4.
 //!
 //! ```text
-//!   forgotten ≤ released ≤ the newest erasure
-//!   └ every replica is done   └ replicas may clear their disks up to here
+//!   cleared ≤ forgotten ≤ released ≤ the newest erasure
+//!   │         │           └ replicas may clear their disks up to here
+//!   │         └ every replica is done, apart from old history: only the *deferred* erasures of topics and users are still pending
+//!   └ every replica is done
 //! ```
 
 use std::collections::BTreeMap;
@@ -56,8 +58,10 @@ pub struct ErasureProgress {
     pub released: Position,
     /// The log index from which that holds. A replica needs a checkpoint that includes it.
     pub released_at: u64,
-    /// Up to here, all replicas have cleared their disks, and the erasures are no longer known.
+    /// Up to here, all replicas have completed their batches, and only [deferrable](Erasure::is_deferrable) erasures are still known.
     pub forgotten: Position,
+    /// Up to here, all replicas have also rewritten their old history, and no erasure is known. Before data format 6, it equals `forgotten`.
+    pub cleared: Position,
     /// No forgotten erasure above this position named messages. Before data format 5, it equals `forgotten`.
     pub last_forgotten: Position,
 }
@@ -69,6 +73,7 @@ pub(super) struct Pending {
     /// Derived from `by_position`, as are the sizes.
     index: Erasures,
     bytes: usize,
+    deferrable_bytes: usize,
     bytes_by_user: BTreeMap<u64, usize>,
 }
 
@@ -108,13 +113,30 @@ impl PartitionState {
     #[must_use]
     pub fn newest_erasure(&self) -> Position {
         let newest = self.erasures.by_position.keys().next_back();
-        newest.copied().unwrap_or(self.erasures.progress.forgotten)
+        newest
+            .copied()
+            .unwrap_or_default()
+            .max(self.erasures.progress.forgotten)
     }
 
     /// The memory of the pending erasures; see [`ERASURE_BYTES_MAX`].
     #[must_use]
     pub const fn erasure_bytes(&self) -> usize {
         self.erasures.bytes
+    }
+
+    /// The memory that counts towards the limit on deletes. They must not wait for the rewrite of old history.
+    fn delete_bytes(&self) -> usize {
+        let Pending {
+            bytes,
+            deferrable_bytes,
+            ..
+        } = self.erasures;
+        if self.version >= Version::SIXTH {
+            bytes - deferrable_bytes
+        } else {
+            bytes
+        }
     }
 
     pub(super) fn has_capacity_for(&self, new: &PendingErasure) -> bool {
@@ -126,7 +148,7 @@ impl PartitionState {
         let fits = |used: usize, limit| used + new.erasure.bytes() <= limit;
         match new.user {
             Some(user) => {
-                fits(*bytes, DELETES_BYTES_MAX)
+                fits(self.delete_bytes(), DELETES_BYTES_MAX)
                     && fits(bytes_by_user.get(&user).map_or(0, |it| *it), USER_BYTES_MAX)
             }
             None if new.erasure.names_messages() => fits(*bytes, ERASURE_BYTES_MAX),
@@ -148,7 +170,7 @@ impl PartitionState {
 
     /// Has the disks cleared up to a dropped record, whose text may be a version of a message that was erased before it.
     pub(super) fn scrub_again(&mut self, at: Position, at_ms: u64) {
-        if self.erasures.bytes < DELETES_BYTES_MAX {
+        if self.delete_bytes() < DELETES_BYTES_MAX {
             self.add_erasure(
                 at,
                 PendingErasure::new(Erasure::Leftovers { is_urgent: false }, at_ms, None),
@@ -169,6 +191,9 @@ impl PartitionState {
 impl Pending {
     fn insert(&mut self, at: Position, pending: PendingErasure) {
         self.bytes += pending.erasure.bytes();
+        if pending.erasure.is_deferrable() {
+            self.deferrable_bytes += pending.erasure.bytes();
+        }
         if let Some(user) = pending.user {
             *self.bytes_by_user.entry(user).or_default() += pending.erasure.bytes();
         }
@@ -176,30 +201,35 @@ impl Pending {
         self.by_position.insert(at, pending);
     }
 
-    /// Returns the forgotten erasures, oldest first.
+    /// Forgets the erasures up to `upto`, except the deferrable ones above `cleared`. Returns them, oldest first.
     pub(super) fn forget(
         &mut self,
-        upto: Position,
+        [upto, cleared]: [Position; 2],
         version: Version,
         changed: &mut Changed,
     ) -> Vec<(Position, PendingErasure)> {
-        let mut forgotten = Vec::new();
-        if upto <= self.progress.forgotten || upto > self.progress.released {
+        let (mut forgotten, known) = (Vec::new(), self.progress);
+        let (upto, cleared) = (
+            upto.max(known.forgotten),
+            cleared.min(upto).max(known.cleared),
+        );
+        if (upto, cleared) == (known.forgotten, known.cleared) || upto > known.released {
             return forgotten;
         }
         let before = std::mem::take(self);
         self.progress = ErasureProgress {
             forgotten: upto,
-            ..before.progress
+            cleared,
+            ..known
         };
         changed.insert(vec![table::ERASURE]);
         for (at, pending) in before.by_position {
-            if at > upto {
+            if at > upto || (at > cleared && pending.erasure.is_deferrable()) {
                 self.insert(at, pending);
             } else {
                 changed.insert(key(at));
                 if pending.erasure.names_messages() {
-                    self.progress.last_forgotten = at;
+                    self.progress.last_forgotten = at.max(self.progress.last_forgotten);
                 }
                 forgotten.push((at, pending));
             }
@@ -223,11 +253,21 @@ impl Pending {
     pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         if key.is_empty() {
-            out.put_u64_le(self.progress.released.0);
-            out.put_u64_le(self.progress.released_at);
-            out.put_u64_le(self.progress.forgotten.0);
-            if self.progress.last_forgotten != self.progress.forgotten {
-                out.put_u64_le(self.progress.last_forgotten.0);
+            let ErasureProgress {
+                released,
+                released_at,
+                forgotten,
+                cleared,
+                last_forgotten,
+            } = self.progress;
+            out.put_u64_le(released.0);
+            out.put_u64_le(released_at);
+            out.put_u64_le(forgotten.0);
+            if last_forgotten != forgotten || cleared != forgotten {
+                out.put_u64_le(last_forgotten.0);
+            }
+            if cleared != forgotten {
+                out.put_u64_le(cleared.0);
             }
             return Some(out);
         }
@@ -244,14 +284,17 @@ impl Pending {
             let released = read_position(&mut value)?;
             let released_at = read_u64(&mut value, "log index")?;
             let forgotten = read_position(&mut value)?;
+            let mut or_forgotten = || match value.is_empty() {
+                true => Ok(forgotten),
+                false => read_position(&mut value),
+            };
+            let (last_forgotten, cleared) = (or_forgotten()?, or_forgotten()?);
             self.progress = ErasureProgress {
                 released,
                 released_at,
                 forgotten,
-                last_forgotten: match value.is_empty() {
-                    true => forgotten,
-                    false => read_position(&mut value)?,
-                },
+                cleared,
+                last_forgotten,
             };
         } else {
             let at_ms = read_u64(&mut value, "time of an erasure")?;

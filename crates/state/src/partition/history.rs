@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{Changed, PartitionState, table};
+use super::{AwaitedHistory, Changed, PartitionState, table};
 use crate::record::read_position;
 use crate::wire::{finish, put_list, read_list, read_u8, read_u64};
 use crate::{DecodeError, HistoryRule, HistoryRules, Position};
@@ -75,6 +75,8 @@ pub enum HistoryCommand {
         /// The range of the messages.
         gap: HistoryGap,
     },
+    /// Ends the wait for [history from a backup](AwaitedHistory). What no replica has by then is lost. Since data format 6.
+    EndWait,
 }
 
 #[derive(Debug, Default)]
@@ -82,12 +84,13 @@ pub(super) struct HistoryState {
     rules: HistoryRules,
     /// One for each rule, by its id.
     extents: BTreeMap<u64, HistoryExtent>,
+    pub(super) awaited: Option<AwaitedHistory>,
 }
 
 impl PartitionState {
     /// The history rules with their extents.
     pub fn history_rules(&self) -> impl Iterator<Item = (&HistoryRule, &HistoryExtent)> {
-        let HistoryState { rules, extents } = &self.history;
+        let HistoryState { rules, extents, .. } = &self.history;
         rules.rules.iter().map(|rule| (rule, &extents[&rule.id]))
     }
 
@@ -131,6 +134,10 @@ impl HistoryState {
                     extent.add(gap);
                 }
             }
+            HistoryCommand::EndWait => {
+                self.awaited = None;
+                changed.insert(vec![table::AWAITED_HISTORY]);
+            }
         }
         changed.insert(vec![table::HISTORY]);
     }
@@ -144,7 +151,13 @@ impl HistoryState {
         !self.extents.is_empty()
     }
 
-    pub(super) fn key(&self) -> Option<Vec<u8>> {
+    pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> {
+        self.key()
+            .into_iter()
+            .chain(self.awaited.map(|_| vec![table::AWAITED_HISTORY]))
+    }
+
+    fn key(&self) -> Option<Vec<u8>> {
         (self.rules.revision > 0 || self.has_rules()).then(|| vec![table::HISTORY])
     }
 
@@ -287,6 +300,7 @@ const RULES: u8 = 1;
 const FLOOR: u8 = 2;
 const DROP: u8 = 3;
 const GAP: u8 = 4;
+const END_WAIT: u8 = 5;
 
 impl HistoryCommand {
     pub(super) fn encode(&self, out: &mut BytesMut) {
@@ -315,6 +329,7 @@ impl HistoryCommand {
                 out.put_u64_le(*rule);
                 gap.encode(out);
             }
+            Self::EndWait => out.put_u8(END_WAIT),
         }
     }
 
@@ -334,6 +349,7 @@ impl HistoryCommand {
                 rule: read_u64(buf, "history rule")?,
                 gap: HistoryGap::decode(buf)?,
             }),
+            END_WAIT => Ok(Self::EndWait),
             _ => Err(DecodeError::new("history command", "unknown")),
         }
     }

@@ -25,7 +25,7 @@ impl KnownErasures {
     pub fn insert(&mut self, recorded: RecordedErasure) {
         let mut encoded = Vec::new();
         recorded.erasure.encode(&mut encoded);
-        self.filter.0.insert(recorded.at, &recorded.erasure);
+        self.filter.insert(&recorded);
         let known = self
             .all
             .entry((recorded.at, encoded))
@@ -120,6 +120,11 @@ impl KnownErasures {
 }
 
 impl DigestFilter {
+    /// Adds an erasure.
+    pub fn insert(&mut self, recorded: &RecordedErasure) {
+        self.0.insert(recorded.at, &recorded.erasure);
+    }
+
     /// Whether a message is erased.
     #[must_use]
     pub fn hides(&self, message: &Archived<'_>, position: Position) -> bool {

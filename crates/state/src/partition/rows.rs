@@ -41,7 +41,7 @@ impl PartitionState {
             .chain(self.retained.keys())
             .chain(self.scheduled.keys())
             .chain(self.expiries.key())
-            .chain(self.history.key())
+            .chain(self.history.keys())
             .chain(self.sinks.key())
             .chain(self.outbox.keys())
     }
@@ -69,6 +69,7 @@ impl PartitionState {
             table::KEY_CLOCK => self.keys.clock_value(),
             table::FENCE => self.fences.value(key),
             table::PREDECESSOR => self.predecessors.value(key),
+            table::AWAITED_HISTORY => self.history.awaited.map(|it| it.encode()),
             table::ERASURE => self.erasures.value(key),
             table::ERASURE_RECORD => self.erasure_record.value(key),
             table::ERASURE_PAGE => self.erasure_record.page(key),
@@ -124,6 +125,9 @@ impl PartitionState {
             table::KEY_CLOCK => self.keys.load_clock(value),
             table::FENCE => self.fences.load(key, value),
             table::PREDECESSOR => self.predecessors.load(key, value),
+            table::AWAITED_HISTORY => {
+                super::AwaitedHistory::decode(value).map(|it| self.history.awaited = Some(it))
+            }
             table::ERASURE => self.erasures.load(key, value),
             table::ERASURE_RECORD => self.erasure_record.load(&key, value),
             table::ERASURE_PAGE => Ok(()),

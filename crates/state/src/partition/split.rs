@@ -240,7 +240,7 @@ impl Children<'_> {
                 .keys()
                 .filter(is_own)
                 .chain(share_groups.keys_for(id, split));
-            for key in rows.chain(history.key()).chain(skipped.keys()) {
+            for key in rows.chain(history.keys()).chain(skipped.keys()) {
                 child.copy_row(&parent, &key);
             }
             // A key is a digest. If its message is no longer stored, its topic is unknown, and every child needs it.

@@ -32,6 +32,7 @@ pub(super) const OUTBOX: u8 = b'o';
 /// The rows of kept messages. Snapshots also carry messages from the log as rows of this table.
 pub(super) const KEPT: u8 = b'm';
 pub(super) const HISTORY: u8 = b'H';
+pub(super) const AWAITED_HISTORY: u8 = b'A';
 pub(super) const SINKS: u8 = b'S';
 pub(super) const TRIMMED: u8 = b't';
 pub(super) const VERSION: u8 = b'v';

@@ -121,6 +121,15 @@ impl Erasure {
         !matches!(self, Self::Expired { .. } | Self::Leftovers { .. })
     }
 
+    /// Whether it stays pending until old history is rewritten too, from data format 6 on. A flush does, so that it waits for that.
+    #[must_use]
+    pub const fn is_deferrable(&self) -> bool {
+        matches!(
+            self,
+            Self::Topic(_) | Self::Sender(_) | Self::Leftovers { is_urgent: true }
+        )
+    }
+
     /// The approximate memory that it takes while it is pending, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -256,6 +265,24 @@ impl Erasures {
         BTreeSet::from_iter(all.map(|topic| &topic[..]))
             .into_iter()
             .collect()
+    }
+
+    /// The topics that are erased wholly.
+    #[must_use]
+    pub fn whole_topics(&self) -> Vec<&[u8]> {
+        let all = self.indexes.iter().flat_map(|it| it.topics.keys());
+        all.map(|topic| &topic[..]).collect()
+    }
+
+    /// The topics in which single messages are erased, each with the position of the first.
+    #[must_use]
+    pub fn first_messages(&self) -> Vec<(&[u8], u64)> {
+        let mut first = BTreeMap::new();
+        for (Position(position), topic) in self.indexes.iter().flat_map(|it| &it.messages) {
+            let known = first.entry(&topic[..]).or_insert(*position);
+            *known = (*position).min(*known);
+        }
+        first.into_iter().collect()
     }
 
     /// The users whose messages are erased.

@@ -8,14 +8,14 @@ use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
 use magpie_history::{
-    Entry, Found, Selection, Span, Store, StoreFiles, Suspects, newest_first, scan,
+    Cache, Entry, Found, Selection, Span, Store, StoreFiles, Suspects, newest_first, scan,
 };
 
 /// The path and the bytes of an intact run with three blocks.
 static INTACT: LazyLock<(PathBuf, Vec<u8>)> = LazyLock::new(|| {
     let dir = std::env::temp_dir().join("magpie-history-fuzz");
     Store::destroy(&dir).expect("a temporary directory");
-    let files = StoreFiles::open(dir.clone()).expect("an empty store");
+    let files = StoreFiles::open(dir.clone(), &Cache::default()).expect("an empty store");
     let series = files.filtered_by(|| |_| false).series(1);
     let entries = (1..=70).map(|position| Entry {
         topic: [&b"a"[..], b"a/1", b"b"][position as usize % 3],
@@ -46,7 +46,7 @@ fuzz_target!(|input: &[u8]| {
     }
     std::fs::write(path, bytes).expect("a temporary directory");
     let dir = path.parent().expect("a file");
-    let files = StoreFiles::inspect(dir.into()).expect("damage is no error");
+    let files = StoreFiles::inspect(dir.into(), &Cache::default()).expect("damage is no error");
     let series = files.filtered_by(|| |_| false).series(1);
     let visit = |_: &Found<'_>| ControlFlow::<Infallible>::Continue(());
     let _ = newest_first(&[series.view()], b"a/1", Span::ALL, visit);
@@ -55,6 +55,9 @@ fuzz_target!(|input: &[u8]| {
         topics: vec![b"b"],
         senders: vec![b"ann"],
         expired_ms: Some(u64::MAX),
+        ..Suspects::default()
     };
-    let _ = series.erase(&suspects, Default::default());
+    for run in series.suspect_runs(&suspects).unwrap_or_default() {
+        let _ = series.erase_in(run, Default::default());
+    }
 });

@@ -151,13 +151,18 @@ impl Generator {
     fn restore(&mut self) -> Option<Fault> {
         let steps = self.plan.steps.iter();
         let restores = steps.filter(|it| matches!(it.1, Step::Fault(Fault::Restore { .. }, _)));
-        (restores.count() < RESTORES_MAX).then(|| Fault::Restore {
-            sources: self.pick(&[
+        (restores.count() < RESTORES_MAX).then(|| {
+            let sources = self.pick(&[
+                Sources::Backup,
                 Sources::Backup,
                 Sources::BackupAndSurvivor,
                 Sources::AllDirectories,
-            ]),
-            doubles_partitions: self.one_in(3),
+            ]);
+            Fault::Restore {
+                sources,
+                doubles_partitions: self.one_in(3),
+                is_state_only: sources == Sources::Backup && !self.one_in(3),
+            }
         })
     }
 }

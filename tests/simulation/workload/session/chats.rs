@@ -45,6 +45,12 @@ impl ClientSession {
                     self.refused(CHAT, Right::Subscribe, span);
                 }
             }
+            (Action::ListChats, None) if body["chats"][0]["incomplete"] == true => {
+                count("chats: a row is incomplete");
+                if self.record().restores.is_empty() {
+                    self.record().violate("a chat list is complete", body);
+                }
+            }
             (Action::ListChats, None) => {
                 let row = body["chats"].get(0).map(|it| self.row(it));
                 let connection = self.connection;

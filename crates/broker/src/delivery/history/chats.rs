@@ -55,6 +55,9 @@ pub struct Chat {
     pub newest_edit: Option<PageMessage>,
     /// An id to resume from; `None` without history.
     pub upto: Option<String>,
+    /// The chat's history is still being restored from a backup, so `newest` and `unread` may lack older messages.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
     /// The time of `newest`, or else of the join.
     #[serde(skip)]
     active_ms: u64,
@@ -328,6 +331,7 @@ impl Reader {
                 newest: None,
                 newest_edit: None,
                 upto: None,
+                incomplete: false,
                 active_ms: membership.start.at_ms,
             },
             partition,
@@ -338,6 +342,7 @@ impl Reader {
             selection: selection.map(|it| HistorySelection {
                 is_newest_first: true,
                 is_for_chats: true,
+                accepts_awaited: true,
                 ..it
             }),
         })
@@ -360,6 +365,7 @@ impl Reader {
                 selection.upto = selection.upto.min(page.upto);
                 row.chat.upto = page.floor.map(|_| self.id(partition, selection.upto));
                 row.has_edits |= page.has_edits;
+                row.chat.incomplete = page.is_awaited;
                 if let Some(stored) = page.messages.first() {
                     (row.newest, row.chat.active_ms) = (stored.position, stored.published_ms);
                     row.chat.newest = Some(self.preview(partition, stored));
@@ -368,7 +374,7 @@ impl Reader {
                         after: None,
                         ..selection
                     });
-                } else if may_be_full && page.next.is_some() {
+                } else if may_be_full && page.next.is_some() && !page.is_awaited {
                     selection.after = page.next;
                     open.push((selection, row));
                 }
@@ -432,7 +438,8 @@ impl Reader {
             .read_upto(partition, rows[0].index, &selections)
             .await?;
         for (row, page) in rows.into_iter().zip(pages) {
-            (row.chat.unread, row.chat.more) = (page.count, page.next.is_some());
+            (row.chat.unread, row.chat.more) = (page.count, page.next.is_some() || page.is_awaited);
+            row.chat.incomplete = page.is_awaited;
         }
         Ok(())
     }

@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use magpie_cluster::{HistorySelection, HistoryWindow};
+use magpie_cluster::{HISTORY_AWAITED, HistorySelection, HistoryWindow};
 use magpie_codec::TopicName;
 use magpie_state::{LogMessage, PartitionId};
 use serde::Serialize;
 
-use super::{Failure, PageMessage, Reader};
+use super::{Code, Failure, PageMessage, Reader};
 
 /// A larger message is listed without its payload, which bounds the memory of a list.
 const NEWEST_BYTES_MAX: usize = 16 << 10;
@@ -82,6 +82,7 @@ impl Reader {
     ) -> Result<[HistorySelection; 2], Failure> {
         let newest = HistorySelection {
             is_newest_first: true,
+            accepts_awaited: true,
             ..self.select(&listed.topic, windows, 1)?
         };
         let after = listed
@@ -123,6 +124,10 @@ impl Reader {
                     *result = Err(Failure::no_history());
                     continue;
                 };
+                if page.is_awaited && (selection.only_count || page.messages.is_empty()) {
+                    *result = Err(Failure::new(Code::Unavailable, HISTORY_AWAITED));
+                    continue;
+                }
                 if selection.only_count {
                     summary.count += page.count;
                     summary.more = page.next.is_some();

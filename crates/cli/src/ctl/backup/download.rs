@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use bytes::{Buf as _, Bytes};
-use magpie_admin::api::backup::{BaseBackup, NewBackup};
+use serde::Serialize;
 
 use crate::interrupt::Interrupt;
 use crate::node_http::NodeHttp;
@@ -21,7 +21,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// The HTTP client's timeout covers the whole response, whose duration has no natural limit.
 const TOTAL_MAX: Duration = Duration::from_secs(7 * 86_400);
 
-/// The body of `POST /backup`.
+/// The body of a `POST` for a backup or a part.
 pub(super) struct Download {
     chunks: Receiver<anyhow::Result<Bytes>>,
     chunk: Bytes,
@@ -32,19 +32,14 @@ impl Download {
     /// Sends the request. If the node refuses it, the first read fails.
     pub(super) fn start(
         node: &NodeHttp,
-        omits_history: bool,
-        base: Option<BaseBackup>,
+        path: &'static str,
+        request: impl Serialize + Send + 'static,
         interrupt: Interrupt,
     ) -> Self {
         let (sender, chunks) = mpsc::sync_channel(CHUNKS_AHEAD);
         let node = node.within(TOTAL_MAX);
-        let path = if omits_history {
-            "/backup?history=false"
-        } else {
-            "/backup"
-        };
         std::thread::spawn(move || {
-            if let Err(error) = receive(&node, path, &NewBackup { base }, &sender) {
+            if let Err(error) = receive(&node, path, &request, &sender) {
                 // The receiver is gone if the command has already failed.
                 let _ = sender.send(Err(error));
             }
@@ -84,7 +79,7 @@ impl Download {
 fn receive(
     node: &NodeHttp,
     path: &str,
-    request: &NewBackup,
+    request: &impl Serialize,
     chunks: &SyncSender<anyhow::Result<Bytes>>,
 ) -> anyhow::Result<()> {
     let mut body = node.download(path, request)?;

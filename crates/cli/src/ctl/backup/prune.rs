@@ -65,6 +65,12 @@ pub(super) fn run(
         ),
     );
     warn_of_unidentified(&catalog, place, "--keep does not remove");
+    for name in listing.unfinished() {
+        eprintln!(
+            "magpie: warning: --keep does not remove {name}, because {}. If no job is running, run `{remove} {name}`",
+            crate::backups::UNFINISHED
+        );
+    }
     for name in obsolete.iter().flat_map(StoredChain::newest_first) {
         listing.remove(name)?;
     }

@@ -27,6 +27,7 @@ pub(super) struct Stored {
 /// fails, the backup is not stored.
 pub(super) fn copy(
     download: Download,
+    bar: ProgressBar,
     open: impl FnOnce(&Header, u64) -> anyhow::Result<(Output, PathBuf)>,
     check: impl FnOnce(&Header, &Manifest) -> anyhow::Result<()>,
 ) -> anyhow::Result<Stored> {
@@ -36,7 +37,7 @@ pub(super) fn copy(
         output: None,
         failure: None,
     };
-    let verified = verify(&mut tee, open);
+    let verified = verify(&mut tee, bar, open);
     let (header, manifest) = match (tee.failure, verified) {
         (Some(failure), _) => return Err(failure),
         (None, Ok(verified)) => verified,
@@ -57,9 +58,9 @@ pub(super) fn copy(
 
 fn verify(
     tee: &mut Tee,
+    mut bar: ProgressBar,
     open: impl FnOnce(&Header, u64) -> anyhow::Result<(Output, PathBuf)>,
 ) -> Result<(Header, Manifest), Error> {
-    let mut bar = ProgressBar::new();
     let mut reader = Reader::open_with_progress(tee, |progress| bar.collecting(progress))?;
     match open(reader.header(), bar.total_bytes()) {
         Ok(output) => reader.input_mut().output = Some(output),

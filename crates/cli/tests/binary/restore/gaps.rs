@@ -87,7 +87,8 @@ fn pages_and_replays_report_the_messages_that_restores_have_lost() {
 fn restore_with_older_sources(home: &Path, keeps_record: bool) -> String {
     let mut ids = Ids::new();
     let node = start(home, "old", true);
-    node.prints("ctl history set chat/# --for 1d");
+    // The small budget prevents merges, which could put later messages into the files that are lost.
+    node.prints("ctl history set chat/# --for 1d --bytes 64KiB");
     add(&node, "first", &mut ids);
     wait_flushed(&home.join("old"), "first", TOPICS);
     node.prints("ctl backup old.backup");

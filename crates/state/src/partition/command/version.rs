@@ -39,7 +39,7 @@ impl PartitionCommand {
             | Self::ExpireRetained { now_ms: _ }
             | Self::ConfirmMemberships { upto: _ } => Version::FOURTH,
             Self::CompleteErasures { upto: _, now_ms: _ } | Self::TrimErasureRecord(RecordLimits { from_ms: _, bytes_max: _ }) => Version::FIFTH,
-            Self::Backfill(_) => Version::SIXTH,
+            Self::Backfill(_) | Self::DeferErasures { upto: _, cleared: _, now_ms: _ } => Version::SIXTH,
             Self::Sinks(command) => match **command {
                 SinkCommand::Rules(_) | SinkCommand::Step(_) => Version::FOURTH,
             },
@@ -47,6 +47,7 @@ impl PartitionCommand {
                 HistoryCommand::Rules(it) => Version::FIFTH.when(it.rules.iter().any(|rule| rule.edit_within_s > 0)).max(Version::FOURTH),
                 HistoryCommand::Floor { rule: _, floor: _ } => Version::FOURTH,
                 HistoryCommand::Drop { rule: _, floor: _, last_missing: _ } | HistoryCommand::Gap { rule: _, gap: _ } => Version::FIFTH,
+                HistoryCommand::EndWait => Version::SIXTH,
             },
         }
     }

@@ -152,3 +152,49 @@ fn later_erasures_remove_retained_messages_and_sessions_from_an_older_state() {
         matches!(&record[1].erasure, Erasure::Sender(user) if user.as_bytes()[..] == name_digest(b"ann"))
     );
 }
+
+#[test]
+fn the_record_is_not_trimmed_while_history_is_awaited() {
+    let mut replica = Replica::of_version(Version::SIXTH);
+    let at = complete(&mut replica, single(1), Some(9));
+    let (cluster, unrecorded) = (crate::ClusterId(u128::MAX - 1), Position::START);
+    let awaited = AwaitedHistory {
+        cluster,
+        started_ms: 3,
+        nodes: 6,
+        upto: at,
+        unrecorded,
+    };
+    assert_eq!(AwaitedHistory::decode(awaited.encode().into()), Ok(awaited));
+    replica.state.await_history(Some(awaited));
+    let limits = RecordLimits {
+        from_ms: 10,
+        bytes_max: 0,
+    };
+    replica.state.trim_erasure_record(limits);
+    assert!(!replica.state.exceeds_erasure_record(limits));
+    assert_eq!(replica.state.unrecorded_erasure(), unrecorded);
+    replica.apply(&PartitionCommand::History(HistoryCommand::EndWait));
+    replica.apply(&PartitionCommand::TrimErasureRecord(limits));
+    assert_eq!(replica.state.unrecorded_erasure(), at);
+}
+
+#[test]
+fn an_overflow_is_remembered_and_old_age_is_none() {
+    for (version, from_ms, has_overflowed) in [
+        (Version::SIXTH, 0, true),
+        (Version::SIXTH, 10, false),
+        (Version::FIFTH, 0, false),
+    ] {
+        let mut replica = Replica::of_version(version);
+        complete(&mut replica, single(1), Some(9));
+        replica.apply(&PartitionCommand::TrimErasureRecord(RecordLimits {
+            from_ms,
+            bytes_max: 0,
+        }));
+        let state = replica.reloaded();
+        assert_eq!(state.erasure_record_bytes(), 0);
+        assert_eq!(state.has_erasure_record_overflowed_since(9), has_overflowed);
+        assert!(!state.has_erasure_record_overflowed_since(10));
+    }
+}

@@ -262,3 +262,35 @@ fn the_expiry_of_a_retry_is_recorded_too() {
         assert_eq!(replica.reloaded().next_expiry_ms(), expected);
     }
 }
+
+#[test]
+fn topics_and_users_stay_pending_until_old_history_is_clear() {
+    let mut replica = Replica::of_version(Version::SIXTH);
+    let old = Position::at(1, 0);
+    let user = erase(&mut replica, sender("ann"));
+    let delete = erase(&mut replica, Erasure::Message(topic("a"), old));
+    let upto = erase(&mut replica, Erasure::Topic(topic("b")));
+    replica.apply(&PartitionCommand::Trim {
+        upto: upto.index(),
+        keep: Vec::new(),
+    });
+    replica.apply(&PartitionCommand::ReleaseErasures { upto });
+    for (cleared, hidden) in [
+        (Position::START, [true, false, true]),
+        (user, [false, false, true]),
+        (upto, [false; 3]),
+    ] {
+        replica.apply(&PartitionCommand::DeferErasures {
+            upto,
+            cleared,
+            now_ms: 9,
+        });
+        assert_eq!(
+            [("c", "ann"), ("a", ""), ("b", "")].map(|(to, from)| hides(&replica, to, from, old)),
+            hidden
+        );
+        let progress = replica.reloaded().erasure_progress();
+        assert_eq!((progress.forgotten, progress.cleared), (upto, cleared));
+        assert_eq!(progress.last_forgotten, delete.max(cleared));
+    }
+}

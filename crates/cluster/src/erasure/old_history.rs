@@ -1,0 +1,93 @@
+//! The pass that removes erased topics and users from this node's old history files. One pass serves all erasures of a period, and takes
+//! turns with batches, merges and repairs for each file. See ADR 46.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_history::Erased;
+use magpie_partitions::OldPass;
+use magpie_partitions::archive::Archive;
+use magpie_state::Position;
+use magpie_task::Backoff;
+use tokio::time::{Instant, sleep_until};
+
+use super::Eraser;
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// A paced pass reads at least this much, so that a small history is not held for days.
+const BYTES_PER_S_MIN: f64 = (8 << 20) as f64;
+
+impl Eraser {
+    /// Never returns.
+    pub(super) async fn erase_old_history(&self) {
+        let config = &self.partitions.config;
+        loop {
+            magpie_task::tick(LOOK_EVERY).await;
+            let mut has_failed = false;
+            for archive in self.archives() {
+                let Erased { recent, old } = archive.store.erased();
+                if old == recent || self.old_pass(&archive) == OldPass::Waiting {
+                    continue;
+                }
+                let (began, bytes_per_s) = (Instant::now(), self.pass_bytes_per_s());
+                let pause = |bytes| {
+                    self.pause_pass(
+                        &archive,
+                        Duration::from_secs_f64(bytes as f64 / bytes_per_s),
+                    )
+                };
+                let group = archive.group.group();
+                match archive.erase_old(config, &self.rewrites, pause).await {
+                    Ok(()) => {
+                        metrics::counter!("magpie_erasure_old_passes_total").increment(1);
+                        tracing::debug!(%group, took_ms = began.elapsed().as_millis(), "erased messages removed from old history");
+                    }
+                    Err(error) => {
+                        has_failed = true;
+                        metrics::counter!("magpie_erasure_scrub_failures_total").increment(1);
+                        tracing::warn!(%group, %error, "cannot remove erased messages from old history; they stay hidden, and the node retries");
+                    }
+                }
+            }
+            if has_failed {
+                Backoff::Rare.pause().await;
+            }
+        }
+    }
+
+    fn archives(&self) -> Vec<Arc<Archive>> {
+        let groups = &self.partitions.groups;
+        groups
+            .partitions()
+            .into_iter()
+            .filter_map(|(partition, _)| groups.archive(partition))
+            .collect()
+    }
+
+    fn old_pass(&self, archive: &Archive) -> OldPass {
+        let above = Position(archive.store.erased().old);
+        archive
+            .group
+            .with_state(|state| self.partitions.config.old_pass(state, above))
+    }
+
+    /// The rate at which the pauses for all history of this node add up to a quarter of the deadline. A pass has half of it.
+    fn pass_bytes_per_s(&self) -> f64 {
+        let series = self.archives().into_iter().flat_map(|it| it.all());
+        let bytes: u64 = series
+            .map(|it| it.series.view().runs().map(|run| run.bytes).sum::<u64>())
+            .sum();
+        (bytes as f64 * 4.0 / self.partitions.config.old_erasure_deadline().as_secs_f64())
+            .max(BYTES_PER_S_MIN)
+    }
+
+    async fn pause_pass(&self, archive: &Archive, time: Duration) {
+        let end = Instant::now() + time;
+        while Instant::now() < end
+            && !archive.group.is_stopped()
+            && self.old_pass(archive) != OldPass::Urgent
+        {
+            sleep_until(end.min(Instant::now() + LOOK_EVERY)).await;
+        }
+    }
+}
