@@ -266,6 +266,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Erased messages are still on a disk of {{ $labels.job }} after cluster.erase_within. Run magpie ctl erasure status"
+      - alert: MagpieErasureRecordNearlyFull
+        expr: max by (job) (magpie_erasure_record_unsaved_percent) >= 80
+        labels: {severity: warning}
+        annotations:
+          summary: "The erasures since the last backup of {{ $labels.job }} nearly fill their record. Take a backup, and raise cluster.erasure_record_bytes"
+      - alert: MagpieHistoryAwaited
+        expr: max by (job) (magpie_history_awaited) > 0 unless sum by (job) (increase(magpie_history_restored_bytes_total[30m])) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} awaits history from a backup, and receives none. Run magpie ctl restore-history"
       - alert: MagpieHistoryDamaged
         expr: increase(magpie_history_damaged_files_total[1h]) > 0
         labels: {severity: warning}

@@ -55,3 +55,23 @@ tests:
         exp_alerts:
           - exp_labels: {job: magpie, severity: warning}
             exp_annotations: {summary: "An API key of magpie expires soon. Find it with magpie ctl alarms, and replace it"}
+  - name: one fill advances, one has stopped, and one record of erasures is nearly full
+    interval: 2m
+    input_series:
+      - {series: 'magpie_history_awaited{job="advancing",instance="a",partition="0"}', values: '1x60'}
+      - {series: 'magpie_history_restored_bytes_total{job="advancing",instance="a"}', values: '0+9x60'}
+      - {series: 'magpie_history_awaited{job="stopped",instance="b",partition="0"}', values: '1x60'}
+      - {series: 'magpie_history_restored_bytes_total{job="stopped",instance="b"}', values: '9x60'}
+      - {series: 'magpie_erasure_record_unsaved_percent{job="advancing",instance="a",partition="0"}', values: '79x60'}
+      - {series: 'magpie_erasure_record_unsaved_percent{job="stopped",instance="b",partition="0"}', values: '80x60'}
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: MagpieHistoryAwaited
+        exp_alerts:
+          - exp_labels: {job: stopped, severity: warning}
+            exp_annotations: {summary: "stopped awaits history from a backup, and receives none. Run magpie ctl restore-history"}
+      - eval_time: 1h
+        alertname: MagpieErasureRecordNearlyFull
+        exp_alerts:
+          - exp_labels: {job: stopped, severity: warning}
+            exp_annotations: {summary: "The erasures since the last backup of stopped nearly fill their record. Take a backup, and raise cluster.erasure_record_bytes"}

@@ -139,6 +139,8 @@ backup:
   # The number of full backups to keep, each with its incremental ones, or `all`.
   keep: 2
   history: true
+  # Writes each partition's history as a file of its own, four at a time. Allow 128Mi more memory with S3.
+  perPartition: false
   # Recipients of age, such as age1...
   encryptTo: []
   # A job is ended after this time, since it blocks all later ones. It must exceed the duration of a full backup.
@@ -200,6 +202,10 @@ restore:
   fromClaims: []
   # If false, fromClaims are the only sources.
   useBackup: true
+  # Leaves history in the backup, so that the first node's claim need not hold it all.
+  stateOnly: false
+  # After stateOnly, with the nodes running and `enabled: false`: a Job sends the history from the same source to them.
+  history: false
   # Further arguments of magpie restore, such as [--partitions, 32, --resume-sessions].
   extraArgs: []
 

@@ -80,12 +80,13 @@ def runbook(magpie):
         identity = output(["age-keygen"], 30)
         kubelet.secrets["backup-key"] = {"identity": identity}
         key = {"secretName": "backup-key"}
-        values = {"ipFamilies": ["IPv6"], "settings": {"allow_anonymous": True, "partitions": 2}, "backup": {"encryptTo": re.findall(r"age1\w+", identity)}}
+        values = {"ipFamilies": ["IPv6"], "settings": {"allow_anonymous": True, "partitions": 2}, "backup": {"encryptTo": re.findall(r"age1\w+", identity), "perPartition": True}}
         kubelet.apply(rendered(json.dumps(values)))
         kubelet.start()
         # The preStop hook and `kubectl exec` find the node by its configuration.
         kubelet.execute("health", "--live")
         kubelet.secrets["magpie-backup"] = {"api-key": kubelet.execute("ctl", "api-key", "add", "backup", "--scope", "backup").strip()}
+        kubelet.execute("ctl", "history", "set", "kept/#", "--for", "1d")
         for topic in ("full", "incremental", "lost"):
             kubelet.client("pub", "-h", kubelet.address(1), "-q", "1", "-r", "-t", f"kept/{topic}", "-m", topic)
             if topic != "lost":
@@ -102,12 +103,15 @@ def runbook(magpie):
         kubelet.apply(rendered(json.dumps(values)))
         check_fails("did not finish", kubelet.start, 1)
         kubelet.stop()
-        values["clusterId"] = restore(kubelet, values, identity=key, extraArgs=["--partitions", 4])
+        values["clusterId"] = restore(kubelet, values, identity=key, stateOnly=True, extraArgs=["--partitions", 4])
         check(contents(kubelet, "data-magpie-0", "magpie-backups") == before, "the restore has changed the old claims")
         kubelet.apply(rendered(json.dumps(values)))
         kubelet.start()
         check(retained(kubelet, kubelet.address(2)) == ["full", "incremental"], "the restored cluster has other messages")
         check(len(json.loads(kubelet.execute("ctl", "--json", "status"))["groups"]) == 5, "extraArgs have no effect")
+        check_fails("still being restored", kubelet.execute, "ctl", "history", "show", "kept/full")
+        kubelet.run(restore_pod(rendered(json.dumps(values | {"restore": {"history": True, "identity": key}}))))
+        check("full" in kubelet.execute("ctl", "history", "show", "kept/full"), "the history is not restored")
         kubelet.run(backup_pod(kubelet.objects))
         kubelet.stop()
 

@@ -3,13 +3,24 @@
 {{ .Values.storage.claimPrefix }}-{{ .Name }}-0
 {{- end }}
 
-{{/* The spec of the Job. It has the storage access of the backup job, and the placement and resources of a node, whose volume it creates. */}}
+{{/*
+The spec of the Job. It has the storage access of the backup job. For `restore`, it has the placement and resources of a node, whose volume it
+creates. For `restore.history`, it is a client of the API, like the backup job.
+*/}}
 {{- define "magpiemq.restoreJob" -}}
 {{- $restore := .Values.restore }}
 {{- $backup := .Values.backup }}
+{{- $like := ternary $backup .Values $restore.history }}
+{{- $labels := dict "app.kubernetes.io/name" (printf "%s-restore" .Name) }}
 {{- $args := list "restore" }}
 {{- $mounts := list (dict "name" "data" "mountPath" "/var/lib/magpie") }}
 {{- $volumes := list (dict "name" "data" "persistentVolumeClaim" (dict "claimName" (include "magpiemq.firstClaim" .))) }}
+{{- if $restore.history }}
+  {{- $_ := set $labels "magpiemq/api-client" "true" }}
+  {{- $args = list "ctl" "--http" (printf "%s-http:9883" .Name) "restore-history" }}
+  {{- $mounts = list }}
+  {{- $volumes = list }}
+{{- end }}
 {{- if $restore.useBackup }}
   {{- $source := $restore.source | default $backup.s3.url | default "/backups" }}
   {{- $args = append $args $source }}
@@ -24,13 +35,20 @@
   {{- $mounts = append $mounts (dict "name" $volume "mountPath" (printf "/sources/%s" $claim) "readOnly" true) }}
   {{- $volumes = append $volumes (dict "name" $volume "persistentVolumeClaim" (dict "claimName" $claim)) }}
 {{- end }}
-{{- $args = concat $args (list "--data-dir" "/var/lib/magpie") }}
-{{- if $restore.fromClaims }}
-  {{- $args = append $args "--yes" }}
-{{- end }}
-{{- range $flag, $value := pick $restore "at" "cluster" }}
-  {{- if $value }}
-    {{- $args = concat $args (list (printf "--%s" $flag) $value) }}
+{{- if $restore.history }}
+  {{- $args = concat $args (list "--nodes" (toString (int .Values.replicas))) }}
+{{- else }}
+  {{- $args = concat $args (list "--data-dir" "/var/lib/magpie") }}
+  {{- if $restore.fromClaims }}
+    {{- $args = append $args "--yes" }}
+  {{- end }}
+  {{- if $restore.stateOnly }}
+    {{- $args = append $args "--state-only" }}
+  {{- end }}
+  {{- range $flag, $value := pick $restore "at" "cluster" }}
+    {{- if $value }}
+      {{- $args = concat $args (list (printf "--%s" $flag) $value) }}
+    {{- end }}
   {{- end }}
 {{- end }}
 {{- with $restore.identity.secretName }}
@@ -39,10 +57,11 @@
   {{- $volumes = append $volumes (dict "name" "identity" "secret" (dict "secretName" .)) }}
 {{- end -}}
 # The operator must read why a restore has failed. It has no deadline, and stays with its log, which has the new cluster id.
-backoffLimit: 0
+# The fill of history resumes, so it is retried while the nodes start.
+backoffLimit: {{ ternary 10 0 $restore.history }}
 template:
   metadata:
-    labels: {{- merge (dict "app.kubernetes.io/name" (printf "%s-restore" .Name)) $backup.podLabels | toYaml | nindent 6 }}
+    labels: {{- merge $labels $backup.podLabels | toYaml | nindent 6 }}
     {{- with $backup.podAnnotations }}
     annotations: {{- toYaml . | nindent 6 }}
     {{- end }}
@@ -55,25 +74,35 @@ template:
     {{- with .Values.priorityClassName }}
     priorityClassName: {{ quote . }}
     {{- end }}
-    {{- with .Values.nodeSelector }}
+    {{- with $like.nodeSelector }}
     nodeSelector: {{- toYaml . | nindent 6 }}
     {{- end }}
-    {{- with .Values.tolerations }}
+    {{- with $like.tolerations }}
     tolerations: {{- toYaml . | nindent 6 }}
     {{- end }}
     containers:
       - name: restore
         {{- include "magpiemq.container" . | nindent 8 }}
-        args: {{- concat $args $restore.extraArgs | toYaml | nindent 10 }}
-        {{- with include "magpiemq.storageEnv" . }}
-        env: {{- trim . | nindent 10 }}
+        args: {{- concat $args (ternary (list) $restore.extraArgs $restore.history) | toYaml | nindent 10 }}
+        {{- if or $restore.history (include "magpiemq.storageEnv" .) }}
+        env:
+          {{- if $restore.history }}
+          - name: MAGPIE_API_TOKEN
+            valueFrom:
+              secretKeyRef:
+                name: {{ include "magpiemq.secret" . | quote }}
+                key: {{ quote .Values.secret.apiTokenKey }}
+          {{- end }}
+          {{- with include "magpiemq.storageEnv" . }}
+          {{- trim . | nindent 10 }}
+          {{- end }}
         {{- end }}
         {{- with $backup.s3.existingSecret }}
         envFrom:
           - secretRef:
               name: {{ quote . }}
         {{- end }}
-        resources: {{- toYaml .Values.resources | nindent 10 }}
+        resources: {{- toYaml $like.resources | nindent 10 }}
         volumeMounts: {{- concat $mounts $backup.extraVolumeMounts | toYaml | nindent 10 }}
     volumes: {{- concat $volumes $backup.extraVolumes | toYaml | nindent 6 }}
 {{- end }}

@@ -55,6 +55,7 @@ backup:
   fullEvery: 7d
   keep: 2
   history: true
+  perPartition: false
   encryptTo: []
   deadlineSeconds: 43200
   apiKey: {secretName: "", key: api-key}
@@ -69,7 +70,7 @@ backup:
   extraEnv: []
   extraVolumes: []
   extraVolumeMounts: []
-restore: {enabled: false, source: "", at: "", cluster: "", identity: {secretName: "", key: identity}, fromClaims: [], useBackup: true, extraArgs: []}
+restore: {enabled: false, source: "", at: "", cluster: "", identity: {secretName: "", key: identity}, fromClaims: [], useBackup: true, stateOnly: false, history: false, extraArgs: []}
 podSecurityContext:
   {runAsNonRoot: true, runAsUser: 10001, runAsGroup: 10001, fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch, seccompProfile: {type: RuntimeDefault}}
 podLabels: {}

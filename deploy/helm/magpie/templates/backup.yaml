@@ -64,6 +64,9 @@ spec:
                 {{- if not $backup.history }}
                 - --no-history
                 {{- end }}
+                {{- if $backup.perPartition }}
+                - --per-partition
+                {{- end }}
               env:
                 - name: MAGPIE_API_TOKEN
                   valueFrom:
@@ -113,7 +116,7 @@ spec:
       storage: {{ quote $backup.claim.size }}
 {{- end }}
 {{- end }}
-{{- if and $backup.serviceAccount.create (or $backup.enabled .Values.restore.enabled) }}
+{{- if and $backup.serviceAccount.create (or $backup.enabled .Values.restore.enabled .Values.restore.history) }}
 ---
 apiVersion: v1
 kind: ServiceAccount

@@ -105,6 +105,12 @@
     {{- if and (not .useBackup) (or (not .fromClaims) .source .at .cluster .identity.secretName) }}
       {{- fail "restore.useBackup: false needs restore.fromClaims, and excludes restore.source, at, cluster and identity" }}
     {{- end }}
+    {{- if and .stateOnly .fromClaims }}
+      {{- fail "restore.stateOnly needs a backup as the only source, and excludes restore.fromClaims" }}
+    {{- end }}
+  {{- end }}
+  {{- if and .history (or .enabled (not $.Values.replicas) (not .useBackup) .fromClaims) }}
+    {{- fail "restore.history sends a backup to running nodes: raise replicas, and remove restore.enabled, useBackup and fromClaims" }}
   {{- end }}
 {{- end }}
 

@@ -1,5 +1,5 @@
 {{- with $ := include "magpiemq.context" . | fromJson }}
-{{- if .Values.restore.enabled }}
+{{- if or .Values.restore.enabled .Values.restore.history }}
 {{- $job := include "magpiemq.restoreJob" . -}}
 apiVersion: batch/v1
 kind: Job
@@ -13,7 +13,7 @@ metadata:
 spec: {{- $job | nindent 2 }}
 {{- $claim := include "magpiemq.firstClaim" . }}
 {{- /* A StatefulSet without pods creates no claim. Helm would refuse to adopt one that exists. */}}
-{{- if not (lookup "v1" "PersistentVolumeClaim" .Release.Namespace $claim) }}
+{{- if and .Values.restore.enabled (not (lookup "v1" "PersistentVolumeClaim" .Release.Namespace $claim)) }}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
