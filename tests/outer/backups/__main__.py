@@ -12,6 +12,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
+import by_partition
 import chains
 import mistakes
 import strict_s3
@@ -29,7 +30,7 @@ def main() -> int:
     suite = Suite("backups", options.seed)
     with serving() as s3, tempfile.TemporaryDirectory(prefix="magpie-backups-") as home:
         operator = Operator(options.magpie.resolve(), Path(home), s3.environment)
-        for name, case in (chains.CASES | mistakes.CASES | strict_s3.CASES).items():
+        for name, case in (chains.CASES | by_partition.CASES | mistakes.CASES | strict_s3.CASES).items():
             if options.only in name:
                 suite.step(name, case, operator, s3)
     return suite.end()
