@@ -44,10 +44,11 @@ impl Directory {
         let cursor = Cursor::of_run(&file, Selection::of_topic(&[], Span::ALL), &UNFILTERED);
         let read = cursor.and_then(|cursor| {
             merge(vec![cursor], |found| {
-                match found.entry().and_then(decode_summary) {
-                    Some(summary) => ControlFlow::Continue(listed.push(summary)),
-                    None => ControlFlow::Break(()),
-                }
+                let Some(summary) = found.entry().and_then(decode_summary) else {
+                    return ControlFlow::Break(());
+                };
+                listed.push(summary);
+                ControlFlow::Continue(())
             })
         });
         let Span { above, upto } = file.summary.span;

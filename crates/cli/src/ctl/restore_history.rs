@@ -113,8 +113,8 @@ impl RestoreHistoryArgs {
             true => None,
             false => path.file_name().and_then(|it| it.to_str()),
         };
-        let location =
-            Location::open(file.and(path.parent()).unwrap_or(path)).with_context(cannot_read)?;
+        let location = Location::open(file.and_then(|_| path.parent()).unwrap_or(path))
+            .with_context(cannot_read)?;
         let listing = match Listing::of(&location) {
             Err(error) if file.is_none() => return Err(error).with_context(cannot_read),
             listing => listing.ok(),

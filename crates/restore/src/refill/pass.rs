@@ -181,9 +181,8 @@ impl<'a> Pass<'a> {
             std::thread::scope(|scope| {
                 let others =
                     Vec::from_iter((1..parallel.get().min(files.len())).map(|_| scope.spawn(work)));
-                others.into_iter().fold(work(), |first, it| {
-                    first.and(it.join().expect("a sender does not panic"))
-                })
+                work()?;
+                (others.into_iter()).try_for_each(|it| it.join().expect("a sender does not panic"))
             })?;
         }
         result.messages += self.sent_messages.swap(0, Relaxed);
