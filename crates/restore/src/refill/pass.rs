@@ -43,7 +43,7 @@ struct Waiting {
     index_min: u64,
 }
 
-/// What a link has of one partition, as far as it could be read.
+/// The pieces of one partition in a link, as far as it could be read.
 #[derive(Default)]
 struct Contents {
     /// The series and the span of each whole piece.
