@@ -193,13 +193,17 @@ impl Hook {
     async fn ask(&self, request: &Request) -> Result<Decision, Failure> {
         let document = serde_json::to_vec(&document(request)).map_err(|error| error.to_string())?;
         let authorization = self.token.lock().authorization.clone();
-        let asked = self
-            .web
-            .post(&self.url, authorization, Bytes::from(document));
+        let asked = self.web.post(
+            &self.url,
+            authorization,
+            Bytes::from(document),
+            crate::web::ANSWER_BYTES_MAX,
+        );
         let (status, body) = asked.await?;
         if status != StatusCode::OK {
             return Err(Failure::Service(format!("HTTP status {status}")));
         }
+        let body = body.ok_or_else(|| crate::web::TOO_LARGE.to_owned())?;
         let answer: Answer = serde_json::from_str(&magpie_config::text(body.into())?)
             .map_err(|error| format!("invalid response: {error}"))?;
         debug!(client = ?request.client_id, result = ?answer.result, "the HTTP authenticator responded");

@@ -18,10 +18,12 @@ use tokio::sync::Semaphore;
 use tracing::{info, warn};
 
 pub use self::config::{OnFailure, PublishCheckConfig};
-use crate::web::Web;
+use crate::web::{ANSWER_BYTES_MAX, TOO_LARGE, Web};
 
 /// A longer reason of a denial is cut.
 const REASON_BYTES_MAX: usize = 256;
+/// The most bytes that JSON takes for one byte of a payload, as in `\u0001`.
+const ESCAPED_BYTES_MAX: usize = 6;
 
 /// The configured service.
 #[derive(Debug)]
@@ -63,6 +65,8 @@ pub enum Verdict {
     Replace(Bytes),
     /// Do not publish it, for this reason.
     Deny(Option<Text>),
+    /// The service wants another payload, but its answer cannot be used, for this reason. The original must not be published in its place.
+    Unusable(&'static str),
 }
 
 #[derive(Deserialize)]
@@ -123,14 +127,18 @@ impl PublishCheck {
         let result = tokio::time::timeout(self.config.timeout, asking).await;
         let result =
             result.unwrap_or_else(|_| Err("no answer within publish_check.timeout".to_owned()));
+        let failure = match &result {
+            Ok(Verdict::Unusable(why)) => Some(*why),
+            result => result.as_ref().err().map(String::as_str),
+        };
         match (
-            &result,
-            self.is_down.swap(result.is_err(), Ordering::Relaxed),
+            failure,
+            self.is_down.swap(failure.is_some(), Ordering::Relaxed),
         ) {
-            (Err(why), false) => {
+            (Some(why), false) => {
                 warn!(why, on_failure = ?self.config.on_failure, "the service of publish_check fails")
             }
-            (Ok(_), true) => info!("the service of publish_check answers again"),
+            (None, true) => info!("the service of publish_check answers again"),
             _ => {}
         }
         result.ok()
@@ -138,12 +146,19 @@ impl PublishCheck {
 
     async fn ask(&self, request: &CheckRequest<'_>) -> Result<Verdict, String> {
         let (web, token) = self.access.lock().clone();
-        let (status, body) = web
-            .post(&self.url, token, document(request).to_string().into())
-            .await?;
-        match status {
-            StatusCode::OK => verdict(&body, request.payload_bytes_max),
-            status => Err(format!("HTTP status {status}")),
+        let bytes_max = ANSWER_BYTES_MAX + ESCAPED_BYTES_MAX * request.payload_bytes_max;
+        match web
+            .post(
+                &self.url,
+                token,
+                document(request).to_string().into(),
+                bytes_max,
+            )
+            .await?
+        {
+            (StatusCode::OK, Some(body)) => verdict(&body, request.payload_bytes_max),
+            (StatusCode::OK, None) => Ok(Verdict::Unusable(TOO_LARGE)),
+            (status, _) => Err(format!("HTTP status {status}")),
         }
     }
 }
@@ -205,19 +220,20 @@ fn verdict(body: &[u8], payload_bytes_max: usize) -> Result<Verdict, String> {
             payload_base64,
         } => match (payload, payload_base64) {
             (None, None) => return Ok(Verdict::Allow),
-            (Some(text), None) => text.into_bytes(),
+            (Some(text), None) => Ok(text.into_bytes()),
             (None, Some(text)) => STANDARD
                 .decode(text)
-                .map_err(|_| "payload_base64 is not Base64")?,
-            (Some(_), Some(_)) => {
-                return Err("the answer has both payload and payload_base64".to_owned());
-            }
+                .map_err(|_| "payload_base64 is not Base64"),
+            (Some(_), Some(_)) => Err("the answer has both payload and payload_base64"),
         },
     };
-    match payload.len() <= payload_bytes_max {
-        true => Ok(Verdict::Replace(payload.into())),
-        false => Err("the new payload makes the message larger than the largest packet".to_owned()),
-    }
+    Ok(match payload {
+        Ok(payload) if payload.len() <= payload_bytes_max => Verdict::Replace(payload.into()),
+        Ok(_) => {
+            Verdict::Unusable("the new payload makes the message larger than the largest packet")
+        }
+        Err(why) => Verdict::Unusable(why),
+    })
 }
 
 /// A client may close its connection for a control character or a noncharacter in a Reason String.
@@ -263,11 +279,18 @@ mod tests {
             "allow",
             r#"{"result": "ok"}"#,
             r#"{"result": "allow", "payload": {"a": 1}}"#,
+        ] {
+            assert!(verdict(answer.as_bytes(), 3).is_err(), "{answer}");
+        }
+        for answer in [
             r#"{"result": "allow", "payload": "long"}"#,
             r#"{"result": "allow", "payload_base64": "?"}"#,
             r#"{"result": "allow", "payload": "", "payload_base64": ""}"#,
         ] {
-            assert!(verdict(answer.as_bytes(), 3).is_err(), "{answer}");
+            assert!(
+                matches!(verdict(answer.as_bytes(), 3), Ok(Verdict::Unusable(_))),
+                "{answer}"
+            );
         }
     }
 }

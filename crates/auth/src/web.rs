@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::header::{self, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, StatusCode, Uri};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
@@ -20,8 +20,9 @@ use tracing::debug;
 
 use crate::Error;
 
-/// The largest response body.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// The largest response body, apart from a payload.
+pub(crate) const ANSWER_BYTES_MAX: usize = 1 << 20;
+pub(crate) const TOO_LARGE: &str = "the response is too large";
 /// The timeout for connecting, after DNS resolution.
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// The DNS timeout. A dead DNS server takes five seconds before the system tries the next.
@@ -126,14 +127,16 @@ impl Web {
     /// # Errors
     /// A description of the failure, for the log.
     pub(crate) async fn get(&self, url: &str) -> Result<Bytes, String> {
-        let (status, body) = self.ask(Method::GET, url, None, Bytes::new()).await?;
+        let (status, body) = self
+            .ask(Method::GET, url, None, Bytes::new(), ANSWER_BYTES_MAX)
+            .await?;
         match status {
-            StatusCode::OK => Ok(body),
+            StatusCode::OK => body.ok_or_else(|| TOO_LARGE.to_owned()),
             status => Err(format!("HTTP status {status}")),
         }
     }
 
-    /// Posts a JSON document, and returns the status and body of the response. The caller sets a time limit.
+    /// Posts a JSON document, and returns the status of the response, and its body unless that exceeds `bytes_max`. The caller sets a time limit.
     ///
     /// # Errors
     /// A description of the failure, for the log.
@@ -142,8 +145,10 @@ impl Web {
         url: &str,
         authorization: Option<HeaderValue>,
         document: Bytes,
-    ) -> Result<(StatusCode, Bytes), String> {
-        self.ask(Method::POST, url, authorization, document).await
+        bytes_max: usize,
+    ) -> Result<(StatusCode, Option<Bytes>), String> {
+        self.ask(Method::POST, url, authorization, document, bytes_max)
+            .await
     }
 
     async fn ask(
@@ -152,7 +157,8 @@ impl Web {
         url: &str,
         authorization: Option<HeaderValue>,
         document: Bytes,
-    ) -> Result<(StatusCode, Bytes), String> {
+        bytes_max: usize,
+    ) -> Result<(StatusCode, Option<Bytes>), String> {
         let mut request = Request::builder()
             .method(method)
             .uri(url)
@@ -179,9 +185,11 @@ impl Web {
         };
         let answer = answer.map_err(|error| explain(&error, self.ca_setting))?;
         let status = answer.status();
-        let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX);
-        let body = body.collect().await.map_err(|error| error.to_string())?;
-        Ok((status, body.to_bytes()))
+        match Limited::new(answer.into_body(), bytes_max).collect().await {
+            Ok(body) => Ok((status, Some(body.to_bytes()))),
+            Err(error) if error.is::<LengthLimitError>() => Ok((status, None)),
+            Err(error) => Err(error.to_string()),
+        }
     }
 }
 

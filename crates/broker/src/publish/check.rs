@@ -167,7 +167,7 @@ impl Checker {
             Some(Verdict::Replace(payload)) => (replaced, allow(Some(payload))),
             Some(Verdict::Deny(reason)) => (denied, Checked::Denied(reason)),
             None if self.on_failure == OnFailure::Allow => (failed, allow(None)),
-            None => (
+            None | Some(Verdict::Unusable(_)) => (
                 failed,
                 Checked::Refused(
                     Cause::Unavailable.because("the publish check is unavailable: retry later"),
