@@ -48,7 +48,7 @@ use check::{Check, Subject};
 pub(crate) use http_api::publish as publish_by_api;
 pub use http_api::{NewMessage, NotPublished};
 pub(crate) use packet_ids::InheritedIds;
-use refusal::Refusal;
+use refusal::{Cause, Refusal};
 use retained::DeferredRetained;
 use scheduled::Delay;
 pub(crate) use strict_order::StrictOrder;
@@ -517,34 +517,33 @@ pub(crate) fn ack_for_submission(
     partition: PartitionId,
     ordinal: u32,
 ) -> Option<Answer> {
-    match submitted {
+    let refusal = match submitted {
         Submitted::Committed(committed) => match committed.place(ordinal) {
-            Ok(Some(position)) => Some(Answer::PublishedAt {
-                partition: partition.0,
-                position: position.0,
-            }),
-            Ok(None) => Some(Answer::Published(Ok(ReasonCode::Success))),
-            Err(Exception::Refused) => None,
-            Err(Exception::Full) => Some(Answer::Published(Err(ReasonCode::QuotaExceeded))),
-            Err(Exception::Rejected(rejection)) => {
-                let Refusal { cause, why } = rejection.into();
-                Some(Answer::PublishDenied(
-                    cause.reason(),
-                    Some(Text::from_static(why)),
-                ))
+            Ok(Some(position)) => {
+                return Some(Answer::PublishedAt {
+                    partition: partition.0,
+                    position: position.0,
+                });
             }
-            Err(_) => Some(Answer::Published(Err(
-                ReasonCode::ImplementationSpecificError,
-            ))),
+            Ok(None) | Err(Exception::Repeated(_)) => {
+                return Some(Answer::Published(Ok(ReasonCode::Success)));
+            }
+            Err(Exception::Refused) => return None,
+            Err(Exception::Full) => Cause::Full.because(
+                "a limit on retained messages or idempotency keys is reached: retry later",
+            ),
+            Err(Exception::Conflicting) => Cause::InvalidMessage
+                .because("the idempotency key was used for a different or a cancelled message"),
+            Err(Exception::Rejected(rejection)) => Refusal::from(rejection),
         },
-        // The message is valid, but the node cannot take it now. A lack of space (0x97) lasts until queued messages are consumed or the operator
-        // frees some; any other cause gets 0x83.
-        Submitted::NoRoom => Some(Answer::Published(Err(ReasonCode::QuotaExceeded))),
-        Submitted::NotProposed => Some(Answer::Published(Err(
-            ReasonCode::ImplementationSpecificError,
-        ))),
-        Submitted::Unknown => Some(Answer::PublishUnknown),
-    }
+        // A lack of space lasts until queued messages are consumed or the operator frees some.
+        Submitted::NoRoom => Cause::Full.because("the disk is nearly full: retry later"),
+        Submitted::NotProposed => {
+            Cause::Unavailable.because("the topic's partition has no leader, or is busy: retry")
+        }
+        Submitted::Unknown => return Some(Answer::PublishUnknown),
+    };
+    Some(refusal.answer())
 }
 
 /// Decides the PUBACK or PUBREC for a direct message: success once the other nodes have received it.

@@ -72,7 +72,7 @@ pub(crate) struct Established {
     /// The session was resumed, so an earlier connection may have left state that `session` does not contain.
     is_resumed: bool,
     pub(crate) keep_alive: KeepAlive,
-    aliases_in: InboundAliases,
+    pub(crate) aliases_in: InboundAliases,
     aliases_out: OutboundAliases,
 
     /// The client's QoS 1 and 2 PUBLISH packets that await their PUBACK or PUBREC.
@@ -204,9 +204,15 @@ impl Established {
                 let outcome = outcome.map(Accepted::from).map_err(Refused::from);
                 self.handle_published(ticket.number, outcome, outputs)
             }
-            (Subject::Publish, Answer::PublishDenied(reason, detail)) => {
-                let detail = detail.filter(|_| self.terms.problem_information);
-                self.handle_published(ticket.number, Err(Refused { reason, detail }), outputs)
+            (Subject::Publish, Answer::PublishDenied(reason, why)) => {
+                self.handle_published(ticket.number, Err(Refused::finally(reason, why)), outputs)
+            }
+            (Subject::Publish, Answer::PublishFailed(reason, why)) => {
+                let refused = Refused {
+                    detail: Some(magpie_codec::Text::from_static(why)),
+                    ..reason.into()
+                };
+                self.handle_published(ticket.number, Err(refused), outputs)
             }
             (
                 Subject::Publish,

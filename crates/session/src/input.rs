@@ -30,8 +30,10 @@ pub enum Answer {
     /// Answers `Publish`: the message is accepted (`Ok`), or definitely refused (`Err`, with an error code). MQTT 3 cannot report a refusal, so the
     /// connection is closed instead of reporting a false success. A code below 0x80 in `Ok`, such as [`ReasonCode::NoMatchingSubscribers`], is passed on.
     Published(Result<ReasonCode, ReasonCode>),
-    /// Answers `Publish`: the message is refused with this Reason Code and Reason String.
-    PublishDenied(ReasonCode, Option<magpie_codec::Text>),
+    /// Answers `Publish`: the message is refused with this Reason Code and Reason String, and a retry would be refused too.
+    PublishDenied(ReasonCode, magpie_codec::Text),
+    /// The same, but a retry may succeed.
+    PublishFailed(ReasonCode, &'static str),
     /// Answers `Publish`: the message is stored at this position, which identifies it in the cluster. A client that requested ids receives its id.
     PublishedAt {
         /// The number of the partition.

@@ -225,6 +225,17 @@ pub(crate) fn ack_with(packet_id: u16, reason: ReasonCode) -> Ack {
     Ack::new(id(packet_id), reason)
 }
 
+/// The acknowledgement of a message that a retry would not get accepted.
+pub(crate) fn final_ack(packet_id: u16, reason: ReasonCode, why: &'static str) -> Ack {
+    let text = Text::from_static;
+    let mut ack = ack_with(packet_id, reason);
+    ack.properties = Some(Box::new(magpie_codec::AckProperties {
+        reason_string: Some(text(why)),
+        user_properties: vec![(text("magpie-final"), text("true"))],
+    }));
+    ack
+}
+
 pub(crate) fn published() -> Answer {
     Answer::Published(Ok(ReasonCode::Success))
 }

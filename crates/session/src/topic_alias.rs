@@ -36,6 +36,11 @@ impl InboundAliases {
         }
     }
 
+    /// The topic of an alias that was set.
+    pub(crate) fn get(&self, alias: NonZeroU16) -> Option<&TopicName> {
+        self.topics.get(usize::from(alias.get()) - 1)?.as_ref()
+    }
+
     fn resolve_alias(
         &mut self,
         topic: Option<TopicName>,
@@ -58,7 +63,7 @@ impl InboundAliases {
             self.topics[at] = Some(topic.compact());
             return Ok(topic);
         }
-        let known = self.topics.get(at).and_then(Clone::clone);
+        let known = self.get(alias).cloned();
         known.ok_or(Violation::protocol_error("topic alias was not set"))
     }
 }

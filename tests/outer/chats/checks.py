@@ -8,7 +8,6 @@ from typing import Any
 
 import packets
 from lists import same
-from mqtt_kit.decoding import REASON_STRING
 from nodes import Cluster
 from nodes import http as get
 from report import check, wait_until
@@ -74,10 +73,10 @@ def keys(cluster: Cluster, service: Service) -> None:
 def bad_answers(cluster: Cluster, service: Service) -> None:
     topic, phone = "chat/checked/bad", device(cluster.nodes[0], "ben", version=5)
     bad = ["allow", {"result": "maybe"}, {"result": "allow", "payload": "x" * (8 << 20)}]
-    service.answers = [*bad, {"result": "deny", "reason": "no links"}, {"result": "allow", "payload": "x" * 500_000}]
+    service.answers = [*bad, {"result": "deny", "reason": "no links"}, {"result": "allow", "payload": "가" * 200_000}]
     same([phone.publish(topic, b"x").code for _ in bad], [0x83] * len(bad))
     denied = phone.publish(topic, b"x")
-    same((denied.code, denied.properties), (0x87, [(REASON_STRING, "no links")]))
+    same((denied.code, denied.reason(), denied.user_properties()), (0x87, "no links", {"magpie-final": "true"}))
     same(payloads(cluster, topic), [])
     check(phone.publish(topic, b"x").code < 0x80, "a large replacement is refused")
     wait_until("an alarm", 30, lambda: "publish_check" in json.dumps(call(cluster.nodes[0], "GET", "/alarms")), every=0.5)
@@ -105,7 +104,7 @@ def flood(cluster: Cluster, service: Service) -> str:
 
 def unequal_settings(cluster: Cluster, _: Service) -> None:
     def is_alarmed() -> bool:
-        return "the same settings" in json.dumps(call(cluster.nodes[0], "GET", "/alarms"))
+        return "The setting publish_check.url is" in json.dumps(call(cluster.nodes[0], "GET", "/alarms"))
 
     check(not is_alarmed(), "equal settings raise the alarm")
     node = cluster.nodes[2]

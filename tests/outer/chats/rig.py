@@ -53,8 +53,9 @@ def send(node: Node, topic: str, payload: str = "x", **fields: Any) -> str:
     return str(call(node, "POST", "/publish", {"topic": topic, "payload": payload, "qos": 1, **fields})["id"])
 
 
-def device(node: Node, user: str, client: str = "", version: int = 4, **options: Any) -> Client:
-    return Client(node.mqtt, client or user, version, username=user, password=token({"sub": user, "exp": int(time.time()) + 3600}), keep_alive_s=0, **options)
+def device(node: Node, user: str, client: str = "", version: int = 4, claims: dict[str, Any] | None = None, **options: Any) -> Client:
+    password = token({"sub": user, "exp": int(time.time()) + 3600, **(claims or {})})
+    return Client(node.mqtt, client or user, version, username=user, password=password, keep_alive_s=0, **options)
 
 
 def take(raw: Client, prefix: str, seconds: float = 20) -> bytes:

@@ -154,9 +154,9 @@ mod schema {
         newest: Option<HistoryMessage>,
         /// The latest edit of `newest`; null if it has none.
         newest_edit: Option<HistoryMessage>,
-        /// An id to resume the topic from; null without history.
+        /// An id to resume the topic from, which precedes all edits, deletes and quiet messages after `newest`; null without history, or if the search for `newest` has stopped early.
         upto: Option<String>,
-        /// True while the history of the chat is being restored from a backup, so that `newest` and `unread` may lack older messages. Otherwise absent.
+        /// True if `newest` and `unread` may lack older messages, which are still being restored or lie behind too many quiet ones. Otherwise absent.
         #[cfg_attr(test, schemars(default, skip_serializing_if = "std::ops::Not::not"))]
         incomplete: bool,
     }

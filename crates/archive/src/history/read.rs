@@ -98,6 +98,8 @@ pub struct HistoryPage {
     pub ranges: Vec<HistoryRange>,
     /// Whether a selection for a chat list has left out an edit.
     pub has_edits: bool,
+    /// The position and the time of the last quiet message, edit or delete that it has left out.
+    pub quiet: Option<(Position, u64)>,
     /// The page has ended at history that is still to be restored from a backup.
     pub is_awaited: bool,
 }
@@ -176,6 +178,7 @@ fn decode(partition: PartitionId, page: proto::HistoryPage, upto: Position) -> O
         floor: page.floor.map(|floor| (Position(floor), page.floor_ms)),
         crosses_gap: page.crosses_gap,
         has_edits: page.has_edits,
+        quiet: (page.quiet > 0).then_some((Position(page.quiet), page.quiet_ms)),
         is_awaited: page.is_awaited,
         ranges: page.ranges.iter().map(HistoryRange::decode).collect(),
         // Release 0.3.0 sends only the floor.
@@ -351,7 +354,7 @@ impl Reader {
             true => wanted.limit.min(HISTORY_LIMIT_MAX) + CHAT_SKIPS_MAX,
             false => VISITS_MAX.get(),
         };
-        let (mut last, mut has_edits) = (wanted.after.clone(), false);
+        let (mut last, mut has_edits, mut quiet) = (wanted.after.clone(), false, (0, 0));
         let visit = |found: &Found<'_>| {
             visits += 1;
             let topic = std::str::from_utf8(found.topic).ok();
@@ -368,6 +371,9 @@ impl Reader {
                     Some(original) => archived.edits() != Some(Position(original)),
                     None => wanted.is_for_chats && archived.is_quiet(),
                 };
+                if is_left_out && topic.is_some_and(|topic| is_kept(it, topic)) {
+                    quiet = (it.position, it.time_ms);
+                }
                 !(is_own || is_left_out || archived.has_expired(self.now_ms))
             });
             if let Some((entry, topic)) = entry.zip(topic)
@@ -454,6 +460,8 @@ impl Reader {
             complete_from_ms: completeness.complete_from_ms(),
             ranges,
             has_edits,
+            quiet: quiet.0,
+            quiet_ms: quiet.1,
             is_awaited,
         })
     }

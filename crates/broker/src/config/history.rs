@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields, default)]
 pub struct HistoryConfig {
     /// Requests to `$history/` per second and connection; 0 means no limit. Ten topics of a list count as one request. Further requests are
-    /// answered with `rate_limited`. Default 100.
+    /// answered with `rate_limited`. Markers and mutes have the same rate of their own, and wait instead. Default 100.
     pub requests_per_second: u32,
-    /// The most unanswered requests to `$history/` per connection. Further requests are answered with `rate_limited`. Default 32.
+    /// The most unanswered requests to `$history/` per connection. Further requests are answered with `rate_limited`. Markers and mutes
+    /// have the same limit of their own, and wait instead. Default 32.
     pub pending_requests: usize,
     /// A page over MQTT ends at this size, unless its first message is larger. The client's Maximum Packet Size may lower it. Default 256KiB.
     pub answer_size: ByteSize,

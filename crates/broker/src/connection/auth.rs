@@ -22,6 +22,7 @@ use crate::auth::permissions::Permissions;
 use crate::auth::rehash;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
+use crate::publish::refusal::{Cause, HELD_BACK};
 use crate::publish::{Outgoing, StrictOrder};
 use crate::{clock, task};
 
@@ -261,8 +262,7 @@ impl Driver {
         if !is_permitted {
             order.deny();
         } else if let Some(ticket) = outgoing.ticket.filter(|_| order.is_refusing()) {
-            let answer = Answer::Published(Err(ReasonCode::ImplementationSpecificError));
-            self.session.handle_answer(ticket, answer, now);
+            self.session.handle_answer(ticket, HELD_BACK.answer(), now);
             return false;
         }
         is_permitted
@@ -281,12 +281,15 @@ impl Driver {
         self.node.metrics.publishes_denied.increment(1);
         if let Some(ticket) = outgoing.ticket {
             let answer = match self.session.version() {
-                ProtocolVersion::V5 => Err(ReasonCode::NotAuthorized),
+                ProtocolVersion::V5 => Cause::Forbidden
+                    .because("no ACL rule or membership allows it")
+                    .answer(),
                 // These versions have no negative acknowledgement [MQTT-3.3.5-2 v3.1.1], so the message is acknowledged and dropped.
-                ProtocolVersion::V3_1 | ProtocolVersion::V3_1_1 => Ok(ReasonCode::Success),
+                ProtocolVersion::V3_1 | ProtocolVersion::V3_1_1 => {
+                    Answer::Published(Ok(ReasonCode::Success))
+                }
             };
-            self.session
-                .handle_answer(ticket, Answer::Published(answer), now);
+            self.session.handle_answer(ticket, answer, now);
         }
         false
     }

@@ -18,11 +18,14 @@ use crate::auth::memberships::UserMemberships;
 use crate::delivery::history::request::Reply;
 use crate::delivery::history::request::chats::{ChatRequest, membership_notice};
 use crate::delivery::history::{Code, Failure, MarkRequest, Marked};
+use crate::limits::token_bucket::TokenBucket;
 use crate::task;
 
 /// The marks of a connection that are not answered yet, in order.
-#[derive(Default)]
 pub(super) struct Marks {
+    /// Unlike a read, a mark above this rate or the limit on open requests is not refused: reading pauses.
+    rate: TokenBucket,
+    paused_until: Option<Instant>,
     open: VecDeque<(OpenMark, oneshot::Receiver<Result<Marked, Failure>>)>,
     done: u64,
     /// Resolves when the latest change of a mute is done. Unlike read markers, mutes depend on their order.
@@ -35,8 +38,26 @@ pub(super) struct OpenMark {
 }
 
 impl Marks {
+    pub(super) const fn new(rate: TokenBucket) -> Self {
+        Self {
+            rate,
+            paused_until: None,
+            open: VecDeque::new(),
+            done: 0,
+            last_mute: None,
+        }
+    }
+
     pub(super) fn open(&self) -> usize {
         self.open.len()
+    }
+
+    pub(super) fn paused_until(&self, now: Instant) -> Option<Instant> {
+        self.paused_until.filter(|until| *until > now)
+    }
+
+    pub(super) fn is_unused(&self, now: Instant) -> bool {
+        self.open.is_empty() && self.rate.full_at() <= now
     }
 
     pub(super) fn begun(&self) -> u64 {
@@ -103,6 +124,7 @@ impl Driver {
         mark: MarkRequest,
         ticket: Option<Ticket>,
         reply: Reply,
+        now: Instant,
     ) {
         let (Some(user), Some(client), Some(history)) = (
             self.user(),
@@ -111,6 +133,7 @@ impl Driver {
         ) else {
             return;
         };
+        history.marks.paused_until = now.checked_add(history.marks.rate.take(1, now));
         let (reader, (reply_to, result)) = (Arc::clone(&self.node.history), oneshot::channel());
         let (ending, ended) = oneshot::channel();
         let previous = mark

@@ -14,7 +14,7 @@ use magpie_session::Answer;
 use super::Driver;
 use crate::publish::amendment::Claim;
 use crate::publish::check::{Check, Checked, replaced};
-use crate::publish::refusal::{Cause, Refusal};
+use crate::publish::refusal::{Cause, HELD_BACK, Refusal};
 use crate::publish::scheduled;
 use crate::publish::{Outgoing, Purpose};
 
@@ -41,7 +41,7 @@ impl Driver {
     pub(super) fn refuse(
         &mut self,
         outgoing: &Outgoing,
-        Refusal { cause, why }: Refusal,
+        refusal @ Refusal { cause, why }: Refusal,
         now: Instant,
     ) {
         let (Some(publisher), is_v5) =
@@ -54,7 +54,6 @@ impl Driver {
             let (access, topic) = (&self.node.access, outgoing.message.topic.as_str());
             access.refused(What::Publish, why, &self.handle, Some(topic));
         }
-        let denied = |reason| Answer::PublishDenied(reason, Some(Text::from_static(why)));
         let answer = match (cause.is_permanent(), is_v5) {
             // MQTT 3 has no negative acknowledgement, and a client would retry for ever after a close.
             (true, false) => {
@@ -67,14 +66,16 @@ impl Driver {
                 return self.session.handle_violation(cause.reason(), why, now);
             }
             // A bridge retries all other codes.
-            (true, true) if is_bridge => denied(ReasonCode::PayloadFormatInvalid),
-            (true, true) => denied(cause.reason()),
+            (true, true) if is_bridge => {
+                Answer::PublishDenied(ReasonCode::PayloadFormatInvalid, Text::from_static(why))
+            }
+            (true, true) => refusal.answer(),
             (false, _) => {
                 // An MQTT 3 client learns of no later message's fate, and a bridge sends them all again.
                 if outgoing.ticket.is_some() && (!is_v5 || is_bridge) {
                     publisher.hold_back();
                 }
-                denied(cause.reason())
+                refusal.answer()
             }
         };
         if let Some(ticket) = outgoing.ticket {
@@ -143,7 +144,7 @@ impl Driver {
                 publisher.hold_back();
                 Answer::PublishUnknown
             }
-            _ if is_held_back => Answer::Published(Err(ReasonCode::ImplementationSpecificError)),
+            _ if is_held_back => HELD_BACK.answer(),
             None => return self.publish(outgoing),
             Some(Checked::Allowed { payload, verified }) => {
                 if let Some(payload) = payload {
@@ -158,7 +159,9 @@ impl Driver {
             Some(Checked::Needless) => Answer::Published(Ok(ReasonCode::Success)),
             Some(Checked::Denied(reason)) => {
                 let topic = outgoing.message.topic.as_str();
-                self.audit(What::Publish, "the publish check denies it", topic);
+                let why = "the publish check denies it";
+                self.audit(What::Publish, why, topic);
+                let reason = reason.unwrap_or_else(|| Text::from_static(why));
                 match (is_v5, order) {
                     // MQTT 3 has no negative acknowledgement, and a client would retry for ever after a close.
                     (false, _) => Answer::Published(Ok(ReasonCode::Success)),

@@ -56,18 +56,18 @@ struct Running {
 impl HistoryRequests {
     /// Whether dropping this loses nothing.
     pub(super) fn is_unused(&self, now: Instant) -> bool {
-        self.queue.is_empty() && self.marks.open() == 0 && self.rate.full_at() <= now
+        self.queue.is_empty() && self.marks.is_unused(now) && self.rate.full_at() <= now
     }
 }
 
 impl Driver {
-    /// Acknowledges a request and queues it. One that is invalid or exceeds a limit is answered at once. A mark is acknowledged when it is done.
+    /// Acknowledges a request and queues it. A read that is invalid or exceeds a limit is answered at once. A mark is acknowledged when it is done.
     #[cold]
     pub(super) fn request_history(&mut self, outgoing: &Outgoing, now: Instant) {
         let reply = self.reply_to(&outgoing.message);
         let request = match self.admit_request(&outgoing.message, now) {
             Ok(ChatRequest::Mark(chat, mark)) => {
-                return self.start_mark(chat, mark, outgoing.ticket, reply);
+                return self.start_mark(chat, mark, outgoing.ticket, reply, now);
             }
             Ok(ChatRequest::Read(request)) => Ok(request),
             Err(failure) => Err(failure),
@@ -89,21 +89,33 @@ impl Driver {
                     }));
                 }
             }
-            Err(failure) => self.send_answer(&reply, Err(failure)),
+            Err(failure) => {
+                // No other limit slows down a client whose requests are refused.
+                self.is_too_fast(1, 0, now);
+                self.send_answer(&reply, Err(failure));
+            }
         }
     }
 
     fn admit_request(&mut self, message: &Message, now: Instant) -> Result<ChatRequest, Failure> {
+        let (topic, payload) = (message.topic.as_str(), &message.payload);
+        // A list is parsed only once it is admitted, because that visits all of the user's chats.
+        let of_chat = chat_topic(topic).filter(|it| !it.is_empty());
+        let of_chat = of_chat.map(|chat| self.parse_chat_request(chat, payload));
         let config = &self.node.config.history;
         let history = self.history.get_or_insert_with(|| {
+            let rate = TokenBucket::new(config.requests_per_second.into(), now);
             Box::new(HistoryRequests {
-                rate: TokenBucket::new(config.requests_per_second.into(), now),
+                rate,
                 queue: VecDeque::new(),
                 running: None,
-                marks: Marks::default(),
+                marks: Marks::new(rate),
             })
         });
-        let open = history.queue.len() + history.marks.open();
+        if let Some(Ok(mark @ ChatRequest::Mark(..))) = of_chat {
+            return Ok(mark);
+        }
+        let open = history.queue.len();
         if open >= config.pending_requests {
             let error = format!("{open} requests are unanswered: wait for their answers");
             return Err(Failure::new(Code::RateLimited, error));
@@ -115,14 +127,10 @@ impl Driver {
             );
             return Err(Failure::new(Code::RateLimited, error));
         }
-        let request = match (
-            chat_topic(message.topic.as_str()),
-            history_topic(message.topic.as_str()),
-        ) {
-            (Some(chat), _) => self.parse_chat_request(chat, &message.payload)?,
-            (None, topic) => {
-                ChatRequest::Read(Request::parse(topic.unwrap_or_default(), &message.payload)?)
-            }
+        let request = match (of_chat, history_topic(topic)) {
+            (Some(request), _) => request?,
+            (None, Some(topic)) => ChatRequest::Read(Request::parse(topic, payload)?),
+            (None, None) => self.parse_chat_request("", payload)?,
         };
         if let (ChatRequest::Read(request), Some(history)) = (&request, &mut self.history) {
             // A list may overdraw the bucket, which delays the next request.

@@ -42,7 +42,7 @@ impl Driver {
 
     fn drop_oversized(&mut self, publish: &PassedOver, now: Instant) {
         self.received.count(publish.qos, publish.packet_bytes);
-        if self.is_too_fast(publish.packet_bytes, now) {
+        if self.is_too_fast(1, publish.packet_bytes, now) {
             return;
         }
         self.session

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use bytes::BytesMut;
-use magpie_codec::Packet;
+use magpie_codec::{Packet, Publish};
 use magpie_failpoint::fail_point;
 use magpie_session::Eviction;
 use tokio_util::io::poll_read_buf;
@@ -172,7 +172,12 @@ impl Driver {
                 Ok(Some(packet)) => {
                     self.note_packet(&packet);
                     if let Packet::Publish(publish) = &packet
-                        && self.is_too_fast(publish.payload.len(), now)
+                        && self.rate.is_some()
+                        && self.is_too_fast(
+                            u64::from(!self.is_request(publish)),
+                            publish.payload.len(),
+                            now,
+                        )
                     {
                         return;
                     }
@@ -197,10 +202,16 @@ impl Driver {
         }
     }
 
-    /// Counts a message against the client's rate limit. Returns true if the message is rejected and the connection must close.
-    pub(super) fn is_too_fast(&mut self, bytes: usize, now: Instant) -> bool {
+    /// Requests to `$history/` and `$chats/` have a rate of their own.
+    fn is_request(&self, publish: &Publish) -> bool {
+        let topic = self.session.topic_of(publish);
+        topic.is_some_and(|it| self.node.history.reserves(it.as_str()))
+    }
+
+    /// Counts against the client's rate limits. Returns true if the message is rejected and the connection must close.
+    pub(super) fn is_too_fast(&mut self, messages: u64, bytes: usize, now: Instant) -> bool {
         let verdict = match &mut self.rate {
-            Some(rate) => rate.count(bytes, now),
+            Some(rate) => rate.count(messages, bytes, now),
             None => return false,
         };
         if verdict != RateVerdict::WithinLimit {
@@ -221,15 +232,21 @@ impl Driver {
         is_due
     }
 
-    /// Whether the rate limit and the limit on held messages allow another packet.
+    /// Whether the rate limits, and the limits on held messages and open marks, allow another packet.
     pub(super) fn may_take(&self, now: Instant) -> bool {
         !self.was_too_fast
             && self.throttled_until(now).is_none()
             && self.subscribing.held_bytes() < HELD_BYTES_MAX
+            && (self.history.as_ref())
+                .is_none_or(|it| it.marks.open() < self.node.config.history.pending_requests.max(1))
     }
 
     pub(super) fn throttled_until(&self, now: Instant) -> Option<Instant> {
-        self.rate.as_ref()?.paused_until(now)
+        let of_marks = self
+            .history
+            .as_ref()
+            .and_then(|it| it.marks.paused_until(now));
+        of_marks.max(self.rate.as_ref().and_then(|it| it.paused_until(now)))
     }
 
     fn note_packet(&mut self, packet: &Packet) {

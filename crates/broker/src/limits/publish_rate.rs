@@ -60,10 +60,10 @@ impl PublishRate {
         }))
     }
 
-    /// Counts a message.
-    pub(crate) fn count(&mut self, bytes: usize, now: Instant) -> RateVerdict {
+    /// Counts a packet, as this many `messages`.
+    pub(crate) fn count(&mut self, messages: u64, bytes: usize, now: Instant) -> RateVerdict {
         let fits_burst = self.bytes.can_hold(bytes as u64);
-        let messages = self.messages.take(1, now);
+        let messages = self.messages.take(messages, now);
         let bytes = self.bytes.take(bytes as u64, now);
         let pause = messages.max(bytes);
         if pause.is_zero() {
@@ -125,22 +125,22 @@ mod tests {
         let now = Instant::now();
         let mut rate = rate(10, 0, now);
         for _ in 0..10 {
-            assert_eq!(rate.count(1000, now), RateVerdict::WithinLimit);
+            assert_eq!(rate.count(1, 1000, now), RateVerdict::WithinLimit);
         }
-        assert_eq!(rate.count(1000, now), RateVerdict::Throttle);
+        assert_eq!(rate.count(1, 1000, now), RateVerdict::Throttle);
         assert_eq!(
             rate.paused_until(now),
             Some(now + Duration::from_millis(100))
         );
         let later = now + Duration::from_millis(100);
         assert_eq!(rate.paused_until(later), None);
-        let verdict = rate.count(1000, later);
+        let verdict = rate.count(1, 1000, later);
         assert_eq!(verdict, RateVerdict::Throttle, "one in a tenth of a second");
         let much_later = now + Duration::from_secs(60);
         for _ in 0..10 {
-            assert_eq!(rate.count(1000, much_later), RateVerdict::WithinLimit);
+            assert_eq!(rate.count(1, 1000, much_later), RateVerdict::WithinLimit);
         }
-        let verdict = rate.count(1000, much_later);
+        let verdict = rate.count(1, 1000, much_later);
         assert_eq!(verdict, RateVerdict::Throttle, "no more is saved up");
     }
 
@@ -149,9 +149,9 @@ mod tests {
         let now = Instant::now();
         for policy in [RatePolicy::Throttle, RatePolicy::Disconnect] {
             let mut rate = PublishRate::new(0, ByteSize(1000), policy, now).unwrap();
-            assert_eq!(rate.count(5000, now), RateVerdict::Throttle);
+            assert_eq!(rate.count(1, 5000, now), RateVerdict::Throttle);
             assert_eq!(rate.paused_until(now), Some(now + Duration::from_secs(4)));
-            let next = rate.count(1, now) == RateVerdict::Disconnect;
+            let next = rate.count(1, 1, now) == RateVerdict::Disconnect;
             assert_eq!(next, policy == RatePolicy::Disconnect);
         }
     }

@@ -112,7 +112,7 @@ mod tests {
             let mut rate = PublishRate::new(5, ByteSize(0), policy, now).expect("a limit");
             budgets.resume(subject, &mut rate, now);
             while rate.paused_until(now).is_none() {
-                accepted += u32::from(rate.count(1, now) != RateVerdict::Disconnect);
+                accepted += u32::from(rate.count(1, 1, now) != RateVerdict::Disconnect);
             }
             budgets.keep(subject, *rate, now);
         }
@@ -138,7 +138,7 @@ mod tests {
             || PublishRate::new(0, ByteSize(1000), RatePolicy::Throttle, now).expect("a limit");
         for (client, pause) in [("a", Duration::from_secs(999)), ("b", INHERITED_MAX)] {
             let (mut spent, mut rate) = (new(), new());
-            spent.count(1_000_000, now);
+            spent.count(1, 1_000_000, now);
             budgets.keep(&subject(Some("ann"), "a"), *spent, now);
             budgets.resume(&subject(Some("ann"), client), &mut rate, now);
             assert_eq!(rate.paused_until(now), Some(now + pause));

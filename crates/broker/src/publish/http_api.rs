@@ -66,7 +66,9 @@ pub enum NotPublished {
     )]
     Full,
     /// Only the earlier message with this key was published.
-    #[error("the idempotency key was used for a different message in the last ten minutes")]
+    #[error(
+        "the idempotency key was used for a different or a cancelled message in the last ten minutes"
+    )]
     KeyInUse,
     /// A direct message cannot have a key. It was neither stored nor delivered.
     #[error("an idempotency key needs QoS 1 or 2, and a topic that is not of the direct class")]

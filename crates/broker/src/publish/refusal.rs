@@ -1,6 +1,7 @@
-//! The reasons for which a checked, amending or scheduled message is refused, as MQTT clients and the HTTP API report them.
+//! The reasons for which a message is refused, as MQTT clients and the HTTP API report them.
 
-use magpie_codec::ReasonCode;
+use magpie_codec::{ReasonCode, Text};
+use magpie_session::Answer;
 use magpie_state::partition::Rejection;
 
 /// Why a message was not stored.
@@ -13,6 +14,20 @@ pub struct Refusal {
     pub why: &'static str,
 }
 
+/// For a message behind one that a bridge or an MQTT 3 client will send again.
+pub(crate) const HELD_BACK: Refusal =
+    Cause::Unavailable.because("an earlier message was refused: reconnect, and retry");
+
+impl Refusal {
+    /// The negative acknowledgement.
+    pub(crate) const fn answer(self) -> Answer {
+        match self.cause.is_permanent() {
+            true => Answer::PublishDenied(self.cause.reason(), Text::from_static(self.why)),
+            false => Answer::PublishFailed(self.cause.reason(), self.why),
+        }
+    }
+}
+
 /// The kinds of [`Refusal`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
@@ -20,7 +35,7 @@ pub enum Cause {
     InvalidMessage,
     /// The delay or the topic behind it is invalid.
     InvalidDelay,
-    /// The publisher may not change the original.
+    /// The publisher may not publish it, or may not change the original.
     Forbidden,
     /// The original does not exist.
     Missing,

@@ -128,10 +128,17 @@ fn a_refused_record_ends_the_connection_and_nothing_else_is_a_success() {
     let success = |answer| matches!(answer, Some(Answer::Published(Ok(ReasonCode::Success))));
     assert!(answer(&committed, 1).is_none());
     assert!(success(answer(&committed, 3)));
-    for ordinal in [4, 5] {
-        let refused = answer(&committed, ordinal);
-        assert!(matches!(refused, Some(Answer::Published(Err(_)))));
-    }
+    assert!(matches!(
+        answer(&committed, 4),
+        Some(Answer::PublishFailed(ReasonCode::QuotaExceeded, _))
+    ));
+    assert!(matches!(
+        answer(&committed, 5),
+        Some(Answer::PublishDenied(
+            ReasonCode::ImplementationSpecificError,
+            _
+        ))
+    ));
     for submitted in [
         Submitted::NotProposed,
         Submitted::NoRoom,

@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use magpie_codec::{ClusterMark, MessageId};
+use magpie_partitions::proto::Recipient;
 use magpie_state::PartitionId;
 use serde::Serialize;
 
@@ -75,14 +76,14 @@ pub(super) fn compose(
     };
     let (mut rest, mut bytes) = (&page.recipients[..], 0);
     while let Some(first) = rest.first() {
-        let mut listed = 0;
+        let summary_for = |it: &Recipient| summaries[it.message as usize].seen_by(&it.client);
+        let (summary, mut listed) = (summary_for(first), 0);
         let fitting = rest.iter().take_while(|it| {
-            let fits = it.message == first.message && listed < CLIENTS_BYTES;
+            let fits = std::ptr::eq(summary_for(it), summary) && listed < CLIENTS_BYTES;
             listed += json(&(&it.client, &it.user)).len();
             fits
         });
         let (named, others) = rest.split_at(fitting.count());
-        let summary = &summaries[first.message as usize];
         let clients = named.iter().map(|it| (&*it.client, it.user.as_deref()));
         let preview = summary.preview.as_deref();
         let payload = json(&Event {

@@ -120,6 +120,7 @@ pub(super) async fn ask(
         newest,
         by_membership,
         sender,
+        for_sender,
         ..
     } in summaries.iter().take(MESSAGES_MAX.get())
     {
@@ -132,6 +133,7 @@ pub(super) async fn ask(
             },
             by_membership: *by_membership,
             by_others: newest.by_others.0,
+            by_other_senders: for_sender.as_ref().map_or(0, |it| it.newest.position.0),
         });
         bytes += newest.topic.as_str().len() + newest.publisher.0.len();
         if bytes >= QUERY_BYTES {
@@ -251,7 +253,6 @@ fn sessions(found: Vec<Recipient>, message: u32) -> Vec<proto::Recipient> {
     found.into_iter().map(encode).collect()
 }
 
-/// The sender of a message has read it.
 fn members(
     state: &PartitionState,
     message: u32,
@@ -259,8 +260,7 @@ fn members(
     after: &str,
     limit: usize,
 ) -> Vec<proto::Recipient> {
-    let unread = state.unread_members(newest.topic.as_str(), newest.position, wall_ms(), after);
-    let others = unread.filter(|user| *user != newest.publisher.0.as_str());
+    let unread = state.unread_members(newest, wall_ms(), after);
     let encode = |user: &str| proto::Recipient {
         message,
         client: user.to_owned(),
@@ -269,7 +269,7 @@ fn members(
         membership_filters: vec![newest.topic.to_string()],
         is_member: true,
     };
-    others.take(limit).map(encode).collect()
+    unread.take(limit).map(encode).collect()
 }
 
 fn decode(newest: proto::NewestMessage) -> Option<NewestMessage> {
@@ -277,6 +277,10 @@ fn decode(newest: proto::NewestMessage) -> Option<NewestMessage> {
         topic: TopicName::try_from(newest.topic).ok()?,
         position: Position(newest.position),
         publisher: ClientId(Text::try_from(newest.publisher).ok()?),
-        by_others: Position(newest.by_others),
+        by_others: Position(if newest.by_membership {
+            newest.by_other_senders
+        } else {
+            newest.by_others
+        }),
     })
 }

@@ -30,6 +30,8 @@ pub(super) struct Summary {
     pub(super) payload_bytes: usize,
     /// The start of the payload; `None` if previews are off.
     pub(super) preview: Option<Bytes>,
+    /// In a chat: the summary up to the newest message of another sender. It counts for the sender of the newest one.
+    pub(super) for_sender: Option<Box<Self>>,
 }
 
 impl Summary {
@@ -39,7 +41,22 @@ impl Summary {
         } = &self.newest;
         let sender = self.sender.as_ref().map_or(0, |it| it.len());
         let preview = self.preview.as_ref().map_or(0, Bytes::len);
-        2 * size_of::<Self>() + topic.as_str().len() + publisher.0.len() + sender + preview
+        let earlier = self.for_sender.as_deref().map_or(0, Self::memory);
+        2 * size_of::<Self>()
+            + topic.as_str().len()
+            + publisher.0.len()
+            + sender
+            + preview
+            + earlier
+    }
+
+    /// The summary that an event for this client or user describes.
+    pub(super) fn seen_by(&self, recipient: &str) -> &Self {
+        let is_sender = self.sender.as_deref() == Some(recipient);
+        self.for_sender
+            .as_deref()
+            .filter(|_| is_sender)
+            .unwrap_or(self)
     }
 }
 
@@ -177,15 +194,25 @@ impl Round {
             return;
         }
         let (topic, payload) = (&publish.message.topic, &publish.message.payload);
-        let (topic, count, by_others) = match self.topics.remove(topic) {
-            None => (topic.compact(), 0, Position::START),
-            Some(before) => {
+        let (topic, count, by_others, for_sender) = match self.topics.remove(topic) {
+            None => (topic.compact(), 0, Position::START, None),
+            Some(mut before) => {
                 self.memory -= before.memory();
                 let by_others = match before.newest.publisher == publish.client {
                     true => before.newest.by_others,
                     false => before.newest.position,
                 };
-                (before.newest.topic, before.count, by_others)
+                let (topic, count, earlier) = (
+                    before.newest.topic.clone(),
+                    before.count,
+                    before.for_sender.take(),
+                );
+                let for_sender =
+                    match before.by_membership && before.sender != publish.message.sender {
+                        true => Some(Box::new(before)),
+                        false => earlier,
+                    };
+                (topic, count, by_others, for_sender)
             }
         };
         let start = &payload[..payload.len().min(self.preview_bytes)];
@@ -202,6 +229,7 @@ impl Round {
             sender: publish.message.sender.as_ref().map(Text::compact),
             payload_bytes: payload.len(),
             preview: (self.preview_bytes > 0).then(|| Bytes::copy_from_slice(start)),
+            for_sender,
         };
         self.memory += summary.memory();
         self.oldest_ms = self.oldest_ms.min(publish.published_ms);

@@ -195,3 +195,24 @@ fn filters_that_match_events_are_refused() {
     let filters = ["#", "chat/+", "$events/#", "$share/g/chat", "chat/#/x", ""];
     assert_eq!(filters.map(problems), [0, 0, 1, 1, 1, 1]);
 }
+
+#[test]
+fn the_sender_of_the_newest_message_is_told_of_the_one_before() {
+    let mut round = Round::new(10, false);
+    round.member_filters = vec!["chat/#".try_into().expect("a filter")];
+    for (position, sender) in (1..).zip(["ben", "ann", "ben", "ben"]) {
+        let mut message = publish("chat/1", "", b"x", None);
+        Arc::make_mut(&mut message.message).sender = Some(Text::from_static(sender));
+        round.add(Position(position), &message, 3000);
+    }
+    let page = Page::merge(vec![reply(&[(0, "ann"), (0, "ben")], false)], 1).expect("complete");
+    let events = event::compose(HERE, MARK, &round.remaining(None).0, page, usize::MAX);
+    let events = events.payloads.iter().map(|it| {
+        let event: Value = serde_json::from_slice(it).expect("JSON");
+        json!([event["users"], event["sender"], event["count"]])
+    });
+    assert_eq!(
+        Vec::from_iter(events),
+        [json!([["ann"], "ben", 4]), json!([["ben"], "ann", 2])]
+    );
+}

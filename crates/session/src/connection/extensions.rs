@@ -1,6 +1,6 @@
 //! The broker's extensions of MQTT, which the driver offers to a connection and the client may request.
 
-use magpie_codec::ClusterMark;
+use magpie_codec::{ClusterMark, Publish, TopicName};
 
 use super::{Connection, State};
 
@@ -32,6 +32,15 @@ impl Connection {
     pub fn reserve_chats(&mut self, is_reserved: bool) {
         if let State::Established(established) = &mut self.state {
             established.reserves_chats = is_reserved;
+        }
+    }
+
+    /// The topic of a PUBLISH that was not handled yet, also if it has only an alias. The caller can tell a request by it.
+    #[must_use]
+    pub fn topic_of<'a>(&'a self, publish: &'a Publish) -> Option<&'a TopicName> {
+        match (&publish.topic, &self.state) {
+            (None, State::Established(it)) => it.aliases_in.get(publish.topic_alias?),
+            (topic, _) => topic.as_ref(),
         }
     }
 

@@ -23,6 +23,9 @@ use crate::ticket::Subject;
 use crate::violation::Violation;
 use crate::{CloseCause, Note, Output, Ticket, stamp};
 
+/// The user property of a negative acknowledgement which says that a retry would be refused too.
+const FINAL_PROPERTY: &str = "magpie-final";
+
 /// A QoS 1 or 2 PUBLISH that has not been acknowledged yet.
 #[derive(Debug)]
 pub(crate) struct OpenPublish {
@@ -54,6 +57,26 @@ pub(crate) struct Refused {
     pub(super) reason: ReasonCode,
     /// The Reason String.
     pub(super) detail: Option<Text>,
+    /// A retry would be refused too.
+    pub(super) is_final: bool,
+}
+
+impl Refused {
+    pub(super) const fn finally(reason: ReasonCode, why: Text) -> Self {
+        Self {
+            reason,
+            detail: Some(why),
+            is_final: true,
+        }
+    }
+
+    fn into_properties(self) -> Option<AckProperties> {
+        let mark = (Text::from_static(FINAL_PROPERTY), Text::from_static("true"));
+        Some(AckProperties {
+            reason_string: Some(self.detail?),
+            user_properties: Vec::from_iter(self.is_final.then_some(mark)),
+        })
+    }
 }
 
 impl From<ReasonCode> for Refused {
@@ -61,6 +84,7 @@ impl From<ReasonCode> for Refused {
         Self {
             reason,
             detail: None,
+            is_final: false,
         }
     }
 }
@@ -170,14 +194,14 @@ impl Established {
         let Some(packet_id) = packet_id else {
             return Err(refused.into());
         };
-        let reason = refused.reason;
+        let refused = Refused::finally(refused.reason, Text::from_static(refused.what));
         let publish = OpenPublish {
             packet_id,
             qos,
             counted: false,
             asked_at: now,
         };
-        self.publishes.push_answered(publish, Err(reason.into()));
+        self.publishes.push_answered(publish, Err(refused));
         self.acknowledge(outputs)
     }
 
@@ -269,9 +293,9 @@ impl Established {
             Ok(Accepted { reason, .. }) if reason.is_error() => {
                 Err(carried_by(PacketType::PubAck, reason).into())
             }
-            Err(Refused { reason, detail }) if reason.is_error() => Err(Refused {
-                reason: carried_by(PacketType::PubAck, reason),
-                detail,
+            Err(refused) if refused.reason.is_error() => Err(Refused {
+                reason: carried_by(PacketType::PubAck, refused.reason),
+                ..refused
             }),
             Ok(accepted) => Ok(Accepted {
                 reason: carried_by(PacketType::PubAck, accepted.reason),
@@ -305,7 +329,9 @@ impl Established {
                 Err(Refused { reason, .. }) if !self.terms.version.has_properties() => {
                     return Err(CloseCause::PublishRefused(reason));
                 }
-                Err(Refused { reason, detail }) => (reason, detail.map(detail_properties)),
+                // [MQTT-3.1.2-29]
+                Err(refused) if !self.terms.problem_information => (refused.reason, None),
+                Err(refused) => (refused.reason, refused.into_properties()),
             };
             // [MQTT-2.2.1-5], [MQTT-3.3.4-1], [MQTT-4.3.2-4], [MQTT-4.3.3-8], [MQTT-2.3.1-6 v3.1.1], [MQTT-3.3.4-1 v3.1.1], [MQTT-4.3.2-2 v3.1.1],
             // [MQTT-4.3.3-2 v3.1.1]: success is acknowledged only after the node has taken ownership of the message.
@@ -388,13 +414,6 @@ impl Established {
     /// Returns one unit of the Receive Maximum quota. It saturates, because a message from an earlier connection was never counted.
     fn uncount(&mut self) {
         self.receive_quota_used = self.receive_quota_used.saturating_sub(1);
-    }
-}
-
-const fn detail_properties(detail: Text) -> AckProperties {
-    AckProperties {
-        reason_string: Some(detail),
-        user_properties: Vec::new(),
     }
 }
 

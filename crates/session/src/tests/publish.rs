@@ -521,11 +521,12 @@ fn a_payload_that_is_not_what_it_claims_is_refused_where_that_is_checked() {
     };
     let connected = || Driver::connected_with(limits.clone(), connect(ProtocolVersion::V5));
     let invalid = ReasonCode::PayloadFormatInvalid;
+    let refused = super::final_ack(5, invalid, "payload is declared as UTF-8 but is not");
     let mut driver = connected();
     let outputs = driver.packet(claims_utf8(QOS1, b"\xff"));
-    assert_eq!(outputs, sent([Packet::PubAck(ack_with(5, invalid))]));
+    assert_eq!(outputs, sent([Packet::PubAck(refused.clone())]));
     let outputs = driver.packet(claims_utf8(QOS2, b"\xff"));
-    assert_eq!(outputs, sent([Packet::PubRec(ack_with(5, invalid))]));
+    assert_eq!(outputs, sent([Packet::PubRec(refused)]));
     // The id stands for nothing, and what is right is taken.
     let outputs = driver.packet(claims_utf8(QOS2, "ä".as_bytes()));
     assert!(matches!(outputs[..], [Output::Publish { .. }]));

@@ -145,7 +145,7 @@ fn a_client_cannot_claim_an_id() {
         };
         let outputs = driver.packet(Packet::Publish(forged));
         let reason = ReasonCode::ImplementationSpecificError;
-        let refused = magpie_codec::Ack::new(super::id(5), reason);
+        let refused = super::final_ack(5, reason, crate::stamp::FORGED.what);
         assert_eq!(outputs, sent([Packet::PubAck(refused)]));
     }
 }

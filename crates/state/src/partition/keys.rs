@@ -32,7 +32,7 @@ pub(super) struct Keys {
 
 #[derive(Debug, Default)]
 struct Generation {
-    /// The entries in insertion order, divided into rows.
+    /// The entries in the order of their positions, divided into rows.
     rows: Vec<Vec<Entry>>,
     /// A hash index of entry numbers, which count across rows.
     by_name: HashTable<u32>,
@@ -80,6 +80,21 @@ impl Keys {
         changed.insert(row_key(self.youngest, row));
     }
 
+    /// Makes each further use of the key of the message at `position` a conflict. A repeat would report a cancelled message as stored, and
+    /// without the key, a late retry would schedule it again.
+    pub(super) fn spoil(&mut self, position: Position, changed: &mut Changed) {
+        for (number, generation) in &mut self.generations {
+            let row = generation
+                .rows
+                .partition_point(|it| it.last().is_none_or(|last| last.position < position));
+            let mut entries = generation.rows.get_mut(row).into_iter().flatten();
+            if let Some(entry) = entries.find(|it| it.position == position) {
+                entry.key.content = !entry.key.content;
+                changed.insert(row_key(*number, row));
+            }
+        }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.generations.values().map(|it| it.by_name.len()).sum()
     }
@@ -116,7 +131,9 @@ impl Keys {
     pub(super) fn inherit(&self, keeps: impl Fn(Position) -> bool) -> Self {
         let mut child = Self::default();
         let rows = self.generations.values().flat_map(|it| &it.rows);
-        for entry in rows.flatten().filter(|it| keeps(it.position)) {
+        let mut kept = Vec::from_iter(rows.flatten().filter(|it| keeps(it.position)));
+        kept.sort_by_key(|it| it.position);
+        for entry in kept {
             child.generations.entry(INHERITED).or_default().push(*entry);
         }
         child

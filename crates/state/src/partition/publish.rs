@@ -74,6 +74,8 @@ impl PartitionState {
             ScheduleRecord::Cancel(position) => {
                 if !self.scheduled.remove(position, &mut self.changed) {
                     outcome.refused.push(at.ordinal());
+                } else if self.version >= Version::SIXTH {
+                    self.keys.spoil(position, &mut self.changed);
                 }
             }
             ScheduleRecord::CancelUser(user) => self

@@ -18,6 +18,8 @@ use crate::clock;
 
 /// The members that one request for readers looks at.
 const READERS_MAX: u32 = 1000;
+/// How often a list continues searches for a newest message in one partition. Each passes about 1,000 quiet messages.
+const SEARCHES_MAX: usize = 100;
 
 /// The parameters of a chat list, as the caller gave them.
 #[derive(Debug, Clone, Default)]
@@ -53,9 +55,9 @@ pub struct Chat {
     pub newest: Option<PageMessage>,
     /// The latest edit of `newest`.
     pub newest_edit: Option<PageMessage>,
-    /// An id to resume from; `None` without history.
+    /// An id to resume from, which precedes all messages after `newest`; `None` without history, or if none is known.
     pub upto: Option<String>,
-    /// The chat's history is still being restored from a backup, so `newest` and `unread` may lack older messages.
+    /// `newest` and `unread` may lack older messages: they are still being restored from a backup, or the search has stopped early.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub incomplete: bool,
     /// The time of `newest`, or else of the join.
@@ -102,6 +104,10 @@ struct Row {
     partition: PartitionId,
     read: Position,
     newest: Position,
+    /// Precedes the quiet messages that follow the newest one.
+    upto: Position,
+    /// The time of the oldest of those.
+    quiet_ms: u64,
     /// An edit of some message follows the newest one.
     has_edits: bool,
     /// The read index of the partition, which all reads of a list share.
@@ -214,14 +220,15 @@ impl Reader {
             rows.truncate(limit + 1);
         };
         let reads = by_partition(rows, |it| it.partition).map(async |(partition, mut rest)| {
-            let mut page = Vec::new();
+            let (mut page, mut searches) = (Vec::new(), SEARCHES_MAX);
             if rest.iter().any(|it| it.selection.is_some()) {
                 let index = self.index(partition).await?;
                 rest.iter_mut().for_each(|it| it.index = index);
             }
             while !rest.is_empty() {
                 let mut rows = rest.split_off(rest.len().saturating_sub(HISTORY_SELECTIONS_MAX));
-                self.find_newest(partition, &mut rows).await?;
+                self.find_newest(partition, &mut rows, &mut searches)
+                    .await?;
                 page.append(&mut rows);
                 keep_page(&mut page);
             }
@@ -288,10 +295,13 @@ impl Reader {
             .of_filter(&filter, after, READERS_MAX)
             .await;
         let members = members.map_err(unavailable)?;
-        let showing = members.iter().filter(|it| it.options.receipts);
+        // A join counts as read for the member's own list, but not as a receipt.
+        let showing = members
+            .iter()
+            .filter(|it| it.options.receipts && it.marker.read > Position::START);
         let readers = showing.map(|it| MemberMarker {
             user: it.user.to_string(),
-            read: self.id(partition, it.read()),
+            read: self.id(partition, it.marker.read),
         });
         let last = members.get(READERS_MAX as usize - 1);
         Ok(Readers {
@@ -337,6 +347,8 @@ impl Reader {
             partition,
             read: membership.read(),
             newest: Position::START,
+            upto: Position(u64::MAX),
+            quiet_ms: 0,
             has_edits: false,
             index: 0,
             selection: selection.map(|it| HistorySelection {
@@ -348,8 +360,14 @@ impl Reader {
         })
     }
 
-    /// A reply that is full needs another read. One without any message has only searches that have stopped at their limit.
-    async fn find_newest(&self, partition: PartitionId, rows: &mut [Row]) -> Result<(), Failure> {
+    /// A reply that is full needs another read. One without any message has only searches that have stopped at their limit, and each of
+    /// those continues while `searches` are left.
+    async fn find_newest(
+        &self,
+        partition: PartitionId,
+        rows: &mut [Row],
+        searches: &mut usize,
+    ) -> Result<(), Failure> {
         let mut open = Vec::from_iter(
             rows.iter_mut()
                 .filter_map(|it| Some((it.selection.clone()?, it))),
@@ -363,7 +381,11 @@ impl Reader {
             let may_be_full = pages.iter().any(|it| !it.messages.is_empty());
             for ((mut selection, row), page) in selections.into_iter().zip(rows).zip(pages) {
                 selection.upto = selection.upto.min(page.upto);
-                row.chat.upto = page.floor.map(|_| self.id(partition, selection.upto));
+                if let Some((position, time_ms)) = page.quiet {
+                    (row.upto, row.quiet_ms) = (Position(position.0 - 1), time_ms);
+                }
+                row.upto = row.upto.min(page.upto);
+                row.chat.upto = page.floor.map(|_| self.id(partition, row.upto));
                 row.has_edits |= page.has_edits;
                 row.chat.incomplete = page.is_awaited;
                 if let Some(stored) = page.messages.first() {
@@ -374,41 +396,49 @@ impl Reader {
                         after: None,
                         ..selection
                     });
-                } else if may_be_full && page.next.is_some() && !page.is_awaited {
-                    selection.after = page.next;
-                    open.push((selection, row));
+                } else if let Some(next) = page.next.filter(|_| !page.is_awaited) {
+                    if may_be_full || *searches > 0 {
+                        *searches -= usize::from(!may_be_full);
+                        selection.after = Some(next);
+                        open.push((selection, row));
+                    } else {
+                        // The newest message is at most this recent.
+                        let chat = &mut row.chat;
+                        chat.active_ms = chat.active_ms.max(row.quiet_ms);
+                        (chat.incomplete, chat.more, chat.upto) = (true, next.1 > row.read, None);
+                    }
                 }
             }
         }
         Ok(())
     }
 
-    /// The search passes no more messages than that for the newest one did, so only a full reply leaves it unfinished.
-    async fn find_edits(
-        &self,
-        partition: PartitionId,
-        mut rows: Vec<&mut Row>,
-    ) -> Result<(), Failure> {
-        while !rows.is_empty() {
-            let selection = |row: &&mut Row| {
-                Some(HistorySelection {
-                    above: row.newest,
-                    edits_of: Some(row.newest),
-                    ..row.selection.clone()?
-                })
-            };
+    /// The search passes no more messages than that for the newest one did.
+    async fn find_edits(&self, partition: PartitionId, rows: Vec<&mut Row>) -> Result<(), Failure> {
+        let search = |row: &Row| {
+            Some(HistorySelection {
+                above: row.newest,
+                edits_of: Some(row.newest),
+                ..row.selection.clone()?
+            })
+        };
+        let mut open = Vec::from_iter(rows.into_iter().filter_map(|it| Some((search(it)?, it))));
+        while !open.is_empty() {
+            let (selections, rows): (Vec<_>, Vec<_>) =
+                std::mem::take(&mut open).into_iter().unzip();
             let pages = self
-                .read_upto(
-                    partition,
-                    rows[0].index,
-                    &Vec::from_iter(rows.iter().filter_map(selection)),
-                )
+                .read_upto(partition, rows[0].index, &selections)
                 .await?;
-            let may_be_full = pages.iter().any(|it| !it.messages.is_empty());
-            for (row, page) in std::mem::take(&mut rows).into_iter().zip(pages) {
+            for ((selection, row), page) in selections.into_iter().zip(rows).zip(pages) {
                 row.chat.newest_edit = page.messages.first().map(|it| self.preview(partition, it));
-                if may_be_full && page.messages.is_empty() && page.next.is_some() {
-                    rows.push(row);
+                if page.messages.is_empty() && page.next.is_some() && !page.is_awaited {
+                    open.push((
+                        HistorySelection {
+                            after: page.next,
+                            ..selection
+                        },
+                        row,
+                    ));
                 }
             }
         }

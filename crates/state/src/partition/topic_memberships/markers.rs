@@ -1,7 +1,7 @@
 //! Read markers and mutes. They change no subscription, so they go to no other partition and need no confirmation. Since data format 5.
 
-use crate::partition::PartitionState;
-use crate::{Position, TopicMembership};
+use crate::partition::{NewestMessage, PartitionState};
+use crate::{Position, TopicMembership, Version};
 
 impl PartitionState {
     /// One membership.
@@ -11,16 +11,24 @@ impl PartitionState {
         Some(user.get(filter)?.membership(user.text()))
     }
 
-    /// The members of a chat that have not read the message at `position`, and have not muted the chat. They are ordered by name, after `after`.
+    /// The members of a chat that have not read its newest message of another sender, and have not muted it. They are ordered by name, after
+    /// `after`. Here the publisher is a user.
     pub fn unread_members<'a>(
         &'a self,
-        chat: &'a str,
-        position: Position,
+        newest: &'a NewestMessage,
         now_ms: u64,
         after: &'a str,
     ) -> impl Iterator<Item = &'a str> {
-        let members = self.topic_memberships.users.with_filter(chat, after);
+        let members = self
+            .topic_memberships
+            .users
+            .with_filter(newest.topic.as_str(), after);
         members.filter_map(move |(user, entry)| {
+            let position = if *user.name == *newest.publisher.0 {
+                newest.by_others
+            } else {
+                newest.position
+            };
             let terms = entry.terms();
             let is_unread = terms.marker.read_since(&terms.start) < position;
             (is_unread && terms.marker.muted_until_ms <= now_ms).then_some(&*user.name)
@@ -37,7 +45,13 @@ impl PartitionState {
     ) -> Option<bool> {
         let mut terms = self.topic_memberships.users.get(user)?.get(chat)?.terms();
         let (before, marker) = (terms.marker, &mut terms.marker);
-        if read > marker.read_since(&terms.start) {
+        // A position before the join changes no unread count, but it is a receipt.
+        let known = if self.version >= Version::SIXTH {
+            marker.read
+        } else {
+            marker.read_since(&terms.start)
+        };
+        if read > known {
             marker.read = read;
         }
         marker.muted_until_ms = muted_until_ms.unwrap_or(marker.muted_until_ms);
