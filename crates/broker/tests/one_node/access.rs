@@ -8,13 +8,23 @@ use magpie_access::{
     SALT_BYTES, User, UserIs, Who,
 };
 use magpie_codec::{
-    Ack, Packet, ProtocolVersion, QoS, ReasonCode, SubscriptionOptions, Text, TopicName, Will,
+    Ack, AckProperties, Packet, PacketId, ProtocolVersion, QoS, ReasonCode, SubscriptionOptions,
+    Text, TopicName, Will,
 };
 
 use crate::client::{Greeting, TestClient, message, text};
 use crate::node::TestNode;
 
 const DENIED: ReasonCode = ReasonCode::NotAuthorized;
+
+fn denied(id: PacketId) -> Ack {
+    let mut ack = Ack::new(id, DENIED);
+    ack.properties = Some(Box::new(AckProperties {
+        reason_string: Some(text("no ACL rule or membership allows it")),
+        user_properties: vec![(text("magpie-final"), text("true"))],
+    }));
+    ack
+}
 
 pub(crate) fn user(password: &str) -> User {
     User {
@@ -182,13 +192,13 @@ async fn rules_are_asked_at_publish_and_subscribe() {
         .send_publish("a/bob/x", QoS::AtLeastOnce, "no")
         .await
         .unwrap();
-    let refused = Packet::PubAck(Ack::new(id, DENIED));
+    let refused = Packet::PubAck(denied(id));
     assert_eq!(ann.receive_answer().await, refused);
     let id = ann
         .send_publish("a/bob/x", QoS::ExactlyOnce, "no")
         .await
         .unwrap();
-    let refused = Packet::PubRec(Ack::new(id, DENIED));
+    let refused = Packet::PubRec(denied(id));
     assert_eq!(ann.receive_answer().await, refused);
     ann.send_publish("a/bob/x", QoS::AtMostOnce, "no").await;
     // An older client cannot be told: acknowledged, and dropped.
@@ -331,7 +341,7 @@ async fn who_loses_a_right_goes() {
         .send_publish("a/x", QoS::AtLeastOnce, "no")
         .await
         .unwrap();
-    let refused = Packet::PubAck(Ack::new(id, DENIED));
+    let refused = Packet::PubAck(denied(id));
     assert_eq!(other.receive_answer().await, refused);
     // A user that is not what it was.
     let mut ann = connect(&node, "phone", "ann").await;
