@@ -194,7 +194,7 @@ def many_deletes(operator: Operator, _s3: S3) -> None:
         operator.ctl(node, "erasure", "flush")
         wait_until("the record overflows", 30, lambda: recorded() < 3000)
         check("nearly fill" in alarms(node), "the alarm ends with the overflow")
-        newest = sorted(place.glob("*.backup"))[-1]
+        newest = max(place.glob("*.backup"))
         check(not operator.backup(node, place)["base"], "a backup continues a chain whose erasures are not recorded")
     said = operator.run("restore", newest, "--data-dir", operator.home / "overflowed", "--yes").stderr
     check("may come back" in said, "erased messages come back in silence")

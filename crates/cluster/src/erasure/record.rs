@@ -15,6 +15,10 @@ use tonic::Status;
 
 use super::Eraser;
 
+const GAUGES: [&str; 2] = [
+    "magpie_erasure_record_bytes",
+    "magpie_erasure_record_unsaved_percent",
+];
 const TRIM_EVERY: Duration = Duration::from_secs(10);
 /// The most pending erasures in a reply.
 const PENDING_MAX: usize = 2048;
@@ -24,13 +28,7 @@ const PAGE_BYTES: usize = 128 << 10;
 impl Eraser {
     /// Trims the partition's record during one term.
     pub(super) async fn trim_record(self, partition: PartitionId, group: Partition) {
-        let gauges = LeaderGauges::new(
-            partition,
-            &[
-                "magpie_erasure_record_bytes",
-                "magpie_erasure_record_unsaved_percent",
-            ],
-        );
+        let gauges = LeaderGauges::new(partition, &GAUGES);
         let age_ms = u64::try_from(
             self.partitions
                 .config

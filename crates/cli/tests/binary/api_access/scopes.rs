@@ -19,7 +19,12 @@ const EXPECTED: [(&str, &[&str]); 8] = [
     ("publish backend admin", &["POST /publish"]),
     (
         "backup admin",
-        &["POST /backup", "GET /backup/last", "PUT /backup/last"],
+        &[
+            "POST /backup",
+            "POST /backup/part",
+            "GET /backup/last",
+            "PUT /backup/last",
+        ],
     ),
     ("backend backup admin", &["GET /erasures/record"]),
     (
@@ -31,6 +36,7 @@ const EXPECTED: [(&str, &[&str]); 8] = [
             "GET /resources",
             "GET /nodes",
             "GET /upgrade",
+            "GET /restore/history",
             "GET /clients",
             "GET /sessions",
             "GET /trace",
@@ -117,6 +123,8 @@ const EXPECTED: [(&str, &[&str]); 8] = [
             "DELETE /nodes/{id}",
             "POST /upgrade",
             "DELETE /upgrade",
+            "POST /restore/history",
+            "DELETE /restore/history",
             "POST /reload",
             "DELETE /drain",
             "POST /drain",

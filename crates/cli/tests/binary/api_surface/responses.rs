@@ -416,7 +416,14 @@ fn nodes(api: &mut Api, cluster: &mut Cluster) {
     }
     api.call("POST /reload", &NO_BODY, 200);
     api.call("POST /backup", &NO_BODY, 200);
-    api.call("GET /backup/last", &NO_BODY, 200);
+    let cluster_id = api.call("GET /backup/last", &NO_BODY, 200)["cluster_id"].clone();
+    let mut part = json!({ "cluster_id": cluster_id, "started_ms": 1, "omits_history": false, "partition": 0, "base_index": null, "index": 1 });
+    api.call("POST /backup/part", &part, 200);
+    part["partition"] = json!(999);
+    api.call("POST /backup/part", &part, 409);
+    for method in ["GET", "POST", "DELETE"] {
+        api.call(&format!("{method} /restore/history"), &NO_BODY, 200);
+    }
     api.call("PUT /backup/last", &json!({ "started_ms": 1 }), 204);
     api.call(
         "PUT /backup/last",
