@@ -128,7 +128,7 @@ def runbook(magpie):
 def restore(kubelet, values, **more):
     """Runs the Job, and returns the new cluster id."""
     kubelet.apply(restoring(values, **more))
-    return re.search(r"--cluster-id (\w+)$", kubelet.run(restore_pod(kubelet.objects)))[1]
+    return re.search(r"--cluster-id (\w+)$", kubelet.run(restore_pod(kubelet.objects)), re.MULTILINE)[1]
 
 
 def retained(kubelet, address):
