@@ -20,8 +20,8 @@ const DENIED: ReasonCode = ReasonCode::NotAuthorized;
 fn denied(id: PacketId) -> Ack {
     let mut ack = Ack::new(id, DENIED);
     ack.properties = Some(Box::new(AckProperties {
-        reason_string: Some(text("no ACL rule or membership allows it")),
-        user_properties: vec![(text("magpie-final"), text("true"))],
+        reason_string: Some(Text::from_static("no ACL rule or membership allows it")),
+        user_properties: vec![(Text::from_static("magpie-final"), Text::from_static("true"))],
     }));
     ack
 }
