@@ -26,6 +26,7 @@ use magpie_archive::history::History;
 use magpie_control::{ControlGroup, ControlPlane, Disk, Health, Members};
 use magpie_delivery::retained::Retained;
 use magpie_partitions::Partitions;
+use magpie_partitions::replica_task::Partition;
 use tokio::sync::Semaphore;
 
 use recent::RecentErasures;
@@ -45,6 +46,12 @@ pub struct Eraser {
 }
 
 impl Eraser {
+    /// The partitions that this node leads.
+    fn led(&self) -> impl Iterator<Item = Partition> {
+        let replicas = self.partitions.groups.partitions().into_iter();
+        replicas.map(|(_, group)| group).filter(|it| it.is_leader())
+    }
+
     /// Creates the handle; it starts no task.
     pub(crate) fn new(
         partitions: &Partitions,

@@ -61,15 +61,8 @@ impl Eraser {
     /// 100, the record drops some of them, and then this stays at 100.
     #[must_use]
     pub fn record_unsaved_percent(&self) -> u64 {
-        let led = self
-            .partitions
-            .groups
-            .partitions()
-            .into_iter()
-            .filter(|(_, group)| group.is_leader());
-        led.map(|(_, group)| self.unsaved_percent(&group))
-            .max()
-            .unwrap_or(0)
+        let percents = self.led().map(|group| self.unsaved_percent(&group));
+        percents.max().unwrap_or(0)
     }
 
     fn unsaved_percent(&self, group: &Partition) -> u64 {

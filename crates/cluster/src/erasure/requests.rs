@@ -151,13 +151,7 @@ impl Eraser {
     /// Whether a partition that this node leads has an erasure that has passed its deadline.
     #[must_use]
     pub fn has_overdue(&self) -> bool {
-        let led = self
-            .partitions
-            .groups
-            .partitions()
-            .into_iter()
-            .filter(|(_, group)| group.is_leader());
-        let mut backlogs = led.map(|(_, group)| group.with_state(Backlog::of));
+        let mut backlogs = self.led().map(|group| group.with_state(Backlog::of));
         backlogs.any(|it| {
             self.partitions
                 .config
