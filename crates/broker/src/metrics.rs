@@ -394,6 +394,14 @@ fn describe() {
         "Times that a client exceeded its publish rate limit and was throttled or disconnected."
     );
     describe_counter!(
+        "magpie_chat_marks_throttled_total",
+        "Markers and mutes after which reading from their client paused, because of history.requests_per_second or history.pending_requests."
+    );
+    describe_counter!(
+        "magpie_chat_searches_stopped_total",
+        "Rows of chat lists that were incomplete, because too many quiet messages follow the newest one."
+    );
+    describe_counter!(
         "magpie_mailbox_overflows_total",
         "Connections closed because their mailbox overflowed with QoS 1 or 2 messages."
     );

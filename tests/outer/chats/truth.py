@@ -7,7 +7,7 @@ from typing import Any
 import packets
 from amendments import WANTS_IDS, accepted, set_window
 from lists import same
-from nodes import Cluster, http
+from nodes import Cluster, Node, http
 from packets import user_property
 from report import check
 from rig import ask, call, device, join, marker_path, send, take
@@ -20,6 +20,11 @@ def row_of(cluster: Cluster, user: str) -> Any:
     return call(cluster.nodes[1], "GET", f"/users/{user}/chats")["chats"][0]
 
 
+def counted(node: Node, metric: str) -> int:
+    lines = http(node.http, "/metrics", token=node.token)[1].splitlines()
+    return int(next(it.split()[1] for it in lines if it.startswith(f"{metric} ")))
+
+
 def mark_all(cluster: Cluster) -> None:
     node, chats = cluster.nodes[0], [f"chat/all/{number}" for number in range(150)]
     join(node, [("gus", chat) for chat in chats])
@@ -30,7 +35,8 @@ def mark_all(cluster: Cluster) -> None:
     answers = [json.loads(take(phone, "$chats/")) for _ in range(len(chats) + 1)]
     same([it for it in answers if "code" in it], [])
     same({it["topic"]: it["read"] for it in answers[-1]["chats"]}, ids)
-    check("\nmagpie_publish_rate_exceeded_total 0\n" in http(node.http, "/metrics", token=node.token)[1], "requests spend the publish rate")
+    check(counted(node, "magpie_publish_rate_exceeded_total") == 0, "requests spend the publish rate")
+    check(counted(node, "magpie_chat_marks_throttled_total") > 0, "no limit was reached, so this shows nothing")
 
 
 def final_refusals(cluster: Cluster) -> None:
@@ -80,15 +86,16 @@ def popular_post(cluster: Cluster) -> None:
             fan.send(b"".join(packets.publish(chat, b"+", 1, number + 1, properties=QUIET) for number in range(100)))
             fan.await_acknowledgements(100)
 
-    def row() -> Any:
-        return next(it for it in call(node, "GET", "/users/jo/chats")["chats"] if it["topic"] == chat)
+    def rows() -> Any:
+        return call(node, "GET", "/users/jo/chats")["chats"]
 
     react(2500)
-    found = row()
+    _idle, found = rows()
     same((found["unread"], found["newest"]["id"], found["newest_edit"]["id"], "incomplete" in found), (3, posts[2], edit, False))
     react(100_000)
-    stopped = row()
-    same([stopped[it] for it in ("newest", "more", "incomplete", "upto")], [None, True, True, None])
+    stopped, _idle = rows()
+    same([stopped[it] for it in ("topic", "newest", "more", "incomplete", "upto")], [chat, None, True, True, None])
+    same(counted(node, "magpie_chat_searches_stopped_total"), 1)
 
 
 def receipts_of_newcomers(cluster: Cluster) -> None:

@@ -133,7 +133,12 @@ impl Driver {
         ) else {
             return;
         };
-        history.marks.paused_until = now.checked_add(history.marks.rate.take(1, now));
+        let pause = history.marks.rate.take(1, now);
+        history.marks.paused_until = now.checked_add(pause);
+        if !pause.is_zero() || history.marks.open() + 1 >= self.node.config.history.pending_requests
+        {
+            metrics::counter!("magpie_chat_marks_throttled_total").increment(1);
+        }
         let (reader, (reply_to, result)) = (Arc::clone(&self.node.history), oneshot::channel());
         let (ending, ended) = oneshot::channel();
         let previous = mark

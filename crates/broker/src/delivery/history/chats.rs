@@ -402,6 +402,7 @@ impl Reader {
                         selection.after = Some(next);
                         open.push((selection, row));
                     } else {
+                        metrics::counter!("magpie_chat_searches_stopped_total").increment(1);
                         // The newest message is at most this recent.
                         let chat = &mut row.chat;
                         chat.active_ms = chat.active_ms.max(row.quiet_ms);
