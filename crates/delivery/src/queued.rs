@@ -72,7 +72,7 @@ impl Queued {
         Box::pin(self.reader(partition).matching(fetch))
     }
 
-    /// Like `fetch`(Self::fetch), for a caller that has other partitions to read meanwhile.
+    /// Like `fetch`, for a caller that has other partitions to read meanwhile.
     ///
     /// # Errors
     /// [`Error::NotProposed`], without waiting, if no replica is reachable.
@@ -96,7 +96,7 @@ impl Queued {
     /// Reads the messages at `positions` (ascending), skipping those that are no longer stored.
     ///
     /// # Errors
-    /// As `fetch`(Self::fetch).
+    /// As `fetch`.
     pub fn fetch_at(
         &self,
         partition: PartitionId,
@@ -119,7 +119,7 @@ impl Queued {
     /// Like [`fetch_at`](Self::fetch_at), but returns only about the first 1 MiB.
     ///
     /// # Errors
-    /// As `fetch`(Self::fetch).
+    /// As `fetch`.
     pub fn fetch_some_at<'a>(
         &'a self,
         partition: PartitionId,
