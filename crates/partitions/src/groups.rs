@@ -26,8 +26,6 @@ use crate::sink_skips::SinkSkips;
 /// The longest interval between checks for replicas without a task. The task of a replica's predecessor may take a while to end.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// A partition counts as leaderless when no leader has been confirmed for this long.
-pub const LED_WITHIN: Duration = Duration::from_secs(3);
 
 /// The local replicas, which change with the placement. Cheap to clone.
 #[derive(Clone, Default)]
@@ -88,7 +86,7 @@ impl Groups {
     pub fn knowing(&self, partition: PartitionId, leaders: &Leaders) -> Option<Partition> {
         self.current(partition).or_else(|| {
             let group = self.partition(partition)?;
-            let is_led = leaders.confirmed_within(group_of(partition), LED_WITHIN);
+            let is_led = leaders.is_led(group_of(partition));
             (!is_led || group.is_leader()).then_some(group)
         })
     }

@@ -56,9 +56,9 @@ impl Partitions {
     pub fn new(local: NodeIncarnation, config: Arc<Config>, channels: Channels) -> Self {
         Self {
             local,
+            leaders: Leaders::new(config.heartbeat),
             config,
             groups: Groups::default(),
-            leaders: Leaders::default(),
             channels,
             bulk: Arc::default(),
             stop: CancellationToken::new(),

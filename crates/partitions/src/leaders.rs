@@ -11,12 +11,16 @@ use magpie_state::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+/// A group counts as leaderless when no leader has been confirmed for this long, or longer with slow heartbeats.
+pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(3);
+
 /// The known leaders. Cheap to clone.
 ///
 /// A ping reply confirms that its sender leads with a live quorum. A hint in a rejection confirms nothing; it only says where to try next.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Leaders {
     known: Arc<watch::Sender<HashMap<GroupId, Led>>>,
+    silent_after: Duration,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -27,7 +31,26 @@ struct Led {
     confirmed: Option<Instant>,
 }
 
+impl Default for Leaders {
+    fn default() -> Self {
+        Self::new(Duration::ZERO)
+    }
+}
+
 impl Leaders {
+    /// Creates a view without leaders. The confirmation of a healthy leader can be four heartbeats old.
+    pub fn new(heartbeat: Duration) -> Self {
+        Self {
+            known: Arc::default(),
+            silent_after: SILENT_AFTER.max(heartbeat * 5),
+        }
+    }
+
+    /// Whether `group` has had a confirmed leader more recently than an election takes.
+    pub fn is_led(&self, group: GroupId) -> bool {
+        self.confirmed_within(group, self.silent_after)
+    }
+
     /// Records that `leader` led `group` in `term` with a live quorum at the time `asked`.
     pub fn confirm(&self, group: GroupId, leader: NodeId, term: u64, asked: Instant) {
         self.known.send_if_modified(|known| {
@@ -163,5 +186,16 @@ mod tests {
             Some(NodeId(3)),
             "a hint only says where to ask"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_is_not_silent_between_two_slow_pings() {
+        let heartbeat = Duration::from_secs(1);
+        let leaders = Leaders::new(heartbeat);
+        leaders.confirm(GROUP, NodeId(1), 1, Instant::now());
+        tokio::time::sleep(heartbeat * 4).await;
+        assert!(leaders.is_led(GROUP));
+        tokio::time::sleep(heartbeat * 2).await;
+        assert!(!leaders.is_led(GROUP));
     }
 }

@@ -20,11 +20,9 @@ pub use self::batch::{BATCH_QUERIES_MAX, Batches};
 use crate::Error;
 use crate::groups::Groups;
 use crate::interface::group_ids::group_of;
-use crate::leaders::{Changes, Leaders};
+use crate::leaders::{Changes, Leaders, SILENT_AFTER};
 use crate::replica_task::Partition;
 
-/// A caller stops waiting for a leader that has not been confirmed for this long.
-pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(3);
 
 /// The handles needed to query any partition.
 #[derive(Clone, Copy)]
@@ -210,8 +208,8 @@ where
     }
 }
 
-/// Waits for a leader's reply to a proposal, however slow the commit is. Returns `None` if the leader changes, or is unconfirmed for
-/// `SILENT_AFTER`.
+/// Waits for a leader's reply to a proposal, however slow the commit is. Returns `None` if the leader changes, or is
+/// [silent](Leaders::is_led).
 pub async fn committed<T>(
     leaders: &Leaders,
     group: GroupId,
@@ -220,7 +218,7 @@ pub async fn committed<T>(
 ) -> Option<T> {
     let silence = async {
         tokio::time::sleep(SILENT_AFTER).await;
-        while leaders.confirmed_within(group, SILENT_AFTER) {
+        while leaders.is_led(group) {
             Backoff::Prompt.pause().await;
         }
     };

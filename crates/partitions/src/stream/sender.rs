@@ -27,7 +27,7 @@ use super::{Batches, Done, Item};
 use crate::interface::group_ids::group_of;
 use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::proto;
-use crate::query::SILENT_AFTER;
+use crate::leaders::SILENT_AFTER;
 use crate::{Fatal, Partitions};
 
 const LOG: &str = "magpie_cluster::stream::sender";
@@ -251,7 +251,7 @@ impl Sender {
         let oldest = self.unanswered.front();
         let leaders = &self.partitions.leaders;
         oldest.is_some_and(|batch| batch.sent.elapsed() > SILENT_AFTER)
-            && !leaders.confirmed_within(group_of(self.partition), SILENT_AFTER)
+            && !leaders.is_led(group_of(self.partition))
     }
 
     /// Builds a batch from the waiting submissions. Returns false if there are none.

@@ -11,7 +11,6 @@
 use std::time::Duration;
 
 use magpie_codec::Text;
-use magpie_partitions::groups::LED_WITHIN;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_partitions::{Attach, Error, Event, proto};
 use magpie_rpc::Purpose;
@@ -89,7 +88,7 @@ impl Takeover {
                 // after the election.
                 Err(status)
                     if status.code() == Code::DeadlineExceeded
-                        && !parts.partitions.leaders.confirmed_within(group, LED_WITHIN) => {}
+                        && !parts.partitions.leaders.is_led(group) => {}
                 reply => return reply.is_ok_and(|it| it.get_ref().has_newer),
             }
         }

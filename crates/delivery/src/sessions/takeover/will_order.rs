@@ -55,11 +55,7 @@ impl Takeover {
     /// How long CONNACK waits for `target`. Zero if it has lacked a leader for longer than an election takes: waiting is unlikely to help.
     fn connack_wait(&self, target: PartitionId) -> Duration {
         let parts = &self.inner;
-        let is_led = parts
-            .partitions
-            .leaders
-            .confirmed_within(group_of(target), FINISH_WITHIN);
-        match is_led {
+        match parts.partitions.leaders.is_led(group_of(target)) {
             // The whole attach has a deadline.
             true => FINISH_WITHIN
                 .max(parts.partitions.config.settings.will_wait + COMMIT_WITHIN)
