@@ -4,6 +4,7 @@
 
 mod access;
 mod amendments;
+mod caches;
 mod chats;
 mod deliveries;
 mod disks;
@@ -45,6 +46,11 @@ pub(crate) fn safety(record: &Record) -> Vec<Violation> {
     for view in &record.views {
         chats::list_is_accurate(record, view, &mut found);
     }
+    for report in &record.caches {
+        caches::equal_a_fresh_read(record, report, &mut found);
+    }
+    amendments::needless_deletes_leave_nothing(record, &mut found);
+    amendments::edits_show_nothing_older(record, &mut found);
     amendments::are_answered_rightly(record, &mut found);
     amendments::none_is_early_or_denied(record, &mut found);
     moderation::is_not_bypassed(record, &mut found);

@@ -51,6 +51,12 @@ pub(crate) struct Plan {
     /// Whether the history rule enables edits. It is then never removed.
     #[serde(default)]
     pub(crate) has_edits: bool,
+    /// Whether it announces erasures.
+    #[serde(default)]
+    pub(crate) announces_erasures: bool,
+    /// Whether each user has a further device, which keeps a copy of [`CHAT`]. Members then have receipts at QoS 1.
+    #[serde(default)]
+    pub(crate) has_caches: bool,
     /// Whether most backups are taken by partition.
     #[serde(default)]
     pub(crate) has_backup_parts: bool,
@@ -321,6 +327,8 @@ pub(crate) enum Call {
     },
     /// Cancels the message that was scheduled last.
     Cancel,
+    /// Deletes it by the id of its acknowledgement.
+    DeleteScheduled,
     /// Forwards from this many messages before the topic's newest, or else backwards.
     ReadHistory {
         topic: String,

@@ -9,11 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 pub(crate) use amendments::{Amended, Amendment, Schedule};
-pub(crate) use chats::{ChatNotice, ChatRow, ChatView, MarkRequest, MemberPush, position_of};
+pub(crate) use chats::{
+    CacheReport, ChatNotice, ChatRow, ChatView, MarkRequest, MemberPush, position_of,
+};
 pub(crate) use payload::{MessageId, PREVIEW_BYTES, REPLACED};
 pub(crate) use time::{At, Span, Timeline};
 
 use crate::plan::{GROUPS, LIVE, Leave, Plan, Right, Rule, USERS};
+use crate::story::count;
 
 /// The Message Expiry Interval of the messages that have one.
 pub(crate) const EXPIRY_S: u32 = 2;
@@ -34,6 +37,9 @@ pub(crate) struct Record {
     pub(crate) marks: Vec<MarkRequest>,
     pub(crate) views: Vec<ChatView>,
     pub(crate) chat_notices: Vec<ChatNotice>,
+    pub(crate) caches: Vec<CacheReport>,
+    /// The erasures of the chat's messages of which a device with a cache may learn nothing.
+    pub(crate) silent_erasures: usize,
     /// The messages that anybody has seen with the payload that was sent.
     pub(crate) seen_unchanged: BTreeSet<MessageId>,
     /// The messages that the sink's receiver has accepted, in order.
@@ -354,6 +360,8 @@ impl Record {
             marks: Vec::new(),
             views: Vec::new(),
             chat_notices: Vec::new(),
+            caches: Vec::new(),
+            silent_erasures: 0,
             seen_unchanged: BTreeSet::new(),
             sunk: Vec::new(),
             dead_letters: BTreeSet::new(),
@@ -378,8 +386,12 @@ impl Record {
         timeline.or_insert_with(|| Timeline::new(Vec::new()))
     }
 
-    /// The message with this payload. A payload that nobody has published is a violation.
+    /// The message with this payload. A payload that nobody has published is a violation, unless it is the notice of an erasure.
     pub(crate) fn identify(&mut self, payload: &[u8]) -> Option<MessageId> {
+        if payload.is_empty() && self.plan.announces_erasures {
+            count("erasure: a notice");
+            return None;
+        }
         let parts: Vec<_> = payload
             .splitn(2, |it| char::from(*it) == REPLACED)
             .collect();

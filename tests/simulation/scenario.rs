@@ -1,19 +1,24 @@
 //! The phases of a run: the set-up, the plan's steps, the time in which everything settles, and the teardown.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::task::{JoinSet, spawn_local};
+use tokio::task::{JoinHandle, JoinSet, spawn_local};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::check;
-use crate::plan::{Action, EXPIRE_WITHIN, Fault, GROUPS, Leave, OPEN_CHATS, Role, Sources, Step};
+use crate::plan::{
+    Action, EXPIRE_WITHIN, Fault, GROUPS, Leave, OPEN_CHATS, Role, Sources, Step, USERS,
+};
 use crate::record::{At, Record, Violation};
 use crate::story::{count, tell};
 use crate::workload::api::Request;
 use crate::workload::backups;
 use crate::workload::device::Device;
-use crate::workload::{backend, changes, faults, moderator, other_broker, receiver, teardown};
+use crate::workload::{
+    backend, cached_device, changes, faults, moderator, other_broker, receiver, teardown,
+};
 use crate::world::World;
 
 /// How long the run goes on after all that must happen has happened, to see what must not.
@@ -24,8 +29,23 @@ const REMOVED_WITHIN: Duration = Duration::from_secs(25);
 
 pub(crate) async fn play(world: &Rc<World>) -> Result<(), Violation> {
     let mut devices = set_up(world).await?;
+    let is_over = Rc::new(Cell::new(false));
+    let users = (0..USERS).filter(|_| world.plan.has_caches);
+    let caches = Vec::from_iter(users.map(|user| {
+        spawn_local(cached_device::run(
+            Rc::clone(world),
+            user,
+            Rc::clone(&is_over),
+        ))
+    }));
     follow_plan(world, &devices).await?;
     settle(world, &mut devices).await?;
+    is_over.set(true);
+    world
+        .until("caches catch up", || {
+            caches.iter().all(JoinHandle::is_finished)
+        })
+        .await?;
     let flushed = At::now();
     finish_erasures(world).await?;
     sleep(AFTERMATH).await;

@@ -3,6 +3,8 @@
 pub(crate) mod api;
 pub(crate) mod backend;
 pub(crate) mod backups;
+mod cache;
+pub(crate) mod cached_device;
 pub(crate) mod changes;
 mod chats;
 pub(crate) mod device;

@@ -158,6 +158,10 @@ impl PublishCheck {
         {
             (StatusCode::OK, Some(body)) => verdict(&body, request.payload_bytes_max),
             (StatusCode::OK, None) => Ok(Verdict::Unusable(TOO_LARGE)),
+            // Otherwise a client could pad a message to get it past the check.
+            (StatusCode::PAYLOAD_TOO_LARGE, _) => Ok(Verdict::Unusable(
+                "HTTP status 413: the service must accept the largest packet",
+            )),
             (status, _) => Err(format!("HTTP status {status}")),
         }
     }
@@ -207,9 +211,24 @@ fn document(request: &CheckRequest<'_>) -> Value {
 
 /// Errors do not quote the answer, which may repeat the message.
 fn verdict(body: &[u8], payload_bytes_max: usize) -> Result<Verdict, String> {
-    let answer = serde_json::from_slice(body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body));
+    #[derive(Deserialize)]
+    struct Head {
+        result: String,
+    }
+    let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
     let invalid = r#"the answer is not {"result": "allow"} or {"result": "deny"}, with strings for payload and reason"#;
-    let payload = match answer.map_err(|_| invalid)? {
+    // The service has decided even if another field is invalid, such as a text that ends inside a surrogate pair.
+    let Ok(answer) = serde_json::from_slice(body) else {
+        return match serde_json::from_slice(body)
+            .map(|it: Head| it.result)
+            .as_deref()
+        {
+            Ok("deny") => Ok(Verdict::Deny(None)),
+            Ok("allow") => Ok(Verdict::Unusable(invalid)),
+            _ => Err(invalid.to_owned()),
+        };
+    };
+    let payload = match answer {
         Answer::Deny { reason } => {
             let reason = reason
                 .map(|it| it[..it.floor_char_boundary(REASON_BYTES_MAX)].replace(is_unsafe, " "));
@@ -266,6 +285,7 @@ mod tests {
                 Verdict::Replace(vec![0xff].into()),
             ),
             (r#"{"result": "deny"}"#, Verdict::Deny(None)),
+            (r#"{"result": "deny", "reason": 7}"#, Verdict::Deny(None)),
             (
                 r#"{"result": "deny", "reason": "a\nb\u0000"}"#,
                 deny("a b "),
@@ -274,16 +294,13 @@ mod tests {
         ] {
             assert_eq!(verdict(answer.as_bytes(), 3), Ok(expected), "{answer}");
         }
-        for answer in [
-            "",
-            "allow",
-            r#"{"result": "ok"}"#,
-            r#"{"result": "allow", "payload": {"a": 1}}"#,
-        ] {
+        for answer in ["", "allow", r#"{"result": "ok"}"#] {
             assert!(verdict(answer.as_bytes(), 3).is_err(), "{answer}");
         }
         for answer in [
             r#"{"result": "allow", "payload": "long"}"#,
+            r#"{"result": "allow", "payload": {"a": 1}}"#,
+            r#"{"result": "allow", "payload": "\ud83d"}"#,
             r#"{"result": "allow", "payload_base64": "?"}"#,
             r#"{"result": "allow", "payload": "", "payload_base64": ""}"#,
         ] {

@@ -1,4 +1,4 @@
-//! Handles the cluster's requests to this node: session takeovers, changed memberships and markers, direct messages from other nodes, and closing all clients.
+//! Handles the cluster's requests to this node: session takeovers, changed memberships and markers, presence, direct messages from other nodes, and closing all clients.
 //!
 //! For a direct message, this is the step between the peer link and `delivery::fan_out`. Replicated messages come through `delivery::tail` instead.
 
@@ -15,8 +15,10 @@ use tracing::info;
 use crate::delivery::clients::Clients;
 use crate::delivery::fan_out::{Deliverer, Published};
 use crate::delivery::history::request::chats::notices_of;
+use crate::delivery::history::watches::Watches;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
+use crate::operator::clients::is_online;
 use crate::registry::Registry;
 use crate::sessions::{attach, memberships};
 use crate::{clock, task};
@@ -31,7 +33,12 @@ const CACHE: CacheLimits = CacheLimits {
 const POLL_EVERY: Duration = Duration::from_millis(1);
 
 /// Handles the events in order until the node stops. No handler waits, so one event cannot delay the others.
-pub(crate) async fn run(mut events: Events, cluster: Cluster, clients: Clients) {
+pub(crate) async fn run(
+    mut events: Events,
+    cluster: Cluster,
+    clients: Clients,
+    watches: Arc<Watches>,
+) {
     let (mut deliverer, registry) = (clients.deliverer(CACHE), &clients.registry);
     while let Some(event) = events.recv().await {
         match event {
@@ -79,6 +86,12 @@ pub(crate) async fn run(mut events: Events, cluster: Cluster, clients: Clients) 
                         }
                     }
                 }
+            }
+            Event::ChatActivity(activity) => watches.handle(activity),
+            Event::ChatActivityLost => watches.read_all(),
+            Event::Presence { users, online } => {
+                // The sender may have stopped waiting.
+                let _ = online.send(users.iter().map(|it| is_online(registry, it)).collect());
             }
             Event::CloseAll { why } => {
                 info!(why, "closing all client connections");

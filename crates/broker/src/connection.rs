@@ -26,6 +26,7 @@ mod share_pause;
 mod shared;
 mod subscription_change;
 mod timer;
+mod watches;
 mod write_buffer;
 
 use std::future::poll_fn;

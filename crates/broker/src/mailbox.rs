@@ -178,6 +178,11 @@ impl Mailbox {
         contents.closed || contents.eviction.is_some()
     }
 
+    /// The reason of the first eviction.
+    pub(crate) fn eviction(&self) -> Option<Eviction> {
+        self.contents.lock().eviction
+    }
+
     /// Takes the pending events and deliveries, or registers the task's waker. Deliveries wake the task only if it `wants_deliveries`, or a
     /// replay has to sift them.
     pub(crate) fn poll_take(

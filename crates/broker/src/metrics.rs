@@ -398,6 +398,22 @@ fn describe() {
         "Markers and mutes after which reading from their client paused, because of history.requests_per_second or history.pending_requests."
     );
     describe_counter!(
+        "magpie_chat_list_resets_total",
+        "Chat lists with since that were answered with reset: after a restore, or because history does not reach back that far."
+    );
+    describe_gauge!(
+        "magpie_chats_watched",
+        "Chats that clients of this node watch."
+    );
+    describe_counter!(
+        "magpie_chat_watches_ended_total",
+        "Watches that ended with stale: they missed notices, or lost their permission."
+    );
+    describe_counter!(
+        "magpie_erasure_notices_total",
+        "Notices of erasures that this node has published."
+    );
+    describe_counter!(
         "magpie_chat_searches_stopped_total",
         "Rows of chat lists that were incomplete, because too many quiet messages follow the newest one."
     );

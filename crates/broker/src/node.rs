@@ -525,7 +525,9 @@ fn spawn_tasks(shared: &Shared, acceptor: &Acceptor, events: Events, stop: &Canc
         let tail = shared.cluster.subscriptions.take_tail(partition);
         task::spawn(tail::run(tail, cluster(), clients()));
     }
-    task::spawn(cluster_events::run(events, cluster(), clients()));
+    let watches = || Arc::clone(&shared.history.watches);
+    task::spawn(cluster_events::run(events, cluster(), clients(), watches()));
+    task::spawn(watches().run(stop()));
     let slots = Arc::clone(&acceptor.slots);
     let gauges = gauges::run(config(), cluster(), access(), slots, clients(), stop());
     task::spawn(gauges);

@@ -117,7 +117,7 @@ pub(crate) struct Outgoing {
     pub(crate) message: Arc<Message>,
     /// Present while it is held for the publish check.
     pub(crate) check: Option<Box<Check>>,
-    /// The message as the client sent it, if the check has replaced the payload.
+    /// The message as the client sent it, if its check has changed it.
     pub(crate) original: Option<Arc<Message>>,
     pub(crate) purpose: Purpose,
 }

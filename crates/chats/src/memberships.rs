@@ -11,7 +11,8 @@
 
 mod backfill;
 mod confirm;
-pub(crate) mod markers;
+mod erased_chats;
+mod markers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, try_join, try_join_all};
 use magpie_codec::{Text, TopicFilter};
-use magpie_control::{ControlGroup, ControlPlane, Health, Members};
+use magpie_control::{ControlGroup, ControlPlane, Health};
 use magpie_delivery::sessions::Sessions;
 use magpie_delivery::sessions::outbox::OutboxProgress;
 use magpie_failpoint::wall_ms;
@@ -39,6 +40,8 @@ use magpie_state::{
 use magpie_task::Backoff;
 use tokio::sync::mpsc;
 use tonic::Status;
+
+use crate::notices::ChatNotices;
 
 /// How long the local replica gets to catch up before the leader is asked.
 const LOCAL_WITHIN: Duration = Duration::from_millis(200);
@@ -62,13 +65,13 @@ pub enum MembershipOutcome {
 pub struct TopicMemberships {
     partitions: Partitions,
     control: ControlGroup,
-    members: Members,
     health: Health,
     events: mpsc::Sender<Event>,
     sent: OutboxProgress,
     /// Whether this node has seen that every node reads memberships at CONNECT.
     is_enabled_everywhere: AtomicBool,
-    notices: markers::Notices,
+    /// Live notices and presence.
+    pub notices: Arc<ChatNotices>,
 }
 
 impl TopicMemberships {
@@ -82,12 +85,11 @@ impl TopicMemberships {
         Self {
             partitions: partitions.clone(),
             control: plane.control.clone(),
-            members: plane.members.clone(),
             health: plane.health.clone(),
+            notices: Arc::new(ChatNotices::new(partitions, plane, events.clone())),
             events,
             sent: sessions.sent.clone(),
             is_enabled_everywhere: false.into(),
-            notices: Default::default(),
         }
     }
 
@@ -287,7 +289,7 @@ impl TopicMemberships {
     }
 
     /// The current end of each partition that a new membership can match. If it `registers`, it enters the users' partitions into those of
-    /// their chats, and these commits are the ends.
+    /// their filters, and these commits are the ends.
     async fn start_positions(
         &self,
         changes: &[MembershipChange],
@@ -297,8 +299,8 @@ impl TopicMemberships {
         for MembershipChange { user, filter, .. } in
             changes.iter().filter(|it| it.options.is_some())
         {
-            let entry = (registers && filter.is_exact())
-                .then(|| (FilterHash::of(filter.as_str()), partition_of(user, count)));
+            let entry =
+                registers.then(|| (FilterHash::of(filter.as_str()), partition_of(user, count)));
             partitions_of(filter, count)
                 .for_each(|it| matched.entry(it).or_default().extend(entry));
         }
@@ -373,6 +375,9 @@ impl TopicMemberships {
                         continue;
                     }
                 };
+                if registered.is_some() {
+                    self.tell_watchers(&changes[at]);
+                }
                 outcomes.push((at, outcome));
             }
             if open.is_empty() {
@@ -382,6 +387,18 @@ impl TopicMemberships {
             }
             Backoff::Prompt.pause().await;
             based_on = self.partitions.read_index(partition).await?;
+        }
+    }
+
+    /// A request that has changed nothing counts too: it may be the retry of one that failed before its notice.
+    fn tell_watchers(&self, change: &MembershipChange) {
+        if self.has_chats() && change.filter.is_exact() {
+            self.notices.send(proto::ChatNotice {
+                user: change.user.to_string(),
+                chat: change.filter.to_string(),
+                is_of_membership: true,
+                ..Default::default()
+            });
         }
     }
 
@@ -450,6 +467,28 @@ impl TopicMemberships {
             };
             self.read(partition_of(user, self.partitions.count()), request)
                 .await
+        })
+    }
+
+    /// Lists all memberships of a user linearizably. Also returns a log index of the user's partition: each change that the list lacks will
+    /// [record](magpie_state::Marker::changed_at) a higher one. It is 0 while the partition records none.
+    ///
+    /// # Errors
+    /// As [`of_user`](Self::of_user).
+    pub fn with_changes<'a>(
+        &'a self,
+        user: &'a Text,
+    ) -> BoxFuture<'a, Result<(u64, Vec<TopicMembership>), Error>> {
+        Box::pin(async move {
+            let request = proto::TopicMembershipsRequest {
+                user: Some(user.to_string()),
+                limit: u32::MAX,
+                ..Default::default()
+            };
+            let reply = self
+                .ask(partition_of(user, self.partitions.count()), request)
+                .await?;
+            Ok((reply.changes_upto, decode(reply)?.1))
         })
     }
 
@@ -573,7 +612,22 @@ async fn serve(
         };
         let chat = request.filter.as_ref().filter(|_| request.user.is_none());
         let partitions = chat.and_then(|it| state.member_partitions(it));
+        let erased = request
+            .user
+            .as_deref()
+            .filter(|_| request.wants_erased_chats);
+        let erased = erased.and_then(|it| Text::try_from(it).ok());
         proto::TopicMembershipsReply {
+            changes_upto: if state.version() >= Version::SIXTH {
+                request.at_least
+            } else {
+                0
+            },
+            erased_chats: erased
+                .iter()
+                .flat_map(|it| state.erased_chats(it))
+                .map(ToString::to_string)
+                .collect(),
             revision: state.membership_revision().0,
             memberships: TopicMembership::encode_list(&found),
             member_partitions: partitions.map(|all| proto::MemberPartitions {

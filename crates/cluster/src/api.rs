@@ -27,7 +27,7 @@ use magpie_partitions::interface::message_id::{self, ForeignId};
 use magpie_partitions::interface::status::fatal_switch::FatalSwitch;
 use magpie_partitions::stream::{Records, Stream, answer_with};
 use magpie_rpc::{Identity, NodeTls, Secret};
-use magpie_state::{ClientId, NodeId, PartitionId, Position, Version};
+use magpie_state::{ClientId, ClusterId, NodeId, PartitionId, Position, Version};
 use magpie_storage::{Log, Space};
 use magpie_task::OpaqueArc;
 use tokio::sync::watch;
@@ -194,6 +194,14 @@ impl Cluster {
     #[must_use]
     pub fn node_id(&self) -> NodeId {
         self.partitions.local.node
+    }
+
+    /// The id of the cluster. Unlike its [mark](Self::mark), it changes with a restore.
+    #[must_use]
+    pub fn id(&self) -> ClusterId {
+        self.control
+            .state(|state| state.cluster())
+            .unwrap_or_default()
     }
 
     /// The part of a message id that distinguishes this cluster from others.

@@ -3,6 +3,8 @@
 //! | module | runs on | job |
 //! |---|---|---|
 //! | `requests` | any node | commits erasures, and reports their progress |
+//! | `copies` | any node | finds what is left of a message that history does not have |
+//! | `notices` | any node | announces erasures to devices |
 //! | `batches` | every node | starts the batches that no request asks for |
 //! | `pages` | any node | reads the record of erasures |
 //! | `recent` | every node | hides messages that are already on their way to a client |
@@ -12,7 +14,9 @@
 //! | `record` | a partition's leader | trims and serves the record of completed erasures |
 
 mod batches;
+pub(crate) mod copies;
 pub(crate) mod lead;
+mod notices;
 mod old_history;
 pub(crate) mod pages;
 pub(crate) mod recent;
@@ -23,6 +27,7 @@ mod scrub;
 use std::sync::Arc;
 
 use magpie_archive::history::History;
+use magpie_chats::TopicMemberships;
 use magpie_control::{ControlGroup, ControlPlane, Disk, Health, Members};
 use magpie_delivery::retained::Retained;
 use magpie_partitions::Partitions;
@@ -40,6 +45,8 @@ pub struct Eraser {
     health: Health,
     disk: Disk,
     retained: Retained,
+    history: History,
+    memberships: Arc<TopicMemberships>,
     /// Rewrites of history files take turns with merges and copies.
     rewrites: Arc<Semaphore>,
     recent_erasures: Arc<RecentErasures>,
@@ -58,6 +65,7 @@ impl Eraser {
         plane: &ControlPlane,
         history: &History,
         retained: Retained,
+        memberships: Arc<TopicMemberships>,
     ) -> Self {
         Self {
             partitions: partitions.clone(),
@@ -66,6 +74,8 @@ impl Eraser {
             health: plane.health.clone(),
             disk: plane.disk.clone(),
             retained,
+            history: history.clone(),
+            memberships,
             rewrites: Arc::clone(&history.rewrites),
             recent_erasures: Arc::default(),
         }

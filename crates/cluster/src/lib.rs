@@ -27,6 +27,7 @@ mod start;
 pub use api::{Cluster, Features};
 pub use backup::{Backup, BackupBase, BackupError, BackupStatus, Backups, HistoryPart, WantedPart};
 pub use erasure::Eraser;
+pub use erasure::copies::Copies;
 pub use erasure::pages::{RecordCursor, RecordPage};
 pub use erasure::requests::PendingErasures;
 pub use magpie_archive::{
@@ -44,12 +45,13 @@ pub use magpie_delivery::{
     Subscriptions, Tail, TailBatch, TailLost, Tailed,
 };
 pub use magpie_partitions::{
-    Attach, Attached, CONTROL, ClusterSettings, Committed, Config, ConfigError, ConsistencyCheck,
-    Detach, Direct, DirectOutcome, Error, Event, Events, Exception, Fatal, ForeignId, ForeignSeed,
-    GroupStatus, Handover, HistoryRange, HistoryWindow, LogStatus, Mark, MemberStatus,
-    PartitionContents, Readiness, RetentionRule, SecretMatch, SecretRefusals, ShareMember,
-    ShareTarget, StartError, Status, Submission, Submitted, TopicRoutes, Upgrade, UpgradeBlocker,
-    Watch, ZoneStatus, archived_of, entry_of, erasure_filter, expiry_of, group_of, history_dir,
+    ActivityKind, Attach, Attached, CONTROL, ChatActivity, ClusterSettings, Committed, Config,
+    ConfigError, ConsistencyCheck, Detach, Direct, DirectOutcome, Error, Event, Events, Exception,
+    Fatal, ForeignId, ForeignSeed, GroupStatus, Handover, HistoryRange, HistoryWindow, LogStatus,
+    Mark, MemberStatus, PartitionContents, Readiness, RetentionRule, SecretMatch, SecretRefusals,
+    ShareMember, ShareTarget, StartError, Status, Submission, Submitted, TopicRoutes, Upgrade,
+    UpgradeBlocker, Watch, ZoneStatus, archived_of, entry_of, erasure_filter, expiry_of, group_of,
+    history_dir,
 };
 pub use magpie_rpc::TlsFiles;
 pub use magpie_storage::holder as data_dir_holder;

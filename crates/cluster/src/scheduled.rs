@@ -23,6 +23,8 @@ use magpie_state::{Condition, PartitionId, Position, Publish, Record, ScheduleRe
 use magpie_storage::{Log, Space};
 
 use crate::Readiness;
+use magpie_codec::Message;
+use magpie_state::Version;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// The most messages in one batch. It also ends with the message that reaches the size.
@@ -111,6 +113,7 @@ impl Scheduler {
                     true => Record::Publish(Publish {
                         published_ms,
                         condition: Some(Condition::Scheduled(*at)),
+                        message: self.with_origin(publish.message, *at),
                         ..publish
                     }),
                     false => ScheduleRecord::Cancel(*at).into(),
@@ -143,6 +146,17 @@ impl Scheduler {
             Some(())
         })
         .await
+    }
+
+    /// Records where a message has waited, so that both its ids can delete it, and a restore does not publish it again after that.
+    fn with_origin(&self, mut message: Arc<Message>, at: Position) -> Arc<Message> {
+        if self.control.allows(Version::SIXTH) {
+            Arc::make_mut(&mut message)
+                .properties
+                .get_or_insert_default()
+                .scheduled = Some(at.0);
+        }
+        message
     }
 }
 

@@ -153,7 +153,13 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         &sessions,
         events.clone(),
     ));
-    let erasures = Eraser::new(&partitions, &plane, &history, retained.clone());
+    let erasures = Eraser::new(
+        &partitions,
+        &plane,
+        &history,
+        retained.clone(),
+        Arc::clone(&memberships),
+    );
     let cluster = Cluster(OpaqueArc::new(Features {
         access: plane.access.clone(),
         backups: Backups::new(&partitions, &plane, &sessions, erasures.clone()),

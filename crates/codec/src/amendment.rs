@@ -54,6 +54,20 @@ impl Message {
         self.properties.as_ref()?.amendment
     }
 
+    /// The position that it had as a scheduled message, if it was one.
+    #[must_use]
+    pub fn scheduled(&self) -> Option<u64> {
+        self.properties.as_ref()?.scheduled
+    }
+
+    /// The position of the original, if it is a verified edit.
+    #[inline]
+    #[must_use]
+    pub fn edits(&self) -> Option<u64> {
+        let edit = self.amendment().filter(|it| it.kind == AmendmentKind::Edit);
+        edit.map(|it| it.original)
+    }
+
     /// The original's id, if this is a verified amendment of that kind.
     #[must_use]
     pub fn amended_id(&self, kind: AmendmentKind) -> Option<&Text> {

@@ -93,6 +93,7 @@ pub fn message_properties() -> impl Strategy<Value = Option<Box<MessagePropertie
                     correlation_data,
                     user_properties,
                     amendment: None,
+                    scheduled: None,
                 }
             },
         );

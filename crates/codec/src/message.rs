@@ -45,6 +45,8 @@ pub struct MessageProperties {
     pub user_properties: UserProperties,
     /// Present in a verified edit or delete. Only the broker sets it, and no packet has it.
     pub amendment: Option<Amendment>,
+    /// Present in a message that was scheduled: the position that it had while it waited. Only the broker sets it, and no packet has it.
+    pub scheduled: Option<u64>,
 }
 
 /// The declared format of a payload (section 3.3.2.3.2).
@@ -96,6 +98,9 @@ pub const SENDER_PROPERTY: &str = "magpie-sender";
 
 /// Name of the user property that excludes a message, such as a reaction, from unread counts, chat order and push events.
 pub const QUIET_PROPERTY: &str = "magpie-quiet";
+
+/// Name of the user property that says what an erasure has removed, in its notice. Only a broker may write it.
+pub const ERASED_PROPERTY: &str = "magpie-erased";
 
 /// How a delivery treats [`SENDER_PROPERTY`]. Publishers may use that name, so a client that relies on it must never see their values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -196,6 +201,7 @@ impl MessageProperties {
                 .map(|(name, value)| (name.compact(), value.compact()))
                 .collect(),
             amendment: self.amendment,
+            scheduled: self.scheduled,
         }
     }
 

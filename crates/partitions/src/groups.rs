@@ -26,7 +26,6 @@ use crate::sink_skips::SinkSkips;
 /// The longest interval between checks for replicas without a task. The task of a replica's predecessor may take a while to end.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-
 /// The local replicas, which change with the placement. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Groups {

@@ -23,7 +23,6 @@ use crate::interface::group_ids::group_of;
 use crate::leaders::{Changes, Leaders, SILENT_AFTER};
 use crate::replica_task::Partition;
 
-
 /// The handles needed to query any partition.
 #[derive(Clone, Copy)]
 pub struct QueryContext<'a> {

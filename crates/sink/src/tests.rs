@@ -60,6 +60,7 @@ fn full_event() -> Event {
         correlation_data: Some(Bytes::from_static(b"\xff\0")),
         user_properties: pairs.map(|(name, value)| (text(name), text(value))).into(),
         amendment: None,
+        scheduled: None,
     }));
     event
 }

@@ -13,6 +13,8 @@ pub const HISTORY_RULES_MAX: usize = 32;
 
 /// Set in a stored retention period if an edit window follows it.
 const HAS_EDITS: u64 = 1 << 63;
+/// Set there if the rule announces erasures.
+const ANNOUNCES: u64 = 1 << 62;
 
 /// All rules, at one revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,6 +40,8 @@ pub struct HistoryRule {
     pub created_ms: u64,
     /// How long a sender may edit or delete a message, in seconds; 0 if the rule enables no edits. Since data format 5.
     pub edit_within_s: u64,
+    /// Whether an erasure publishes a notice to the topics that it concerns. Since data format 6.
+    pub announces_erasures: bool,
 }
 
 impl HistoryRule {
@@ -67,6 +71,9 @@ pub enum HistoryChange {
         /// See [`HistoryRule::edit_within_s`].
         #[serde(default, skip_serializing_if = "is_zero")]
         edit_within_s: u64,
+        /// See [`HistoryRule::announces_erasures`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        announces_erasures: bool,
         /// The proposer's wall clock.
         now_ms: u64,
     },
@@ -93,6 +100,7 @@ impl HistoryRules {
                     retention_s,
                     bytes_max,
                     edit_within_s,
+                    announces_erasures,
                     ..
                 },
                 Some(at),
@@ -100,6 +108,7 @@ impl HistoryRules {
                 let rule = &mut self.rules[at];
                 (rule.retention_s, rule.bytes_max, rule.edit_within_s) =
                     (retention_s, bytes_max, edit_within_s);
+                rule.announces_erasures = announces_erasures;
             }
             (HistoryChange::Set { .. }, None) if self.rules.len() >= HISTORY_RULES_MAX => {
                 return Err(format!(
@@ -112,6 +121,7 @@ impl HistoryRules {
                     retention_s,
                     bytes_max,
                     edit_within_s,
+                    announces_erasures,
                     now_ms,
                 },
                 None,
@@ -126,6 +136,7 @@ impl HistoryRules {
                     bytes_max,
                     created_ms: now_ms,
                     edit_within_s,
+                    announces_erasures,
                 });
             }
         }
@@ -138,10 +149,11 @@ impl HistoryRules {
         put_list(out, &self.rules, |out, rule| {
             out.put_u64_le(rule.id);
             put_text(out, rule.filter.as_str());
+            let retention = rule.retention_s | (u64::from(rule.announces_erasures) * ANNOUNCES);
             match rule.edit_within_s {
-                0 => out.put_u64_le(rule.retention_s),
+                0 => out.put_u64_le(retention),
                 seconds => {
-                    out.put_u64_le(rule.retention_s | HAS_EDITS);
+                    out.put_u64_le(retention | HAS_EDITS);
                     out.put_u64_le(seconds);
                 }
             }
@@ -159,7 +171,8 @@ impl HistoryRules {
             Ok(HistoryRule {
                 id,
                 filter,
-                retention_s: retention & !HAS_EDITS,
+                retention_s: retention & !(HAS_EDITS | ANNOUNCES),
+                announces_erasures: retention & ANNOUNCES != 0,
                 edit_within_s: if retention & HAS_EDITS == 0 {
                     0
                 } else {

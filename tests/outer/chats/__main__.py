@@ -12,6 +12,7 @@ sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 import amendments
 import checks
+import devices
 import lists
 import truth
 from report import Suite
@@ -27,8 +28,8 @@ def main() -> int:
     with tempfile.NamedTemporaryFile("w") as token:
         print(checks.TOKEN, file=token, flush=True)
         check = {"URL": f"http://127.0.0.1:{service.server_port}/", "FILTERS": "chat/checked/#", "TOKEN_FILE": token.name, "TIMEOUT": f"{checks.TIMEOUT_S}s"}
-        with started(arguments.magpie.resolve(), 3, **amendments.SETTINGS, **truth.SETTINGS, **{f"PUBLISH_CHECK__{name}": value for name, value in check.items()}) as cluster:
-            for name, case in (lists.CASES | amendments.CASES | truth.CASES).items():
+        with started(arguments.magpie.resolve(), 3, **amendments.SETTINGS, **truth.SETTINGS, **devices.SETTINGS, **{f"PUBLISH_CHECK__{name}": value for name, value in check.items()}) as cluster:
+            for name, case in (lists.CASES | amendments.CASES | truth.CASES | devices.CASES).items():
                 suite.step(name, case, cluster)
             for name, checked in checks.CASES.items():
                 suite.step(name, checked, cluster, service)

@@ -26,6 +26,8 @@ class Service(http.server.ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.answers: list[Any] = []
         self.requests: list[Any] = []
+        self.may_answer = threading.Event()
+        self.may_answer.set()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def handle_error(self, *_: Any) -> None:
@@ -40,6 +42,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.server.requests.append({**request, "authorization": self.headers["Authorization"]})
         if not self.server.answers:
             return time.sleep(TIMEOUT_S + 1)
+        self.server.may_answer.wait()
         body = json.dumps(self.server.answers.pop(0)).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
@@ -82,6 +85,22 @@ def bad_answers(cluster: Cluster, service: Service) -> None:
     wait_until("an alarm", 30, lambda: "publish_check" in json.dumps(call(cluster.nodes[0], "GET", "/alarms")), every=0.5)
 
 
+def erased_meanwhile(cluster: Cluster, service: Service) -> None:
+    """The client has disconnected, and its last message waits for the verdict."""
+    node, topic, asked = cluster.nodes[0], "chat/checked/erased", len(service.requests)
+    service.answers = [{"result": "allow"}]
+    service.may_answer.clear()
+    phone = device(node, "fay")
+    phone.send(packets.publish(topic, b"x", 1, version=4) + b"\xe0\0")
+    wait_until("the service is asked", 20, lambda: len(service.requests) > asked)
+    call(node, "DELETE", "/users/fay/data?messages=true")
+    service.may_answer.set()
+    wait_until("the service answers", 20, lambda: not service.answers)
+    # The connection of the same client waits for the earlier one.
+    device(node, "fay")
+    same(payloads(cluster, topic), [])
+
+
 def flood(cluster: Cluster, service: Service) -> str:
     node, topic = cluster.nodes[1], "chat/checked/flood"
     service.answers = []
@@ -117,6 +136,7 @@ def unequal_settings(cluster: Cluster, _: Service) -> None:
 CASES = {
     "a retry with a key gets its first answer, whatever the service says": keys,
     "a malformed or huge answer refuses the message": bad_answers,
+    "a message that waits is dropped when its user is erased": erased_meanwhile,
     "a silent service pauses a flood, and closes an MQTT 3 connection": flood,
     "a node without the check raises an alarm": unequal_settings,
 }

@@ -1,9 +1,10 @@
 //! Edits, deletes and scheduled messages. A delete is an [erasure](crate::record::Erased) to all other checks.
 
 use super::Found;
+use super::facts::group_of;
 use super::owed::follows;
 use crate::plan::{CHAT, EDIT_WITHIN_S, Right};
-use crate::record::{Amended, At, ChatRow, ChatView, Record, Span};
+use crate::record::{Amended, At, ChatRow, ChatView, Message, MessageId, Record, Span};
 
 pub(super) fn are_answered_rightly(record: &Record, found: &mut Found) {
     for (id, message) in record.all_messages() {
@@ -41,7 +42,7 @@ pub(super) fn are_answered_rightly(record: &Record, found: &mut Found) {
                         .min(record.expired(original))
                         > sent
             }
-            Amended::Needless => amendment.deletes && may_be_gone,
+            Amended::Needless => amendment.deletes && (may_be_gone || original.schedule.is_some()),
             Amended::Missing => !amendment.deletes && may_be_gone,
             Amended::NotTheSender => {
                 !message.is_by_backend && (message.user.is_none() || message.user != original.user)
@@ -57,6 +58,93 @@ pub(super) fn are_answered_rightly(record: &Record, found: &mut Found) {
                 format_args!("{id} for {}: {answer:?}", amendment.original),
             );
         }
+    }
+}
+
+/// A delete that succeeds without a message id has cancelled its original, or has found no copy of it.
+pub(super) fn needless_deletes_leave_nothing(record: &Record, found: &mut Found) {
+    for delete in record
+        .messages
+        .iter()
+        .filter(|_| record.restores.is_empty())
+    {
+        let Some((original, Some((Amended::Needless, at)))) =
+            delete.amendment.as_ref().map(|it| (it.original, it.answer))
+        else {
+            continue;
+        };
+        let is_version = |id: MessageId| {
+            let message = record.message(id);
+            id == original
+                || (message
+                    .amendment
+                    .as_ref()
+                    .is_some_and(|it| !it.deletes && it.original == original)
+                    && message.settled() < delete.span.sent)
+        };
+        let deliveries = record.sessions.iter().flat_map(|it| &it.deliveries);
+        let delivered = deliveries
+            .filter(|it| at < record.connections[it.connection].span.sent && !it.dup)
+            .map(|it| it.message);
+        let read = record
+            .reads
+            .iter()
+            .filter(|it| at < it.span.sent)
+            .flat_map(|it| it.messages.iter().copied());
+        for id in delivered
+            .chain(read)
+            .filter(|it| is_version(*it) && !record.message(*it).expires)
+        {
+            found.add("an acknowledged delete has had its effect", id);
+        }
+    }
+}
+
+pub(super) fn edits_show_nothing_older(record: &Record, found: &mut Found) {
+    let deliveries = record.sessions.iter().flat_map(|session| {
+        let live = session.deliveries.iter().filter(|it| !it.retain && !it.dup);
+        live.map(|it| (session.device, it.message, it.at))
+    });
+    let reads = record.reads.iter().flat_map(|read| {
+        read.messages
+            .iter()
+            .filter_map(|id| Some((read.device?, *id, read.span.answered)))
+    });
+    for (device, id, at) in deliveries.chain(reads) {
+        let edit = record.message(id);
+        if record
+            .edited_in_group(device, edit)
+            .is_some_and(|it| !record.may_be_member(device, it))
+            && record.withheld_since(device, &edit.topic, Right::EarlierHistory, at)
+                < edit.span.sent
+        {
+            found.add(
+                "an edit shows no message from before the join",
+                format_args!("device{device} got {id}"),
+            );
+        }
+    }
+}
+
+impl Record {
+    /// The original of an edit, if the device needs a membership for its topic.
+    fn edited_in_group(&self, device: usize, edit: &Message) -> Option<&Message> {
+        let original = edit.amendment.as_ref().filter(|it| !it.deletes)?.original;
+        self.plan
+            .user(device)
+            .and_then(|_| group_of(&edit.topic))
+            .map(|_| self.message(original))
+    }
+
+    /// Whether a message may be an edit of one that the device must not see.
+    pub(super) fn may_be_hidden(&self, device: usize, message: &Message) -> bool {
+        let since = Span {
+            answered: At::NEVER,
+            ..message.span
+        };
+        self.edited_in_group(device, message)
+            .is_some_and(|it| self.barred_until(device, &it.topic).0 >= Some(it.span.sent))
+            && self.may_be_withheld(device, &message.topic, Right::EarlierHistory, since)
     }
 }
 

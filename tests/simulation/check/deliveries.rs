@@ -114,6 +114,7 @@ pub(super) fn reach_a_connected_subscriber(record: &Record, session: &Session, f
         if is_read
             && (message.qos == 0 || message.span.is_answered())
             && !message.expires
+            && !record.may_be_hidden(device, message)
             && message.schedule.is_none()
             && (by_membership || session.matching(&message.topic).any(covers))
             && !record.is_disturbed(sent, sent)

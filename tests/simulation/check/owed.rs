@@ -103,8 +103,12 @@ pub(super) fn queued<'a>(record: &Record, session: &'a Session) -> Vec<(MessageI
             later.iter().any(|it| matches!(it.kind, Kind::Replay(Some(after)) if !follows(record, message, after)))
         };
         let all = record.promised(filter, At::NEVER);
-        let covered = all
-            .filter(|(_, it)| from < it.span.sent && it.span.answered < until && !is_skipped(it));
+        let covered = all.filter(|(_, it)| {
+            from < it.span.sent
+                && it.span.answered < until
+                && !is_skipped(it)
+                && !record.may_be_hidden(device, it)
+        });
         owed.extend(covered.map(|it| (it.0, filter)));
     };
     for (index, it) in session.subscriptions.iter().enumerate() {

@@ -194,6 +194,7 @@ impl Generator {
         if has_chats {
             chats.extend([CHAT; 2]);
             settings.insert("cluster.chats".into(), "true".into());
+            settings.insert("cluster.chat_presence".into(), rng.bool().to_string());
             settings.extend(
                 rng.bool()
                     .then(|| ("cluster.member_push_filters".into(), CHAT.into())),
@@ -239,6 +240,8 @@ impl Generator {
             has_access,
             has_history,
             has_edits,
+            announces_erasures: has_chats && rng.u8(..4) > 0,
+            has_caches: has_chats,
             has_backup_parts: rng.bool(),
             rule: (has_history && (has_edits || rng.u8(..5) > 0)).then(|| pick(&mut rng, &RULES)),
             sink: pick(
@@ -299,6 +302,9 @@ impl Generator {
                 Use::ListChats,
             ];
             uses.extend(of_chats.map(|it| (it, 1)));
+        }
+        if plan.announces_erasures && rng.bool() {
+            uses.extend([(Use::Erase, 4), (Use::EraseUser, 2)]);
         }
         if has_edits {
             uses.extend(

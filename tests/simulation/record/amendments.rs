@@ -86,22 +86,51 @@ impl Record {
                 .is_none_or(|user| it.user == Some(user) && it.amendment.is_none())
         };
         let (original, id) = self.recent_of(&amend.topic, amend.back, is_chosen)?;
+        Some(self.add_amendment_of(message, (original, id), amend.deletes))
+    }
+
+    /// Adds a backend's delete of the chat message that was scheduled last, by the id of its acknowledgement.
+    pub(crate) fn add_delete_of_scheduled(
+        &mut self,
+        by_backend: fn(&str) -> Message,
+    ) -> Option<MessageId> {
+        let mut all = self
+            .messages
+            .iter_mut()
+            .enumerate()
+            .rev()
+            .filter(|it| it.1.topic.starts_with("chat/") && it.1.copies_max == 1);
+        let (index, id) =
+            all.find_map(|(index, it)| Some((index, it.schedule.as_mut()?.id.take()?)))?;
+        Some(self.add_amendment_of(
+            by_backend(&self.messages[index].topic),
+            (MessageId(index), id),
+            true,
+        ))
+    }
+
+    fn add_amendment_of(
+        &mut self,
+        message: Message,
+        (original, id): (MessageId, String),
+        deletes: bool,
+    ) -> MessageId {
         let erasure =
-            (amend.deletes && self.may_amend(&message, original)).then_some(self.erasures.len());
+            (deletes && self.may_amend(&message, original)).then_some(self.erasures.len());
         self.erasures
             .extend(erasure.map(|_| (Erased::Message(original), Span::begin())));
-        Some(self.add(Message {
-            expires: !amend.deletes && self.message(original).expires,
+        self.add(Message {
+            expires: !deletes && self.message(original).expires,
             is_quiet: true,
             amendment: Some(Amendment {
                 original,
                 id,
-                deletes: amend.deletes,
+                deletes,
                 erasure,
                 answer: None,
             }),
             ..message
-        }))
+        })
     }
 
     pub(crate) fn may_amend(&self, message: &Message, original: MessageId) -> bool {
@@ -137,6 +166,12 @@ impl Record {
     }
 
     fn amended(&mut self, id: MessageId, answer: Amended) {
+        let original = self
+            .message(id)
+            .amendment
+            .as_ref()
+            .map(|it| self.message(it.original));
+        let is_of_scheduled = original.is_some_and(|it| it.schedule.is_some());
         let message = &mut self.messages[id.0];
         let Some(amendment) = &mut message.amendment else {
             return;
@@ -148,6 +183,8 @@ impl Record {
         amendment.answer = Some((answer, At::now()));
         match amendment.erasure.map(|it| &mut self.erasures[it].1) {
             Some(span) if answer == Amended::Published => span.end(),
+            // It may have cancelled a scheduled message.
+            Some(_) if answer == Amended::Needless && is_of_scheduled => {}
             Some(span) if message.copies_max == 0 => *span = Span::UNSENT,
             _ => {}
         }

@@ -1,5 +1,9 @@
 //! What users did and saw in [the chat](crate::plan::CHAT).
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
 use super::{At, MessageId, Span};
 
 /// A change of a marker, unless it was refused.
@@ -51,3 +55,21 @@ pub(crate) fn position_of(id: &str) -> u64 {
         .parts()
         .1
 }
+
+/// A device's cache beside a fresh read.
+pub(crate) struct CacheReport {
+    pub(crate) user: usize,
+    /// When its last catch-up began.
+    pub(crate) caught_up: At,
+    /// The cached and the fresh row.
+    pub(crate) rows: (Option<Value>, Option<Value>),
+    pub(crate) cached: BTreeSet<MessageId>,
+    pub(crate) fresh: BTreeSet<MessageId>,
+    /// Without those before the cached range.
+    pub(crate) fresh_in_range: BTreeSet<MessageId>,
+    /// The members' markers as the notices of a watch have left them, and as a new watch has them.
+    pub(crate) members: Option<(Markers, Markers)>,
+}
+
+/// By user name.
+type Markers = BTreeMap<String, Value>;

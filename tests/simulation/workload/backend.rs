@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::api::{RETRY_AFTER, Request, in_path};
 use crate::os::EPOCH_MS;
-use crate::plan::{Call, QUEUE_LIMIT};
+use crate::plan::{CHAT, Call, QUEUE_LIMIT};
 use crate::record::{Amended, At, Erased, HistoryRead, Message, MessageId, Record, Schedule, Span};
 use crate::story::{count, kind, tell};
 use crate::world::World;
@@ -36,18 +36,42 @@ pub(crate) async fn call(world: Rc<World>, call: Call) {
             publish(&world, id).await;
         }
         Call::Cancel => cancel(&world).await,
+        Call::DeleteScheduled => {
+            let added = world
+                .record
+                .borrow_mut()
+                .add_delete_of_scheduled(by_backend);
+            if let Some(id) = added {
+                publish(&world, id).await;
+            }
+        }
         Call::ReadHistory { topic, limit, back } => read_history(&world, &topic, limit, back).await,
         Call::Resume { topic } => resume(&world, &topic).await,
         Call::Mark(user, mark) => super::chats::mark_by_http(&world, user, mark).await,
         Call::EraseTopic { topic } => {
             let path = format!("messages/{}", in_path(&topic));
-            erase(&world, Erased::Topic(topic), path).await;
+            announced(
+                &world,
+                topic == CHAT,
+                erase(&world, Erased::Topic(topic.clone()), path),
+            )
+            .await;
         }
         Call::EraseMessage { topic, back } => {
             let recent = world.record.borrow().recent(&topic, back);
             if let Some((message, id)) = recent {
                 let path = format!("messages/{}/{id}", in_path(&topic));
-                erase(&world, Erased::Message(message), path).await;
+                // A device that has missed a delete does not learn of it from the erasure of that delete.
+                let is_delete = world
+                    .record
+                    .borrow()
+                    .message(message)
+                    .amendment
+                    .as_ref()
+                    .is_some_and(|it| it.deletes);
+                let erasing =
+                    async { erase(&world, Erased::Message(message), path).await && !is_delete };
+                announced(&world, topic == CHAT, erasing).await;
             }
         }
         Call::FlushErasures => drop(Request::new("POST", "erasures/flush").attempt(&world).await),
@@ -137,6 +161,18 @@ pub(crate) async fn read_losses(world: &World) {
             .iter_mut()
             .find(|it| it.device == device && it.ended == At::NEVER);
         current.into_iter().for_each(|it| it.lost = lost as usize);
+    }
+}
+
+/// Counts an erasure as silent if it `is_of_chat`, unless the rule announces it and `erasing` returns that it has reached the chat.
+pub(super) async fn announced(
+    world: &World,
+    is_of_chat: bool,
+    erasing: impl Future<Output = bool>,
+) {
+    world.record.borrow_mut().silent_erasures += usize::from(is_of_chat);
+    if erasing.await && world.plan.announces_erasures {
+        world.record.borrow_mut().silent_erasures -= usize::from(is_of_chat);
     }
 }
 

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::api::{Request, in_path};
 use super::{backend, other_broker, receiver, token};
-use crate::plan::{CHATS, Change, EDIT_WITHIN_S, GROUPS, Right, Rule, USERS};
-use crate::record::{Erased, MemberList, Source, Span, Timeline, Withheld, outside, withheld};
+use crate::plan::{CHATS, Change, EDIT_WITHIN_S, GROUPS, Plan, Right, Rule, USERS};
+use crate::record::{At, Erased, MemberList, Source, Span, Timeline, Withheld, outside, withheld};
 use crate::story::{count, kind, tell};
 use crate::world::{CLIENTS, World};
 
@@ -35,7 +35,7 @@ pub(crate) async fn set_up(world: &World) {
             .await;
     }
     if plan.has_history {
-        rule_request(UNUSED, Some(Rule::Ample), false)
+        rule_request(UNUSED, Some(Rule::Ample), None)
             .insist(world)
             .await;
         set_rule(world, plan.rule).await;
@@ -101,7 +101,7 @@ pub(crate) async fn make(world: Rc<World>, change: Change) {
                 () if lacks.contains(&Right::EarlierHistory) => "joined",
                 () => "all",
             };
-            let body = json!({"qos": qos, "history": history, "publish": !lacks.contains(&Right::Publish)});
+            let body = json!({"qos": qos, "history": history, "publish": !lacks.contains(&Right::Publish), "receipts": world.plan.has_caches && qos == 1});
             let request = membership("PUT", user, group).with(body);
             change_access(
                 &world,
@@ -179,7 +179,11 @@ async fn change_access(
     answer
 }
 
-pub(super) fn rule_request(filter: &str, rule: Option<Rule>, has_edits: bool) -> Request {
+pub(super) fn rule_request(
+    filter: &str,
+    rule: Option<Rule>,
+    features_of: Option<&Plan>,
+) -> Request {
     let path = format!("history-rules/{}", in_path(filter));
     let (for_s, bytes_max) = match rule {
         None => return Request::new("DELETE", path).accepting(&[404]),
@@ -187,13 +191,17 @@ pub(super) fn rule_request(filter: &str, rule: Option<Rule>, has_edits: bool) ->
         Some(Rule::ShortPeriod) => (3, 1 << 24),
         Some(Rule::SmallBudget) => (86_400, 4096),
     };
-    Request::new("PUT", path).with(json!({"for_s": for_s, "bytes_max": bytes_max, "edit_within_s": if has_edits { EDIT_WITHIN_S } else { 0 }}))
+    let edit_within_s = features_of
+        .filter(|it| it.has_edits)
+        .map_or(0, |_| EDIT_WITHIN_S);
+    let announces = features_of.is_some_and(|it| it.announces_erasures);
+    Request::new("PUT", path).with(json!({"for_s": for_s, "bytes_max": bytes_max, "edit_within_s": edit_within_s, "announce_erasures": announces}))
 }
 
 async fn set_rule(world: &World, rule: Option<Rule>) {
     world.record.borrow_mut().rule.begin(rule);
     let failed = || world.record.borrow_mut().rule.doubt();
-    rule_request(CHATS, rule, world.plan.has_edits)
+    rule_request(CHATS, rule, Some(&world.plan))
         .insist_noting(world, failed)
         .await;
     world.record.borrow_mut().rule.end();
@@ -211,8 +219,15 @@ async fn erase_user(world: &World, user: usize) {
             );
         }
     };
+    let membership = Source::Membership(user, 0);
+    let was_member =
+        world.record.borrow().access[&membership].certain_since(At::now(), |it| *it != outside(0));
     each_membership(&|it, group| it.begin(outside(group)));
     let path = format!("users/{}/data?messages=true", token::user_name(user));
-    while !backend::erase(world, Erased::User(user), path.clone()).await {}
+    let erasing = async {
+        while !backend::erase(world, Erased::User(user), path.clone()).await {}
+        was_member.is_some()
+    };
+    backend::announced(world, true, erasing).await;
     each_membership(&|it, _| it.end());
 }

@@ -8,8 +8,8 @@ use crate::world::World;
 /// The devices must have left.
 pub(crate) async fn delete_all(world: &World) {
     let mut requests = vec![
-        rule_request(CHATS, None, false),
-        rule_request(UNUSED, None, false),
+        rule_request(CHATS, None, None),
+        rule_request(UNUSED, None, None),
     ];
     let delete = |path| Request::new("DELETE", path).accepting(&[404]);
     requests.push(delete("sinks/archive".into()));

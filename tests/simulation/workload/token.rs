@@ -2,7 +2,7 @@
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
 use ring::hmac;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::machine::SECRET;
 use crate::plan::{Plan, Right, Role};
@@ -26,17 +26,25 @@ pub(super) fn sign(plan: &Plan, device: usize, denies: Option<&(String, Right)>)
         Role::Phone(_) => json!({"sub": user_name(plan.user(device)?)}),
         Role::Worker | Role::Observer => json!({"sub": "service", "root": true}),
     };
-    claims["exp"] = u32::MAX.into();
     if let Some((topic, right)) = denies {
         claims["acl"] = json!([{"permission": "deny", "action": action(*right), "topic": topic}]);
     }
+    Some(sign_claims(claims))
+}
+
+pub(super) fn of_user(user: usize) -> String {
+    sign_claims(json!({"sub": user_name(user)}))
+}
+
+fn sign_claims(mut claims: Value) -> String {
+    claims["exp"] = u32::MAX.into();
     let parts = [json!({"alg": "HS256"}), claims].map(|it| BASE64.encode(it.to_string()));
     let (text, key) = (
         parts.join("."),
         hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes()),
     );
-    Some(format!(
+    format!(
         "{text}.{}",
         BASE64.encode(hmac::sign(&key, text.as_bytes()))
-    ))
+    )
 }

@@ -48,6 +48,8 @@ struct Params {
     count_max: Option<u32>,
     /// The `next` of the previous page.
     after: Option<String>,
+    /// The `sync` of an earlier list. Only the chats that have changed since then get a row. Repeat it for each page.
+    since: Option<String>,
 }
 
 /// A change of a marker. It needs at least one field.
@@ -75,11 +77,13 @@ async fn list(
         limit,
         count_max,
         after,
+        since,
     } = params;
     let query = ChatQuery {
         limit,
         count_max,
         after,
+        since,
     };
     let chats = state.node()?.history().chats(&user(name)?, &query).await;
     Ok(Json(chats?).into_response())
@@ -135,6 +139,14 @@ mod schema {
         chats: Vec<Chat>,
         /// The `after` for the next page; null on the last page.
         next: Option<String>,
+        /// The `since` for a later list: take that of the last page. Null before data format 6.
+        sync: Option<String>,
+        /// On the first page, if the user's chats may have changed since `since`: the chats that have no row on any page. All others were left.
+        #[cfg_attr(test, schemars(default, skip_serializing_if = "Vec::is_empty"))]
+        unchanged: Vec<String>,
+        /// True on the first page if the changes since `since` are not known: all chats have a row, and copies of messages must be dropped.
+        #[cfg_attr(test, schemars(default, skip_serializing_if = "std::ops::Not::not"))]
+        reset: bool,
     }
 
     /// One chat of a user.
@@ -146,6 +158,12 @@ mod schema {
         read: String,
         /// The end of the mute, as Unix time in milliseconds; null if the chat is not muted.
         muted_until_ms: Option<u64>,
+        /// The id at which the membership began.
+        joined: String,
+        /// Changes with the part of the history that the user may read.
+        scope: String,
+        /// The id of the newest message of any kind, including edits, deletes and quiet ones; null if there is none.
+        latest: Option<String>,
         /// The messages of others after `read`, without quiet ones.
         unread: u32,
         /// Whether there may be more than `unread`.

@@ -146,6 +146,14 @@ async fn erase(
 async fn erase_all(state: SharedState, user: String, params: Params) -> Result<Erased, ApiError> {
     // Before connections are closed: with some of them their session ends, too.
     let mut clients = sessions(&state, &user).await?;
+    if let (true, Ok(user)) = (params.messages, Text::try_from(user.as_str())) {
+        state
+            .current_cluster()
+            .await?
+            .erasures
+            .remember_chats(&user)
+            .await?;
+    }
     let memberships = memberships::remove_all(state.formed_cluster()?, &user).await;
     let memberships = memberships
         .map_err(|error| error.context("not all memberships were removed, repeat the request"))?;

@@ -122,7 +122,7 @@ async fn erase_message(
     Path((topic, id)): Path<(String, String)>,
     Query(params): Query<Params>,
 ) -> Result<Audited, ApiError> {
-    let (cluster, topic) = (state.formed_cluster()?, topic_name(&topic)?);
+    let (cluster, topic) = (state.current_cluster().await?, topic_name(&topic)?);
     let id = id.parse::<MessageId>();
     let id = id.map_err(|error| ApiError::bad_request(&error).field("id"))?;
     let place = cluster.position_of(id, Some(cluster.partition_of(&topic)));
@@ -136,7 +136,7 @@ async fn erase_topic(
     Query(params): Query<Params>,
 ) -> Result<Audited, ApiError> {
     erase(
-        state.formed_cluster()?,
+        state.current_cluster().await?,
         Erasure::Topic(topic_name(&topic)?),
         params.wait,
     )

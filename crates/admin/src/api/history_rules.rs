@@ -41,7 +41,7 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .parameter("filter", "The topic filter.")
             .response(200, "The rule is in force: history keeps the matching QoS 1 and 2 messages from now on, except those in `direct_filters`.")
-            .response(409, "The cluster has 32 rules, or its data format is below 4, or below 5 for `edit_within_s`."),
+            .response(409, "The cluster has 32 rules, or its data format is below 4, or below 5 for `edit_within_s`, or below 6 for `announce_erasures`."),
         Route::delete("/history-rules/{filter}", remove)
             .scopes(&[Admin])
             .audited("history.remove")
@@ -73,6 +73,9 @@ pub struct HistoryRule {
     /// How long a sender may edit or delete a message, in seconds; 0 if edits are not enabled.
     #[serde(default)]
     pub edit_within_s: u64,
+    /// Whether an erasure publishes a notice, so that devices can remove their copies.
+    #[serde(default)]
+    pub announce_erasures: bool,
     /// When the rule was created, as Unix time in milliseconds.
     pub created_ms: u64,
     /// The size of one copy of the history; null if a partition does not respond, and in the response to a change.
@@ -94,6 +97,9 @@ struct HistoryLimits {
     /// Enables edits and deletes: how long a sender may make them, in seconds; 0 disables them. By default 0 for a new rule, and unchanged for an
     /// existing one.
     edit_within_s: Option<u64>,
+    /// Makes each erasure publish a notice, so that devices can remove their copies. By default false for a new rule, and unchanged for an existing
+    /// one.
+    announce_erasures: Option<bool>,
 }
 
 async fn list(State(state): State<SharedState>) -> Result<Json<HistoryRuleList>, ApiError> {
@@ -121,25 +127,26 @@ async fn set(
     stored_filter(&filter).map_err(|error| error.field("filter"))?;
     limits.check()?;
     let cluster = state.current_cluster().await?;
-    let known = find(cluster, &filter).map_or((BYTES_DEFAULT, 0), |rule| {
-        (rule.bytes_max, rule.edit_within_s)
+    let known = find(cluster, &filter).map_or((BYTES_DEFAULT, 0, false), |rule| {
+        (rule.bytes_max, rule.edit_within_s, rule.announces_erasures)
     });
-    let (bytes_max, edit_within_s) = (
+    let (bytes_max, edit_within_s, announces_erasures) = (
         limits.bytes_max.unwrap_or(known.0),
         limits.edit_within_s.unwrap_or(known.1),
+        limits.announce_erasures.unwrap_or(known.2),
     );
     let change = HistoryChange::Set {
         filter: filter.clone(),
         retention_s: limits.for_s,
         bytes_max,
         edit_within_s,
+        announces_erasures,
         now_ms: wall_ms(),
     };
     cluster.history.change(change).await?;
     let rule = find(cluster, &filter)
         .ok_or_else(|| ApiError::new(StatusCode::CONFLICT, "another request removed the rule"))?;
-    let details =
-        json!({ "for_s": limits.for_s, "bytes_max": bytes_max, "edit_within_s": edit_within_s });
+    let details = json!({ "for_s": limits.for_s, "bytes_max": bytes_max, "edit_within_s": edit_within_s, "announce_erasures": announces_erasures });
     Ok((Extension(Details(details)), Json(describe(cluster, &rule))))
 }
 
@@ -201,7 +208,7 @@ fn describe(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryRule 
         ));
     }
     if rule.edit_within_s > rule.retention_s {
-        warnings.push("the edit window is longer than the retention period, and only messages in history can be edited or deleted".to_owned());
+        warnings.push("the edit window is longer than the retention period, and only messages in history can be edited".to_owned());
     }
     warnings.extend(disk_warning(cluster));
     HistoryRule {
@@ -209,6 +216,7 @@ fn describe(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryRule 
         for_s: rule.retention_s,
         bytes_max: rule.bytes_max,
         edit_within_s: rule.edit_within_s,
+        announce_erasures: rule.announces_erasures,
         created_ms: rule.created_ms,
         bytes: None,
         complete_from_ms: None,

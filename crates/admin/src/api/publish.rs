@@ -27,6 +27,7 @@ use crate::error::{ApiError, ErrorBody};
 use crate::extract::{RawBody, invalid_field};
 use crate::route::Route;
 use crate::state::SharedState;
+use magpie_codec::{ERASED_PROPERTY, ID_PROPERTY, TIME_PROPERTY};
 
 /// The most messages in one batch.
 const MESSAGES_MAX: usize = 1000;
@@ -384,7 +385,7 @@ impl NewMessage {
             .filter_map(|(_, kind, id)| Some((kind.property().to_owned(), id?)))
             .chain(self.user_properties);
         let pairs = pairs.map(|(name, value)| {
-            if name == magpie_codec::ID_PROPERTY || name == magpie_codec::TIME_PROPERTY {
+            if [ID_PROPERTY, TIME_PROPERTY, ERASED_PROPERTY].contains(&name.as_str()) {
                 let error = format!("the user property {name} is reserved for the broker");
                 return Err(ApiError::bad_request(&error).field("user_properties"));
             }
@@ -407,6 +408,7 @@ impl NewMessage {
             correlation_data: self.correlation_data.map(Bytes::from),
             user_properties: pairs.collect::<Result<_, ApiError>>()?,
             amendment: None,
+            scheduled: None,
         };
         let properties = (properties != MessageProperties::default()).then(|| Box::new(properties));
         let message = Message {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, try_join_all};
-use magpie_codec::Message;
+use magpie_codec::{Message, TopicName};
 use magpie_control::{ControlGroup, ControlPlane, Health, Members};
 use magpie_partitions::query::RetryPause;
 use magpie_partitions::{Error, Partitions, proto};
@@ -102,6 +102,14 @@ impl History {
                 .state(|state| HistoryRule::edit_window_s(&state.history().rules, &message.topic))
         };
         message.has_unverified_amendment().then(window)?
+    }
+
+    /// Whether a rule that this node knows announces the erasures of a topic.
+    #[must_use]
+    pub fn announces_erasures(&self, topic: &TopicName) -> bool {
+        let announces = |rule: &HistoryRule| rule.announces_erasures && rule.filter.matches(topic);
+        self.control
+            .state(|state| state.history().rules.iter().any(announces))
     }
 
     /// Sets or removes a history rule, and returns when the change is in force in every partition.

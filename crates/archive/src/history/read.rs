@@ -32,7 +32,7 @@ const REPLY_BYTES_MAX: usize = 2 << 20;
 /// A selection stops after this many entries, even if it hid or skipped them all.
 const VISITS_MAX: Size<u32> = Size::new(200_000, "history page", 5);
 /// A selection for a chat list stops after this many entries beyond its limit, because a list has many selections.
-const CHAT_SKIPS_MAX: u32 = 1000;
+const CHAT_SKIPS_MAX: Size<u32> = Size::new(1000, "history page", 1);
 /// The error of a read that needs history which `magpie ctl restore-history` has not copied yet.
 pub const HISTORY_AWAITED: &str =
     "this part of the history is still being restored from a backup; retry later";
@@ -60,7 +60,7 @@ pub struct HistorySelection {
     pub limit: u32,
     /// Counts the messages, and returns none.
     pub only_count: bool,
-    /// The reader's permission: each message is in one of these windows.
+    /// The reader's permission: each message is in one of these windows, and so is the original of each edit.
     pub windows: Vec<HistoryWindow>,
     /// If not empty, only the rules with these ids count, and the page has their [`ranges`](HistoryPage::ranges).
     pub rules: Vec<u64>,
@@ -69,7 +69,7 @@ pub struct HistorySelection {
     pub is_for_chats: bool,
     /// Leaves out the messages of this user.
     pub except_sender: Option<Text>,
-    /// Only the edits of the message at this position.
+    /// Only the edits of the message at this position, or that scheduled message after its publication.
     pub edits_of: Option<Position>,
     /// Returns a page that [`is_awaited`](HistoryPage::is_awaited) even if it has no message. Otherwise that is an error.
     pub accepts_awaited: bool,
@@ -100,6 +100,8 @@ pub struct HistoryPage {
     pub has_edits: bool,
     /// The position and the time of the last quiet message, edit or delete that it has left out.
     pub quiet: Option<(Position, u64)>,
+    /// The position of the newest message of any kind that it has passed.
+    pub latest: Option<Position>,
     /// The page has ended at history that is still to be restored from a backup.
     pub is_awaited: bool,
 }
@@ -179,6 +181,7 @@ fn decode(partition: PartitionId, page: proto::HistoryPage, upto: Position) -> O
         crosses_gap: page.crosses_gap,
         has_edits: page.has_edits,
         quiet: (page.quiet > 0).then_some((Position(page.quiet), page.quiet_ms)),
+        latest: (page.latest > 0).then_some(Position(page.latest)),
         is_awaited: page.is_awaited,
         ranges: page.ranges.iter().map(HistoryRange::decode).collect(),
         // Release 0.3.0 sends only the floor.
@@ -351,15 +354,22 @@ impl Reader {
         };
         let (mut block, mut count, mut visits) = (BlockWriter::default(), 0, 0);
         let visits_max = match wanted.is_for_chats {
-            true => wanted.limit.min(HISTORY_LIMIT_MAX) + CHAT_SKIPS_MAX,
+            true => wanted.limit.min(HISTORY_LIMIT_MAX) + CHAT_SKIPS_MAX.get(),
             false => VISITS_MAX.get(),
         };
         let (mut last, mut has_edits, mut quiet) = (wanted.after.clone(), false, (0, 0));
+        let (mut latest, mut failure) = (0, None);
         let visit = |found: &Found<'_>| {
             visits += 1;
             let topic = std::str::from_utf8(found.topic).ok();
             let topic = topic.filter(|topic| is_wanted(found, topic));
             let entry = topic.and_then(|_| found.entry());
+            let entry = entry.filter(|it| {
+                let may_read = archived_of(it)
+                    .edits()
+                    .map(|original| may_read(&views, &windows, it.topic, original));
+                may_read.is_none_or(|it| it.map_err(|error| failure = Some(error)) == Ok(true))
+            });
             let entry = entry.filter(|it| {
                 let archived = archived_of(it);
                 let is_own = wanted
@@ -368,13 +378,21 @@ impl Reader {
                     .is_some_and(|user| user.as_bytes() == it.sender);
                 has_edits |= wanted.is_for_chats && archived.edits().is_some();
                 let is_left_out = match wanted.edits_of {
-                    Some(original) => archived.edits() != Some(Position(original)),
+                    Some(original) => !archived.is_version_of(Position(original)),
                     None => wanted.is_for_chats && archived.is_quiet(),
                 };
-                if is_left_out && topic.is_some_and(|topic| is_kept(it, topic)) {
-                    quiet = (it.position, it.time_ms);
+                let has_expired = archived.has_expired(self.now_ms);
+                if (wanted.is_for_chats || is_left_out)
+                    && topic.is_some_and(|topic| is_kept(it, topic))
+                {
+                    latest = latest.max(if has_expired { 0 } else { it.position });
+                    quiet = if is_left_out {
+                        (it.position, it.time_ms)
+                    } else {
+                        quiet
+                    };
                 }
-                !(is_own || is_left_out || archived.has_expired(self.now_ms))
+                !(is_own || is_left_out || has_expired)
             });
             if let Some((entry, topic)) = entry.zip(topic)
                 && is_kept(entry, topic)
@@ -429,6 +447,7 @@ impl Reader {
                 visit,
             )
         };
+        failure.map_or(Ok(()), Err)?;
         let expected = Span {
             above: span.above.max(self.awaited),
             ..span
@@ -460,11 +479,31 @@ impl Reader {
             complete_from_ms: completeness.complete_from_ms(),
             ranges,
             has_edits,
+            latest,
             quiet: quiet.0,
             quiet_ms: quiet.1,
             is_awaited,
         })
     }
+}
+
+/// Whether a window has the message of a topic at a position. Only a window with a period needs its time, and so its entry.
+fn may_read(
+    views: &[View],
+    windows: &[HistoryWindow],
+    topic: &[u8],
+    position: Position,
+) -> Result<bool, magpie_history::Error> {
+    let mut covering = windows.iter().filter(|it| position > it.above).peekable();
+    if covering.peek().is_none() || covering.clone().any(HistoryWindow::has_all_times) {
+        return Ok(covering.next().is_some());
+    }
+    let span = Span {
+        above: position.0 - 1,
+        upto: position.0,
+    };
+    let time_ms = newest_first(views, topic, span, |it| ControlFlow::Break(it.time_ms))?;
+    Ok(time_ms.is_some_and(|time_ms| covering.any(|it| it.contains(position, time_ms))))
 }
 
 /// The cursor from which a page continues with `found`.

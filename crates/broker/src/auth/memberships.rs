@@ -22,7 +22,8 @@ struct Grant {
     qos: QoS,
     may_publish: bool,
     history: VisibleHistory,
-    /// The positions at the join; empty unless history is visible from there.
+    receipts: bool,
+    /// The positions at the join.
     since: Box<[(PartitionId, Position)]>,
 }
 
@@ -36,10 +37,8 @@ impl UserMemberships {
             qos: it.options.qos,
             may_publish: it.options.may_publish,
             history: it.options.history,
-            since: match it.options.history {
-                VisibleHistory::Joined => it.start.since,
-                VisibleHistory::None | VisibleHistory::All => Box::default(),
-            },
+            receipts: it.options.receipts,
+            since: it.start.since,
         });
         Ok(Self {
             revision,
@@ -73,6 +72,26 @@ impl UserMemberships {
             .all
             .binary_search_by(|it| it.filter.as_str().cmp(filter));
         at.ok().map(|at| &self.all[at]).is_some_and(accepts)
+    }
+
+    /// Whether the user is a member of a chat with the option `receipts`; `None` without the membership.
+    pub(crate) fn has_receipts(&self, chat: &str) -> Option<bool> {
+        let at = self.all.binary_search_by(|it| it.filter.as_str().cmp(chat));
+        at.ok().map(|at| self.all[at].receipts)
+    }
+
+    /// Whether a topic's message at this place precedes all of the user's memberships of it, and there is one.
+    pub(crate) fn precedes_join(
+        &self,
+        topic: &str,
+        (partition, position): (PartitionId, Position),
+    ) -> bool {
+        let follows_join = |it: &Grant| {
+            it.since
+                .iter()
+                .all(|(of, joined)| *of != partition || *joined < position)
+        };
+        self.any_covering(topic, |_| true) && !self.any_covering(topic, follows_join)
     }
 
     pub(crate) fn may_publish_somewhere(&self) -> bool {

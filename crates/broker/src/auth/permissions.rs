@@ -12,7 +12,7 @@ use magpie_auth::Identity;
 use magpie_cluster::{HistoryWindow, Watch};
 use magpie_codec::{QoS, Text, TopicFilter, TopicName, Will};
 use magpie_failpoint::wall_clock;
-use magpie_state::{Basis, PartitionId, ReplayWindow, StoredSubscription};
+use magpie_state::{Basis, PartitionId, Position, ReplayWindow, StoredSubscription};
 
 use crate::auth::access::Access;
 use crate::auth::memberships::{UserMemberships, basis_of};
@@ -169,6 +169,32 @@ impl Permissions {
         let joined =
             memberships.and_then(|it| it.history_window(policy, subject, filter, partition));
         by_acl.chain(joined).collect()
+    }
+
+    /// Whether the client may receive an edit of the message at this place. It may not if only memberships let it subscribe, the message is
+    /// older than those, and no permission for history certainly covers it.
+    #[cold]
+    pub(crate) fn may_see_original(
+        &mut self,
+        access: &Access,
+        topic: &str,
+        place: (PartitionId, Position),
+        qos: QoS,
+    ) -> bool {
+        self.follow(access);
+        let covers = |it: &HistoryWindow| it.has_all_times() && it.above < place.1;
+        self.is_open
+            || !self
+                .memberships
+                .as_ref()
+                .is_some_and(|it| it.precedes_join(topic, place))
+            || self
+                .policy
+                .may_subscribe_at(&self.identity.subject, topic, qos)
+            || self
+                .history_windows(access, topic, place.0)
+                .iter()
+                .any(covers)
     }
 
     /// [`history_windows`](Self::history_windows) for a replay.

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use super::Driver;
 use crate::auth::memberships::UserMemberships;
 use crate::delivery::history::request::Reply;
-use crate::delivery::history::request::chats::{ChatRequest, membership_notice};
+use crate::delivery::history::request::chats::{ChatRequest, plain_notice};
 use crate::delivery::history::{Code, Failure, MarkRequest, Marked};
 use crate::limits::token_bucket::TokenBucket;
 use crate::task;
@@ -102,10 +102,7 @@ impl Driver {
         let is_denied =
             |chat: &str| policy.undenied(subject, Action::Subscribe, chat) == Modes::NONE;
         if !chat.is_empty() && is_denied(chat) {
-            return Err(Failure::new(
-                Code::NotAuthorized,
-                "an ACL rule denies this chat",
-            ));
+            return Err(denied());
         }
         let chats = || {
             let filters = permissions
@@ -190,9 +187,7 @@ impl Driver {
             let filters = has.into_iter().flat_map(UserMemberships::subscriptions);
             let changed =
                 filters.filter(|(filter, _)| lacks.is_none_or(|it| it.qos_of(filter).is_none()));
-            for notice in
-                changed.filter_map(|(filter, _)| membership_notice(filter.as_str(), event))
-            {
+            for notice in changed.filter_map(|(filter, _)| plain_notice(filter.as_str(), event)) {
                 self.send_chat_notice(&notice);
             }
         }
@@ -200,6 +195,12 @@ impl Driver {
 
     /// A client that does not read misses notices.
     pub(super) fn send_chat_notice(&mut self, notice: &Message) {
+        if self.session.listens_to_chats() && self.can_write() {
+            self.send_notice(notice);
+        }
+    }
+
+    pub(super) fn send_notice(&mut self, notice: &Message) {
         let header = PublishHeader::default();
         let bytes = publish_bytes(self.session.version(), &header, notice);
         // [MQTT-3.1.2-24]
@@ -208,7 +209,7 @@ impl Driver {
                 .packet_bytes_max()
                 .is_none_or(|max| bytes <= max as usize)
         });
-        if fits && self.session.listens_to_chats() && self.can_write() {
+        if fits {
             self.send_message(&header, notice);
         }
     }
@@ -216,4 +217,8 @@ impl Driver {
     pub(super) fn user(&self) -> Option<Text> {
         self.permissions.as_ref()?.username().cloned()
     }
+}
+
+pub(super) fn denied() -> Failure {
+    Failure::new(Code::NotAuthorized, "an ACL rule denies this chat")
 }

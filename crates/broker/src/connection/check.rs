@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use magpie_audit::What;
 use magpie_codec::{ReasonCode, Text};
-use magpie_session::Answer;
+use magpie_session::{Answer, Eviction};
 
 use super::Driver;
 use crate::publish::amendment::Claim;
@@ -113,6 +113,12 @@ impl Driver {
             if let Some(check) = &mut outgoing.check {
                 poll_fn(|cx| check.poll(cx)).await;
             }
+            // An operator may have banned or erased the user meanwhile.
+            if let Some(Eviction::Kicked | Eviction::Banned | Eviction::NotAuthorized) =
+                self.handle.mailbox.eviction()
+            {
+                return;
+            }
             self.publish_held(outgoing, Instant::now());
         }
     }
@@ -145,14 +151,14 @@ impl Driver {
                 Answer::PublishUnknown
             }
             _ if is_held_back => HELD_BACK.answer(),
-            None => return self.publish(outgoing),
+            None => return self.publish_checked(outgoing, now),
             Some(Checked::Allowed { payload, verified }) => {
                 if let Some(payload) = payload {
                     let message = Arc::new(replaced(&outgoing.message, payload));
                     outgoing.original = Some(std::mem::replace(&mut outgoing.message, message));
                 }
                 if let Some(verified) = verified {
-                    verified.mark(&mut outgoing);
+                    verified.mark(&self.node.cluster, &mut outgoing);
                 }
                 return self.publish_checked(outgoing, now);
             }
@@ -179,7 +185,7 @@ impl Driver {
         }
     }
 
-    /// The permission may have ended during the call.
+    /// The permission may have ended during the wait.
     fn publish_checked(&mut self, outgoing: Outgoing, now: Instant) {
         if self.is_permitted(&outgoing, now) {
             self.publish(outgoing);

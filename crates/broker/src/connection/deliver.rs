@@ -8,7 +8,7 @@ use magpie_codec::QoS;
 use magpie_failpoint::fail_point;
 use magpie_inbox::{AssignmentId, COPIES_MAX, Origin, QueueLock, record_identifier};
 use magpie_session::Delivery;
-use magpie_state::Version;
+use magpie_state::{Position, Version};
 
 use super::Driver;
 
@@ -45,6 +45,11 @@ impl Driver {
                         continue;
                     }
                 };
+            if let Some(original) = delivery.message.edits()
+                && self.hides_edit(&delivery, Position(original))
+            {
+                continue;
+            }
             if !delivery.subscription_ids.is_empty() && self.can_record_copies() {
                 if self.splits(&delivery) {
                     self.deliver_copies(&delivery, now);
@@ -70,6 +75,27 @@ impl Driver {
             }
         }
         has_any
+    }
+
+    /// Drops an edit that would show a message from before the client's join, and returns whether it did. The replicas filter a replay, and a
+    /// retained message is shown whatever its age.
+    fn hides_edit(&mut self, edit: &Delivery, original: Position) -> bool {
+        let (Origin::Log(partition, _), Some(permissions)) =
+            (Origin::from(edit.token), &mut self.permissions)
+        else {
+            return false;
+        };
+        let topic = edit.message.topic.as_str();
+        let is_hidden = !permissions.may_see_original(
+            &self.node.access,
+            topic,
+            (partition, original),
+            edit.qos,
+        );
+        if is_hidden && edit.qos > QoS::AtMostOnce {
+            self.finish_delivery(edit.token);
+        }
+        is_hidden
     }
 
     fn can_record_copies(&self) -> bool {

@@ -64,7 +64,10 @@ impl Driver {
                 }
             }
             MailboxEvent::ChatNotice(notice) => self.send_chat_notice(&notice),
-            MailboxEvent::RulesChanged => self.check_subscriptions(now),
+            MailboxEvent::RulesChanged => {
+                self.check_subscriptions(now);
+                self.check_watches();
+            }
             MailboxEvent::Watched { number, watched } => {
                 self.subscribing.watched(number, watched);
                 self.advance_subscribing(now);

@@ -20,8 +20,9 @@ use magpie_session::{Answer, Barrier, chat_topic, history_topic};
 
 use super::Driver;
 use super::chats::Marks;
+use super::watches::Watch;
 use crate::delivery::history::request::chats::ChatRequest;
-use crate::delivery::history::request::{Envelope, Reply, Request, id_of};
+use crate::delivery::history::request::{Answered, Envelope, Reply, Request, id_of};
 use crate::delivery::history::{Code, Failure, count_request};
 use crate::limits::token_bucket::TokenBucket;
 use crate::metrics::DropCause;
@@ -37,6 +38,7 @@ pub(super) struct HistoryRequests {
     /// The read of the first request.
     running: Option<Running>,
     pub(super) marks: Marks,
+    pub(super) watches: Vec<Watch>,
 }
 
 struct Queued {
@@ -50,13 +52,16 @@ struct Queued {
 struct Running {
     /// The permissions under which the read started.
     windows: Vec<Vec<HistoryWindow>>,
-    answer: BoxFuture<'static, Result<Vec<u8>, Failure>>,
+    answer: BoxFuture<'static, Result<Answered, Failure>>,
 }
 
 impl HistoryRequests {
     /// Whether dropping this loses nothing.
     pub(super) fn is_unused(&self, now: Instant) -> bool {
-        self.queue.is_empty() && self.marks.is_unused(now) && self.rate.full_at() <= now
+        self.queue.is_empty()
+            && self.watches.is_empty()
+            && self.marks.is_unused(now)
+            && self.rate.full_at() <= now
     }
 }
 
@@ -110,6 +115,7 @@ impl Driver {
                 queue: VecDeque::new(),
                 running: None,
                 marks: Marks::new(rate),
+                watches: Vec::new(),
             })
         });
         if let Some(Ok(mark @ ChatRequest::Mark(..))) = of_chat {
@@ -165,8 +171,14 @@ impl Driver {
         Reply { message, envelope }
     }
 
-    /// Starts or advances the first request, and returns whether that made progress.
+    /// Returns whether it made progress.
+    #[inline]
     pub(super) fn poll_history(&mut self, cx: &mut Context<'_>) -> bool {
+        self.history.is_some() && (self.poll_watches(cx) | self.poll_requests(cx))
+    }
+
+    /// Starts or advances the first request.
+    fn poll_requests(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(history) = &mut self.history else {
             return false;
         };
@@ -196,6 +208,11 @@ impl Driver {
             if let Some(history) = &mut self.history {
                 history.queue.pop_front();
             }
+            let answer = answer.and_then(|(payload, notices)| {
+                let watch = first.request.live().zip(notices);
+                watch.map_or(Ok(()), |((_, chat), notices)| self.add_watch(chat, notices))?;
+                Ok(payload)
+            });
             self.send_answer(&first.reply, answer);
         }
         true
@@ -212,7 +229,12 @@ impl Driver {
             self.audit(What::History, "no rule allows it", denied.as_str());
         }
         let (node, permitted) = (Arc::clone(&self.node), windows.clone());
+        let checked = queued
+            .request
+            .live()
+            .map_or(Ok(()), |(live, chat)| self.begin_live(live, chat));
         let answer = Box::pin(async move {
+            checked?;
             let (envelope, bytes) = (&queued.reply.envelope, node.config.history.answer_bytes());
             queued
                 .request

@@ -12,6 +12,7 @@ use magpie_state::{Position, Record, StoredSubscription, TopicMembershipRecord};
 
 use super::Driver;
 use crate::auth::memberships::UserMemberships;
+use crate::delivery::history::request::chats::plain_notice;
 use crate::mailbox::{MailboxEvent, MembershipUpdate};
 use crate::sessions::memberships::start_allowed;
 use crate::task;
@@ -54,6 +55,7 @@ impl Driver {
                 self.end_memberships(before, &update.memberships, now);
             }
             self.send_membership_notices(before.as_deref(), &update.memberships);
+            self.check_watches();
         }
         self.start_memberships(before.as_deref(), now);
         if let (Some(permissions), None) = (&self.permissions, self.session.close_cause()) {
@@ -107,7 +109,8 @@ impl Driver {
                 return;
             };
             let present = session.subscription(filter).copied();
-            if before.and_then(|it| it.qos_of(filter)) != Some(qos) {
+            let is_changed = before.and_then(|it| it.qos_of(filter)) != Some(qos);
+            if is_changed {
                 // The change has also reactivated the stored subscription.
                 permissions.unsubscribed(std::slice::from_ref(filter));
             } else if present.is_some() || permissions.is_suspended(filter) {
@@ -115,6 +118,13 @@ impl Driver {
             }
             if permissions.may_subscribe(&self.node.access, filter, qos) {
                 started.extend(self.start_membership(filter, qos, present, now));
+                // A rule has denied it until now, so the client has missed messages.
+                if let Some(notice) = (!is_changed)
+                    .then(|| plain_notice(filter.as_str(), "joined"))
+                    .flatten()
+                {
+                    self.send_chat_notice(&notice);
+                }
             }
         }
         self.store_starts(memberships.revision, &started);

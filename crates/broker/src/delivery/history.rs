@@ -4,7 +4,9 @@
 //! |---|---|
 //! | `page` | reads one page of a topic |
 //! | `list` | reads the newest message and a count for many topics |
-//! | `chats` | lists a user's chats, and sets and reads markers |
+//! | `chats` | lists a user's chats |
+//! | `markers` | sets and reads markers |
+//! | `watches` | follows the members of open chats |
 //! | `message` | a message as JSON |
 //! | `request` | parses a request to `$history/` or `$chats/`, and fits its answer into a packet |
 //!
@@ -12,9 +14,11 @@
 
 mod chats;
 mod list;
+pub(crate) mod markers;
 mod message;
 mod page;
 pub(crate) mod request;
+pub(crate) mod watches;
 
 use std::time::Duration;
 
@@ -25,12 +29,14 @@ use metrics::{Gauge, gauge};
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
+use self::watches::Watches;
 use crate::auth::reserved_topics;
 use crate::limits::startups::Startups;
 use magpie_cluster::Error;
 use std::sync::Arc;
 
-pub use chats::{Chat, ChatList, ChatQuery, MarkRequest, Marked};
+pub use chats::{Chat, ChatList, ChatQuery};
+pub use markers::{MarkRequest, Marked};
 pub use message::PageMessage;
 pub use page::{LIMIT_DEFAULT, LIMIT_MAX, Page, PageQuery};
 
@@ -45,6 +51,7 @@ pub struct Reader {
     reads: Gauge,
     /// Chat lists count as the work of new connections.
     startups: Arc<Startups>,
+    pub(crate) watches: Arc<Watches>,
 }
 
 /// Why a request has no result.
@@ -82,6 +89,7 @@ pub enum Code {
 impl Reader {
     pub(crate) fn new(cluster: Cluster, concurrent_reads: usize, startups: Arc<Startups>) -> Self {
         Self {
+            watches: Arc::new(Watches::new(cluster.clone())),
             cluster,
             startups,
             slots: Semaphore::new(concurrent_reads.min(Semaphore::MAX_PERMITS)),

@@ -132,8 +132,14 @@ pub(crate) fn attached(registry: &Registry, client: &ClientId) -> Option<Arc<Han
 
 /// The subset of `usernames` that have a client attached to this node.
 pub(crate) fn online(registry: &Registry, usernames: HashSet<String>) -> Vec<String> {
-    let is_online = |name: &String| of_user(registry, name).iter().any(|it| is_attached(it));
-    usernames.into_iter().filter(is_online).collect()
+    usernames
+        .into_iter()
+        .filter(|it| is_online(registry, it))
+        .collect()
+}
+
+pub(crate) fn is_online(registry: &Registry, username: &str) -> bool {
+    of_user(registry, username).iter().any(|it| is_attached(it))
 }
 
 /// Closes a user's connections, including those that are still attaching. Returns their client ids.

@@ -1,16 +1,19 @@
-//! Verifies an edit or a delete against the original in history. The partition confirms the result when it applies the message (ADR 35).
+//! Verifies an edit or a delete against the original in history, or a delete against the copies that are left. The partition confirms the result when it applies the message (ADR 35).
 
 use std::sync::Arc;
 
-use magpie_cluster::Cluster;
+use magpie_cluster::{Cluster, Copies, Error};
 use magpie_codec::{Amendment, AmendmentKind, Message, MessageId, QoS, Text};
-use magpie_state::Position;
 use magpie_state::partition::Rejection;
+use magpie_state::{LogMessage, Position, Version};
 
+use super::check::Checker;
 use super::refusal::{Cause, Refusal};
 use super::{Outgoing, Purpose};
 use crate::clock;
-use crate::delivery::history::Reader;
+
+const UNREADABLE: Refusal =
+    Cause::Unavailable.because("the original cannot be read from history: retry later");
 
 /// A well-formed edit or delete on a topic whose rule enables them.
 #[derive(Debug, Clone, Copy)]
@@ -20,6 +23,7 @@ pub(crate) struct Claim {
 }
 
 /// The publisher of a [`Claim`].
+#[derive(Clone, Copy)]
 pub(crate) enum Editor<'a> {
     /// An MQTT client, with its authenticated user name.
     Client(Option<&'a Text>),
@@ -33,7 +37,9 @@ pub(crate) struct Verified {
     amendment: Amendment,
     /// The original existed at this position of the log.
     upto: Position,
-    /// For an edit: when the original expires, in Unix milliseconds.
+    /// Whether the client has named the id that the original had while it was scheduled.
+    is_renamed: bool,
+    /// When the original expires, in Unix milliseconds.
     expires_ms: Option<u64>,
 }
 
@@ -84,14 +90,14 @@ impl Claim {
         })
     }
 
-    /// Returns `None` for a delete of a message that is already gone.
+    /// Returns `None` for a delete of a message that is already gone, or that it has cancelled.
     pub(crate) async fn verify(
         self,
-        history: &Reader,
+        checker: &Checker,
         message: &Message,
         editor: Editor<'_>,
     ) -> Result<Option<Verified>, Refusal> {
-        let result = self.decide(history, message, editor).await;
+        let result = self.decide(checker, message, editor).await;
         let (kind, outcome) = (
             if self.amendment.kind == AmendmentKind::Edit {
                 "edit"
@@ -112,63 +118,160 @@ impl Claim {
 
     async fn decide(
         self,
-        history: &Reader,
+        Checker {
+            cluster, history, ..
+        }: &Checker,
         message: &Message,
         editor: Editor<'_>,
     ) -> Result<Option<Verified>, Refusal> {
-        let Self {
-            amendment,
-            window_s,
-        } = self;
-        let read = history
-            .stored(&message.topic, Position(amendment.original))
-            .await;
-        let mut page = read.map_err(|_| {
-            Cause::Unavailable.because("the original cannot be read from history: retry later")
-        })?;
-        let is_edit = amendment.kind == AmendmentKind::Edit;
-        let Some(original) = page.messages.pop() else {
-            return if is_edit {
-                Err(Rejection::OriginalErased.into())
-            } else {
-                Ok(None)
-            };
+        let (topic, named) = (&message.topic, Position(self.amendment.original));
+        let read = history.stored(topic, named).await;
+        let mut page = read.map_err(|_| UNREADABLE)?;
+        let is_edit = self.amendment.kind == AmendmentKind::Edit;
+        let Copies {
+            original, edits, ..
+        } = match page.messages.pop() {
+            None if is_edit => return Err(Rejection::OriginalErased.into()),
+            None if cluster.allows(Version::SIXTH) => {
+                cancel_or_find(cluster, message, named, editor).await?
+            }
+            original => Copies {
+                original,
+                ..Copies::default()
+            },
         };
-        if let Editor::Client(user) = editor {
-            if user.is_none() || original.message.sender.as_ref() != user {
-                return Err(Cause::Forbidden
-                    .because("only the authenticated sender of a message may edit or delete it"));
-            }
-            if clock::wall_ms().saturating_sub(original.published_ms) > window_s * 1000 {
-                return Err(Cause::Forbidden
-                    .because("the time for editing or deleting this message has passed"));
-            }
+        // Without the original, its edits say whose it was.
+        let own_edit = || {
+            edits
+                .iter()
+                .rfind(|it| editor.may_change(it))
+                .or_else(|| edits.last())
+        };
+        let Some(copy) = original.as_ref().or_else(own_edit) else {
+            return Ok(None);
+        };
+        editor.check(copy)?;
+        if matches!(editor, Editor::Client(_))
+            && clock::wall_ms().saturating_sub(copy.published_ms) > self.window_s * 1000
+        {
+            return Err(Cause::Forbidden
+                .because("the time for editing or deleting this message has passed"));
         }
-        if original.message.amendment().is_some() {
+        if original
+            .as_ref()
+            .is_some_and(|it| it.message.amendment().is_some())
+        {
             return Err(
                 Cause::Missing.because("the id is that of an edit or a delete: name the original")
             );
         }
-        let lifetime_s = original.message.expiry_interval_s().filter(|_| is_edit);
-        let expires_ms = lifetime_s.map(|it| original.published_ms + u64::from(it) * 1000);
+        if let Some(first) = copy.message.scheduled().filter(|_| !is_edit) {
+            erase_scheduled(cluster, message, Position(first), editor).await?;
+        }
+        let position = original.as_ref().map_or(named, |it| it.position);
+        let lifetime_s = copy.message.expiry_interval_s();
         Ok(Some(Verified {
-            amendment,
+            amendment: Amendment {
+                original: position.0,
+                ..self.amendment
+            },
             upto: page.upto,
-            expires_ms,
+            is_renamed: position != named,
+            expires_ms: lifetime_s.map(|it| copy.published_ms + u64::from(it) * 1000),
         }))
     }
 }
 
+impl Editor<'_> {
+    fn may_change(self, copy: &LogMessage) -> bool {
+        match self {
+            Self::Client(user) => user.is_some() && copy.message.sender.as_ref() == user,
+            Self::Backend => true,
+        }
+    }
+
+    fn check(self, copy: &LogMessage) -> Result<(), Refusal> {
+        let foreign = Cause::Forbidden
+            .because("only the authenticated sender of a message may edit or delete it");
+        self.may_change(copy).then_some(()).ok_or(foreign)
+    }
+}
+
+/// Returns the published copies of a message that history does not have. There are none after it has cancelled a scheduled one.
+async fn cancel_or_find(
+    cluster: &Cluster,
+    delete: &Message,
+    position: Position,
+    editor: Editor<'_>,
+) -> Result<Copies, Refusal> {
+    loop {
+        let copies = cluster.erasures.copies(&delete.topic, position).await;
+        let copies = copies.map_err(|_| UNREADABLE)?;
+        let Some(waiting) = copies.original.as_ref().filter(|_| copies.is_waiting) else {
+            return Ok(copies);
+        };
+        editor.check(waiting)?;
+        if erase_scheduled(cluster, delete, position, editor).await? {
+            return Ok(Copies::default());
+        }
+    }
+}
+
+/// Returns whether the message was still waiting.
+async fn erase_scheduled(
+    cluster: &Cluster,
+    delete: &Message,
+    position: Position,
+    editor: Editor<'_>,
+) -> Result<bool, Refusal> {
+    let user = match editor {
+        Editor::Client(user) => user.cloned(),
+        Editor::Backend => None,
+    };
+    let erased = cluster
+        .erasures
+        .erase_scheduled(&delete.topic, position, user)
+        .await;
+    erased.map_err(|error| match error {
+        Error::Full(_) => Rejection::ErasuresFull.into(),
+        _ => {
+            Cause::Unavailable.because("the topic's partition has not confirmed the delete: retry")
+        }
+    })
+}
+
 impl Verified {
-    /// Marks the message as verified. An edit expires with its original, or a version of the text would stay.
-    pub(crate) fn mark(self, outgoing: &mut Outgoing) {
-        let properties = Arc::make_mut(&mut outgoing.message)
-            .properties
-            .get_or_insert_default();
+    /// Marks the message as verified. An edit expires no later than its original, or a version of the text would stay. A delete expires no
+    /// earlier, or an offline device would keep it.
+    pub(crate) fn mark(self, cluster: &Cluster, outgoing: &mut Outgoing) {
+        if self.is_renamed {
+            outgoing
+                .original
+                .get_or_insert_with(|| Arc::clone(&outgoing.message));
+        }
+        let message = Arc::make_mut(&mut outgoing.message);
+        let properties = message.properties.get_or_insert_default();
+        let Amendment { kind, original } = self.amendment;
         let left_s = self
             .expires_ms
             .map(|at| (at.saturating_sub(clock::wall_ms()) / 1000) as u32);
-        properties.expiry_interval_s = properties.expiry_interval_s.into_iter().chain(left_s).min();
+        let own_s = properties.expiry_interval_s;
+        properties.expiry_interval_s = match kind {
+            AmendmentKind::Edit => own_s.into_iter().chain(left_s).min(),
+            AmendmentKind::Delete => own_s
+                .zip(left_s)
+                .map(|(own, left)| own.max(left.saturating_add(1))),
+        };
+        for (name, id) in &mut properties.user_properties {
+            if self.is_renamed && name.as_str() == kind.property() {
+                let new = MessageId::new(
+                    cluster.partition_of(&message.topic).0,
+                    original,
+                    cluster.mark(),
+                );
+                *id = Text::try_from(new.to_string()).expect("letters and digits are a text");
+            }
+        }
         properties.amendment = Some(self.amendment);
         outgoing.purpose = Purpose::Amends(self.upto);
     }

@@ -53,7 +53,7 @@ pub(crate) enum Checked {
     /// The service has denied it.
     Denied(Option<Text>),
     Refused(Refusal),
-    /// It deletes a message that is already gone.
+    /// It deletes a message that is already gone, or has cancelled a scheduled one.
     Needless,
     /// It would be refused, but it is the retry of the message at this place.
     Repeated(PartitionId, Position),
@@ -192,7 +192,7 @@ impl Check {
             let verified = match claim {
                 Some(claim) => {
                     let editor = Editor::Client(subject.user.as_ref());
-                    Box::pin(claim.verify(&checker.history, &subject.message, editor)).await
+                    Box::pin(claim.verify(&checker, &subject.message, editor)).await
                 }
                 None => Ok(None),
             };

@@ -197,10 +197,10 @@ async fn prepare(
     let Some(claim) = Claim::of(cluster, &outgoing).transpose()? else {
         return Ok(Prepared::Publish(outgoing));
     };
-    let verifying = Box::pin(claim.verify(&checker.history, &outgoing.message, Editor::Backend));
+    let verifying = Box::pin(claim.verify(checker, &outgoing.message, Editor::Backend));
     let checked = match verifying.await {
         Ok(Some(verified)) => {
-            verified.mark(&mut outgoing);
+            verified.mark(cluster, &mut outgoing);
             return Ok(Prepared::Publish(outgoing));
         }
         Ok(None) => Checked::Needless,

@@ -30,6 +30,7 @@ impl TestNode {
             bytes_max: 1 << 30,
             now_ms: magpie_failpoint::wall_ms(),
             edit_within_s: 0,
+            announces_erasures: false,
         };
         self.cluster.history.change(rule).await.unwrap();
     }
@@ -179,6 +180,7 @@ async fn a_message_keeps_its_properties_and_an_answer_repeats_the_correlation_da
         correlation_data: Some(Bytes::from_static(b"c")),
         user_properties: [pair("1"), pair("2")].into_iter().collect(),
         amendment: None,
+        scheduled: None,
     }));
     let binary = message("chat/a", QoS::ExactlyOnce, vec![0xff_u8, 0]);
     client

@@ -30,6 +30,7 @@ async fn keep(node: &TestNode, filter: &str) {
         bytes_max: 1 << 30,
         now_ms: wall_ms(),
         edit_within_s: 0,
+        announces_erasures: false,
     };
     node.cluster.history.change(change).await.unwrap();
 }

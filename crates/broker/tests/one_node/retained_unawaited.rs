@@ -162,3 +162,24 @@ async fn the_last_of_several_clients_stays() {
         assert_eq!(text(&late.next().await), format!("{round} 4"));
     }
 }
+
+#[tokio::test]
+async fn one_that_replaces_an_unsent_retained_message_reaches_the_resumed_session() {
+    let node = TestNode::start().await;
+    let mut writer = TestClient::connect(node.address, "writer").await;
+    writer.put(retained("a", QOS1, "first")).await;
+    let mut reader = TestClient::begin(node.address, "reader").await;
+    // SUBSCRIBE to `a` at QoS 1, and DISCONNECT.
+    reader
+        .send_bytes(b"\x82\x07\0\x01\0\0\x01a\x01\xe0\0")
+        .await;
+    node.gone("reader").await;
+    writer.put(retained("a", QOS0, "second")).await;
+    // A SUBSCRIBE waits until it is stored.
+    writer.subscribe("a", QOS0).await;
+    let publish = TestClient::resume(node.address, "reader")
+        .await
+        .next()
+        .await;
+    assert_eq!((text(&publish).as_str(), publish.retain), ("second", true));
+}

@@ -146,7 +146,7 @@ pub(super) async fn ask(
         for (at, message) in (0..).zip(&messages) {
             let known = message
                 .by_membership
-                .then(|| state.member_partitions(&message.topic));
+                .then(|| state.recipient_partitions(&message.topic));
             for target in known
                 .flatten()
                 .unwrap_or_else(|| partitions.all().collect())
@@ -206,7 +206,7 @@ async fn serve(
         // Releases the state lock between topics, because a topic with many sessions is slow to check.
         let found = group.with_state(|state: &PartitionState| {
             if by_membership {
-                return Some(members(state, message, &newest, after, limit));
+                return Some(members(state, message, (partition, &newest), after, limit));
             }
             let is_pending = request.may_wait
                 && state.awaits_progress(partition, &newest.topic, newest.position);
@@ -256,11 +256,11 @@ fn sessions(found: Vec<Recipient>, message: u32) -> Vec<proto::Recipient> {
 fn members(
     state: &PartitionState,
     message: u32,
-    newest: &NewestMessage,
+    (partition, newest): (PartitionId, &NewestMessage),
     after: &str,
     limit: usize,
 ) -> Vec<proto::Recipient> {
-    let unread = state.unread_members(newest, wall_ms(), after);
+    let unread = state.unread_members((partition, newest), wall_ms(), after, limit);
     let encode = |user: &str| proto::Recipient {
         message,
         client: user.to_owned(),
@@ -269,7 +269,7 @@ fn members(
         membership_filters: vec![newest.topic.to_string()],
         is_member: true,
     };
-    unread.take(limit).map(encode).collect()
+    unread.into_iter().map(encode).collect()
 }
 
 fn decode(newest: proto::NewestMessage) -> Option<NewestMessage> {

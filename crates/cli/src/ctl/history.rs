@@ -40,6 +40,9 @@ enum Command {
         /// Let senders edit and delete their messages for this long, such as 48h; 0 disables that. By default off for a new rule, and unchanged for an existing one
         #[arg(long = "edit-within", value_name = "TIME", value_parser = parse_window)]
         edit_within_s: Option<u64>,
+        /// Publish a notice of each erasure, so that devices can remove their copies; =false ends that. By default off for a new rule, and unchanged for an existing one
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        announce_erasures: Option<bool>,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
@@ -66,15 +69,19 @@ impl HistoryArgs {
                 for_s,
                 bytes,
                 edit_within_s,
+                announce_erasures,
                 yes,
             } => {
                 if !yes && can_be_asked() {
                     confirm_lower_limits(node, filter, *for_s, *bytes)?;
                 }
                 let mut body = json!({ "for_s": for_s, "bytes_max": bytes });
-                // A node of release 0.3.0 refuses the field.
+                // A node of an older release refuses these fields.
                 if let Some(seconds) = edit_within_s {
                     body["edit_within_s"] = json!(seconds);
+                }
+                if let Some(announces) = announce_erasures {
+                    body["announce_erasures"] = json!(announces);
                 }
                 set(node, filter, &body, json)
             }
@@ -129,6 +136,7 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         "SIZE",
         "COMPLETE FROM",
         "EDIT WITHIN",
+        "ERASURES",
     ]);
     for rule in node.get::<HistoryRuleList>("/history-rules")?.rules {
         warn(&rule.filter, &rule.warnings);
@@ -139,6 +147,7 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
             &or_dash(rule.bytes.map(ByteSize)),
             &last_seen(rule.complete_from_ms),
             &or_dash(edit_window(&rule)),
+            &or_dash(rule.announce_erasures.then_some("announced")),
         ]);
     }
     print!("{table}");
@@ -190,9 +199,14 @@ fn limits(rule: &HistoryRule) -> String {
     let budget = ByteSize(rule.bytes_max);
     let edits = edit_window(rule).map(|it| format!(", and can be edited or deleted for {it}"));
     format!(
-        "for {}, up to {budget}{}",
+        "for {}, up to {budget}{}{}",
         period(rule.for_s),
-        edits.unwrap_or_default()
+        edits.unwrap_or_default(),
+        if rule.announce_erasures {
+            ", with notices of erasures"
+        } else {
+            ""
+        }
     )
 }
 

@@ -14,9 +14,9 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::Eraser;
-use crate::Error;
 use crate::erasure::lead::{Backlog, completed_by};
 use crate::erasure::recent::Source;
+use crate::{Error, HISTORY_AWAITED};
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// How long a node waits for its replica to apply an erasure. If that lags further, the check of each delivery hides the messages.
@@ -47,13 +47,24 @@ struct Report {
 }
 
 impl Eraser {
-    /// Erases messages. When this returns, no node returns or sends them any more. They leave the disks within `erase_within`.
+    /// Erases messages. When this returns, no node returns or sends them any more, and the notices are published. They leave the disks within `erase_within`.
     ///
     /// # Errors
     /// [`Error::Refused`] before data format 4. After any other error, the erasure may be partly in force; repeating it is safe.
-    pub fn erase(&self, erasure: Erasure) -> BoxFuture<'_, Result<(), Error>> {
+    pub fn erase(&self, mut erasure: Erasure) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.check_format()?;
+            if let Erasure::Message(topic, position) = &mut erasure
+                && self.partitions.config.settings.delayed
+                && self.control.allows(Version::SIXTH)
+            {
+                *position = match self.resolve_scheduled(topic, *position).await {
+                    // An erasure must not wait for a restore.
+                    Err(Error::NotProposed(HISTORY_AWAITED)) => *position,
+                    resolved => resolved?,
+                };
+            }
+            let topics = self.topics_of(&erasure).await?;
             // Retained QoS 0 messages and wills may still be on their way into the log.
             let partitions = match &erasure {
                 Erasure::Message(topic, _) => vec![self.partitions.of_topic(topic)],
@@ -90,7 +101,9 @@ impl Eraser {
                 Error::Unknown(
                     "the erasure is committed, but a node has not confirmed it; repeat the request",
                 )
-            })
+            })?;
+            let positions = partitions.into_iter().zip(positions).collect();
+            self.announce(&erasure, &topics, &positions).await
         })
     }
 

@@ -81,6 +81,7 @@ service! {
         history_fill(HistoryFillRequest) -> HistoryFillReply;
         history_status(HistoryStatusRequest) -> HistoryStatusReply;
         first_attempt(FirstAttemptRequest) -> FirstAttemptReply;
+        copies(CopiesRequest) -> CopiesReply;
         scheduled(ScheduledRequest) -> ScheduledReply;
         sink_skips(SinkSkipsRequest) -> SinkSkipsReply;
         sink_status(SinkStatusRequest) -> SinkStatusReply;

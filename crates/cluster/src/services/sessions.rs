@@ -78,10 +78,25 @@ impl proto::sessions_server::Sessions for SessionService {
         if self.cluster.partitions.is_formed() {
             self.cluster
                 .memberships
-                .notify_connections(&request.get_ref().notices)
+                .notices
+                .receive(request.get_ref())
                 .await;
         }
         Ok(Response::new(proto::ChatNoticesReply {}))
+    }
+
+    async fn presence(
+        &self,
+        request: Request<proto::PresenceRequest>,
+    ) -> Result<Response<proto::PresenceReply>, Status> {
+        self.takeover()?;
+        let reply = self
+            .cluster
+            .memberships
+            .notices
+            .serve_presence(request.into_inner())
+            .await?;
+        Ok(Response::new(reply))
     }
 
     async fn update_memberships(

@@ -31,6 +31,7 @@ pub(crate) async fn set_rule(node: &Node, filter: &str, retention_s: u64, bytes_
         bytes_max,
         now_ms: wall_ms(),
         edit_within_s: 0,
+        announces_erasures: false,
     };
     node.cluster.history.change(change).await.unwrap();
 }

@@ -438,6 +438,7 @@ async fn a_sink_from_history_continues_with_new_messages_without_a_gap_or_a_dupl
             bytes_max: 1 << 30,
             now_ms: wall_ms(),
             edit_within_s: 0,
+            announces_erasures: false,
         };
         node.cluster.history.change(change).await.unwrap();
     }

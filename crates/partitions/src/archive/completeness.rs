@@ -158,6 +158,7 @@ mod tests {
             bytes_max: 0,
             created_ms: 5,
             edit_within_s: 0,
+            announces_erasures: false,
         };
         let extent = HistoryExtent {
             floor: HistoryFloor {

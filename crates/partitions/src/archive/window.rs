@@ -30,6 +30,12 @@ impl HistoryWindow {
         position > self.above && (self.from_ms..self.until_ms).contains(&published_ms)
     }
 
+    /// Whether only its position limits it.
+    #[must_use]
+    pub const fn has_all_times(&self) -> bool {
+        self.from_ms == 0 && self.until_ms == u64::MAX
+    }
+
     /// The smallest window that contains all of these; an empty one if there are none.
     #[must_use]
     pub fn around(windows: &[Self]) -> Self {

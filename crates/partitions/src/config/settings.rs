@@ -91,6 +91,8 @@ pub struct ClusterSettings {
     pub member_push_filters: Vec<String>,
     /// Enables read markers and chat lists, reserves `$chats/`, and gives the user property `magpie-quiet` its meaning.
     pub chats: bool,
+    /// Tells the clients that watch a chat which of its members are online. It covers only members with `receipts`.
+    pub chat_presence: bool,
     /// Enables scheduled messages, and reserves `$delayed/SECONDS/TOPIC` for them.
     pub delayed: bool,
     /// The longest delay of a scheduled message. A longer one is refused with 0x90.
@@ -181,6 +183,7 @@ impl Default for ClusterSettings {
             push_filters: Vec::new(),
             member_push_filters: Vec::new(),
             chats: false,
+            chat_presence: false,
             delayed: false,
             delay_max: Duration::from_secs(365 * 86_400),
             delayed_max: 2_000_000,

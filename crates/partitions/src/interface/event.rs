@@ -26,6 +26,28 @@ pub struct Mark {
     pub muted_until_ms: Option<u64>,
 }
 
+/// Something that a member has done in a chat, for the connections that watch it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChatActivity {
+    /// The user name.
+    pub user: Text,
+    /// The chat.
+    pub chat: TopicName,
+    /// What it is.
+    pub kind: ActivityKind,
+}
+
+/// The kinds of [`ChatActivity`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ActivityKind {
+    /// The user shows receipts, and has read up to this position.
+    Read(Position),
+    /// The user is typing.
+    Typing,
+    /// The user's membership may have begun, ended or changed.
+    Membership,
+}
+
 /// Something that the cluster needs the broker to do.
 pub enum Event {
     /// Close every connection and pending attach of `client` whose epoch is below `epoch` (MQTT 5 Reason Code 0x8E).
@@ -65,6 +87,17 @@ pub enum Event {
     },
     /// Tell the other devices of these users that their markers have changed.
     Marked(Vec<Mark>),
+    /// Tell the connections that watch these chats.
+    ChatActivity(Vec<ChatActivity>),
+    /// This node may have missed activity in any chat.
+    ChatActivityLost,
+    /// Report which of these users have a connection.
+    Presence {
+        /// The user names.
+        users: Vec<Text>,
+        /// Send one value for each.
+        online: oneshot::Sender<Vec<bool>>,
+    },
     /// Close every client connection: this node has lacked a quorum for so long that the cluster may have declared it down.
     CloseAll {
         /// The reason, for the log and the DISCONNECT.

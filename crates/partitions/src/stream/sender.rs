@@ -26,8 +26,8 @@ use super::overdue::Overdue;
 use super::{Batches, Done, Item};
 use crate::interface::group_ids::group_of;
 use crate::interface::status::fatal_switch::FatalSwitch;
-use crate::proto;
 use crate::leaders::SILENT_AFTER;
+use crate::proto;
 use crate::{Fatal, Partitions};
 
 const LOG: &str = "magpie_cluster::stream::sender";

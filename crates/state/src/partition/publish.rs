@@ -71,16 +71,35 @@ impl PartitionState {
                     .add(at, (due_ms, permit, limits), &publish, &mut state.changed)
                     .map_err(Dropped::Rejected)
             }),
-            ScheduleRecord::Cancel(position) => {
-                if !self.scheduled.remove(position, &mut self.changed) {
-                    outcome.refused.push(at.ordinal());
-                } else if self.version >= Version::SIXTH {
-                    self.keys.spoil(position, &mut self.changed);
+            ScheduleRecord::Cancel(position) => self.cancel(at, position, outcome),
+            ScheduleRecord::Erase {
+                topic,
+                position,
+                user,
+                at_ms,
+            } => {
+                let erasure = Erasure::Message(topic.compact(), position);
+                let erasure = PendingErasure::new(erasure, at_ms, user.as_ref());
+                if !self.has_capacity_for(&erasure) {
+                    return outcome
+                        .rejected
+                        .push((at.ordinal(), Rejection::ErasuresFull));
                 }
+                self.cancel(at, position, outcome);
+                self.add_erasure(at, erasure);
             }
             ScheduleRecord::CancelUser(user) => self
                 .scheduled
                 .erase(&Erasure::Sender(user), &mut self.changed),
+        }
+    }
+
+    /// Removes the scheduled message at `position`, for the record at `at`.
+    fn cancel(&mut self, at: Position, position: Position, outcome: &mut Outcome) {
+        if !self.scheduled.remove(position, &mut self.changed) {
+            outcome.refused.push(at.ordinal());
+        } else if self.version >= Version::SIXTH {
+            self.keys.spoil(position, &mut self.changed);
         }
     }
 

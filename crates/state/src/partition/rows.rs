@@ -84,6 +84,7 @@ impl PartitionState {
             | table::UNCONFIRMED_USER
             | table::MEMBER_PARTITIONS
             | table::SESSION_PARTITIONS
+            | table::ERASED_CHAT
             | table::DIRECTORY => self.topic_memberships.value(*table, key),
             table::HISTORY => self.history.value(),
             table::SINKS => self.sinks.value(),
@@ -142,6 +143,7 @@ impl PartitionState {
             | table::UNCONFIRMED_USER
             | table::MEMBER_PARTITIONS
             | table::SESSION_PARTITIONS
+            | table::ERASED_CHAT
             | table::DIRECTORY => self.topic_memberships.load(table, key, value),
             table::HISTORY => self.history.load(value),
             table::SINKS => self.sinks.load(value),

@@ -50,6 +50,12 @@ impl PartitionState {
             .map(|(_, at)| (*at, &by_position[at]))
     }
 
+    /// The scheduled message that was added at a position, while it waits.
+    #[must_use]
+    pub fn scheduled_at(&self, position: Position) -> Option<&Scheduled> {
+        self.scheduled.by_position.get(&position)
+    }
+
     /// The amount of all scheduled messages.
     #[must_use]
     pub const fn schedule_size(&self) -> ScheduleSize {

@@ -43,3 +43,4 @@ pub(super) const MEMBERSHIP_PAGE: u8 = b'N';
 pub(super) const MEMBER_PARTITIONS: u8 = b'W';
 pub(super) const SESSION_PARTITIONS: u8 = b'u';
 pub(super) const DIRECTORY: u8 = b'Y';
+pub(super) const ERASED_CHAT: u8 = b'C';

@@ -5,6 +5,7 @@
 
 mod backfill;
 mod directory;
+mod erased_chats;
 mod markers;
 mod member_partitions;
 mod page;
@@ -20,6 +21,7 @@ pub use self::backfill::BackfillStep;
 pub(super) use self::backfill::rebuild_directories;
 pub use self::directory::Backfill;
 use self::directory::Directory;
+use self::erased_chats::ErasedChats;
 use self::page::Terms;
 use self::users::{User, Users};
 use super::answer::Outcome;
@@ -42,6 +44,7 @@ const POSITIONS_MAX: u64 = 1_000_000;
 pub(super) struct TopicMemberships {
     users: Users,
     directory: Directory,
+    erased_chats: ErasedChats,
     /// The revision of each unconfirmed user's newest change.
     unconfirmed: BTreeMap<Text, Position>,
     /// The revision of the newest change.
@@ -164,11 +167,19 @@ impl PartitionState {
                 chat,
                 read,
                 muted_until_ms,
-            } => match self.mark(&user, chat.as_str(), read, muted_until_ms) {
+            } => match self.mark(position, &user, chat.as_str(), read, muted_until_ms) {
                 Some(true) => {}
                 Some(false) => outcome.duplicates.push(ordinal),
                 None => outcome.refused.push(ordinal),
             },
+            TopicMembershipRecord::ErasedChats {
+                user,
+                chats,
+                is_pending,
+            } => {
+                let erased = &mut self.topic_memberships.erased_chats;
+                erased.change(&user, &chats, is_pending, &mut self.changed);
+            }
             TopicMembershipRecord::Started {
                 client,
                 epoch,
@@ -223,14 +234,14 @@ impl PartitionState {
         }
         let (user, filter) = (change.user.as_str(), change.filter.as_str());
         let result = match change.options {
-            Some(options) => self.set_membership(user, filter, options, &start, limits),
+            Some(options) => self.set_membership(revision, user, filter, options, &start, limits),
             None => Ok(self
                 .topic_memberships
                 .users
                 .remove(user, filter, &mut self.changed)),
         };
         let mut needs_confirmation = result.is_ok();
-        if self.version >= Version::SIXTH && change.filter.is_exact() {
+        if self.version >= Version::SIXTH {
             match (change.options, &result) {
                 (Some(_), Ok(_)) if registered.is_some_and(|it| self.is_still_registered(it)) => {}
                 (Some(_), Ok(_)) => self.send_member(filter),
@@ -260,6 +271,7 @@ impl PartitionState {
 
     fn set_membership(
         &mut self,
+        at: Position,
         user: &str,
         filter: &str,
         options: MembershipOptions,
@@ -286,16 +298,15 @@ impl PartitionState {
                 marker: Marker::default(),
             },
         };
-        self.put_membership(user, filter, &terms);
+        self.put_membership(at, user, filter, terms);
         Ok(true)
     }
 
-    fn put_membership(&mut self, user: &str, filter: &str, terms: &Terms) {
-        let (users, is_paged) = (
-            &mut self.topic_memberships.users,
-            self.version >= Version::SIXTH,
-        );
-        users.put(user, filter, terms, is_paged, Some(&mut self.changed));
+    fn put_membership(&mut self, at: Position, user: &str, filter: &str, mut terms: Terms) {
+        let is_paged = self.version >= Version::SIXTH;
+        terms.marker.changed_at = if is_paged { at.index() } else { 0 };
+        let users = &mut self.topic_memberships.users;
+        users.put(user, filter, &terms, is_paged, Some(&mut self.changed));
     }
 
     fn send_to_sessions(
@@ -335,6 +346,7 @@ impl TopicMemberships {
             unconfirmed,
             revision,
             confirmed,
+            erased_chats,
             // It is rebuilt.
             directory: _,
         } = self;
@@ -353,6 +365,7 @@ impl TopicMemberships {
                     .put(&name, it.filter.as_str(), &terms, true, None);
             }
         }
+        erased_chats.split(children);
         for (user, revision) in unconfirmed {
             let child = &mut children.of(user).topic_memberships;
             child.unconfirmed.insert(user.clone(), *revision);
@@ -365,6 +378,7 @@ impl TopicMemberships {
 
     /// Removes all memberships of some users, for a restore.
     pub(super) fn erase_users(&mut self, is_erased: impl Fn(&str) -> bool, changed: &mut Changed) {
+        self.erased_chats.forget_users(&is_erased, changed);
         let erased = self.users.iter().filter(|it| is_erased(&it.name));
         let erased = erased.flat_map(|user| user.entries().map(|it| it.membership(user.text())));
         for it in Vec::from_iter(erased) {
@@ -403,7 +417,10 @@ impl TopicMemberships {
         let unconfirmed = self.unconfirmed.keys().map(|user| unconfirmed_key(user));
         let revisions = (self.revision > Position::START).then(|| unconfirmed_key(""));
         let directory = self.directory.members.keys().chain(self.directory.key());
-        unconfirmed.chain(revisions).chain(directory)
+        unconfirmed
+            .chain(revisions)
+            .chain(directory)
+            .chain(self.erased_chats.keys())
     }
 
     pub(super) fn value(&self, table: u8, key: &[u8]) -> Option<Vec<u8>> {
@@ -413,6 +430,7 @@ impl TopicMemberships {
             table::MEMBER_PARTITIONS => self.directory.members.value(key),
             table::SESSION_PARTITIONS => self.directory.sessions.value(key),
             table::DIRECTORY => self.directory.value(),
+            table::ERASED_CHAT => self.erased_chats.value(key),
             _ => self.unconfirmed_value(key),
         }
     }
@@ -424,6 +442,7 @@ impl TopicMemberships {
             table::MEMBER_PARTITIONS => self.directory.members.load(&key, &value),
             table::SESSION_PARTITIONS => self.directory.sessions.load(key, value),
             table::DIRECTORY => self.directory.load(value),
+            table::ERASED_CHAT => self.erased_chats.load(key),
             _ => self.load_unconfirmed(key, value),
         }
     }

@@ -7,7 +7,7 @@ use magpie_codec::{Message, QUIET_PROPERTY, QoS, Stamp, Text, TopicName};
 
 use super::publish::{
     DEDUP, DELETES, EDITS, EXPIRY, KEY, MORE, ORIGINAL, OWNER, PROPERTIES, PUBLISHED_MS_AT,
-    QOS_MASK, RETAIN, SCHEDULED, SENDER, VERIFIED, decode_properties, published_ms,
+    QOS_MASK, RETAIN, SCHEDULED, SENDER, VERIFIED, WAS_SCHEDULED, decode_properties, published_ms,
 };
 use crate::wire::{finish, read_bytes, read_client};
 use crate::{ClientId, DecodeError, LogMessage, PartitionId, Position};
@@ -110,7 +110,18 @@ impl<'a> Archived<'a> {
     /// The position of the message that it edits.
     #[must_use]
     pub fn edits(&self) -> Option<Position> {
-        let flags = Some(self.property_flags()).filter(|it| it & EDITS != 0)?;
+        self.reference(EDITS)
+    }
+
+    /// Whether it edits the message at a position, or is that scheduled message after its publication.
+    #[must_use]
+    pub fn is_version_of(&self, position: Position) -> bool {
+        self.edits().or_else(|| self.reference(WAS_SCHEDULED)) == Some(position)
+    }
+
+    /// The position among its properties, if their flags are of this kind.
+    fn reference(&self, kind: u8) -> Option<Position> {
+        let flags = Some(self.property_flags()).filter(|it| it & WAS_SCHEDULED == kind)?;
         let original = self
             .body
             .get(if flags & EXPIRY == 0 { 1 } else { 5 }..)?
@@ -128,7 +139,7 @@ impl<'a> Archived<'a> {
     /// Whether it is an edit or a delete, or has the user property [`QUIET_PROPERTY`].
     #[must_use]
     pub fn is_quiet(&self) -> bool {
-        if self.property_flags() & (EDITS | DELETES) != 0 {
+        if matches!(self.property_flags() & WAS_SCHEDULED, EDITS | DELETES) {
             return true;
         }
         // The name is in the body if the property is, and the search costs less than decoding.

@@ -9,7 +9,7 @@ use crate::wire::{
 };
 use crate::{DecodeError, PartitionId, Position, Record, TopicMembershipRecord};
 
-/// The CRC-32 of a filter. Filters with the same hash cost each other some work, and are never confused.
+/// The CRC-32 of a filter, in which all from the first wildcard on counts as `#`. Filters with the same hash cost each other some work, and are never confused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FilterHash(pub u32);
 
@@ -44,6 +44,9 @@ pub enum DirectoryRecord {
     },
 }
 
+/// A topic may have thousands of levels. A wildcard after more than this many is not found.
+const PREFIX_LEVELS_MAX: usize = 32;
+
 const ADD_MEMBERS: u8 = 1;
 const REMOVE_MEMBERS: u8 = 2;
 const ADD_SESSIONS: u8 = 3;
@@ -53,7 +56,27 @@ impl FilterHash {
     /// The function is part of the stored format.
     #[must_use]
     pub fn of(filter: impl AsRef<[u8]>) -> Self {
-        Self(crc32fast::hash(filter.as_ref()))
+        let filter = filter.as_ref();
+        Self(match filter.iter().position(|it| b"+#".contains(it)) {
+            Some(at) => crc32fast::hash(&[&filter[..at], b"#"].concat()),
+            None => crc32fast::hash(filter),
+        })
+    }
+
+    /// The hashes of all filters with a wildcard that can match a topic, each with the part before the wildcard.
+    pub fn of_wildcards_for(topic: &str) -> impl Iterator<Item = (String, Self)> {
+        // `a/#` also matches `a`.
+        let path = format!("{topic}/");
+        let ends = Vec::from_iter(path.match_indices('/').map(|it| it.0 + 1));
+        let prefixes = [0]
+            .into_iter()
+            .chain(ends.into_iter().take(PREFIX_LEVELS_MAX));
+        prefixes.map(move |end| {
+            (
+                path[..end].to_owned(),
+                Self::of([&path[..end], "#"].concat()),
+            )
+        })
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
-use magpie_codec::{AmendmentKind, Message, Text, TopicName};
+use magpie_codec::{Message, Text, TopicName};
 
 use super::read_position;
 use crate::wire::{put_text, read_bool, read_text, read_topic, read_u8, read_u64};
@@ -209,10 +209,7 @@ impl Erasures {
         let candidate = Candidate {
             topic: message.topic.as_str().as_bytes(),
             sender: message.sender.as_deref().unwrap_or_default().as_bytes(),
-            edits: message
-                .amendment()
-                .filter(|it| it.kind == AmendmentKind::Edit)
-                .map(|it| Position(it.original)),
+            edits: message.edits().map(Position),
             expires_ms: None,
         };
         self.hides_candidate(&candidate, position)

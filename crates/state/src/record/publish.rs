@@ -131,6 +131,8 @@ pub(super) const SCHEDULED: u8 = 0b0001_0000;
 pub(super) const EXPIRY: u8 = 0b0000_0010;
 pub(super) const EDITS: u8 = 0b0100_0000;
 pub(super) const DELETES: u8 = 0b1000_0000;
+/// Both together mark a message that was scheduled, which is never an edit or a delete. Since data format 6.
+pub(super) const WAS_SCHEDULED: u8 = EDITS | DELETES;
 
 /// The offset of the publish time in a record: after the kind, the flags and the epoch.
 pub(super) const PUBLISHED_MS_AT: usize = 10;
@@ -445,7 +447,13 @@ pub(crate) fn encode_properties(properties: &MessageProperties, out: &mut BytesM
         correlation_data,
         user_properties,
         amendment,
+        scheduled,
     } = properties;
+    let reference = match amendment {
+        Some(it) if it.kind == AmendmentKind::Edit => Some((EDITS, it.original)),
+        Some(it) => Some((DELETES, it.original)),
+        None => scheduled.map(|it| (WAS_SCHEDULED, it)),
+    };
     let flag = |set: bool, bit: u8| if set { 1 << bit } else { 0 };
     out.put_u8(
         flag(*payload_format == Some(PayloadFormat::Utf8), 0)
@@ -454,19 +462,13 @@ pub(crate) fn encode_properties(properties: &MessageProperties, out: &mut BytesM
             | flag(content_type.is_some(), 2)
             | flag(response_topic.is_some(), 3)
             | flag(correlation_data.is_some(), 4)
-            | amendment.map_or(0, |it| {
-                if it.kind == AmendmentKind::Edit {
-                    EDITS
-                } else {
-                    DELETES
-                }
-            }),
+            | reference.map_or(0, |it| it.0),
     );
     if let Some(expiry) = expiry_interval_s {
         out.put_u32_le(*expiry);
     }
-    if let Some(amendment) = amendment {
-        out.put_u64_le(amendment.original);
+    if let Some((_, position)) = reference {
+        out.put_u64_le(position);
     }
     if let Some(content_type) = content_type {
         put_text(out, content_type);
@@ -495,7 +497,9 @@ pub(crate) fn decode_properties(buf: &mut Bytes) -> Result<MessageProperties, De
     if has(1) {
         properties.expiry_interval_s = Some(read_u32(buf, "message expiry")?);
     }
-    if flags & (EDITS | DELETES) != 0 {
+    if flags & WAS_SCHEDULED == WAS_SCHEDULED {
+        properties.scheduled = Some(read_u64(buf, "position of the scheduled message")?);
+    } else if flags & (EDITS | DELETES) != 0 {
         let kind = if flags & EDITS == 0 {
             AmendmentKind::Delete
         } else {

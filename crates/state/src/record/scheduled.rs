@@ -1,10 +1,10 @@
 //! The records that schedule a message for later, or cancel that. Since data format 5.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use magpie_codec::Text;
+use magpie_codec::{Text, TopicName};
 
 use super::{Publish, Record, read_position};
-use crate::wire::{put_text, read_text, read_u8, read_u64};
+use crate::wire::{put_option, put_text, read_option, read_text, read_topic, read_u8, read_u64};
 use crate::{DecodeError, Position};
 
 /// A change of a partition's scheduled messages.
@@ -25,6 +25,18 @@ pub enum ScheduleRecord {
     Cancel(Position),
     /// Removes all messages of a user.
     CancelUser(Text),
+    /// Commits the [erasure](crate::Erasure::Message) of a scheduled message, so that no restore brings it back either. It is
+    /// [refused](crate::partition::Outcome::refused), but still erases, if the message is not waiting any more. Since data format 6.
+    Erase {
+        /// The message's topic.
+        topic: TopicName,
+        /// Where it was added.
+        position: Position,
+        /// The user whose limit on deletes applies.
+        user: Option<Text>,
+        /// In Unix milliseconds.
+        at_ms: u64,
+    },
 }
 
 /// The source of a publisher's permission, as far as it can be checked without the publisher's credentials.
@@ -66,6 +78,7 @@ pub struct ScheduleSize {
 const ADD: u8 = 1;
 const CANCEL: u8 = 2;
 const CANCEL_USER: u8 = 3;
+const ERASE: u8 = 4;
 
 impl ScheduleRecord {
     pub(super) fn encode(&self, out: &mut BytesMut) {
@@ -90,6 +103,18 @@ impl ScheduleRecord {
                 out.put_u8(CANCEL_USER);
                 put_text(out, user);
             }
+            Self::Erase {
+                topic,
+                position,
+                user,
+                at_ms,
+            } => {
+                out.put_u8(ERASE);
+                put_text(out, topic.as_str());
+                out.put_u64_le(position.0);
+                put_option(out, user.as_deref(), put_text);
+                out.put_u64_le(*at_ms);
+            }
         }
     }
 
@@ -112,6 +137,12 @@ impl ScheduleRecord {
             },
             CANCEL => Self::Cancel(read_position(buf)?),
             CANCEL_USER => Self::CancelUser(read_text(buf, "user name")?),
+            ERASE => Self::Erase {
+                topic: read_topic(buf, "erased topic")?,
+                position: read_position(buf)?,
+                user: read_option(buf, "user name", |buf| read_text(buf, "user name"))?,
+                at_ms: read_u64(buf, "time of an erasure")?,
+            },
             _ => return Err(DecodeError::new("schedule record", "unknown")),
         })
     }

@@ -62,6 +62,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
             (Text::from_static("a"), Text::from_static("2")),
         ],
         amendment: None,
+        scheduled: None,
     };
     let rich = Publish {
         qos: QoS::ExactlyOnce,

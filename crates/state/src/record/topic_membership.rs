@@ -4,13 +4,13 @@
 //! share group ([`JoinId`](crate::JoinId)) and to the members of the cluster.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use magpie_codec::{QoS, Text, TopicFilter};
+use magpie_codec::{QoS, Text, TopicFilter, TopicName};
 
 use super::session::{put_filters, put_subscriptions, read_filters, read_subscriptions};
 use super::{put_places, read_places, read_position};
 use crate::wire::{
-    finish, put_list, put_option, put_text, read_client, read_epoch, read_filter, read_flags,
-    read_list, read_option, read_qos, read_text, read_u8, read_u64,
+    finish, put_list, put_option, put_text, read_bool, read_client, read_epoch, read_filter,
+    read_flags, read_list, read_option, read_qos, read_text, read_topic, read_u8, read_u64,
 };
 use crate::{
     ClientId, DecodeError, DirectoryRecord, Epoch, PartitionId, Position, StoredSubscription,
@@ -38,6 +38,8 @@ pub struct Marker {
     pub read: Position,
     /// The end of the mute, in Unix milliseconds.
     pub muted_until_ms: u64,
+    /// The log index of the last change of the marker, the mute or the options, or of the join; 0 if that was before data format 6.
+    pub changed_at: u64,
 }
 
 /// The options of a topic membership.
@@ -164,6 +166,15 @@ pub enum TopicMembershipRecord {
         /// `None` keeps the mute as it is.
         muted_until_ms: Option<u64>,
     },
+    /// Changes the chats that await the notice of a user's erasure, in the partition of the user name. Since data format 6.
+    ErasedChats {
+        /// The user name.
+        user: Text,
+        /// The chats.
+        chats: Vec<TopicName>,
+        /// Whether to add them, or else to remove them.
+        is_pending: bool,
+    },
 }
 
 const CHANGE: u8 = 1;
@@ -173,12 +184,15 @@ const STARTED: u8 = 4;
 const MARK: u8 = 5;
 const REGISTERED_CHANGE: u8 = 6;
 const DIRECTORY: u8 = 7;
+const ERASED_CHATS: u8 = 8;
 
 // The flags of a membership's options.
 const MAY_PUBLISH: u8 = 1;
 const RECEIPTS: u8 = 2;
 /// In a row or a list: a marker follows the start.
 const HAS_MARKER: u8 = 4;
+/// The index of the last change follows.
+const HAS_CHANGE: u8 = 8;
 
 impl TopicMembershipRecord {
     pub(super) fn encode(&self, out: &mut BytesMut) {
@@ -257,6 +271,16 @@ impl TopicMembershipRecord {
                 out.put_u64_le(read.0);
                 put_option(out, *muted_until_ms, BufMut::put_u64_le);
             }
+            Self::ErasedChats {
+                user,
+                chats,
+                is_pending,
+            } => {
+                out.put_u8(ERASED_CHATS);
+                put_text(out, user);
+                put_list(out, chats, |out, it| put_text(out, it.as_str()));
+                out.put_u8(u8::from(*is_pending));
+            }
         }
     }
 
@@ -303,6 +327,11 @@ impl TopicMembershipRecord {
                 read: read_position(buf)?,
                 muted_until_ms: read_option(buf, "mute", |buf| read_u64(buf, "mute"))?,
             },
+            ERASED_CHATS => Self::ErasedChats {
+                user: read_text(buf, "user name")?,
+                chats: read_list(buf, "chats", |buf| read_topic(buf, "chat"))?,
+                is_pending: read_bool(buf, "erased chats")?,
+            },
             _ => return Err(DecodeError::new("membership record", "unknown")),
         })
     }
@@ -313,6 +342,12 @@ impl TopicMembership {
     #[must_use]
     pub fn read(&self) -> Position {
         self.marker.read_since(&self.start)
+    }
+
+    /// The position at which the user has joined this chat.
+    #[must_use]
+    pub fn joined(&self) -> Position {
+        Marker::default().read_since(&self.start)
     }
 
     /// Encodes a list for another node.
@@ -380,27 +415,33 @@ pub(crate) fn put_terms(
     start: &MembershipStart,
     marker: Marker,
 ) {
-    let has_marker = marker != Marker::default();
-    options.encode(if has_marker { HAS_MARKER } else { 0 }, out);
+    let has_marker = marker.read > Position::START || marker.muted_until_ms > 0;
+    let has_change = marker.changed_at > 0;
+    options.encode(
+        (u8::from(has_marker) * HAS_MARKER) | (u8::from(has_change) * HAS_CHANGE),
+        out,
+    );
     start.encode(out);
     if has_marker {
         out.put_u64_le(marker.read.0);
         out.put_u64_le(marker.muted_until_ms);
+    }
+    if has_change {
+        out.put_u64_le(marker.changed_at);
     }
 }
 
 pub(crate) fn read_terms(
     buf: &mut Bytes,
 ) -> Result<(MembershipOptions, MembershipStart, Marker), DecodeError> {
-    let (options, flags) = MembershipOptions::decode(buf, HAS_MARKER)?;
-    let start = MembershipStart::decode(buf)?;
-    let marker = match flags & HAS_MARKER {
-        0 => Marker::default(),
-        _ => Marker {
-            read: read_position(buf)?,
-            muted_until_ms: read_u64(buf, "mute")?,
-        },
-    };
+    let (options, flags) = MembershipOptions::decode(buf, HAS_MARKER | HAS_CHANGE)?;
+    let (start, mut marker) = (MembershipStart::decode(buf)?, Marker::default());
+    if flags & HAS_MARKER != 0 {
+        (marker.read, marker.muted_until_ms) = (read_position(buf)?, read_u64(buf, "mute")?);
+    }
+    if flags & HAS_CHANGE != 0 {
+        marker.changed_at = read_u64(buf, "index")?;
+    }
     Ok((options, start, marker))
 }
 

@@ -50,6 +50,7 @@ impl Record {
             Self::Schedule(record) => match &**record {
                 ScheduleRecord::Add { due_ms: _, permit: _, limits: _, publish } => publish.head().version(&publish.message).max(Version::FIFTH),
                 ScheduleRecord::Cancel(_) | ScheduleRecord::CancelUser(_) => Version::FIFTH,
+                ScheduleRecord::Erase { topic: _, position: _, user: _, at_ms: _ } => Version::SIXTH,
             },
             Self::TopicMembership(record) => match &**record {
                 Membership::Change { change: _, start: _, based_on: _, limits: _, registered: Some(_) } => Version::SIXTH,
@@ -62,6 +63,7 @@ impl Record {
                 Membership::Change { change, start: _, based_on: _, limits: _, registered: None } | Membership::Changed { change, start: _, revision: _ } => {
                     Version::newest_of(change.options, of_options).max(Version::FOURTH)
                 }
+                Membership::ErasedChats { user: _, chats: _, is_pending: _ } => Version::SIXTH,
                 Membership::Mark { user: _, chat: _, read: _, muted_until_ms: _ } => Version::FIFTH,
                 Membership::Synchronize { client: _, epoch: _, revision: _, memberships: _, covered: _, since: _ } => Version::FOURTH,
                 Membership::Started { client: _, epoch: _, revision: _, subscriptions } => Version::newest_of(subscriptions, of_subscription).max(Version::FOURTH),
@@ -77,7 +79,7 @@ impl PublishHead<'_> {
         let Self { client: _, epoch: _, qos: _, retain: _, retain_only: _, published_ms: _, dedup: _, key, owner, original, condition } = self;
         let Message { topic: _, payload: _, properties: _, stamp: _, sender } = message;
         let fifth = Version::FIFTH.when(original.is_some() || condition.is_some() || message.amendment().is_some());
-        Version::FOURTH.when(sender.is_some()).max(Version::SECOND.when(key.is_some() || owner.is_some())).max(fifth)
+        Version::FOURTH.when(sender.is_some()).max(Version::SECOND.when(key.is_some() || owner.is_some())).max(fifth).max(Version::SIXTH.when(message.scheduled().is_some()))
     }
 }
 

@@ -64,6 +64,7 @@ fn properties() -> Box<MessageProperties> {
         correlation_data: Some(Bytes::from_static(&[1, 2, 3])),
         user_properties: vec![(Text::from_static("a"), Text::from_static("1"))],
         amendment: None,
+        scheduled: None,
     })
 }
 

@@ -34,6 +34,9 @@ impl Generator {
                 topic: topic.into(),
                 delay_s,
             }),
+            Use::Cancel if self.plan.has_edits && !self.one_in(3) => {
+                Step::Backend(Call::DeleteScheduled)
+            }
             Use::Cancel => Step::Backend(Call::Cancel),
             _ => return None,
         })

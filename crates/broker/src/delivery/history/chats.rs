@@ -1,23 +1,24 @@
-//! A user's chats: the list with the newest messages and unread counts, the user's markers, and those of the other members.
+//! A user's chat list, with the newest messages and the unread counts.
 //!
 //! A list reads the markers from the user's partition, then the newest message of every chat, and then counts only in the chats of the page
-//! whose newest message is unread.
+//! whose newest message is unread. With `since`, it first drops the chats that have not changed.
+
+mod changes;
+mod sync;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
-use magpie_cluster::{HISTORY_SELECTIONS_MAX, HistorySelection, HistoryWindow, Mark};
-use magpie_codec::{Text, TopicFilter, TopicName};
-use magpie_state::{ClientId, PartitionId, Position, TopicMembership, VisibleHistory};
+use magpie_cluster::{HISTORY_SELECTIONS_MAX, HistorySelection, HistoryWindow};
+use magpie_codec::{Text, TopicName};
+use magpie_state::{PartitionId, Position, TopicMembership, Version, VisibleHistory};
 use serde::{Deserialize, Serialize};
 
+use self::sync::{Cursor, Digests, SyncPoint};
 use super::request::{COUNT_DEFAULT, COUNT_MAX};
-use super::{Code, Failure, LIMIT_MAX, PageMessage, Reader, count_request, unavailable};
-use crate::clock;
+use super::{Failure, LIMIT_MAX, Marked, PageMessage, Reader, count_request, unavailable};
 
-/// The members that one request for readers looks at.
-const READERS_MAX: u32 = 1000;
 /// How often a list continues searches for a newest message in one partition. Each passes about 1,000 quiet messages.
 const SEARCHES_MAX: usize = 100;
 
@@ -30,6 +31,8 @@ pub struct ChatQuery {
     pub count_max: Option<u32>,
     /// The `next` of the previous page.
     pub after: Option<String>,
+    /// The `sync` of an earlier list. Only the chats that have changed since then get a row.
+    pub since: Option<String>,
 }
 
 /// A page of a user's chats.
@@ -39,6 +42,18 @@ pub struct ChatList {
     pub chats: Vec<Chat>,
     /// The `after` of the next page; `None` on the last.
     pub next: Option<String>,
+    /// The `since` of a later list; `None` before data format 6.
+    #[serde(default)]
+    pub sync: Option<String>,
+    /// On the first page, if the user's chats may not be those of `since`: the chats without a row. All others were left.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unchanged: Option<Vec<String>>,
+    /// On the first page: the changes since `since` are not known, so all chats have a row.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reset: bool,
+    /// What the cursors of the rows begin with.
+    #[serde(skip)]
+    pub(super) cursor_prefix: String,
 }
 
 /// One chat of a user.
@@ -47,6 +62,15 @@ pub struct Chat {
     /// The topic, the marker and the mute.
     #[serde(flatten)]
     pub marked: Marked,
+    /// The id at which the membership began.
+    #[serde(default)]
+    pub joined: String,
+    /// A digest of the part of the chat's history that the user may read.
+    #[serde(default)]
+    pub scope: String,
+    /// The id of the newest message of any kind.
+    #[serde(default)]
+    pub latest: Option<String>,
     /// The messages of others after the marker.
     pub unread: u32,
     /// There may be further ones.
@@ -65,44 +89,14 @@ pub struct Chat {
     active_ms: u64,
 }
 
-/// A user's marker in a chat.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Marked {
-    /// The chat.
-    pub topic: String,
-    /// The id up to which the user has read.
-    pub read: String,
-    /// The end of the mute, in Unix milliseconds; `None` if it is not muted.
-    pub muted_until_ms: Option<u64>,
-}
-
-/// A change of a marker, as the caller gave it.
-#[derive(Debug, Clone, Default)]
-pub struct MarkRequest {
-    /// The id up to which the user has read.
-    pub read: Option<String>,
-    /// The end of the mute; 0 ends it.
-    pub muted_until_ms: Option<u64>,
-}
-
-/// The members of a chat that show their markers.
-#[derive(Serialize)]
-pub(super) struct Readers {
-    pub(super) readers: Vec<MemberMarker>,
-    pub(super) next: Option<String>,
-}
-
-#[derive(Serialize)]
-pub(super) struct MemberMarker {
-    pub(super) user: String,
-    read: String,
-}
-
 /// A chat while its list is read.
 struct Row {
     chat: Chat,
     partition: PartitionId,
     read: Position,
+    /// The log index of the membership's last change, in the user's partition.
+    changed_at: u64,
+    latest: Option<Position>,
     newest: Position,
     /// Precedes the quiet messages that follow the newest one.
     upto: Position,
@@ -118,8 +112,8 @@ struct Row {
 
 impl Chat {
     /// The `after` of the chats that follow this one.
-    pub(super) fn cursor(&self) -> String {
-        format!("{}:{}", self.active_ms, self.marked.topic)
+    pub(super) fn cursor(&self, prefix: &str) -> String {
+        format!("{prefix}{}:{}", self.active_ms, self.marked.topic)
     }
 
     fn rank(&self) -> (Reverse<u64>, &str) {
@@ -133,115 +127,138 @@ impl Reader {
     /// # Errors
     /// Chats are not enabled, the query is invalid, or a partition is unavailable.
     pub async fn chats(&self, user: &Text, query: &ChatQuery) -> Result<ChatList, Failure> {
-        let windows = |it: &TopicMembership| {
-            let above = match it.options.history {
-                VisibleHistory::None => None,
-                VisibleHistory::Joined => it.start.since.first().map(|it| it.1),
-                VisibleHistory::All => Some(Position::START),
-            };
-            Some(Vec::from_iter(above.map(|above| HistoryWindow {
-                above,
-                ..HistoryWindow::ALL
-            })))
-        };
-        let list = self.chats_within(user, query, windows).await;
+        let list = self
+            .chats_within(user, query, usize::MAX, |it| Some(own_windows(it)))
+            .await;
         count_request("http", &list);
         list
     }
 
-    /// Changes a user's marker. `by` is the client that needs no notice of it.
-    ///
-    /// # Errors
-    /// Chats are not enabled, the id is invalid, the user is no member, or a partition is unavailable.
-    pub async fn mark(
-        &self,
-        user: Text,
-        chat: TopicName,
-        by: ClientId,
-        request: MarkRequest,
-    ) -> Result<Marked, Failure> {
-        self.require_chats()?;
-        let partition = self.cluster.partition_of(&chat);
-        let read = request
-            .read
-            .map(|id| self.position(&id, partition, "read"))
-            .transpose()?;
-        // A marker never moves back, so a wrong one could not be corrected.
-        if let Some(read) = read
-            && !self
-                .cluster
-                .subscriptions
-                .has_committed(partition, read)
-                .await
-                .map_err(unavailable)?
-        {
-            return Err(Failure::invalid("read", "no message has this id yet"));
-        }
-        let muted_until_ms = request.muted_until_ms;
-        if read.is_none() && muted_until_ms.is_none() {
-            let error = "the request needs read, muted_until_ms, or both";
-            return Err(Failure::new(Code::BadRequest, error));
-        }
-        let marked = self
-            .cluster
-            .memberships
-            .mark(Mark {
-                user,
-                chat,
-                by,
-                read,
-                muted_until_ms,
-            })
-            .await;
-        let membership = marked.map_err(unavailable)?.ok_or_else(no_member)?;
-        Ok(self.marked(&membership, partition))
-    }
-
-    /// `windows` returns the user's permission to read a chat's history; `None` leaves the chat out.
+    /// `windows` returns the user's permission to read a chat's history; `None` leaves the chat out. The answer should fit into `bytes_max`.
     pub(super) async fn chats_within(
         &self,
         user: &Text,
         query: &ChatQuery,
+        bytes_max: usize,
         windows: impl Fn(&TopicMembership) -> Option<Vec<HistoryWindow>>,
     ) -> Result<ChatList, Failure> {
         self.require_chats()?;
         let _startup = self.startups.begin();
-        let after = query.after.as_deref().map(parse_cursor).transpose()?;
+        let owner = format!("{}{user}", self.id(PartitionId(0), Position::START));
+        let cursor = query
+            .after
+            .as_deref()
+            .map(|it| Cursor::parse(it, &owner))
+            .transpose()?;
+        let since = query.since.as_deref().map(|it| {
+            self.require_live_chats()
+                .and_then(|()| SyncPoint::parse_since(it, &owner))
+        });
+        let (since, mut list) = (since.transpose()?, ChatList::default());
+        let (mut point, mut rows) = self.rows(user, windows).await?;
+        // All pages show the logs as the first one did, so no chat moves past the cursor.
+        let first = cursor.as_ref().and_then(|it| it.first.as_ref());
+        if let Some((first, _)) = first {
+            point.continue_from(first);
+        }
+        for row in &mut rows {
+            row.index = point.indexes.get(&row.partition).map_or(0, |it| *it);
+        }
+        let is_partial = match (&since, &cursor) {
+            (None, _) => false,
+            (Some(since), None) => {
+                self.keep_changed_on_first_page(&mut rows, (since, &point), &mut list, bytes_max)
+                    .await?
+            }
+            (Some(since), Some(_)) => {
+                let is_partial = first.is_some_and(|it| it.1);
+                if is_partial {
+                    let changes = self.changes(&rows, since).await?;
+                    rows.retain(|it| changes.has(it));
+                }
+                is_partial
+            }
+        };
+        let has_next = self
+            .fill_page(user, query, cursor.as_ref().map(|it| it.rank), &mut rows)
+            .await?;
+        list.chats = rows.into_iter().map(|it| it.chat).collect();
+        // The cursor of an older release has no point to continue from.
+        if self.cluster.allows(Version::SIXTH)
+            && cursor.as_ref().is_none_or(|it| it.first.is_some())
+        {
+            let mut point =
+                first.map_or_else(|| point.clone(), |it| it.0.clone().checked_against(&point));
+            point.is_unreliable |= list.chats.iter().any(|it| it.incomplete);
+            let sync = point.encode(&owner);
+            (list.cursor_prefix, list.sync) = (Cursor::prefix(&sync, is_partial), Some(sync));
+        }
+        list.next = list
+            .chats
+            .last()
+            .filter(|_| has_next)
+            .map(|it| it.cursor(&list.cursor_prefix));
+        Ok(list)
+    }
+
+    /// The user's chats without their messages, and the point up to which those are to be read.
+    async fn rows(
+        &self,
+        user: &Text,
+        windows: impl Fn(&TopicMembership) -> Option<Vec<HistoryWindow>>,
+    ) -> Result<(SyncPoint, Vec<Row>), Failure> {
+        let memberships = self.cluster.memberships.with_changes(user).await;
+        let (marks, memberships) = memberships.map_err(unavailable)?;
+        let (mut digests, mut rows) = (Digests::new(self.cluster.history.rules()), Vec::new());
+        for membership in &memberships {
+            // A membership with a wildcard is no chat.
+            let Ok(topic) = TopicName::try_from(membership.filter.as_str()) else {
+                continue;
+            };
+            let windows = windows(membership);
+            let scope = digests.add(&topic, membership, windows.as_deref());
+            rows.extend(windows.map(|it| self.row(&topic, membership, it, scope)));
+        }
+        let read = rows.iter().filter(|it| it.selection.is_some());
+        let indexes = BTreeSet::from_iter(read.map(|it| it.partition)).into_iter();
+        let indexes = indexes
+            .map(async |partition| Ok::<_, Failure>((partition, self.index(partition).await?)));
+        let indexes = try_join_all(Vec::from_iter(indexes)).await?;
+        Ok((digests.into_point(self.cluster.id(), marks, indexes), rows))
+    }
+
+    /// Keeps the rows of the page that follows `after`, and completes them. Returns whether another page follows.
+    async fn fill_page(
+        &self,
+        user: &Text,
+        query: &ChatQuery,
+        after: Option<(Reverse<u64>, &str)>,
+        rows: &mut Vec<Row>,
+    ) -> Result<bool, Failure> {
         let limit = query.limit.unwrap_or(LIMIT_MAX).clamp(1, LIMIT_MAX) as usize;
-        let memberships = self.cluster.memberships.of_user(user, "", u32::MAX).await;
-        let (_, memberships) = memberships.map_err(unavailable)?;
-        let rows = memberships
-            .iter()
-            .filter_map(|it| self.row(it, windows(it)?));
         // One more than the limit shows whether another page follows.
         let keep_page = |rows: &mut Vec<Row>| {
             rows.retain(|it| after.is_none_or(|after| it.chat.rank() > after));
             rows.sort_unstable_by(|a, b| a.chat.rank().cmp(&b.chat.rank()));
             rows.truncate(limit + 1);
         };
-        let reads = by_partition(rows, |it| it.partition).map(async |(partition, mut rest)| {
-            let (mut page, mut searches) = (Vec::new(), SEARCHES_MAX);
-            if rest.iter().any(|it| it.selection.is_some()) {
-                let index = self.index(partition).await?;
-                rest.iter_mut().for_each(|it| it.index = index);
-            }
-            while !rest.is_empty() {
-                let mut rows = rest.split_off(rest.len().saturating_sub(HISTORY_SELECTIONS_MAX));
-                self.find_newest(partition, &mut rows, &mut searches)
-                    .await?;
-                page.append(&mut rows);
-                keep_page(&mut page);
-            }
-            Ok::<_, Failure>(page)
-        });
-        let mut rows = Vec::from_iter(
-            try_join_all(Vec::from_iter(reads))
-                .await?
-                .into_iter()
-                .flatten(),
-        );
-        keep_page(&mut rows);
-        let next = (rows.len() > limit).then(|| rows[limit - 1].chat.cursor());
+        let reads =
+            by_partition(rows.drain(..), |it| it.partition).map(async |(partition, mut rest)| {
+                let (mut page, mut searches) = (Vec::new(), SEARCHES_MAX);
+                while !rest.is_empty() {
+                    let mut rows =
+                        rest.split_off(rest.len().saturating_sub(HISTORY_SELECTIONS_MAX));
+                    self.find_newest(partition, &mut rows, &mut searches)
+                        .await?;
+                    page.append(&mut rows);
+                    keep_page(&mut page);
+                }
+                Ok::<_, Failure>(page)
+            });
+        let pages = try_join_all(Vec::from_iter(reads)).await?;
+        rows.extend(pages.into_iter().flatten());
+        keep_page(rows);
+        let has_next = rows.len() > limit;
         rows.truncate(limit);
 
         let count_max = query.count_max.unwrap_or(COUNT_DEFAULT).clamp(1, COUNT_MAX);
@@ -260,82 +277,24 @@ impl Reader {
             edited.map(|(partition, rows)| self.find_edits(partition, rows)),
         ))
         .await?;
-        let chats = rows.into_iter().map(|it| it.chat).collect();
-        Ok(ChatList { chats, next })
+        Ok(has_next)
     }
 
-    pub(super) async fn readers(
+    fn row(
         &self,
-        user: &Text,
-        chat: &TopicName,
-        after: &str,
-    ) -> Result<Readers, Failure> {
-        self.require_chats()?;
-        let own = self
-            .cluster
-            .memberships
-            .of_user_and_filter(user, chat.as_str())
-            .await;
-        if !own
-            .map_err(unavailable)?
-            .ok_or_else(no_member)?
-            .options
-            .receipts
-        {
-            let error = "the user's membership does not allow receipts";
-            return Err(Failure::new(Code::NotAuthorized, error));
-        }
-        let (filter, partition) = (
-            TopicFilter::from(chat.clone()),
-            self.cluster.partition_of(chat),
-        );
-        let members = self
-            .cluster
-            .memberships
-            .of_filter(&filter, after, READERS_MAX)
-            .await;
-        let members = members.map_err(unavailable)?;
-        // A join counts as read for the member's own list, but not as a receipt.
-        let showing = members
-            .iter()
-            .filter(|it| it.options.receipts && it.marker.read > Position::START);
-        let readers = showing.map(|it| MemberMarker {
-            user: it.user.to_string(),
-            read: self.id(partition, it.marker.read),
-        });
-        let last = members.get(READERS_MAX as usize - 1);
-        Ok(Readers {
-            readers: readers.collect(),
-            next: last.map(|it| it.user.to_string()),
-        })
-    }
-
-    fn require_chats(&self) -> Result<(), Failure> {
-        if !self.cluster.memberships.has_chats() {
-            let error = "chats are not enabled: set cluster.chats on all nodes";
-            return Err(Failure::new(Code::NotEnabled, error));
-        }
-        let allowed = self.cluster.memberships.require_chats();
-        allowed.map_err(|error| Failure::new(Code::NotEnabled, error.to_string()))
-    }
-
-    fn marked(&self, membership: &TopicMembership, partition: PartitionId) -> Marked {
-        Marked {
-            topic: membership.filter.to_string(),
-            read: self.id(partition, membership.read()),
-            muted_until_ms: Some(membership.marker.muted_until_ms)
-                .filter(|it| *it > clock::wall_ms()),
-        }
-    }
-
-    /// Returns `None` for a membership with a wildcard.
-    fn row(&self, membership: &TopicMembership, windows: Vec<HistoryWindow>) -> Option<Row> {
-        let topic = TopicName::try_from(membership.filter.as_str()).ok()?;
-        let partition = self.cluster.partition_of(&topic);
-        let selection = self.select(&topic, windows, 1).ok();
-        Some(Row {
+        topic: &TopicName,
+        membership: &TopicMembership,
+        windows: Vec<HistoryWindow>,
+        scope: String,
+    ) -> Row {
+        let partition = self.cluster.partition_of(topic);
+        let selection = self.select(topic, windows, 1).ok();
+        Row {
             chat: Chat {
                 marked: self.marked(membership, partition),
+                joined: self.id(partition, membership.joined()),
+                scope,
+                latest: None,
                 unread: 0,
                 more: false,
                 newest: None,
@@ -346,6 +305,8 @@ impl Reader {
             },
             partition,
             read: membership.read(),
+            changed_at: membership.marker.changed_at,
+            latest: None,
             newest: Position::START,
             upto: Position(u64::MAX),
             quiet_ms: 0,
@@ -357,7 +318,7 @@ impl Reader {
                 accepts_awaited: true,
                 ..it
             }),
-        })
+        }
     }
 
     /// A reply that is full needs another read. One without any message has only searches that have stopped at their limit, and each of
@@ -386,6 +347,8 @@ impl Reader {
                 }
                 row.upto = row.upto.min(page.upto);
                 row.chat.upto = page.floor.map(|_| self.id(partition, row.upto));
+                row.latest = row.latest.max(page.latest);
+                row.chat.latest = row.latest.map(|it| self.id(partition, it));
                 row.has_edits |= page.has_edits;
                 row.chat.incomplete = page.is_awaited;
                 if let Some(stored) = page.messages.first() {
@@ -485,13 +448,15 @@ fn by_partition<T>(
     groups.into_iter()
 }
 
-fn parse_cursor(text: &str) -> Result<(Reverse<u64>, &str), Failure> {
-    let parsed = text
-        .split_once(':')
-        .and_then(|(ms, topic)| Some((Reverse(ms.parse().ok()?), topic)));
-    parsed.ok_or_else(|| Failure::invalid("after", "must be the next of the previous page"))
-}
-
-fn no_member() -> Failure {
-    Failure::new(Code::NotAuthorized, "the user is no member of this chat")
+/// The history that a membership alone lets its user read.
+fn own_windows(membership: &TopicMembership) -> Vec<HistoryWindow> {
+    let above = match membership.options.history {
+        VisibleHistory::None => return Vec::new(),
+        VisibleHistory::Joined => membership.joined(),
+        VisibleHistory::All => Position::START,
+    };
+    vec![HistoryWindow {
+        above,
+        ..HistoryWindow::ALL
+    }]
 }

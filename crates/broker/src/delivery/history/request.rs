@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::list::{Listed, Summary};
+use super::watches::Notices;
 use super::{ChatQuery, Code, Failure, Page, PageQuery, Reader};
 
 /// The largest payload of a request.
@@ -57,7 +58,24 @@ enum Wanted {
         chat: TopicName,
         after: String,
     },
+    Watch(TopicName),
+    Unwatch(TopicName),
+    Typing {
+        user: Text,
+        chat: TopicName,
+    },
 }
+
+/// What a request does in an open chat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Live {
+    Watch,
+    Unwatch,
+    Typing,
+}
+
+/// The payload of an answer, and for a watch the notices that follow it.
+pub(crate) type Answered = (Vec<u8>, Option<Notices>);
 
 /// An answer without its content.
 pub(crate) struct Reply {
@@ -121,6 +139,7 @@ impl Request {
             }
             Wanted::List { topics, .. } => (&[][..], &topics[..]),
             Wanted::Chats { topics, .. } => (&topics[..], &[][..]),
+            Wanted::Watch(_) | Wanted::Unwatch(_) | Wanted::Typing { .. } => Default::default(),
         };
         plain.iter().chain(listed.iter().map(|it| &it.topic))
     }
@@ -128,6 +147,16 @@ impl Request {
     /// Whether it is about chats, which a member may use without the permission to read their history.
     pub(crate) const fn is_of_chats(&self) -> bool {
         matches!(self.wanted, Wanted::Chats { .. } | Wanted::Readers { .. })
+    }
+
+    /// Present if it is about an open chat.
+    pub(crate) const fn live(&self) -> Option<(Live, &TopicName)> {
+        match &self.wanted {
+            Wanted::Watch(chat) => Some((Live::Watch, chat)),
+            Wanted::Unwatch(chat) => Some((Live::Unwatch, chat)),
+            Wanted::Typing { chat, .. } => Some((Live::Typing, chat)),
+            _ => None,
+        }
     }
 
     /// How many requests it counts as against the rate limit.
@@ -140,7 +169,7 @@ impl Request {
         self.topics().count().div_ceil(per_request).max(1) as u64
     }
 
-    /// Reads, and returns the payload of the answer. `windows` has the permission for each of the [topics](Self::topics). The answer exceeds
+    /// Reads, and returns the answer. `windows` has the permission for each of the [topics](Self::topics). The answer exceeds
     /// `bytes_preferred` only if it cannot be made shorter.
     pub(crate) async fn answer(
         &self,
@@ -148,8 +177,8 @@ impl Request {
         mut windows: Vec<Vec<HistoryWindow>>,
         envelope: &Envelope,
         bytes_preferred: usize,
-    ) -> Result<Vec<u8>, Failure> {
-        let bytes_max = envelope.bytes_max.min(self.bytes_max);
+    ) -> Result<Answered, Failure> {
+        let (bytes_max, mut notices) = (envelope.bytes_max.min(self.bytes_max), None);
         let bytes_preferred = bytes_preferred.min(bytes_max);
         let json = match &self.wanted {
             Wanted::Page(topic, query) => {
@@ -174,8 +203,21 @@ impl Request {
                         topics.binary_search_by(|topic| topic.as_str().cmp(it.filter.as_str()));
                     windows.get(at.ok()?).cloned()
                 };
-                let list = reader.chats_within(user, query, windows_of).await?;
-                envelope.chats(list, bytes_preferred.max(CHATS_BYTES).min(bytes_max))
+                let bytes = bytes_preferred.max(CHATS_BYTES).min(bytes_max);
+                envelope.chats(
+                    reader.chats_within(user, query, bytes, windows_of).await?,
+                    bytes,
+                )
+            }
+            Wanted::Watch(chat) => {
+                let (members, later) = reader.watches.watch(chat).await?;
+                notices = Some(later);
+                envelope.members(members, bytes_preferred)
+            }
+            Wanted::Unwatch(chat) => envelope.done(chat),
+            Wanted::Typing { user, chat } => {
+                reader.cluster.memberships.notices.send_typing(user, chat);
+                envelope.done(chat)
             }
             Wanted::Readers { user, chat, after } => {
                 envelope.readers(reader.readers(user, chat, after).await?, bytes_preferred)
@@ -188,7 +230,7 @@ impl Request {
             );
             return Err(Failure::new(Code::TooLarge, error));
         }
-        Ok(json)
+        Ok((json, notices))
     }
 }
 

@@ -39,6 +39,7 @@ async fn set_rule(node: &TestNode, filter: &str, bytes_max: u64, now_ms: u64) {
         bytes_max,
         now_ms,
         edit_within_s: 0,
+        announces_erasures: false,
     };
     node.cluster.history.change(change).await.unwrap();
 }

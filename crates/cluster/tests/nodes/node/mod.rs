@@ -230,7 +230,11 @@ async fn run_broker(
                     tokio::spawn(async move { left.send(*answer.lock().await) });
                 }
                 Event::MembershipsChanged { updated, .. } => drop(updated.send(())),
-                Event::Marked(_) | Event::CloseAll { .. } => {}
+                Event::Marked(_)
+                | Event::ChatActivity(_)
+                | Event::ChatActivityLost
+                | Event::Presence { .. }
+                | Event::CloseAll { .. } => {}
             }
         }
     });

@@ -29,6 +29,10 @@ impl Requirement {
     pub const SINK_RATE: Self = Self::new(Version::SIXTH, Some("rate"), "a sink's rate needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of read markers, receipts and chat lists.
     pub const CHATS: Self = Self::new(Version::FIFTH, None, "chats and receipts need data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    /// The requirement of the requests `since`, `watch` and `typing`.
+    pub const LIVE_CHATS: Self = Self::new(Version::SIXTH, None, "since, watch and typing need data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    const ERASURE_NOTICES: Self =
+        Self::new(Version::SIXTH, Some("announce_erasures"), "notices of erasures need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const ZONES: Self = Self::new(Version::FOURTH, None, "zones need data format {}");
     const HISTORY: Self = Self::new(Version::FOURTH, None, "history needs data format {}: run `magpie ctl upgrade` once all nodes have this version");
     const EDITS: Self = Self::new(Version::FIFTH, Some("edit_within_s"), "edits need data format {}: run `magpie ctl upgrade` once all nodes have this release");
@@ -80,8 +84,9 @@ impl ControlCommand {
             Self::SetZone { node: _, zone: _ } => vec![Requirement::ZONES],
             Self::UseTopicMemberships => vec![Requirement::MEMBERSHIPS],
             Self::RecordBackup { started_ms: _ } => vec![Requirement::BACKUP_TIME],
-            Self::History(HistoryChange::Set { filter: _, retention_s: _, bytes_max: _, edit_within_s, now_ms: _ }) => {
-                vec![if *edit_within_s == 0 { Requirement::HISTORY } else { Requirement::EDITS }]
+            Self::History(HistoryChange::Set { filter: _, retention_s: _, bytes_max: _, edit_within_s, announces_erasures, now_ms: _ }) => {
+                let rule = if *edit_within_s == 0 { Requirement::HISTORY } else { Requirement::EDITS };
+                [rule].into_iter().chain(announces_erasures.then_some(Requirement::ERASURE_NOTICES)).collect()
             }
             Self::History(HistoryChange::Remove { filter: _ }) => vec![Requirement::HISTORY],
             Self::Sinks(SinkChange::Add(sink)) => match sink.start {

@@ -44,7 +44,9 @@ impl PartitionCommand {
                 SinkCommand::Rules(_) | SinkCommand::Step(_) => Version::FOURTH,
             },
             Self::History(command) => match command {
-                HistoryCommand::Rules(it) => Version::FIFTH.when(it.rules.iter().any(|rule| rule.edit_within_s > 0)).max(Version::FOURTH),
+                HistoryCommand::Rules(it) => {
+                    Version::newest_of(&it.rules, |rule| Version::FIFTH.when(rule.edit_within_s > 0).max(Version::SIXTH.when(rule.announces_erasures))).max(Version::FOURTH)
+                }
                 HistoryCommand::Floor { rule: _, floor: _ } => Version::FOURTH,
                 HistoryCommand::Drop { rule: _, floor: _, last_missing: _ } | HistoryCommand::Gap { rule: _, gap: _ } => Version::FIFTH,
                 HistoryCommand::EndWait => Version::SIXTH,

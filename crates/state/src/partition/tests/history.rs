@@ -23,6 +23,7 @@ fn set(control: &mut ControlState, filter: &str, retention_s: u64, now_ms: u64) 
         bytes_max: retention_s * 1000,
         now_ms,
         edit_within_s: 0,
+        announces_erasures: false,
     };
     change(control, set)
 }

@@ -509,6 +509,7 @@ fn every_child_has_the_history_rules_with_its_parents_floor() {
         bytes_max: 1 << 20,
         now_ms: 5,
         edit_within_s: 0,
+        announces_erasures: false,
     };
     rules.apply(set).unwrap();
     let mut old = Old::new();

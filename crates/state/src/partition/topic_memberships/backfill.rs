@@ -4,11 +4,11 @@
 
 use magpie_codec::Text;
 
-use super::directory::{Backfill, Directory};
+use super::directory::{Backfill, Directory, entered_in};
 use super::member_partitions::MemberPartitions;
 use super::users::User;
 use crate::partition::{PartitionState, table};
-use crate::{FilterHash, PartitionId, partition_of};
+use crate::{FilterHash, PartitionId};
 
 /// One step of a partition's backfill.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -62,8 +62,9 @@ impl PartitionState {
                 .topic_memberships
                 .users
                 .convert(user, Some(&mut self.changed));
-            for chat in Vec::from_iter(converted.into_iter().flat_map(chats).map(str::to_owned)) {
-                self.send_member(&chat);
+            for filter in Vec::from_iter(converted.into_iter().flat_map(filters).map(str::to_owned))
+            {
+                self.send_member(&filter);
             }
         }
         for owner in &step.owners {
@@ -82,8 +83,10 @@ pub(in crate::partition) fn rebuild_directories(states: &mut [PartitionState]) {
         for name in Vec::from_iter(users.iter().filter(|it| !it.is_paged).map(User::text)) {
             users.convert(&name, None);
         }
-        for chat in users.iter().flat_map(chats) {
-            entries[usize::from(partition_of(chat, partitions).0)].push((FilterHash::of(chat), id));
+        for filter in users.iter().flat_map(filters) {
+            for target in entered_in(filter, partitions) {
+                entries[usize::from(target)].push((FilterHash::of(filter), id));
+            }
         }
     }
     for (state, entries) in states.iter_mut().zip(entries) {
@@ -101,9 +104,6 @@ pub(in crate::partition) fn rebuild_directories(states: &mut [PartitionState]) {
     }
 }
 
-/// A user's filters without a wildcard.
-fn chats(user: &User) -> impl Iterator<Item = &str> {
-    user.entries()
-        .map(|it| it.text())
-        .filter(|it| !it.contains(['+', '#']))
+fn filters(user: &User) -> impl Iterator<Item = &str> {
+    user.entries().map(|it| it.text())
 }

@@ -1,10 +1,14 @@
 //! Keeps the two sets that spare a change or a list the other partitions: [where a chat has members](super::member_partitions), and [where a
 //! user has persistent sessions](super::session_partitions). Since data format 6; ADR 45 has the reasons.
 //!
+//! A filter with a wildcard is entered in every partition.
+//!
 //! The node that takes a join or a CONNECT adds the entry first. Removals come through the outbox, and so may arrive after a newer addition:
 //!
 //! - The removal of sessions names a position in their partition, and spares an entry with a later one.
 //! - The removal of members is unconditional. If one may have been on its way during a join, the join sends its entry again, behind it.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -53,6 +57,19 @@ impl PartitionState {
             .then(|| directory.members.of(FilterHash::of(chat)))
     }
 
+    /// Like [`member_partitions`](Self::member_partitions), including the members of filters with wildcards that match the topic.
+    #[must_use]
+    pub fn recipient_partitions(&self, topic: &str) -> Option<Vec<PartitionId>> {
+        let (mut all, members) = (
+            self.member_partitions(topic)?,
+            &self.topic_memberships.directory.members,
+        );
+        all.extend(FilterHash::of_wildcards_for(topic).flat_map(|(_, hash)| members.of(hash)));
+        all.sort_unstable();
+        all.dedup();
+        Some(all)
+    }
+
     /// The partitions that may have persistent sessions of a user of this partition, ascending; `None` if any may.
     #[must_use]
     pub fn session_partitions(&self, user: &str) -> Option<Vec<PartitionId>> {
@@ -96,45 +113,61 @@ impl PartitionState {
             && table.directory.removal_confirmed_at <= registered
     }
 
-    /// Tells a chat's partition that this one has a member.
-    pub(super) fn send_member(&mut self, chat: &str) {
-        self.send_directory_record(chat, |here| {
-            DirectoryRecord::AddMembers(vec![(FilterHash::of(chat), here)])
+    /// Tells the partitions of a filter that this one has a member.
+    pub(super) fn send_member(&mut self, filter: &str) {
+        self.send_to_topics(filter, |here| {
+            DirectoryRecord::AddMembers(vec![(FilterHash::of(filter), here)])
         });
     }
 
-    /// Tells a chat's partition that this one has no member, if that is so for all of its chats with this hash. Returns whether it did.
-    pub(super) fn send_absence(&mut self, chat: &str, revision: Position) -> bool {
+    /// Tells them that this one has no member, if that is so for all filters that share an entry with this one. Returns whether it did.
+    pub(super) fn send_absence(&mut self, filter: &str, revision: Position) -> bool {
         let (hash, partitions) = (
-            FilterHash::of(chat),
+            FilterHash::of(filter),
             self.configured.map_or(1, |(_, count)| count),
         );
-        let shares_entry = |filter: &str| {
-            FilterHash::of(filter) == hash
-                && partition_of(filter, partitions) == partition_of(chat, partitions)
+        let shares_entry = |other: &str| {
+            let targets = entered_in(filter, partitions);
+            FilterHash::of(other) == hash
+                && entered_in(other, partitions).any(|it| targets.contains(&it))
         };
         let mut users = self.topic_memberships.users.with_hash(hash, "");
         if users.any(|user| {
-            user.get(chat).is_some() || user.entries().any(|it| shares_entry(it.text()))
+            user.get(filter).is_some() || user.entries().any(|it| shares_entry(it.text()))
         }) {
             return false;
         }
         drop(users);
         self.topic_memberships.directory.last_removal = revision;
         self.changed.insert(vec![table::DIRECTORY]);
-        self.send_directory_record(chat, |here| DirectoryRecord::RemoveMembers(hash, here));
+        self.send_to_topics(filter, |here| DirectoryRecord::RemoveMembers(hash, here));
         true
+    }
+
+    /// An unconfigured partition has yet to run its backfill.
+    fn send_to_topics(
+        &mut self,
+        filter: &str,
+        record: impl FnOnce(PartitionId) -> DirectoryRecord,
+    ) {
+        if let Some((here, partitions)) = self.configured {
+            let record = Record::from(record(here));
+            entered_in(filter, partitions).for_each(|it| self.put_record(PartitionId(it), &record));
+        }
     }
 
     /// Tells a user's partition whether this one has persistent sessions of the user after the entry `index`, if that is `expected`.
     pub(in crate::partition) fn send_sessions(&mut self, owner: &str, expected: bool, index: u64) {
+        let Some((partition, partitions)) = self.configured else {
+            return;
+        };
         if self.topic_memberships.directory.backfill == Backfill::NotBegun
             || self.sessions.has_persistent(owner) != expected
         {
             return;
         }
         let (user, at) = (UserDigest::of(owner), Position::end_of(index));
-        self.send_directory_record(owner, |partition| match expected {
+        let record = match expected {
             true => DirectoryRecord::AddSessions {
                 user,
                 partition,
@@ -145,18 +178,18 @@ impl PartitionState {
                 partition,
                 at,
             },
-        });
+        };
+        self.put_record(partition_of(owner, partitions), &Record::from(record));
     }
+}
 
-    /// Sends a record to the partition of `key`. An unconfigured partition has yet to run its backfill.
-    fn send_directory_record(
-        &mut self,
-        key: &str,
-        record: impl FnOnce(PartitionId) -> DirectoryRecord,
-    ) {
-        if let Some((here, partitions)) = self.configured {
-            self.put_record(partition_of(key, partitions), &Record::from(record(here)));
-        }
+/// The partitions that have the entry of a filter.
+pub(super) fn entered_in(filter: &str, partitions: u16) -> Range<u16> {
+    let own = partition_of(filter, partitions).0;
+    if filter.contains(['+', '#']) {
+        0..partitions
+    } else {
+        own..own + 1
     }
 }
 

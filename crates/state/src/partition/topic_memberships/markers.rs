@@ -1,7 +1,11 @@
 //! Read markers and mutes. They change no subscription, so they go to no other partition and need no confirmation. Since data format 5.
 
+use magpie_codec::TopicFilter;
+
+use super::page::{Entry, Terms};
+use super::users::User;
 use crate::partition::{NewestMessage, PartitionState};
-use crate::{Position, TopicMembership, Version};
+use crate::{FilterHash, PartitionId, Position, TopicMembership, Version};
 
 impl PartitionState {
     /// One membership.
@@ -11,33 +15,56 @@ impl PartitionState {
         Some(user.get(filter)?.membership(user.text()))
     }
 
-    /// The members of a chat that have not read its newest message of another sender, and have not muted it. They are ordered by name, after
-    /// `after`. Here the publisher is a user.
+    /// The first `limit` members of a topic that have not read its newest message of another sender, and have not muted it. They are ordered
+    /// by name, after `after`. Here the publisher is a user. A membership with a wildcard has no marker, so it counts only for a user without
+    /// an exact one.
+    #[must_use]
     pub fn unread_members<'a>(
         &'a self,
-        newest: &'a NewestMessage,
+        (partition, newest): (PartitionId, &'a NewestMessage),
         now_ms: u64,
         after: &'a str,
-    ) -> impl Iterator<Item = &'a str> {
-        let members = self
-            .topic_memberships
-            .users
-            .with_filter(newest.topic.as_str(), after);
-        members.filter_map(move |(user, entry)| {
+        limit: usize,
+    ) -> Vec<&'a str> {
+        let (users, topic) = (&self.topic_memberships.users, newest.topic.as_str());
+        let is_unread = |user: &User, entry: Entry<'_>| {
             let position = if *user.name == *newest.publisher.0 {
                 newest.by_others
             } else {
                 newest.position
             };
-            let terms = entry.terms();
-            let is_unread = terms.marker.read_since(&terms.start) < position;
-            (is_unread && terms.marker.muted_until_ms <= now_ms).then_some(&*user.name)
-        })
+            let Terms { start, marker, .. } = entry.terms();
+            let joined = start.since.iter().find(|it| it.0 == partition);
+            marker.read.max(joined.map_or(Position::START, |it| it.1)) < position
+                && marker.muted_until_ms <= now_ms
+        };
+        let exact = users
+            .with_filter(topic, after)
+            .filter(|it| is_unread(it.0, it.1));
+        let mut found = Vec::from_iter(exact.map(|it| &*it.0.name).take(limit));
+        for (prefix, hash) in FilterHash::of_wildcards_for(topic) {
+            let is_named = |user: &&User| {
+                let matches = |it: &Entry<'_>| {
+                    TopicFilter::try_from(it.text()).is_ok_and(|it| it.matches_text(topic))
+                };
+                let mut entries = ['#', '+']
+                    .into_iter()
+                    .flat_map(|wildcard| user.entries_with(format!("{prefix}{wildcard}")));
+                user.get(topic).is_none() && entries.any(|it| matches(&it) && is_unread(user, it))
+            };
+            let named = users.with_hash(hash, after).filter(is_named);
+            found.extend(named.map(|it| &*it.name).take(limit));
+        }
+        found.sort_unstable();
+        found.dedup();
+        found.truncate(limit);
+        found
     }
 
     /// Returns whether the marker has changed; `None` without the membership.
     pub(super) fn mark(
         &mut self,
+        at: Position,
         user: &str,
         chat: &str,
         read: Position,
@@ -57,7 +84,7 @@ impl PartitionState {
         marker.muted_until_ms = muted_until_ms.unwrap_or(marker.muted_until_ms);
         let is_changed = *marker != before;
         if is_changed {
-            self.put_membership(user, chat, &terms);
+            self.put_membership(at, user, chat, terms);
         }
         Some(is_changed)
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! page  = (length filter length terms)+
-//! terms = flags at_ms count (partition position)* read [muted_until_ms]      all numbers but `flags` in LEB128
+//! terms = flags at_ms count (partition position)* read [muted_until_ms] [changed_at]      all numbers but `flags` in LEB128
 //! ```
 
 use std::ops::Range;
@@ -22,7 +22,7 @@ const HISTORY_SHIFT: u8 = 2;
 const MAY_PUBLISH: u8 = 1 << 4;
 const RECEIPTS: u8 = 1 << 5;
 const HAS_MUTE: u8 = 1 << 6;
-const UNKNOWN: u8 = 1 << 7;
+const HAS_CHANGE: u8 = 1 << 7;
 
 /// All of a membership but its names.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -177,7 +177,8 @@ impl Terms {
                 | (options.history as u8) << HISTORY_SHIFT
                 | (u8::from(options.may_publish) * MAY_PUBLISH)
                 | (u8::from(options.receipts) * RECEIPTS)
-                | (u8::from(is_muted) * HAS_MUTE),
+                | (u8::from(is_muted) * HAS_MUTE)
+                | (u8::from(marker.changed_at > 0) * HAS_CHANGE),
         );
         put_number(&mut out, start.at_ms);
         put_number(&mut out, start.since.len() as u64);
@@ -189,12 +190,15 @@ impl Terms {
         if is_muted {
             put_number(&mut out, marker.muted_until_ms);
         }
+        if marker.changed_at > 0 {
+            put_number(&mut out, marker.changed_at);
+        }
         out
     }
 
     fn decode(mut bytes: &[u8]) -> Option<Self> {
         let rest = &mut bytes;
-        let flags = *rest.split_off_first().filter(|it| **it & UNKNOWN == 0)?;
+        let flags = *rest.split_off_first()?;
         let options = MembershipOptions {
             qos: QoS::from_u8(flags & 3)?,
             history: VisibleHistory::from_u8(flags >> HISTORY_SHIFT & 3)?,
@@ -209,13 +213,18 @@ impl Terms {
             ))
         };
         let since = (0..count).map(place).collect::<Option<_>>()?;
-        let marker = Marker {
-            read: Position(take_number(rest)?),
-            muted_until_ms: if flags & HAS_MUTE == 0 {
-                0
+        let read = Position(take_number(rest)?);
+        let mut optional = |flag| {
+            if flags & flag == 0 {
+                Some(0)
             } else {
-                take_number(rest)?
-            },
+                take_number(rest)
+            }
+        };
+        let marker = Marker {
+            read,
+            muted_until_ms: optional(HAS_MUTE)?,
+            changed_at: optional(HAS_CHANGE)?,
         };
         let start = MembershipStart { at_ms, since };
         rest.is_empty().then_some(Self {

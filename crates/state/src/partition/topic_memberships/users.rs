@@ -279,6 +279,15 @@ impl User {
         entries.skip_while(|it| it.filter < filter.as_bytes())
     }
 
+    /// The memberships whose filters begin with a prefix.
+    pub(super) fn entries_with(&self, prefix: String) -> impl Iterator<Item = Entry<'_>> {
+        let pages = &self.pages[self.page_of(&prefix)..];
+        let entries = pages.iter().flat_map(Page::entries);
+        let start = prefix.clone();
+        let entries = entries.skip_while(move |it| it.filter < start.as_bytes());
+        entries.take_while(move |it| it.filter.starts_with(prefix.as_bytes()))
+    }
+
     pub(super) fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
         self.pages.iter().flat_map(Page::entries)
     }

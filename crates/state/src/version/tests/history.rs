@@ -17,6 +17,7 @@ fn history_bytes_do_not_change_and_raise_a_state_to_version_4() {
         bytes_max: 1 << 30,
         now_ms: 1_700_000_000_123,
         edit_within_s: 0,
+        announces_erasures: false,
     };
     let filter = "other".to_owned();
     for command in [set, HistoryChange::Remove { filter }].map(ControlCommand::History) {
@@ -63,6 +64,7 @@ fn gap_bytes_do_not_change_and_raise_a_state_to_version_5() {
         bytes_max: 2,
         now_ms: 3,
         edit_within_s: 0,
+        announces_erasures: false,
     };
     rules.apply(set).expect("a valid rule");
     let mut partition = PartitionState::default();

@@ -10,7 +10,8 @@ use super::{
     Envelope, Request, Wanted, common_fields, json, json_bytes, refuse_unknown, take, topic_name,
 };
 use crate::clock;
-use crate::delivery::history::chats::Readers;
+use crate::delivery::history::markers::Readers;
+use crate::delivery::history::watches::Members;
 use crate::delivery::history::{ChatList, ChatQuery, Failure, MarkRequest, Marked};
 
 /// A request to `$chats/`.
@@ -37,6 +38,7 @@ impl ChatRequest {
                 limit: take(fields, "limit", "a number of chats")?,
                 count_max: take(fields, "count_max", "a number of messages")?,
                 after: take(fields, "after", "the next of the previous page")?,
+                since: take(fields, "since", "the sync of an earlier list")?,
             };
             (
                 read(Wanted::Chats {
@@ -44,7 +46,7 @@ impl ChatRequest {
                     query,
                     topics: chats(),
                 }),
-                "a request to $chats/ has limit, count_max and after",
+                "a request to $chats/ has limit, count_max, after and since",
             )
         } else if take(fields, "readers", "true or false")? == Some(true) {
             let after = take(fields, "after", "the next of the previous page")?;
@@ -54,6 +56,28 @@ impl ChatRequest {
                 after: after.unwrap_or_default(),
             };
             (read(wanted), "a request for readers has after")
+        } else if let Some(is_on) = take(fields, "watch", "true or false")? {
+            let wanted = if is_on {
+                Wanted::Watch
+            } else {
+                Wanted::Unwatch
+            };
+            (
+                read(wanted(topic_name(chat)?)),
+                "a request to watch has no other field",
+            )
+        } else if let Some(is_typing) = take::<bool>(fields, "typing", "true")? {
+            if !is_typing {
+                return Err(Failure::invalid(
+                    "typing",
+                    "must be true: receivers end it by themselves",
+                ));
+            }
+            let chat = topic_name(chat)?;
+            (
+                read(Wanted::Typing { user, chat }),
+                "a request with typing has no other field",
+            )
         } else {
             let unmutes = fields.get("muted_until_ms").is_some_and(Value::is_null);
             let mark = MarkRequest {
@@ -63,7 +87,7 @@ impl ChatRequest {
             };
             (
                 Self::Mark(topic_name(chat)?, mark),
-                "a request to $chats/TOPIC has read and muted_until_ms, or readers",
+                "a request to $chats/TOPIC has read and muted_until_ms, or one of readers, watch and typing",
             )
         };
         refuse_unknown(fields, known)?;
@@ -82,15 +106,18 @@ impl Envelope {
         if whole.len() <= bytes_max || list.chats.is_empty() {
             return whole;
         }
-        let empty = json_bytes(&self.around(&ChatList::default()));
+        let chats = std::mem::take(&mut list.chats);
+        let next = list.next.take();
+        let empty = json_bytes(&self.around(&list));
+        (list.chats, list.next) = (chats, next);
         let count = fitting(
             &list.chats,
-            |it| it.cursor(),
+            |it| it.cursor(&list.cursor_prefix),
             bytes_max.saturating_sub(empty),
         );
         if count < list.chats.len() {
             list.chats.truncate(count);
-            list.next = list.chats.last().map(|it| it.cursor());
+            list.next = list.chats.last().map(|it| it.cursor(&list.cursor_prefix));
         }
         if json_bytes(&self.around(&list)) > bytes_max {
             list.chats
@@ -99,6 +126,21 @@ impl Envelope {
                 .for_each(|it| it.omit_payload());
         }
         json(&self.around(&list))
+    }
+
+    /// Leaves out the members that do not fit.
+    pub(super) fn members(&self, mut list: Members, bytes_max: usize) -> Vec<u8> {
+        let members = std::mem::take(&mut list.members);
+        let room = bytes_max.saturating_sub(json_bytes(&self.around(&list)));
+        let count = fitting(&members, |_| String::new(), room);
+        list.more |= count < members.len();
+        list.members.extend(members.into_iter().take(count));
+        json(&self.around(&list))
+    }
+
+    /// The answer to a request that has no result.
+    pub(super) fn done(&self, chat: &TopicName) -> Vec<u8> {
+        json(&self.around(&json!({"topic": chat.as_str()})))
     }
 
     /// As [`chats`](Self::chats).
@@ -149,13 +191,13 @@ pub(crate) fn notices_of(cluster: &Cluster, mark: &Mark) -> impl Iterator<Item =
         .filter_map(move |body| notice(chat, &body).map(Arc::new))
 }
 
-/// The notice that a user has `joined` or `left` a chat.
-pub(crate) fn membership_notice(chat: &str, event: &str) -> Option<Message> {
+/// A notice without further fields: `joined`, `left` or `stale`.
+pub(crate) fn plain_notice(chat: &str, event: &str) -> Option<Message> {
     notice(chat, &json!({"event": event, "topic": chat}))
 }
 
 /// Returns `None` if the chat's name leaves no room for the prefix, or has a wildcard.
-fn notice(chat: &str, body: &Value) -> Option<Message> {
+pub(crate) fn notice(chat: &str, body: &Value) -> Option<Message> {
     let topic = TopicName::try_from(format!("$chats/{chat}")).ok()?;
     Some(Message::new(topic, body.to_string().into()))
 }

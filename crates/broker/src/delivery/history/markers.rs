@@ -1,0 +1,180 @@
+//! Sets a user's marker in a chat, and reads those of the other members.
+
+use magpie_cluster::Mark;
+use magpie_codec::{Text, TopicFilter, TopicName};
+use magpie_state::control::Requirement;
+use magpie_state::{ClientId, PartitionId, Position, TopicMembership};
+use serde::{Deserialize, Serialize};
+
+use super::{Code, Failure, Reader, unavailable};
+use crate::clock;
+
+/// The members that one request for readers looks at.
+const READERS_MAX: u32 = 1000;
+
+/// A user's marker in a chat.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Marked {
+    /// The chat.
+    pub topic: String,
+    /// The id up to which the user has read.
+    pub read: String,
+    /// The end of the mute, in Unix milliseconds; `None` if it is not muted.
+    pub muted_until_ms: Option<u64>,
+}
+
+/// A change of a marker, as the caller gave it.
+#[derive(Debug, Clone, Default)]
+pub struct MarkRequest {
+    /// The id up to which the user has read.
+    pub read: Option<String>,
+    /// The end of the mute; 0 ends it.
+    pub muted_until_ms: Option<u64>,
+}
+
+/// The members of a chat that show their markers.
+#[derive(Serialize)]
+pub(super) struct Readers {
+    pub(super) readers: Vec<MemberMarker>,
+    pub(super) next: Option<String>,
+}
+
+#[derive(Serialize)]
+pub(super) struct MemberMarker {
+    pub(super) user: String,
+    read: String,
+}
+
+impl Reader {
+    /// Changes a user's marker. `by` is the client that needs no notice of it.
+    ///
+    /// # Errors
+    /// Chats are not enabled, the id is invalid, the user is no member, or a partition is unavailable.
+    pub async fn mark(
+        &self,
+        user: Text,
+        chat: TopicName,
+        by: ClientId,
+        request: MarkRequest,
+    ) -> Result<Marked, Failure> {
+        self.require_chats()?;
+        let partition = self.cluster.partition_of(&chat);
+        let read = request
+            .read
+            .map(|id| self.position(&id, partition, "read"))
+            .transpose()?;
+        // A marker never moves back, so a wrong one could not be corrected.
+        if let Some(read) = read
+            && !self
+                .cluster
+                .subscriptions
+                .has_committed(partition, read)
+                .await
+                .map_err(unavailable)?
+        {
+            return Err(Failure::invalid("read", "no message has this id yet"));
+        }
+        let muted_until_ms = request.muted_until_ms;
+        if read.is_none() && muted_until_ms.is_none() {
+            let error = "the request needs read, muted_until_ms, or both";
+            return Err(Failure::new(Code::BadRequest, error));
+        }
+        let marked = self
+            .cluster
+            .memberships
+            .mark(Mark {
+                user,
+                chat,
+                by,
+                read,
+                muted_until_ms,
+            })
+            .await;
+        let membership = marked.map_err(unavailable)?.ok_or_else(no_member)?;
+        Ok(self.marked(&membership, partition))
+    }
+
+    pub(super) async fn readers(
+        &self,
+        user: &Text,
+        chat: &TopicName,
+        after: &str,
+    ) -> Result<Readers, Failure> {
+        self.require_chats()?;
+        let own = self
+            .cluster
+            .memberships
+            .of_user_and_filter(user, chat.as_str())
+            .await;
+        require_receipts(own.map_err(unavailable)?.map(|it| it.options.receipts))?;
+        let (filter, partition) = (
+            TopicFilter::from(chat.clone()),
+            self.cluster.partition_of(chat),
+        );
+        let members = self
+            .cluster
+            .memberships
+            .of_filter(&filter, after, READERS_MAX)
+            .await;
+        let members = members.map_err(unavailable)?;
+        // A join counts as read for the member's own list, but not as a receipt.
+        let showing = members
+            .iter()
+            .filter(|it| it.options.receipts && it.marker.read > Position::START);
+        let readers = showing.map(|it| MemberMarker {
+            user: it.user.to_string(),
+            read: self.id(partition, it.marker.read),
+        });
+        let last = members.get(READERS_MAX as usize - 1);
+        Ok(Readers {
+            readers: readers.collect(),
+            next: last.map(|it| it.user.to_string()),
+        })
+    }
+
+    pub(super) fn require_chats(&self) -> Result<(), Failure> {
+        if !self.cluster.memberships.has_chats() {
+            let error = "chats are not enabled: set cluster.chats on all nodes";
+            return Err(Failure::new(Code::NotEnabled, error));
+        }
+        let allowed = self.cluster.memberships.require_chats();
+        allowed.map_err(|error| Failure::new(Code::NotEnabled, error.to_string()))
+    }
+
+    pub(super) fn marked(&self, membership: &TopicMembership, partition: PartitionId) -> Marked {
+        Marked {
+            topic: membership.filter.to_string(),
+            read: self.id(partition, membership.read()),
+            muted_until_ms: Some(membership.marker.muted_until_ms)
+                .filter(|it| *it > clock::wall_ms()),
+        }
+    }
+
+    /// Checks that the data format has `since`, `watch` and `typing`.
+    pub(crate) fn require_live_chats(&self) -> Result<(), Failure> {
+        let needed = Requirement::LIVE_CHATS;
+        let too_old = || Failure::new(Code::NotEnabled, needed.to_string());
+        self.cluster
+            .allows(needed.version)
+            .then_some(())
+            .ok_or_else(too_old)
+    }
+}
+
+/// Checks the option `receipts` of a user's membership; `None` stands for a user without one.
+pub(crate) fn require_receipts(receipts: Option<bool>) -> Result<(), Failure> {
+    let lacking = || {
+        Failure::new(
+            Code::NotAuthorized,
+            "the user's membership does not allow receipts",
+        )
+    };
+    receipts
+        .ok_or_else(no_member)?
+        .then_some(())
+        .ok_or_else(lacking)
+}
+
+fn no_member() -> Failure {
+    Failure::new(Code::NotAuthorized, "the user is no member of this chat")
+}

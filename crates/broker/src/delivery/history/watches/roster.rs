@@ -1,0 +1,233 @@
+//! The members of one watched chat that show receipts, and the notices of their changes. It does no I/O.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_cluster::{ActivityKind, ChatActivity, Cluster};
+use magpie_codec::{ClusterMark, Message, MessageId, Text, TopicName};
+use magpie_state::{PartitionId, Position, TopicMembership};
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::sync::broadcast;
+use tokio::time::Instant;
+
+use crate::delivery::history::request::chats::notice;
+use crate::limits::token_bucket::TokenBucket;
+
+/// The roster covers this many of a chat's memberships, the first by name.
+pub(super) const MEMBERS_MAX: u32 = 1000;
+/// The most notices a second, apart from typing, which has a rate of its own and is dropped beyond it.
+const NOTICES_PER_S: u64 = 200;
+const TYPING_PER_S: u64 = 10;
+/// New watches wait this long after a chat has exceeded its rate.
+const PAUSE: Duration = Duration::from_secs(2);
+/// The most batches by which a watcher may fall behind.
+const BATCHES_MAX: usize = 32;
+
+/// Notices, each with the user who is typing, if that is what it says.
+pub(crate) type Batch = Arc<[(Message, Option<Text>)]>;
+pub(crate) type Notices = broadcast::Receiver<Batch>;
+
+/// The answer to a watch.
+#[derive(Serialize)]
+pub(crate) struct Members {
+    pub(crate) members: Vec<Value>,
+    /// Further members are not listed.
+    pub(crate) more: bool,
+}
+
+pub(super) struct Roster {
+    topic: TopicName,
+    partition: PartitionId,
+    mark: ClusterMark,
+    shows_presence: bool,
+    members: BTreeMap<Text, Member>,
+    /// The last name that it covers, if the chat has more members.
+    last: Option<Text>,
+    watchers: broadcast::Sender<Batch>,
+    rate: TokenBucket,
+    typing_rate: TokenBucket,
+    pub(super) paused_until: Instant,
+    /// Whether a task is about to read the members.
+    pub(super) is_outdated: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Member {
+    joined: Position,
+    /// [`Position::START`] before the first marker.
+    read: Position,
+    online: Option<bool>,
+}
+
+/// The name of a notice, its user, and its other fields.
+type Change = (&'static str, Text, Value);
+
+impl Roster {
+    pub(super) fn new(cluster: &Cluster, topic: &TopicName) -> Self {
+        let now = Instant::now();
+        Self {
+            topic: topic.clone(),
+            partition: cluster.partition_of(topic),
+            mark: cluster.mark(),
+            shows_presence: cluster.memberships.notices.shows_presence(),
+            members: BTreeMap::new(),
+            last: None,
+            watchers: broadcast::Sender::new(BATCHES_MAX),
+            rate: TokenBucket::new(NOTICES_PER_S, now.into_std()),
+            typing_rate: TokenBucket::new(TYPING_PER_S, now.into_std()),
+            paused_until: now,
+            is_outdated: false,
+        }
+    }
+
+    pub(super) fn watch(&self) -> (Members, Notices) {
+        let row = |(user, member): (&Text, &Member)| {
+            let mut row = self.describe(member);
+            row["user"] = user.as_str().into();
+            row
+        };
+        let members = Members {
+            members: self.members.iter().map(row).collect(),
+            more: self.last.is_some(),
+        };
+        (members, self.watchers.subscribe())
+    }
+
+    pub(super) fn is_watched(&self) -> bool {
+        self.watchers.receiver_count() > 0
+    }
+
+    pub(super) fn end_watches(&mut self) {
+        self.watchers = broadcast::Sender::new(BATCHES_MAX);
+    }
+
+    pub(super) fn users(&self) -> Vec<Text> {
+        self.members.keys().cloned().collect()
+    }
+
+    /// The users that [`replace`](Self::replace) would add.
+    pub(super) fn new_users(&self, memberships: &[TopicMembership]) -> Vec<Text> {
+        let new = memberships
+            .iter()
+            .filter(|it| it.options.receipts && !self.members.contains_key(&it.user));
+        new.map(|it| it.user.clone()).collect()
+    }
+
+    /// Returns whether the members must be read again.
+    pub(super) fn handle(&mut self, all: Vec<ChatActivity>) -> bool {
+        let (mut changes, mut is_outdated) = (Vec::new(), false);
+        for ChatActivity { user, kind, .. } in all {
+            let is_covered = self.last.as_ref().is_none_or(|last| user <= *last);
+            match (kind, self.members.get_mut(&user)) {
+                (ActivityKind::Typing, _) => {
+                    let is_allowed = self.typing_rate.try_take(1, Instant::now().into_std());
+                    changes.extend(is_allowed.then(|| ("typing", user, json!({}))));
+                }
+                (ActivityKind::Membership, _) => is_outdated |= is_covered,
+                // It has overtaken the read that finds its member.
+                (ActivityKind::Read(_), None) if is_covered => is_outdated = true,
+                (ActivityKind::Read(read), Some(member)) if read <= member.read => {}
+                (ActivityKind::Read(read), member) => {
+                    member.into_iter().for_each(|it| it.read = read);
+                    changes.push(("member_read", user, json!({"read": self.id(read)})));
+                }
+            }
+        }
+        self.send(changes);
+        is_outdated
+    }
+
+    /// Takes the result of a read, and the presence of its [new users](Self::new_users).
+    pub(super) fn replace(
+        &mut self,
+        mut memberships: Vec<TopicMembership>,
+        online: &BTreeMap<Text, Option<bool>>,
+    ) {
+        let has_more = memberships.len() > MEMBERS_MAX as usize;
+        memberships.truncate(MEMBERS_MAX as usize);
+        self.last = memberships
+            .last()
+            .filter(|_| has_more)
+            .map(|it| it.user.compact());
+        let (mut before, mut changes) = (std::mem::take(&mut self.members), Vec::new());
+        for membership in memberships.iter().filter(|it| it.options.receipts) {
+            let (user, known) = (membership.user.compact(), before.remove(&membership.user));
+            let mut member = Member {
+                joined: membership.joined(),
+                read: membership.marker.read,
+                online: known.map_or_else(|| *online.get(&user)?, |it| it.online),
+            };
+            match known.filter(|it| it.joined == member.joined) {
+                None => changes.push(("member_joined", user.clone(), self.describe(&member))),
+                Some(known) if known.read >= member.read => member.read = known.read,
+                Some(_) => changes.push((
+                    "member_read",
+                    user.clone(),
+                    json!({"read": self.id(member.read)}),
+                )),
+            }
+            self.members.insert(user, member);
+        }
+        // Others have only moved beyond the last name.
+        let left = before
+            .into_keys()
+            .filter(|user| self.last.as_ref().is_none_or(|last| user <= last));
+        changes.extend(left.map(|user| ("member_left", user, json!({}))));
+        self.send(changes);
+    }
+
+    pub(super) fn set_presence(&mut self, online: &BTreeMap<Text, Option<bool>>) {
+        let mut changes = Vec::new();
+        for (user, member) in &mut self.members {
+            if let Some(now) = online.get(user).filter(|it| **it != member.online) {
+                member.online = *now;
+                changes.push(("presence", user.clone(), json!({"online": now})));
+            }
+        }
+        self.send(changes);
+    }
+
+    fn describe(&self, member: &Member) -> Value {
+        let read = (member.read > Position::START).then(|| self.id(member.read));
+        match self.shows_presence {
+            true => json!({"read": read, "online": member.online}),
+            false => json!({"read": read}),
+        }
+    }
+
+    fn id(&self, position: Position) -> String {
+        MessageId::new(self.partition.0, position.0, self.mark).to_string()
+    }
+
+    /// Beyond the chat's rate, it ends the watches instead. Their clients then get one list of members.
+    fn send(&mut self, changes: Vec<Change>) {
+        if changes.is_empty() || !self.is_watched() {
+            return;
+        }
+        let (count, now) = (
+            changes.iter().filter(|it| it.0 != "typing").count(),
+            Instant::now(),
+        );
+        if !self.rate.try_take(count as u64, now.into_std()) {
+            self.paused_until = now + PAUSE;
+            return self.end_watches();
+        }
+        let encode = |(event, user, mut body): Change| {
+            (body["event"], body["topic"], body["user"]) = (
+                event.into(),
+                self.topic.as_str().into(),
+                user.as_str().into(),
+            );
+            Some((
+                notice(self.topic.as_str(), &body)?,
+                (event == "typing").then_some(user),
+            ))
+        };
+        // The last watcher may have left meanwhile.
+        let _ = self
+            .watchers
+            .send(changes.into_iter().filter_map(encode).collect());
+    }
+}

@@ -1,0 +1,211 @@
+//! Carries notices of markers, typing and memberships to all nodes, in batches.
+//!
+//! They are best effort. But each node numbers its calls, and reports the last number with its [presence], so a node whose clients watch chats
+//! notices a loss within seconds.
+
+mod presence;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use magpie_codec::{Text, TopicName};
+use magpie_control::{ControlGroup, ControlPlane, Members};
+use magpie_partitions::{ActivityKind, ChatActivity, Event, Mark, Partitions, proto};
+use magpie_rpc::Purpose;
+use magpie_state::{ClientId, NodeId, Position};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+/// Further markers are dropped while this many notices wait. The other kinds have lower limits, so that they displace no marker.
+const MARKERS_MAX: usize = 65_536;
+const MEMBERSHIPS_MAX: usize = 16_384;
+const TYPING_MAX: usize = 4096;
+/// The most notices in one call.
+const CALL_NOTICES_MAX: usize = 1024;
+/// A node that takes longer misses the batch, and delays the next one no more.
+const NOTIFY_WITHIN: Duration = Duration::from_millis(400);
+/// The least interval between batches.
+const NOTIFY_EVERY: Duration = Duration::from_millis(10);
+
+/// Sends and receives the notices of chats.
+pub struct ChatNotices {
+    partitions: Partitions,
+    control: ControlGroup,
+    members: Members,
+    events: mpsc::Sender<Event>,
+    outgoing: Mutex<Outgoing>,
+    /// The newest call that is known of each node.
+    received: Mutex<BTreeMap<NodeId, proto::NoticeNumber>>,
+}
+
+#[derive(Default)]
+struct Outgoing {
+    waiting: Vec<proto::ChatNotice>,
+    is_sending: bool,
+    /// Whether a notice other than typing was dropped since the last batch.
+    has_dropped: bool,
+    /// The number of the last call that is finished or given up.
+    sent: u64,
+}
+
+impl ChatNotices {
+    pub(crate) fn new(
+        partitions: &Partitions,
+        plane: &ControlPlane,
+        events: mpsc::Sender<Event>,
+    ) -> Self {
+        Self {
+            partitions: partitions.clone(),
+            control: plane.control.clone(),
+            members: plane.members.clone(),
+            events,
+            outgoing: Mutex::default(),
+            received: Mutex::default(),
+        }
+    }
+
+    /// Tells the chat's watchers that a user is typing. It needs data format 6.
+    pub fn send_typing(self: &Arc<Self>, user: &Text, chat: &TopicName) {
+        self.send(proto::ChatNotice {
+            user: user.to_string(),
+            chat: chat.to_string(),
+            is_typing: true,
+            ..Default::default()
+        });
+    }
+
+    pub(crate) fn send(self: &Arc<Self>, notice: proto::ChatNotice) {
+        let limit = match (notice.is_typing, notice.is_of_membership) {
+            (true, _) => TYPING_MAX,
+            (_, true) => MEMBERSHIPS_MAX,
+            _ => MARKERS_MAX,
+        };
+        let mut outgoing = self.outgoing.lock();
+        if outgoing.waiting.len() < limit {
+            outgoing.waiting.push(notice);
+        } else {
+            outgoing.has_dropped |= !notice.is_typing;
+        }
+        if !std::mem::replace(&mut outgoing.is_sending, true) {
+            magpie_task::spawn(Arc::clone(self).send_all());
+        }
+    }
+
+    /// Passes the notices of one call to this node's broker.
+    pub async fn receive(&self, call: &proto::ChatNotices) {
+        let (mut marks, mut activity) = (Vec::new(), Vec::new());
+        for (mark, kind) in call.notices.iter().filter_map(decode) {
+            activity.extend(kind.map(|kind| ChatActivity {
+                user: mark.user.clone(),
+                chat: mark.chat.clone(),
+                kind,
+            }));
+            if mark.read.is_some() || mark.muted_until_ms.is_some() {
+                marks.push(mark);
+            }
+        }
+        if !marks.is_empty() {
+            self.tell(Event::Marked(marks)).await;
+        }
+        if !activity.is_empty() {
+            self.tell(Event::ChatActivity(activity)).await;
+        }
+        if call.number.is_some_and(|it| self.has_missed(it, 1)) {
+            self.tell(Event::ChatActivityLost).await;
+        }
+    }
+
+    /// Records a node's number. Returns whether more calls than the `expected` ones lie between it and the last.
+    fn has_missed(&self, new: proto::NoticeNumber, expected: u64) -> bool {
+        let mut received = self.received.lock();
+        match received.get_mut(&NodeId(new.node)) {
+            Some(known) if known.incarnation == new.incarnation => {
+                let has_missed = new.number.saturating_sub(known.number) > expected;
+                known.number = known.number.max(new.number);
+                has_missed
+            }
+            _ => {
+                received.insert(NodeId(new.node), new);
+                true
+            }
+        }
+    }
+
+    async fn tell(&self, event: Event) {
+        // This fails only when the node stops.
+        let _ = self.events.send(event).await;
+    }
+
+    fn number(&self, number: u64) -> proto::NoticeNumber {
+        let local = self.partitions.local;
+        proto::NoticeNumber {
+            node: local.node.0,
+            incarnation: local.incarnation.nonce,
+            number,
+        }
+    }
+
+    fn client(
+        &self,
+        node: NodeId,
+    ) -> proto::sessions_client::SessionsClient<magpie_rpc::PeerChannel> {
+        proto::sessions_client::SessionsClient::new(
+            self.partitions.channels.to(node, Purpose::Waiting),
+        )
+    }
+
+    async fn send_all(self: Arc<Self>) {
+        while let Some((calls, last)) = self.take_calls() {
+            let to_node = async |node| {
+                for call in &calls {
+                    // The receiver notices the missing number.
+                    let _ = self.client(node).notify_chats(call.clone()).await;
+                }
+            };
+            let here = async {
+                for call in &calls {
+                    self.receive(call).await;
+                }
+            };
+            let others = join_all(self.members.reachable_others().into_iter().map(to_node));
+            let _ = tokio::join!(
+                tokio::time::timeout(NOTIFY_WITHIN, async { tokio::join!(here, others) }),
+                tokio::time::sleep(NOTIFY_EVERY)
+            );
+            self.outgoing.lock().sent = last;
+        }
+    }
+
+    /// The next batch and its last number; `None` ends the sending task.
+    fn take_calls(&self) -> Option<(Vec<proto::ChatNotices>, u64)> {
+        let mut outgoing = self.outgoing.lock();
+        let waiting = std::mem::take(&mut outgoing.waiting);
+        outgoing.is_sending = !waiting.is_empty();
+        let mut last = outgoing.sent + u64::from(std::mem::take(&mut outgoing.has_dropped));
+        drop(outgoing);
+        let calls = Vec::from_iter(waiting.chunks(CALL_NOTICES_MAX).map(|some| {
+            last += 1;
+            proto::ChatNotices {
+                notices: some.to_vec(),
+                number: Some(self.number(last)),
+            }
+        }));
+        (!calls.is_empty()).then_some((calls, last))
+    }
+}
+
+fn decode(notice: &proto::ChatNotice) -> Option<(Mark, Option<ActivityKind>)> {
+    let mark = Mark {
+        user: notice.user.as_str().try_into().ok()?,
+        chat: notice.chat.as_str().try_into().ok()?,
+        by: ClientId(notice.by.as_str().try_into().ok()?),
+        read: notice.read.map(Position),
+        muted_until_ms: notice.muted_until_ms,
+    };
+    let kind = (notice.receipt.map(|it| ActivityKind::Read(Position(it))))
+        .or_else(|| notice.is_typing.then_some(ActivityKind::Typing))
+        .or_else(|| notice.is_of_membership.then_some(ActivityKind::Membership));
+    Some((mark, kind))
+}

@@ -1,0 +1,103 @@
+//! Asks all nodes which users have a connection. The replies also show whether this node has missed notices.
+
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all};
+use magpie_codec::Text;
+use magpie_partitions::{Event, proto};
+use magpie_state::NodeId;
+use magpie_state::control::MemberState;
+use tokio::sync::oneshot;
+use tonic::Status;
+
+use super::ChatNotices;
+
+/// The most user names in one call.
+const USERS_MAX: usize = 2048;
+/// A node that takes longer for one call is silent.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+
+impl ChatNotices {
+    /// Whether `cluster.chat_presence` is set on this node.
+    #[must_use]
+    pub fn shows_presence(&self) -> bool {
+        self.partitions.config.settings.chat_presence
+    }
+
+    /// Whether each user is online. That is unknown for those without a connection while a node is silent, and not yet declared down. It needs
+    /// data format 6.
+    pub fn presence<'a>(&'a self, users: &'a [Text]) -> BoxFuture<'a, Vec<Option<bool>>> {
+        Box::pin(async move {
+            let nodes = self.control.state(|state| {
+                let up = state
+                    .members()
+                    .values()
+                    .filter(|it| it.state == MemberState::Up);
+                Vec::from_iter(up.map(|it| it.id))
+            });
+            let replies = join_all(nodes.iter().map(|it| self.ask_all(*it, users))).await;
+            let replies = Vec::from_iter(replies.into_iter().flatten());
+            let mut has_missed = false;
+            for (sent, _) in &replies {
+                has_missed |= self.has_missed(*sent, 0);
+            }
+            // A node that has failed may have committed markers without sending their notices.
+            let is_silent = |node: &NodeId, _: &mut _| replies.iter().all(|it| it.0.node != node.0);
+            has_missed |= self.received.lock().extract_if(.., is_silent).count() > 0;
+            if has_missed {
+                self.tell(Event::ChatActivityLost).await;
+            }
+            let of_user = |at: usize| {
+                let is_online = replies.iter().any(|(_, online)| online[at]);
+                (is_online || replies.len() == nodes.len()).then_some(is_online)
+            };
+            (0..users.len()).map(of_user).collect()
+        })
+    }
+
+    /// Serves a node whose clients watch chats.
+    pub async fn serve_presence(
+        &self,
+        request: proto::PresenceRequest,
+    ) -> Result<proto::PresenceReply, Status> {
+        let users: Result<_, _> = request.users.into_iter().map(Text::try_from).collect();
+        let users = users.map_err(|_| Status::invalid_argument("not a user name"))?;
+        let (online, reply) = oneshot::channel();
+        self.tell(Event::Presence { users, online }).await;
+        let online = reply
+            .await
+            .map_err(|_| Status::unavailable("the node is stopping"))?;
+        let sent = self.outgoing.lock().sent;
+        Ok(proto::PresenceReply {
+            online,
+            sent: Some(self.number(sent)),
+        })
+    }
+
+    /// Makes at least one call. Returns `None` if the node is silent.
+    async fn ask_all(
+        &self,
+        node: NodeId,
+        mut users: &[Text],
+    ) -> Option<(proto::NoticeNumber, Vec<bool>)> {
+        let mut online = Vec::new();
+        loop {
+            let some = users.split_off(..users.len().min(USERS_MAX))?;
+            let request = proto::PresenceRequest {
+                users: some.iter().map(ToString::to_string).collect(),
+            };
+            let asking = async {
+                match node == self.partitions.local.node {
+                    true => self.serve_presence(request).await.ok(),
+                    false => Some(self.client(node).presence(request).await.ok()?.into_inner()),
+                }
+            };
+            let reply = tokio::time::timeout(ANSWER_WITHIN, asking).await.ok()?;
+            let reply = reply.filter(|it| it.online.len() == some.len())?;
+            online.extend(reply.online);
+            if users.is_empty() {
+                return Some((reply.sent?, online));
+            }
+        }
+    }
+}
