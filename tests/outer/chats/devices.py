@@ -154,7 +154,10 @@ def deletes_outside_history(cluster: Cluster) -> None:
     same([delete(scheduled)], [it["id"] for it in history() if it.get("deletes") == published])
     same(len(history()), 1)
     # A restore would find it waiting.
-    erased = json.dumps(call(node, "GET", "/erasures/record"))
+    erased, after = [], ""
+    while after is not None:
+        page = call(node, "GET", "/erasures/record" + (after and f"?after={after}"))
+        erased, after = erased + [it.get("id") for it in page["erasures"]], page["next"]
     check(scheduled in erased and published in erased, f"the record lacks an id: {erased}")
 
     retained = send(node, chat, "retained", sender="wes", retain=True)

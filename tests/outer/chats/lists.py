@@ -15,8 +15,8 @@ def same(got: object, expected: object) -> None:
 
 
 def stable(rows: list[dict[str, object]]) -> list[dict[str, object]]:
-    """`upto` moves with the partition's log."""
-    return [{**row, "upto": bool(row["upto"])} for row in rows]
+    """`upto` moves with the partition's log, and the `scope` of a device includes the ACL."""
+    return [{**row, "upto": bool(row["upto"]), "scope": None} for row in rows]
 
 
 def order_and_pages(cluster: Cluster) -> None:
