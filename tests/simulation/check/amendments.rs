@@ -45,7 +45,15 @@ pub(super) fn are_answered_rightly(record: &Record, found: &mut Found) {
             Amended::Needless => amendment.deletes && (may_be_gone || original.schedule.is_some()),
             Amended::Missing => !amendment.deletes && may_be_gone,
             Amended::NotTheSender => {
-                !message.is_by_backend && (message.user.is_none() || message.user != original.user)
+                let is_foreign = |it: &Message| message.user.is_none() || message.user != it.user;
+                // Without the original, a delete is verified against its edits.
+                let is_foreign_edit = |it: &Message| {
+                    let edit = it.amendment.as_ref().filter(|it| !it.deletes);
+                    edit.is_some_and(|it| it.original == amendment.original) && is_foreign(it)
+                };
+                let has_only_edits =
+                    amendment.deletes && may_be_gone && record.messages.iter().any(is_foreign_edit);
+                !message.is_by_backend && (is_foreign(original) || has_only_edits)
             }
             Amended::TooLate => {
                 !message.is_by_backend && (has_wrong_clock || since.sent.plus_s(EDIT_WITHIN_S) < at)

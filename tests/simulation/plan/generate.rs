@@ -171,6 +171,7 @@ impl Plan {
                 it.add(kind);
             }
         }
+        it.maybe_end_with_changes_to_the_chat();
         it.maybe_add_lone_cut();
         it.plan
     }

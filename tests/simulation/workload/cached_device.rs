@@ -139,6 +139,9 @@ impl<'a> Visit<'a> {
         if is_last {
             self.stay(NOTICES_WITHIN).await?;
             self.compare(user).await?;
+            // Once more as a new device, whose range begins after the last message.
+            *self.cache = Cache::default();
+            self.compare(user).await?;
         }
         let _ = timeout(Duration::from_secs(2), self.wire.disconnect()).await;
         Ok(is_last)

@@ -1,7 +1,7 @@
 //! Generates edits, deletes and scheduled messages.
 
 use super::{Generator, Use};
-use crate::plan::{Action, Amend, Call, LIVE, Role, Step};
+use crate::plan::{Action, Amend, CHAT, Call, Change, LIVE, Right, Role, Step};
 
 impl Generator {
     pub(super) fn amend_or_schedule(
@@ -70,6 +70,58 @@ impl Generator {
             };
             self.plan.steps.push((self.at_ms, step));
             self.at_ms += self.pick(&[0, 0, 10, 100]);
+        }
+    }
+
+    /// Caches and lists are compared at the end, when later steps have covered most traces of earlier ones. So some plans end with a member
+    /// who joins between a message and its edit, with edits that bury the newest message, or with the erasure of a sender.
+    pub(super) fn maybe_end_with_changes_to_the_chat(&mut self) {
+        let device = self.free_device(None);
+        let Some(user) = self.plan.user(device).filter(|_| self.plan.has_chats()) else {
+            return;
+        };
+        let (group, topic) = (0, || String::from(CHAT));
+        let join = |user, lacks| {
+            Step::Change(Change::Join {
+                user,
+                group,
+                qos: 1,
+                lacks,
+            })
+        };
+        let edit = |back| {
+            Step::Backend(Call::Amend(Amend {
+                topic: topic(),
+                back,
+                of_user: None,
+                deletes: false,
+            }))
+        };
+        let publish = || Step::Backend(Call::Publish { topic: topic() });
+        let mut steps = Vec::new();
+        if self.plan.has_edits && !self.one_in(4) {
+            steps.extend([Step::Change(Change::Leave { user, group }), publish()]);
+            steps.extend([join(user, vec![Right::EarlierHistory]), edit(0), publish()]);
+            steps.extend((0..4).map(edit));
+            steps.push(Step::Device(device, Action::ListChats));
+        }
+        if self.plan.announces_erasures && self.one_in(2) {
+            let message = Action::Publish {
+                topic: topic(),
+                qos: 1,
+                retain: false,
+                expires: false,
+                count: 1,
+            };
+            steps.extend([join(0, Vec::new()), join(1, Vec::new())]);
+            steps.push(Step::Device(device, message));
+            // A cache needs this time to fetch the message.
+            steps.extend((0..10).map(|_| Step::Backend(Call::Resume { topic: topic() })));
+            steps.push(Step::Change(Change::EraseUser(user)));
+        }
+        for step in steps {
+            self.at_ms += 1000;
+            self.plan.steps.push((self.at_ms, step));
         }
     }
 

@@ -241,8 +241,14 @@ impl ClientSession {
         let is_recognized = message.qos == 2 && message.copies_max == 1;
         message.copies_max = message.copies_max.min(message.attempts - 1);
 
-        // The check refuses a message that its partition would recognize only if that has no earlier attempt of it.
-        if detail.is_some_and(|it| !it.contains("clock")) && is_recognized {
+        // The check and the partition refuse a message that they would recognize only if there is no earlier attempt of it. A node that refuses
+        // on its own does not know.
+        let is_by_node = |it: &str| {
+            let causes = ["clock", "disk is", "no leader", "earlier message"];
+            causes.iter().any(|cause| it.contains(cause))
+                || (ack.reason == ReasonCode::NotAuthorized && it != moderator::REASON)
+        };
+        if detail.is_some_and(|it| !is_by_node(it)) && is_recognized {
             message.copies_max = 0;
         }
         if detail == Some(moderator::REASON) && message.verdicts.denied > 0 {
