@@ -237,7 +237,7 @@ impl Schemas {
     fn of_requests() -> Self {
         Self {
             generator: Self::settings().for_deserialize().into_generator(),
-            tidy,
+            tidy: tidy_request,
         }
     }
 
@@ -310,6 +310,27 @@ fn tidy(schema: &mut Schema) {
         schema.insert("type".into(), json!("string"));
         schema.insert("enum".into(), json!(names));
         schema.insert("description".into(), json!(description));
+    }
+}
+
+/// Generators make a field with a `default` required, and three types of an enum that has null among its values.
+fn tidy_request(schema: &mut Schema) {
+    tidy(schema);
+    let fields = schema.get_mut("properties").and_then(Value::as_object_mut);
+    for field in fields.into_iter().flat_map(Map::values_mut) {
+        if (field["enum"].as_array()).is_some_and(|it| it.contains(&Value::Null)) {
+            let values = json!({ "type": field["type"], "enum": field["enum"] });
+            let mut variants = [values, json!({ "type": "null" })];
+            remove_null(&mut variants[0]);
+            *field = json!({ "description": field["description"], "oneOf": variants });
+        }
+        let default = field.as_object_mut().and_then(|it| it.remove("default"));
+        let is_evident = |it: &Value| [json!(null), json!(""), json!([]), json!({})].contains(it);
+        if let Some(default) = default.filter(|it| !is_evident(it)) {
+            let text = field["description"].as_str().unwrap_or_default();
+            let value = default.as_str().map_or(default.to_string(), str::to_owned);
+            field["description"] = json!(format!("{text} Default `{value}`."));
+        }
     }
 }
 
