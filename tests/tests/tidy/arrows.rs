@@ -294,12 +294,9 @@ fn arrows_point_one_way() {
 #[test]
 fn every_crate_has_its_arrows() {
     let crates = fs::read_dir(root().join("crates")).expect("the crates");
-    for entry in crates {
-        let name = entry
-            .expect("a crate")
-            .file_name()
-            .to_string_lossy()
-            .into_owned();
+    let is_npm_package = |it: &fs::DirEntry| it.path().join("package.json").exists();
+    for entry in crates.flatten().filter(|it| !is_npm_package(it)) {
+        let name = entry.file_name().to_string_lossy().into_owned();
         assert!(
             ARROWS.iter().any(|(krate, _)| *krate == name),
             "{name} is not in ARROWS"

@@ -47,7 +47,8 @@ fn collect(root: &Path, directory: &Path, files: &mut Vec<File>) {
         let name = entry.file_name().to_string_lossy().into_owned();
         let is_ours = !name.starts_with('.')
             || [".ci", ".dockerignore", ".gitignore"].contains(&name.as_str());
-        let is_made = ["target", "data", "node_modules", "__pycache__"].contains(&name.as_str());
+        let is_made =
+            ["target", "data", "dist", "node_modules", "__pycache__"].contains(&name.as_str());
         if !is_ours || is_made {
             continue;
         }

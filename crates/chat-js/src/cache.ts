@@ -1,0 +1,52 @@
+// All that a device keeps of its chats, and how a list changes it. There is no I/O and no clock.
+
+import { type ChatSummary, Copy } from './copy.js';
+import type { ListPage } from './protocol.js';
+
+export class Cache {
+  readonly copies = new Map<string, Copy>();
+  /** The `since` of the next list. */
+  sync: string | undefined;
+  /** When the oldest part was fetched, in Unix milliseconds. */
+  created = Infinity;
+
+  constructor(readonly user: string) {}
+
+  /** Latest activity first. */
+  get summaries(): ChatSummary[] {
+    const timeOf = ({ data }: Copy): number => data.newest[0]?.time ?? data.time;
+    return [...this.copies.values()].sort((a, b) => timeOf(b) - timeOf(a)).map((copy) => copy.summary);
+  }
+
+  /** Takes all pages of a list that was requested with `sync`. Returns the topics that have changed. */
+  takeList(pages: readonly ListPage[], now: number): Set<string> {
+    const rows = pages.flatMap((page) => page.chats);
+    const changed = new Set(rows.map((row) => row.topic));
+    const { reset, unchanged } = pages[0] ?? {};
+    const startsOver = reset === true || this.sync === undefined;
+    if (startsOver) this.created = now;
+    if (startsOver || unchanged) {
+      const remaining = new Set([...changed, ...(unchanged ?? [])]);
+      for (const topic of this.copies.keys()) {
+        if (!remaining.has(topic) && this.copies.delete(topic)) changed.add(topic);
+      }
+    }
+    // A row has no time of its join, but its place in the list follows from that.
+    let time = now;
+    for (const row of rows) {
+      time = row.newest?.published_ms ?? time - 1;
+      const known = this.copies.get(row.topic);
+      const isSame = known?.data.joined === row.joined && known.data.scope === row.scope;
+      if (isSame && !startsOver) {
+        known.takeRow(row);
+        continue;
+      }
+      // A new object tells that the pages on their way belong to the old one.
+      const copy = Copy.of(this.user, row, time);
+      if (isSame) copy.mark(known.data.unsent);
+      this.copies.set(row.topic, copy);
+    }
+    this.sync = pages.at(-1)?.sync ?? undefined;
+    return changed;
+  }
+}

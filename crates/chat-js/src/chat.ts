@@ -1,0 +1,244 @@
+// One chat as the application sees it. It requests the pages that its copy needs, sends its markers, and watches its members.
+
+import { type Copy, PAGE } from './copy.js';
+import { ChatError } from './errors.js';
+import { byteLength, type Link } from './link.js';
+import type { Outbox, Outgoing, Sending } from './outbox.js';
+import { DELETES, EDITS, type Page, type PageRequest, type Properties, QUIET, REACTS_OFF, REACTS_TO, REPLIES_TO } from './protocol.js';
+import type { Member } from './roster.js';
+import { Derived, type State } from './state.js';
+import { Alarm } from './time.js';
+import { isReserved, isVisible, merge, type Message, toMessages } from './timeline.js';
+import { Watch } from './watch.js';
+
+const TYPING_EVERY_MS = 3000;
+/** The broker closes the connection beyond 256 user properties. */
+const PROPERTIES_MAX = 200;
+
+export interface SendOptions {
+  /** The id of the message that this one answers. */
+  readonly replyTo?: string;
+  /** User properties, for example of an attachment. */
+  readonly properties?: Properties;
+  /** The message disappears this many seconds after its publication. */
+  readonly expiresIn?: number;
+}
+
+export interface ChatStatus {
+  /** Whether the chat is in the user's list. */
+  readonly isMember: boolean;
+  /** Whether a page is on its way. */
+  readonly isLoading: boolean;
+  /** Whether `loadOlder` may find further messages. */
+  readonly hasOlder: boolean;
+  /** Whether the chat has members that `members` lacks. */
+  readonly hasMoreMembers: boolean;
+  /** Why the broker has refused a page, a marker or the watch. */
+  readonly error: ChatError | undefined;
+}
+
+/** The methods that return `Sending` resolve when the outbox has stored their message, also offline. If they reject, nothing is stored. */
+export interface Chat {
+  readonly topic: string;
+  /** Oldest first. The chat is open while this has a subscriber: it then loads 50 messages, if there are so many. */
+  readonly messages: State<readonly Message[]>;
+  /** This chat's part of the client's outbox. Its edits, deletes and reactions already show in `messages`, unless they have failed. */
+  readonly outbox: State<readonly Outgoing[]>;
+  /** The members that have `receipts`. The client watches the chat while this has a subscriber, which the broker allows for 16 chats. */
+  readonly members: State<readonly Member[]>;
+  readonly status: State<ChatStatus>;
+  send(text: string, options?: SendOptions): Promise<Sending>;
+  edit(id: string, text: string): Promise<Sending>;
+  delete(id: string): Promise<Sending>;
+  /** Adds the user's reaction, or with `false` takes it back. */
+  react(id: string, emoji: string, isOn?: boolean): Promise<Sending>;
+  /** Loads 50 further messages, if there are so many. */
+  loadOlder(): Promise<void>;
+  /** Moves the marker forward to a message, by default the newest in `messages`. Call it for what the user has seen. */
+  markRead(id?: string): void;
+  /** Mutes push notifications until a time in Unix milliseconds, or with null unmutes. */
+  mute(until: number | null): void;
+  /** Tells the other members that the user is typing. Call it at every key. */
+  typing(): void;
+}
+
+/** What a chat needs of its client. */
+export interface Host {
+  readonly outbox: Outbox;
+  /** Aborted when the client closes. */
+  readonly signal: AbortSignal;
+  /** The connection, once it has the chat list. */
+  link(): Link | undefined;
+  copy(topic: string): Copy | undefined;
+  changed(topic: string): void;
+  /** Requests the changes of the chat list. */
+  refresh(): void;
+}
+
+export class ChatHandle implements Chat {
+  readonly messages: Derived<readonly Message[]>;
+  readonly outbox: Derived<readonly Outgoing[]>;
+  readonly members: State<readonly Member[]>;
+  readonly status: Derived<ChatStatus>;
+  readonly watch: Watch;
+  readonly #host: Host;
+  readonly #expiry: Alarm;
+  #wanted = 0;
+  #loading?: Promise<void>;
+  #isMarking = false;
+  /** A refused page is not requested again for the same connection and copy, except by `loadOlder`. */
+  #refusal?: { link: Link; copy: Copy; error: ChatError };
+  #refusedMark?: { copy: Copy; error: ChatError };
+  #typedAt = -Infinity;
+
+  constructor(
+    readonly topic: string,
+    host: Host,
+  ) {
+    this.#host = host;
+    this.#expiry = new Alarm(host.signal, () => this.#change((copy) => copy.expire(Date.now())));
+    this.watch = new Watch(topic, host, () => this.status.invalidate());
+    this.members = this.watch.members;
+    this.outbox = new Derived<readonly Outgoing[]>(() => host.outbox.list(topic));
+    this.messages = new Derived<readonly Message[]>(
+      () => toMessages(merge(this.#copy?.entries ?? [], host.outbox.amendments(topic))),
+      () => this.#want(this.messages.isUsed ? Math.max(this.#wanted, PAGE) : 0),
+    );
+    this.status = new Derived(() => ({
+      isMember: this.#copy !== undefined,
+      isLoading: this.#loading !== undefined,
+      hasOlder: this.#copy?.hasOlder ?? false,
+      hasMoreMembers: this.watch.roster.more,
+      error: this.#refusal?.error ?? this.#refusedMark?.error ?? this.watch.error,
+    }));
+  }
+
+  async send(text: string, { replyTo, properties = {}, expiresIn }: SendOptions = {}): Promise<Sending> {
+    const reserved = Object.keys(properties).find(isReserved);
+    if (reserved) throw new ChatError('bad_request', `the property ${reserved} is reserved`);
+    if (expiresIn !== undefined && !(Number.isInteger(expiresIn) && expiresIn > 0 && expiresIn < 2 ** 32)) {
+      throw new ChatError('bad_request', 'expiresIn must be a positive whole number of seconds');
+    }
+    return this.#enqueue(text, replyTo === undefined ? { ...properties } : { ...properties, [REPLIES_TO]: replyTo }, expiresIn);
+  }
+
+  edit(id: string, text: string): Promise<Sending> {
+    return this.#enqueue(text, { [EDITS]: id });
+  }
+
+  delete(id: string): Promise<Sending> {
+    return this.#enqueue('', { [DELETES]: id });
+  }
+
+  react(id: string, emoji: string, isOn = true): Promise<Sending> {
+    return this.#enqueue(emoji, { [REACTS_TO]: id, [QUIET]: '1', ...(!isOn && { [REACTS_OFF]: '1' }) });
+  }
+
+  async loadOlder(): Promise<void> {
+    const link = this.#host.link();
+    if (!link) throw new ChatError('offline', 'older messages need a connection');
+    if (!this.#copy) throw new ChatError('not_authorized', `the user is no member of ${this.topic}`);
+    this.#refusal = undefined;
+    this.#want(this.#copy.entries.filter(isVisible).length + PAGE);
+    while (this.#loading) await this.#loading;
+    if (!link.isOpen) throw await link.closed;
+    this.#throwRefusal();
+  }
+
+  markRead(id = this.#copy?.entries.findLast(isVisible)?.id): void {
+    const copy = this.#copy;
+    if (!copy || id === undefined || id <= copy.data.read) return;
+    if (id > copy.position) throw new ChatError('bad_request', `${id} is not the id of a message in ${this.topic}`);
+    this.#change(() => copy.mark({ read: id }));
+  }
+
+  mute(until: number | null): void {
+    if (until !== null && !(Number.isSafeInteger(until) && until >= 0)) throw new ChatError('bad_request', 'mute takes a time in Unix milliseconds, or null');
+    this.#change((copy) => copy.mark({ muted_until_ms: until }));
+  }
+
+  typing(): void {
+    if (Math.abs(Date.now() - this.#typedAt) < TYPING_EVERY_MS) return;
+    this.#typedAt = Date.now();
+    this.#host.link()?.notify(`$chats/${this.topic}`, { typing: true });
+  }
+
+  /** The client calls this after every change of the copy, the outbox or the connection. */
+  update(): void {
+    const [link, copy] = [this.#host.link(), this.#copy];
+    if (this.#refusal && (this.#refusal.copy !== copy || this.#refusal.link !== link)) this.#refusal = undefined;
+    if (this.#refusedMark?.copy !== copy) this.#refusedMark = undefined;
+    if (copy) copy.wanted = this.#wanted;
+    if (link && copy) {
+      const request = this.#loading || this.#refusal ? undefined : copy.nextRequest;
+      if (request) this.#loading = this.#load(link, copy, request);
+      if (!this.#isMarking && Object.keys(copy.data.unsent).length > 0) void this.#sendMarks(link, copy);
+    }
+    this.#expiry.set(copy?.nextExpiry ?? Infinity);
+    this.watch.update();
+    for (const state of [this.messages, this.outbox, this.status]) state.invalidate();
+  }
+
+  get #copy(): Copy | undefined {
+    return this.#host.copy(this.topic);
+  }
+
+  #throwRefusal(): void {
+    if (this.#refusal) throw this.#refusal.error;
+  }
+
+  #want(messages: number): void {
+    this.#wanted = messages;
+    this.update();
+  }
+
+  #change(apply: (copy: Copy) => void): void {
+    if (this.#copy) apply(this.#copy);
+    this.#host.changed(this.topic);
+  }
+
+  async #enqueue(text: string, properties: Properties, expiresIn?: number): Promise<Sending> {
+    if (typeof text !== 'string') throw new ChatError('bad_request', 'a text must be a string');
+    const strings = Object.entries(properties).flat();
+    if (strings.length > 2 * PROPERTIES_MAX || !strings.every(isMqttString)) {
+      throw new ChatError('bad_request', `an id or a property must be a string of up to 65,535 bytes without U+0000, and at most ${PROPERTIES_MAX} are allowed`);
+    }
+    // The message ends the typing at its receivers, so the next key must tell them again.
+    this.#typedAt = -Infinity;
+    return this.#host.outbox.add({ topic: this.topic, text, properties, expiresIn });
+  }
+
+  async #load(link: Link, copy: Copy, request: PageRequest): Promise<void> {
+    try {
+      copy.takePage(request, await link.request<Page>(`$history/${this.topic}`, request));
+    } catch (error) {
+      if (!(error instanceof ChatError)) throw error;
+      if (link.isRefusal(error)) {
+        copy.takeRefusal(request);
+        this.#refusal = { link, copy, error };
+      }
+    }
+    this.#loading = undefined;
+    this.#host.changed(this.topic);
+  }
+
+  /** One request is on its way at a time, and the next has the latest of all marks since. */
+  async #sendMarks(link: Link, copy: Copy): Promise<void> {
+    const marks = copy.data.unsent;
+    this.#isMarking = true;
+    try {
+      await link.request(`$chats/${this.topic}`, marks);
+      this.#refusedMark = undefined;
+      // A list that was on its way may have the earlier mute.
+      if ('muted_until_ms' in marks) this.#host.refresh();
+    } catch (error) {
+      if (!(error instanceof ChatError)) throw error;
+      if (link.isRefusal(error)) this.#refusedMark = { copy, error };
+    }
+    this.#isMarking = false;
+    if (link.isOpen && copy.data.unsent === marks) copy.data.unsent = {};
+    this.#host.changed(this.topic);
+  }
+}
+
+export const isMqttString = (value: unknown): value is string => typeof value === 'string' && !value.includes('\0') && byteLength(value) <= 0xffff;

@@ -1,0 +1,260 @@
+// The client owns the cache and the outbox, and passes the events of the connection to them.
+
+import { Cache } from './cache.js';
+import { type Chat, ChatHandle, type Host, isMqttString } from './chat.js';
+import type { ChatSummary } from './copy.js';
+import { type Access, Dialer } from './dialer.js';
+import { ChatError, toChatError } from './errors.js';
+import type { Link } from './link.js';
+import { Mirror } from './mirror.js';
+import { Outbox, type Outgoing } from './outbox.js';
+import type { Entry, Notice } from './protocol.js';
+import { Session } from './session.js';
+import { Derived, type State } from './state.js';
+import { memoryStore, type Store } from './store.js';
+import { Alarm } from './time.js';
+import { isVisible } from './timeline.js';
+
+const MAX_AGE_MS = 30 * 24 * 3600_000;
+/** The first part of every key in the store. It changes with the form of the records. */
+const FORMAT = 1;
+const STRANGERS_MAX = 1000;
+
+export interface Options extends Access {
+  /** By default in memory. */
+  readonly store?: Store;
+  /** After this many milliseconds, by default 30 days, the cache is dropped and fetched again. It bounds how long a message outlives its history. */
+  readonly maxAge?: number;
+}
+
+export interface Status {
+  /** `online` begins when the chat list is current. The client reconnects until it is closed. */
+  readonly state: 'connecting' | 'online' | 'offline' | 'closed';
+  /** Why it is offline, or else why the store has failed. */
+  readonly error: ChatError | undefined;
+}
+
+export interface Client {
+  readonly user: string;
+  readonly status: State<Status>;
+  /** Latest activity first. */
+  readonly chats: State<readonly ChatSummary[]>;
+  /** All that the broker has not confirmed, oldest first, also of chats that the user has left. */
+  readonly outbox: State<readonly Outgoing[]>;
+  /** Returns the same object for the same topic. */
+  chat(topic: string): Chat;
+  /** Sends a failed message of the outbox again. */
+  retry(key: string): void;
+  /** Removes a message from the outbox. One that has not failed may be published nevertheless. */
+  discard(key: string): void;
+  /** Tries to connect now if the client is offline, for example when the application returns to the foreground. */
+  reconnect(): void;
+  /** The outbox stays in the store, for the next client. */
+  close(): Promise<void>;
+}
+
+/** Resolves when the store is read, so that the application can show its chats offline. The connection follows, and `status` reports it. */
+export async function connect(options: Options): Promise<Client> {
+  const { urls, user, getToken, maxAge = MAX_AGE_MS } = options;
+  const isUrl = (url: unknown): boolean => typeof url === 'string' && /^(wss?|mqtts?):\/\/[^/\s]/.test(url);
+  if (!Array.isArray(urls) || urls.length === 0 || !urls.every(isUrl)) {
+    throw new ChatError('bad_request', 'urls must be a list of addresses that begin with ws://, wss://, mqtt:// or mqtts://');
+  }
+  if (!user || !isMqttString(user)) throw new ChatError('bad_request', "user must be the user's name");
+  if (typeof getToken !== 'function') throw new ChatError('bad_request', 'getToken must be a function that returns a token or a password');
+  if (!(maxAge >= 1000)) throw new ChatError('bad_request', 'maxAge must be at least 1,000 milliseconds');
+  const client = new ChatClient({ ...options, maxAge, store: options.store ?? memoryStore() });
+  try {
+    await client.start();
+  } catch (error) {
+    await client.close();
+    throw toChatError(error, 'storage', 'cannot read the store');
+  }
+  return client;
+}
+
+class ChatClient implements Client {
+  readonly user: string;
+  readonly status = new Derived<Status>(() => ({ state: this.#state, error: this.#offlineError ?? this.#storeError }));
+  readonly chats = new Derived<readonly ChatSummary[]>(() => this.#cache.summaries);
+  readonly outbox = new Derived<readonly Outgoing[]>(() => this.#outbox.list());
+  readonly #maxAge: number;
+  readonly #cache: Cache;
+  readonly #mirror: Mirror;
+  readonly #outbox: Outbox;
+  readonly #dialer: Dialer;
+  readonly #host: Host;
+  readonly #handles = new Map<string, ChatHandle>();
+  /** Topics that have sent this connection a message, and have caused a list already. A membership with a wildcard has no row. */
+  readonly #strangers = new Set<string>();
+  readonly #connection = new AbortController();
+  readonly #aging = new Alarm(this.#connection.signal, () => this.#dropCache());
+  /** Aborted after the last write. */
+  readonly #locks = new AbortController();
+  #state: Status['state'] = 'connecting';
+  #offlineError?: ChatError;
+  #storeError?: ChatError;
+  #session?: Session;
+  #link?: Link;
+
+  constructor(options: Options & { store: Store; maxAge: number }) {
+    const { user, store } = options;
+    const prefix = `${FORMAT}/${encodeURIComponent(user)}/`;
+    const report = (error?: unknown): void => {
+      this.#storeError = error === undefined ? undefined : toChatError(error, 'storage', 'cannot write to the store');
+      this.status.invalidate();
+    };
+    this.user = user;
+    this.#maxAge = options.maxAge;
+    this.#cache = new Cache(user);
+    this.#mirror = new Mirror(this.#cache, store, `${prefix}cache/`, report);
+    this.#outbox = new Outbox({
+      user,
+      store,
+      prefix: `${prefix}outbox/`,
+      signal: this.#locks.signal,
+      position: (topic) => this.#cache.copies.get(topic)?.position,
+      changed: (topic) => this.#show(topic),
+      report,
+    });
+    this.#host = {
+      outbox: this.#outbox,
+      signal: this.#connection.signal,
+      link: () => (this.#link?.isOpen ? this.#link : undefined),
+      copy: (topic) => this.#cache.copies.get(topic),
+      changed: (topic) => this.#changed([topic]),
+      refresh: () => this.#session?.refresh(),
+    };
+    this.#dialer = new Dialer(options, {
+      clientId: () => this.#outbox.clientId,
+      dialing: (link) => this.#takeLink(link),
+      lost: (reason) => this.#setState('offline', reason),
+      message: (topic, entry) => this.#session?.handle(() => this.#takeMessage(topic, entry)),
+      notice: (notice) => this.#takeNotice(notice),
+    });
+  }
+
+  async start(): Promise<void> {
+    await Promise.all([this.#mirror.start(this.#locks.signal), this.#outbox.start()]);
+    const now = Date.now();
+    if (now - this.#cache.created >= this.#maxAge) this.#dropCache();
+    for (const [topic, copy] of this.#cache.copies) {
+      if (copy.nextExpiry <= now) {
+        copy.expire(now);
+        this.#mirror.write([topic]);
+      }
+      this.#show(topic);
+    }
+    this.#aging.set(this.#cache.created + this.#maxAge);
+    void this.#dialer.run(this.#connection.signal);
+  }
+
+  chat(topic: string): ChatHandle {
+    let handle = this.#handles.get(topic);
+    if (handle) return handle;
+    // The broker would close the connection, or take the message for a request.
+    if (!isMqttString(topic) || !/^[^$#+][^#+]*$/.test(topic)) {
+      throw new ChatError('bad_request', `${JSON.stringify(topic)} is not the topic of a chat: it must not be empty, begin with $, or contain + or #`);
+    }
+    this.#handles.set(topic, (handle = new ChatHandle(topic, this.#host)));
+    return handle;
+  }
+
+  retry(key: string): void {
+    this.#outbox.retry(key);
+  }
+
+  discard(key: string): void {
+    this.#outbox.discard(key);
+  }
+
+  reconnect(): void {
+    this.#dialer.wake();
+  }
+
+  async close(): Promise<void> {
+    this.#connection.abort();
+    this.#setState('closed');
+    await this.#mirror.stop();
+    this.#locks.abort();
+  }
+
+  #takeLink(link: Link): void {
+    const session = new Session(link, this.#cache, (changed) => {
+      const isFirst = this.#link !== link && link.isOpen;
+      this.#link = link;
+      this.#aging.set(this.#cache.created + this.#maxAge);
+      this.#changed(changed);
+      if (!isFirst) return;
+      this.#setState('online');
+      this.#outbox.connect(link);
+    });
+    this.#session = session;
+    this.#strangers.clear();
+    // The dialer reports a failure.
+    link.opened.then(() => session.refresh()).catch(() => undefined);
+  }
+
+  #takeMessage(topic: string, entry: Entry): void {
+    const copy = this.#cache.copies.get(topic);
+    if (copy) {
+      copy.takeLive(entry);
+      if (entry.sender && isVisible(entry)) this.#handles.get(topic)?.watch.takeMessage(entry.sender);
+      this.#changed([topic]);
+    } else if (!this.#strangers.has(topic) && this.#strangers.size < STRANGERS_MAX) {
+      // The notice of the join may be late or lost.
+      this.#strangers.add(topic);
+      this.#session?.refresh();
+    }
+  }
+
+  #takeNotice(notice: Notice): void {
+    const { event, topic } = notice;
+    if ('user' in notice) {
+      this.#handles.get(topic)?.watch.takeNotice(notice);
+    } else if (event === 'stale') {
+      this.#handles.get(topic)?.watch.takeStale();
+    } else if (event === 'joined' || event === 'left') {
+      this.#session?.refresh();
+    } else if (event === 'read' || event === 'muted') {
+      this.#session?.handle(() => {
+        this.#cache.copies.get(topic)?.takeMarks(notice);
+        this.#changed([topic]);
+      });
+    }
+  }
+
+  #dropCache(): void {
+    this.#cache.sync = undefined;
+    // Online, the list replaces the chats without a moment in which there are none.
+    if (this.#host.link()) return this.#session?.refresh();
+    const topics = [...this.#cache.copies.keys()];
+    this.#cache.copies.clear();
+    this.#cache.created = Infinity;
+    this.#changed(topics);
+  }
+
+  #setState(state: Status['state'], error?: ChatError): void {
+    const wasOnline = this.#state === 'online';
+    this.#state = state;
+    this.#offlineError = error;
+    this.status.invalidate();
+    if (wasOnline || state === 'online') for (const handle of this.#handles.values()) handle.update();
+  }
+
+  /** The copies of these chats have changed. */
+  #changed(topics: Iterable<string>): void {
+    if (this.#state === 'closed') return;
+    this.#mirror.write(topics);
+    for (const topic of topics) this.#show(topic);
+    this.chats.invalidate();
+  }
+
+  #show(topic: string): void {
+    if (this.#state === 'closed') return;
+    const copy = this.#cache.copies.get(topic);
+    this.#outbox.confirm(topic, copy?.entries ?? [], copy && (copy.data.range?.cursor ?? copy.data.latest));
+    this.chat(topic).update();
+    this.outbox.invalidate();
+  }
+}

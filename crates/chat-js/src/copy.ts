@@ -1,0 +1,253 @@
+// A device's copy of one chat: its row of the list, and one unbroken range of its history. It says which page it needs next, and has no I/O and no clock.
+
+import { type Entry, later, type Marks, type Page, type PageRequest, type Row, toEntry } from './protocol.js';
+import { isRemoval, isVisible, merge, type Message, newestOf, toMessages } from './timeline.js';
+
+/** Unread counts stop here. */
+export const COUNT_MAX = 99;
+/** The messages that opening a chat, or a call of `loadOlder`, loads. */
+export const PAGE = 50;
+/** The messages that a closed chat keeps, and the store. It exceeds `COUNT_MAX`, so that the range can tell that there are more. */
+const KEPT = 100;
+/** The messages that an open chat keeps beyond those that were asked for. */
+const KEPT_OPEN = 1000;
+/** Bounds the edits, deletes and reactions of a range. */
+const ENTRIES_PER_MESSAGE = 20;
+/** A device that has missed more than this begins again with the newest page. */
+const CATCH_UP = 200;
+
+/** A row of the chat list. */
+export interface ChatSummary {
+  readonly topic: string;
+  /** Without its reactions. */
+  readonly newest: Message | undefined;
+  /** The messages of others after the marker, up to 99. */
+  readonly unread: number;
+  /** Whether there may be more than `unread`. */
+  readonly more: boolean;
+  /** The marker: the user has read all messages up to this id. */
+  readonly read: string;
+  /** The end of the mute in Unix milliseconds, which may have passed. */
+  readonly mutedUntil: number | undefined;
+}
+
+interface Range {
+  entries: Entry[];
+  /** Nothing is missing up to this id. */
+  cursor: string;
+  /** History continues before this id. It is null if the range has the oldest message. */
+  older: string | null;
+}
+
+/** Plain data, for the store. */
+export interface CopyData {
+  topic: string;
+  joined: string;
+  scope: string;
+  /** The newest entry that `unread` and `newest` reflect. A range whose cursor is lower must catch up. */
+  latest: string;
+  read: string;
+  unread: number;
+  more: boolean;
+  mutedUntil: number | undefined;
+  /** The newest message and its edits. */
+  newest: Entry[];
+  /** Orders a chat that has no message. */
+  time: number;
+  /** Whether `unread` or `newest` may be wrong until the range is long enough to correct them. */
+  isUncertain: boolean;
+  /** The marker and the mute that the broker has not confirmed. */
+  unsent: Marks;
+  range?: Range;
+}
+
+export class Copy {
+  /** The number of messages that the user wants to see, and 0 while the chat is closed. */
+  wanted = 0;
+
+  constructor(
+    readonly user: string,
+    readonly data: CopyData,
+  ) {}
+
+  static of(user: string, row: Row, time: number): Copy {
+    const { topic, joined, scope } = row;
+    const empty = { latest: '', read: '', unread: 0, more: false, mutedUntil: undefined, newest: [], isUncertain: false, unsent: {} };
+    const copy = new Copy(user, { topic, joined, scope, time, ...empty });
+    copy.takeRow(row);
+    return copy;
+  }
+
+  /** The entries to show. A chat that was never opened has at least its newest message. */
+  get entries(): readonly Entry[] {
+    const { range, newest } = this.data;
+    return range?.entries.some(isVisible) ? range.entries : newest;
+  }
+
+  get hasOlder(): boolean {
+    return this.data.range?.older !== null;
+  }
+
+  /** An id that precedes all messages that are published from now on. */
+  get position(): string {
+    return later(later(this.data.joined, this.data.latest), this.data.range?.cursor);
+  }
+
+  get summary(): ChatSummary {
+    const { topic, newest, unread, more, read, mutedUntil } = this.data;
+    return { topic, newest: toMessages(newest)[0], unread, more, read, mutedUntil };
+  }
+
+  /** The time at which `expire` has something to do. */
+  get nextExpiry(): number {
+    return [...this.data.newest, ...(this.data.range?.entries ?? [])].reduce((first, entry) => Math.min(first, entry.expires ?? Infinity), Infinity);
+  }
+
+  get stored(): CopyData {
+    return { ...this.data, range: this.data.range && trimmed(this.data.range, KEPT) };
+  }
+
+  /** Takes a row with the same `joined` and `scope`. */
+  takeRow(row: Row): void {
+    const { data } = this;
+    const newest = [row.newest, row.newest_edit].filter((message) => message !== null).map(toEntry);
+    const { read, unread, more } = row;
+    const known = data.read;
+    Object.assign(data, { latest: row.latest ?? '', read, unread, more, mutedUntil: row.muted_until_ms ?? undefined, newest, isUncertain: false });
+    // Without history, nothing tells what the device has missed.
+    if (row.upto === null && !row.incomplete) data.range = undefined;
+    // A range that costs no request keeps the messages that follow, so the chat can be opened offline.
+    if (!data.range && row.upto !== null && row.upto >= data.latest && !row.incomplete && newest.every((entry) => entry.text !== undefined)) {
+      data.range = { entries: newest, cursor: row.upto, older: row.newest?.id ?? null };
+    }
+    // The answer to a later marker can overtake the list.
+    this.takeMarks({ read: known });
+  }
+
+  /** Takes the user's own marker or mute. */
+  mark(marks: Marks): void {
+    this.data.unsent = { ...this.data.unsent, ...marks };
+    this.takeMarks({});
+  }
+
+  /** Takes a notice. The marks that are not confirmed yet take precedence. */
+  takeMarks(marks: Marks): void {
+    const { data } = this;
+    const { muted_until_ms: mutedUntil } = { ...marks, ...data.unsent };
+    if (mutedUntil !== undefined) data.mutedUntil = mutedUntil || undefined;
+    const read = later(later(data.read, marks.read), data.unsent.read);
+    if (read > data.read) {
+      data.read = read;
+      if (read >= (data.newest[0]?.id ?? data.latest)) Object.assign(data, { unread: 0, more: false });
+      else data.isUncertain = true;
+    }
+    this.#settle();
+  }
+
+  takeLive(entry: Entry): void {
+    const { data } = this;
+    const isNew = entry.id > data.latest;
+    // A range that is behind gets the entry from a page. Adding it now would leave a hole.
+    if (data.range && data.range.cursor >= data.latest && entry.id > data.range.cursor) {
+      data.range = { ...data.range, entries: merge(data.range.entries, [entry]), cursor: entry.id };
+    }
+    if (!isNew) return;
+    data.range ??= { entries: [entry], cursor: entry.id, older: entry.id };
+    data.latest = entry.id;
+    this.#replaceNewest(merge(data.newest, [entry]));
+    data.isUncertain ||= isRemoval(entry) && data.unread > 0;
+    if (this.#isUnread(entry)) Object.assign(data, { unread: Math.min(data.unread + 1, COUNT_MAX), more: data.more || data.unread === COUNT_MAX });
+    this.#settle();
+  }
+
+  /** The page to request, if any. Only one may be on its way. */
+  get nextRequest(): PageRequest | undefined {
+    const { range, latest, isUncertain } = this.data;
+    if (!range) return isUncertain || this.wanted > 0 ? { limit: PAGE } : undefined;
+    if (range.cursor < latest) return { limit: CATCH_UP, after: range.cursor };
+    const shown = range.entries.filter(isVisible).length;
+    if (range.older === null || this.#isFull(range) || (!isUncertain && shown >= this.wanted)) return undefined;
+    // Pages grow while they are full of reactions.
+    return { limit: Math.min(PAGE + range.entries.length - shown, 1000), before: range.older };
+  }
+
+  /** Ignores a page that no longer joins the range. */
+  takePage(request: PageRequest, page: Page): void {
+    const { data } = this;
+    const { range } = data;
+    const added = page.messages.map(toEntry);
+    const entries = merge(range?.entries ?? [], added);
+    this.#replaceNewest(merge(data.newest, added.filter(isRemoval)));
+    if (!range) {
+      if (!request.after && !request.before) data.range = { entries, cursor: page.upto ?? data.latest, older: page.next };
+    } else if (request.before === range.older) {
+      data.range = { ...range, entries, older: page.next };
+    } else if (request.after === range.cursor) {
+      const isLost = page.gap || (page.next !== null && page.messages.length >= request.limit);
+      data.range = isLost ? undefined : { ...range, entries, cursor: later(range.cursor, page.next ?? page.upto) };
+      data.isUncertain ||= isLost;
+    }
+    this.#settle();
+  }
+
+  /** The broker has refused a page for good. */
+  takeRefusal(request: PageRequest): void {
+    if (request.after) this.data.range = undefined;
+  }
+
+  expire(now: number): void {
+    const { data } = this;
+    const kept = (entries: Entry[]): Entry[] => entries.filter((entry) => (entry.expires ?? Infinity) > now);
+    this.#replaceNewest(kept(data.newest));
+    data.range &&= { ...data.range, entries: kept(data.range.entries) };
+    data.isUncertain ||= data.unread > 0;
+    this.#settle();
+  }
+
+  get #limit(): number {
+    return this.wanted > 0 ? this.wanted + KEPT_OPEN : KEPT;
+  }
+
+  /** If the newest message or its edit is gone without a successor, only the range can tell what precedes it. */
+  #replaceNewest(entries: Entry[]): void {
+    const { data } = this;
+    const before = data.newest.at(-1)?.id ?? '';
+    data.newest = newestOf(entries);
+    data.isUncertain ||= (data.newest.at(-1)?.id ?? '') < before;
+  }
+
+  #isFull({ entries }: Range): boolean {
+    return entries.length >= this.#limit * ENTRIES_PER_MESSAGE || entries.filter(isVisible).length >= this.#limit;
+  }
+
+  #isUnread(entry: Entry): boolean {
+    return isVisible(entry) && entry.id > this.data.read && entry.sender !== this.user;
+  }
+
+  /** Corrects the row from the range where that is possible, and bounds the range. */
+  #settle(): void {
+    const { data } = this;
+    const { range } = data;
+    if (!range) return;
+    if (data.isUncertain && range.cursor >= data.latest) {
+      const unread = range.entries.filter((entry) => this.#isUnread(entry)).length;
+      const reachesMarker = range.older === null || range.older <= data.read;
+      const newest = newestOf(range.entries);
+      const isComplete = range.older === null || (newest.length > 0 && (reachesMarker || unread > COUNT_MAX));
+      if (isComplete || this.#isFull(range)) {
+        // A page can be ahead of the live messages, which must not count again.
+        data.latest = later(data.latest, range.entries.at(-1)?.id);
+        Object.assign(data, { unread: Math.min(unread, COUNT_MAX), more: !reachesMarker || unread > COUNT_MAX, isUncertain: false });
+        if (isComplete || newest.length > 0) data.newest = newest;
+      }
+    }
+    data.range = trimmed(range, this.#limit);
+  }
+}
+
+function trimmed(range: Range, messages: number): Range {
+  const oldestShown = range.entries.filter(isVisible).at(-messages);
+  const start = Math.max(oldestShown ? range.entries.indexOf(oldestShown) : 0, range.entries.length - messages * ENTRIES_PER_MESSAGE);
+  const oldest = range.entries[start];
+  return start > 0 && oldest ? { ...range, entries: range.entries.slice(start), older: oldest.id } : range;
+}

@@ -1,0 +1,105 @@
+// Keeps one connection open: it gets tokens, tries the addresses in turn, and waits between rounds.
+
+import type { IClientOptions } from 'mqtt';
+import { ChatError, toChatError } from './errors.js';
+import { Link, type Receiver } from './link.js';
+import { randomName } from './random.js';
+import { backoff, sleep } from './time.js';
+
+const TOKEN_WITHIN_MS = 30_000;
+/** A connection that has lasted this long resets the backoff. */
+const STABLE_MS = 5000;
+
+export interface Access {
+  /** The addresses of the nodes or of their load balancer, such as `wss://chat.example.com/mqtt`. Node also takes `mqtt://` and `mqtts://`. */
+  readonly urls: readonly string[];
+  /** The MQTT user name, which must be the one that the token names. */
+  readonly user: string;
+  /** Returns a token or a password for the client id, which is the user's name, a hyphen and 16 hexadecimal digits. It is called again when the broker refuses that. */
+  readonly getToken: (clientId: string) => string | Promise<string>;
+  /** Further options of MQTT.js, such as `ca` or `keepalive`. */
+  readonly mqtt?: IClientOptions;
+}
+
+export interface Events extends Receiver {
+  /** The client id to connect with, if it matters. */
+  clientId(): string | undefined;
+  /** Called before the link has opened. */
+  dialing(link: Link): void;
+  lost(reason: ChatError): void;
+}
+
+export class Dialer {
+  readonly #access: Access;
+  readonly #events: Events;
+  #clientId: string;
+  #token?: string;
+  #link?: Link;
+  #pause = new AbortController();
+
+  constructor(access: Access, events: Events) {
+    this.#access = access;
+    this.#events = events;
+    this.#clientId = `${access.user}-${randomName()}`;
+  }
+
+  async run(signal: AbortSignal): Promise<void> {
+    const { urls } = this.#access;
+    // Browsers report a change of the network long before a socket fails.
+    globalThis.addEventListener?.('online', () => this.wake(), { signal });
+    globalThis.addEventListener?.('offline', () => this.#link?.close(new ChatError('offline', 'the device is offline')), { signal });
+    signal.addEventListener('abort', () => {
+      this.#link?.close(new ChatError('closed', 'the client is closed'));
+      this.wake();
+    });
+    let failures = 0;
+    for (let turn = Math.floor(Math.random() * urls.length); !signal.aborted; turn++) {
+      this.#pause = new AbortController();
+      const { reason, lasted } = await this.#dial(urls[turn % urls.length] ?? '', signal);
+      if (signal.aborted) return;
+      if (reason.code === 'not_authorized') this.#token = undefined;
+      this.#events.lost(reason);
+      failures = lasted > STABLE_MS ? 0 : failures + 1;
+      await sleep(backoff(Math.floor(failures / urls.length)), this.#pause.signal);
+    }
+  }
+
+  /** Ends the wait before the next attempt. */
+  wake(): void {
+    this.#pause.abort();
+  }
+
+  /** Resolves when the connection has ended, with the milliseconds that it was open. */
+  async #dial(url: string, signal: AbortSignal): Promise<{ reason: ChatError; lasted: number }> {
+    const clientId = this.#events.clientId() ?? this.#clientId;
+    if (clientId !== this.#clientId) this.#token = undefined;
+    this.#clientId = clientId;
+    try {
+      const password = (this.#token ??= await this.#getToken(clientId, signal));
+      signal.throwIfAborted();
+      const link = (this.#link = new Link(url, { ...this.#access.mqtt, clientId, username: this.#access.user, password }, this.#events));
+      this.#events.dialing(link);
+      await link.opened;
+      const opened = Date.now();
+      return { reason: await link.closed, lasted: Date.now() - opened };
+    } catch (error) {
+      return { reason: toChatError(error, 'offline', url), lasted: 0 };
+    }
+  }
+
+  async #getToken(clientId: string, signal: AbortSignal): Promise<string> {
+    const done = new AbortController();
+    signal.addEventListener('abort', () => done.abort(), { signal: done.signal });
+    try {
+      const timeout = sleep(TOKEN_WITHIN_MS, done.signal).then(() => Promise.reject(new Error('no result within 30 s')));
+      timeout.catch(() => undefined);
+      const token: unknown = await Promise.race([this.#access.getToken(clientId), timeout]);
+      if (typeof token !== 'string') throw new Error('it must return a string');
+      return token;
+    } catch (error) {
+      throw toChatError(error, 'token', 'getToken has failed');
+    } finally {
+      done.abort();
+    }
+  }
+}

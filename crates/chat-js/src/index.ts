@@ -1,0 +1,12 @@
+// The public interface. `timeline`, `copy`, `cache` and `roster` have the rules and no I/O; the other modules connect them to the broker and the store.
+
+export type { Chat, ChatStatus, SendOptions } from './chat.js';
+export { type Client, connect, type Options, type Status } from './client.js';
+export type { ChatSummary } from './copy.js';
+export { ChatError, type ErrorCode } from './errors.js';
+export { indexedDbStore } from './indexeddb.js';
+export type { Outgoing, Sending } from './outbox.js';
+export type { Member } from './roster.js';
+export type { State } from './state.js';
+export { memoryStore, type Store } from './store.js';
+export type { Message, Reaction } from './timeline.js';

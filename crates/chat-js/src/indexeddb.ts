@@ -1,0 +1,63 @@
+// The store of browsers: IndexedDB for the records, and Web Locks between tabs.
+
+import { ChatError } from './errors.js';
+import type { Store } from './store.js';
+
+const RECORDS = 'records';
+
+/** A store that survives reloads, and that the tabs of an origin share. It needs HTTPS or localhost, as Web Locks do. */
+export function indexedDbStore(name = 'magpiemq-chat'): Store {
+  if (typeof indexedDB === 'undefined' || !navigator.locks) {
+    throw new ChatError('storage', 'IndexedDB or Web Locks are missing: serve the page over HTTPS or from localhost, or use memoryStore()');
+  }
+  let opened: Promise<IDBDatabase> | undefined;
+
+  function open(): Promise<IDBDatabase> {
+    return new Promise((resolve, reject) => {
+      const request = indexedDB.open(name, 1);
+      request.onupgradeneeded = () => request.result.createObjectStore(RECORDS);
+      request.onsuccess = () => {
+        request.result.onversionchange = () => request.result.close();
+        resolve(request.result);
+      };
+      request.onerror = () => reject(request.error);
+    });
+  }
+
+  /** Returns what `work` returns, after the commit. */
+  async function transact<T>(mode: IDBTransactionMode, work: (records: IDBObjectStore) => T): Promise<T> {
+    const used = (opened ??= open());
+    try {
+      const transaction = (await used).transaction(RECORDS, mode, { durability: 'strict' });
+      const result = work(transaction.objectStore(RECORDS));
+      return await new Promise((resolve, reject) => {
+        transaction.oncomplete = () => resolve(result);
+        transaction.onabort = () => reject(transaction.error);
+      });
+    } catch (error) {
+      // Browsers close the database when the user clears the site's data, and some when a page was in the background.
+      if (opened === used) opened = undefined;
+      used.then((database) => database.close()).catch(() => undefined);
+      throw error;
+    }
+  }
+
+  return {
+    async load(prefix) {
+      const range = IDBKeyRange.bound(prefix, `${prefix}\uffff`);
+      const [keys, values] = await transact('readonly', (records) => [records.getAllKeys(range), records.getAll(range)] as const);
+      return new Map(keys.result.map((key, index) => [key as string, values.result[index]]));
+    },
+    save: (changes) => transact('readwrite', (records) => changes.forEach((value, key) => (value === undefined ? records.delete(key) : records.put(value, key)))),
+    lock: (lock, signal) =>
+      new Promise((resolve, reject) => {
+        const hold = (): Promise<unknown> => {
+          signal.throwIfAborted();
+          resolve();
+          return new Promise((release) => signal.addEventListener('abort', release));
+        };
+        navigator.locks.request(`${name}/${lock}`, { signal }, hold).catch(reject);
+      }),
+    clear: () => transact('readwrite', (records) => void records.clear()),
+  };
+}

@@ -1,0 +1,271 @@
+// One MQTT connection. It never reconnects or resends, and it hides the peculiarities of MQTT.js.
+
+import mqtt, { type IClientOptions, type IConnackPacket, type IDisconnectPacket, type IPublishPacket, type MqttClient, type Packet } from 'mqtt';
+import { ChatError, type ErrorCode, isTemporary } from './errors.js';
+import type { Entry, Notice, Properties } from './protocol.js';
+import { backoff, sleep } from './time.js';
+
+const CONNECT_WITHIN_MS = 10_000;
+/** Answers come at QoS 0. Without one, the device cannot know what else it has missed, so it reconnects. */
+const ANSWER_WITHIN_MS = 60_000;
+/** Below the broker's default of 32 unanswered requests. */
+const IN_FLIGHT_MAX = 16;
+const WANTED = ['id', 'sender'];
+const NOT_AUTHORIZED = [0x86, 0x87, 0x8a];
+/** The DISCONNECT codes that blame a packet. */
+const BAD_PACKET: Record<number, ErrorCode> = { 0x81: 'bad_request', 0x82: 'bad_request', 0x90: 'bad_request', 0x95: 'too_large' };
+
+export interface Publication {
+  readonly topic: string;
+  readonly text: string;
+  readonly properties: Properties;
+  /** In seconds. */
+  readonly expiresIn?: number;
+}
+
+export interface Receiver {
+  message(topic: string, entry: Entry): void;
+  notice(notice: Notice): void;
+}
+
+type Puback = Extract<Packet, { cmd: 'puback' }>;
+
+interface Answer {
+  request_id?: number;
+  event?: string;
+  error?: string;
+  code?: ErrorCode;
+}
+
+export class Link {
+  readonly clientId: string;
+  /** Rejects with the reason if the connection ends first. */
+  readonly opened: Promise<void>;
+  /** Resolves with the reason. */
+  readonly closed: Promise<ChatError>;
+  readonly #client: MqttClient;
+  readonly #end = new AbortController();
+  /** The functions that reject the promises that wait for this connection. */
+  readonly #waiting = new Set<(error: ChatError) => void>();
+  readonly #acks = new Map<number | undefined, Puback>();
+  readonly #answers = new Map<number | undefined, (answer: Answer) => void>();
+  readonly #queue: (() => void)[] = [];
+  #freeSlots = IN_FLIGHT_MAX;
+  #packetMax = Infinity;
+  #requests = 0;
+  #blame?: ChatError;
+
+  constructor(url: string, options: IClientOptions & { clientId: string }, receiver: Receiver) {
+    this.clientId = options.clientId;
+    this.closed = new Promise((resolve) => this.#waiting.add(resolve));
+    this.#client = mqtt.connect(url, {
+      keepalive: 30,
+      connectTimeout: CONNECT_WITHIN_MS,
+      ...options,
+      protocolVersion: 5,
+      clean: true,
+      reconnectPeriod: 0,
+      resubscribe: false,
+      queueQoSZero: false,
+      properties: { userProperties: { 'magpie-want': WANTED } },
+    });
+    this.opened = this.#until((resolve) => this.#client.once('connect', () => resolve()));
+    this.#client.on('packetreceive', (packet) => {
+      if (packet.cmd === 'connack') this.#takeConnack(url, packet);
+      // MQTT.js passes a successful PUBACK to no callback.
+      if (packet.cmd === 'puback') this.#acks.set(packet.messageId, packet);
+      if (packet.cmd === 'disconnect') this.#takeDisconnect(url, packet);
+      if (packet.cmd === 'publish' && this.isOpen) this.#takePublish(packet, receiver);
+    });
+    this.#client.on('error', (cause) => this.close(new ChatError('offline', `${url}: ${cause.message || 'the connection has failed'}`, { cause })));
+    this.#client.on('close', () => this.close(new ChatError('offline', `${url}: the connection is closed`)));
+  }
+
+  get isOpen(): boolean {
+    return !this.#end.signal.aborted;
+  }
+
+  /** Rejects all that waits with this reason. */
+  close(reason: ChatError): void {
+    if (!this.isOpen) return;
+    this.#end.abort(reason);
+    for (const reject of this.#waiting) reject(reason);
+    this.#client.end(true);
+  }
+
+  /** Repeats the task while it fails for a temporary reason. */
+  async retry<T>(task: () => Promise<T>): Promise<T> {
+    for (let failures = 0; ; failures++) {
+      try {
+        return await task();
+      } catch (error) {
+        if (!this.isOpen || !isTemporary(error)) throw error;
+      }
+      await sleep(backoff(failures), this.#end.signal);
+    }
+  }
+
+  /** Whether an error of `publish` concerns the message, and not merely the connection. */
+  isRefusal(error: unknown): boolean {
+    return error !== this.#end.signal.reason;
+  }
+
+  /** Publishes at QoS 1, and resolves with the id. A delete that finds nothing has none. */
+  publish(publication: Publication): Promise<string | undefined> {
+    return this.#withSlot(async () => {
+      try {
+        return await this.#publish(publication);
+      } catch (error) {
+        // A message that ends every connection would block the outbox for ever.
+        throw this.#blame ?? error;
+      }
+    });
+  }
+
+  /** Requests until there is an answer or a final error. `take` gets the answer before the next packet is read, which a promise cannot guarantee. */
+  request<T>(topic: string, body: object, take?: (answer: T) => void): Promise<T> {
+    return this.retry(() => this.#withSlot(() => this.#request(topic, body, take)));
+  }
+
+  /** Sends a request whose answer does not matter. */
+  notify(topic: string, body: object): void {
+    if (this.isOpen) this.#client.publish(topic, JSON.stringify(body));
+  }
+
+  async #request<T>(topic: string, body: object, take?: (answer: T) => void): Promise<T> {
+    const id = ++this.#requests;
+    const timer = setTimeout(() => this.close(new ChatError('offline', `no answer on ${topic}`)), ANSWER_WITHIN_MS);
+    const answered = this.#until<Answer>((resolve) =>
+      this.#answers.set(id, (answer) => {
+        if (!answer.error) take?.(answer as T);
+        resolve(answer);
+      }),
+    );
+    try {
+      const [answer] = await Promise.all([answered, this.#publish({ topic, text: JSON.stringify({ ...body, request_id: id }), properties: {} })]);
+      if (answer.error) throw new ChatError(answer.code ?? 'bad_request', `${topic}: ${answer.error}`);
+      return answer as T;
+    } finally {
+      clearTimeout(timer);
+      // Ends the wait of a request that was refused in its PUBACK.
+      this.#answers.get(id)?.({ error: 'refused' });
+      this.#answers.delete(id);
+    }
+  }
+
+  async #publish(publication: Publication): Promise<string | undefined> {
+    const { topic, text, properties, expiresIn } = publication;
+    // The broker would close the connection.
+    const size = packetSize(publication);
+    if (size > this.#packetMax) throw new ChatError('too_large', `the message has ${size} bytes, and the broker accepts ${this.#packetMax}`);
+    const options = {
+      ...(Object.keys(properties).length > 0 && { userProperties: properties }),
+      ...(expiresIn !== undefined && { messageExpiryInterval: expiresIn }),
+    };
+    const { reasonCode = 0, properties: told } = await this.#until<Puback>((resolve) =>
+      this.#client.publish(topic, text, { qos: 1, properties: options }, (_error, packet) => {
+        const ack = this.#acks.get(packet?.messageId);
+        this.#acks.delete(packet?.messageId);
+        if (ack) resolve(ack);
+      }),
+    );
+    const { 'magpie-id': id, 'magpie-final': final } = firstValues(told?.userProperties);
+    if (reasonCode < 0x80) return id;
+    const code = final === undefined ? 'unavailable' : NOT_AUTHORIZED.includes(reasonCode) ? 'not_authorized' : 'bad_request';
+    throw new ChatError(code, told?.reasonString ?? `the broker refused the message with ${hex(reasonCode)}`);
+  }
+
+  /** MQTT.js ignores the broker's Receive Maximum. */
+  async #withSlot<T>(task: () => Promise<T>): Promise<T> {
+    if (this.#freeSlots > 0) this.#freeSlots--;
+    else await this.#until<undefined>((resolve) => this.#queue.push(() => resolve(undefined)));
+    try {
+      return await task();
+    } finally {
+      const next = this.#queue.shift();
+      if (next) next();
+      else this.#freeSlots++;
+    }
+  }
+
+  /** A promise that the end of the connection rejects. */
+  #until<T = void>(start: (resolve: (value: T) => void) => unknown): Promise<T> {
+    return new Promise((resolve, reject) => {
+      if (!this.isOpen) throw this.#end.signal.reason;
+      this.#waiting.add(reject);
+      start((value) => {
+        this.#waiting.delete(reject);
+        resolve(value);
+      });
+    });
+  }
+
+  #takeConnack(url: string, { reasonCode = 0, properties = {} }: IConnackPacket): void {
+    const granted = [properties.userProperties?.['magpie-want']].flat();
+    if (reasonCode !== 0) {
+      const code = NOT_AUTHORIZED.includes(reasonCode) ? 'not_authorized' : 'offline';
+      const reason = properties.reasonString ?? (code === 'offline' ? 'it cannot accept it now' : 'check the user name, the token and the client id');
+      this.close(new ChatError(code, `${url} refused the connection with ${hex(reasonCode)}: ${reason}`));
+    } else if (!WANTED.every((name) => granted.includes(name))) {
+      this.close(new ChatError('not_enabled', `${url} sends no message ids or senders: it must be MagpieMQ with data format 6`));
+    }
+    this.#freeSlots = Math.min(IN_FLIGHT_MAX, properties.receiveMaximum ?? Infinity);
+    this.#packetMax = properties.maximumPacketSize ?? Infinity;
+    // MQTT.js would apply the broker's limit to the packets that it receives, and a page may be larger.
+    delete properties.maximumPacketSize;
+  }
+
+  #takeDisconnect(url: string, { reasonCode = 0, properties }: IDisconnectPacket): void {
+    const text = `${url} closed the connection with ${hex(reasonCode)}${properties?.reasonString ? `: ${properties.reasonString}` : ''}`;
+    const blamed = BAD_PACKET[reasonCode];
+    if (blamed) this.#blame = new ChatError(blamed, text);
+    this.close(new ChatError(NOT_AUTHORIZED.includes(reasonCode) ? 'not_authorized' : 'offline', text));
+  }
+
+  #takePublish({ topic, payload, properties }: IPublishPacket, receiver: Receiver): void {
+    const text = decode(payload);
+    if (/^\$(chats|history)\//.test(topic)) {
+      const body = parse(text);
+      if (body?.event) receiver.notice(body as Notice);
+      else if (body) this.#answers.get(body.request_id)?.(body);
+      return;
+    }
+    const { 'magpie-id': id, 'magpie-time': time, 'magpie-sender': sender, ...rest } = firstValues(properties?.userProperties);
+    const remaining = properties?.messageExpiryInterval;
+    const expires = remaining === undefined ? undefined : Date.now() + remaining * 1000;
+    // A message without an id was published at QoS 0, and is not part of the chat's history.
+    if (id) receiver.message(topic, { id, time: Number(time), sender, text, properties: rest, expires });
+  }
+}
+
+const hex = (code: number): string => `0x${code.toString(16).toUpperCase()}`;
+
+export const byteLength = (text: string): number => new TextEncoder().encode(text).length;
+
+/** MQTT.js turns a repeated property into an array. */
+function firstValues(properties: Record<string, string | string[]> = {}): Properties {
+  return Object.fromEntries(Object.entries(properties).map(([name, value]) => [name, [value].flat()[0] ?? '']));
+}
+
+function decode(payload: Uint8Array | string): string | undefined {
+  try {
+    return typeof payload === 'string' ? payload : new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(payload);
+  } catch {
+    return undefined;
+  }
+}
+
+function parse(text = ''): Answer | null | undefined {
+  try {
+    return JSON.parse(text) as Answer | null;
+  } catch {
+    return undefined;
+  }
+}
+
+/** The size of a PUBLISH at QoS 1 (MQTT 5, section 3.3). */
+function packetSize({ topic, text, properties, expiresIn }: Publication): number {
+  const withLength = (size: number): number => size + [0, 2 ** 7, 2 ** 14, 2 ** 21].filter((bound) => size >= bound).length;
+  const propertyBytes = Object.entries(properties).reduce((sum, [name, value]) => sum + 5 + byteLength(name + value), expiresIn === undefined ? 0 : 5);
+  return 1 + withLength(2 + byteLength(topic) + 2 + withLength(propertyBytes) + byteLength(text));
+}

@@ -1,0 +1,89 @@
+// Keeps the cache in the store. Each tab has its own cache in memory, and only the one that holds the lock writes, so the stored one is always consistent.
+
+import type { Cache } from './cache.js';
+import { Copy, type CopyData } from './copy.js';
+import { randomName } from './random.js';
+import type { Store } from './store.js';
+
+interface ListRecord {
+  sync?: string;
+  created: number;
+  /** Changes with every write. */
+  revision: string;
+}
+
+export class Mirror {
+  readonly #cache: Cache;
+  readonly #store: Store;
+  readonly #prefix: string;
+  readonly #report: (error?: unknown) => void;
+  /** The topics whose records differ from the cache. */
+  #changed = new Set<string>();
+  #revision?: string;
+  #isWriter = false;
+  #isQueued = false;
+  #written = Promise.resolve();
+
+  /** `report` is called after each write, with its error if it has failed. */
+  constructor(cache: Cache, store: Store, prefix: string, report: (error?: unknown) => void) {
+    this.#cache = cache;
+    this.#store = store;
+    this.#prefix = prefix;
+    this.#report = report;
+  }
+
+  /** Fills the cache, and writes from when the lock is free until the signal is aborted. */
+  async start(signal: AbortSignal): Promise<void> {
+    const { list, chats } = await this.#load();
+    for (const data of chats) this.#cache.copies.set(data.topic, new Copy(this.#cache.user, data));
+    Object.assign(this.#cache, { sync: list?.sync, created: list?.created ?? Infinity });
+    this.#revision = list?.revision;
+    this.#takeOver(signal).catch((error: unknown) => signal.aborted || this.#report(error));
+  }
+
+  /** Writes these chats and the list's `sync` in one transaction. Changes that come during a write share the next one. */
+  write(topics: Iterable<string>): void {
+    for (const topic of topics) this.#changed.add(topic);
+    if (!this.#isWriter || this.#isQueued) return;
+    this.#isQueued = true;
+    this.#written = this.#written.then(() => this.#save());
+  }
+
+  /** Resolves when the last write has ended. */
+  stop(): Promise<void> {
+    this.#isWriter = false;
+    return this.#written;
+  }
+
+  async #takeOver(signal: AbortSignal): Promise<void> {
+    await this.#store.lock(this.#prefix, signal);
+    const { list, chats } = await this.#load();
+    this.#isWriter = !signal.aborted;
+    const isUnchanged = list?.revision === this.#revision;
+    this.write(isUnchanged ? [] : [...chats.map((data) => data.topic), ...this.#cache.copies.keys()]);
+  }
+
+  async #load(): Promise<{ list: ListRecord | undefined; chats: CopyData[] }> {
+    const records = await this.#store.load(this.#prefix);
+    const list = records.get(`${this.#prefix}list`) as ListRecord | undefined;
+    records.delete(`${this.#prefix}list`);
+    return { list, chats: [...records.values()] as CopyData[] };
+  }
+
+  async #save(): Promise<void> {
+    const { copies, sync, created } = this.#cache;
+    const topics = this.#changed;
+    this.#changed = new Set();
+    this.#isQueued = false;
+    const records = new Map<string, unknown>([...topics].map((topic) => [`${this.#prefix}chat/${topic}`, copies.get(topic)?.stored]));
+    const list: ListRecord = { sync, created, revision: randomName() };
+    try {
+      await this.#store.save(records.set(`${this.#prefix}list`, created === Infinity ? undefined : list));
+      this.#report();
+    } catch (error) {
+      // The next write must include them, or its `sync` would skip their changes.
+      for (const topic of topics) this.#changed.add(topic);
+      this.#report(error);
+    }
+  }
+}

@@ -1,0 +1,256 @@
+// The messages, edits, deletes and reactions that the broker has not confirmed. Each is stored before it is sent, and published once.
+//
+// Each chat has a queue. A client owns its records under a lock, and adopts those of another client when that one's lock is free.
+
+import { ChatError, type ErrorCode, toChatError } from './errors.js';
+import type { Link, Publication } from './link.js';
+import { DELETES, EDITS, type Entry, KEY, type Properties, REACTS_TO, REPLIES_TO } from './protocol.js';
+import { randomName } from './random.js';
+import { type Attempt, findPublished } from './search.js';
+import type { Store } from './store.js';
+import { ownProperties } from './timeline.js';
+
+const OUTBOX_MAX = 1000;
+
+export interface Outgoing {
+  readonly key: string;
+  readonly topic: string;
+  readonly kind: 'message' | 'edit' | 'delete' | 'reaction';
+  /** The id of the message that it edits, deletes, reacts to or answers. */
+  readonly target: string | undefined;
+  readonly text: string;
+  readonly properties: Properties;
+  /** When it was written, in Unix milliseconds. */
+  readonly time: number;
+  /** Set if it has failed. It then stays until `retry` or `discard`, and does not delay the others. */
+  readonly error: ChatError | undefined;
+}
+
+export interface Sending {
+  readonly key: string;
+  /** Resolves with the message id, which a delete may lack. Rejects if it fails or is discarded, or if the client is closed first. */
+  readonly published: Promise<string | undefined>;
+}
+
+/** Plain data, for the store. */
+interface Item extends Publication {
+  readonly key: string;
+  /** Increases within an outbox. */
+  readonly time: number;
+  /** Set before the first PUBLISH. From then on, the message may have been published. */
+  attempt?: Attempt;
+  error?: { code: ErrorCode; message: string };
+}
+
+export interface Surroundings {
+  readonly user: string;
+  readonly store: Store;
+  readonly prefix: string;
+  readonly signal: AbortSignal;
+  /** An id of the chat that precedes all future messages. */
+  position(topic: string): string | undefined;
+  changed(topic: string): void;
+  /** Called after each write in the background, with its error if it has failed. */
+  report(error?: unknown): void;
+}
+
+export class Outbox {
+  readonly #around: Surroundings;
+  readonly #owner = randomName();
+  #items: Item[] = [];
+  /** The ids of the items that are published, by key. They are no longer stored, and are shown until the chat has them. */
+  readonly #published = new Map<string, string>();
+  readonly #promises = new Map<string, { resolve: (id?: string) => void; reject: (error: ChatError) => void }>();
+  /** The other owners whose locks this outbox is waiting for. */
+  readonly #claims = new Map<string, AbortController>();
+  #lastTime = 0;
+  #connection?: { link: Link; busy: Set<string> };
+
+  constructor(around: Surroundings) {
+    this.#around = around;
+    around.signal.addEventListener('abort', () => {
+      for (const claim of this.#claims.values()) claim.abort();
+      for (const { reject } of this.#promises.values()) reject(new ChatError('closed', 'the client is closed; the message stays in the store'));
+    });
+  }
+
+  async start(): Promise<void> {
+    await this.#around.store.lock(this.#prefixOf(this.#owner), this.#around.signal);
+    await this.#claimOthers();
+  }
+
+  /** Oldest first. */
+  list(topic?: string): Outgoing[] {
+    return this.#items.filter((item) => (topic ?? item.topic) === item.topic).map(toOutgoing);
+  }
+
+  /** The chat's edits, deletes and reactions as entries that follow all others, so that they show at once. */
+  amendments(topic: string): Entry[] {
+    const items = this.#items.filter((item) => item.topic === topic && !item.error && toOutgoing(item).kind !== 'message');
+    return items.map(({ time, text, properties }) => ({ id: `~${time}`, time, sender: this.#around.user, text, properties, expires: undefined }));
+  }
+
+  /** Idempotency keys belong to a client id, so a message whose outcome is unknown is resent under the id of its first attempt. */
+  get clientId(): string | undefined {
+    const ids = this.#firsts.flatMap((item) => item.attempt?.clientId ?? []);
+    return ids.find((id) => id === this.#connection?.link.clientId) ?? ids[0];
+  }
+
+  async add(publication: Publication): Promise<Sending> {
+    if (this.#around.signal.aborted) throw new ChatError('closed', 'the client is closed');
+    if (this.#items.length >= OUTBOX_MAX) throw new ChatError('outbox_full', `the outbox has ${OUTBOX_MAX} messages: wait, or discard the failed ones`);
+    const item: Item = { ...publication, key: randomName(), time: (this.#lastTime = Math.max(Date.now(), this.#lastTime + 1)) };
+    const published = new Promise<string | undefined>((resolve, reject) => this.#promises.set(item.key, { resolve, reject }));
+    // Most callers watch the outbox instead.
+    published.catch(() => undefined);
+    this.#items.push(item);
+    try {
+      await this.#save(item);
+    } catch (error) {
+      const failure = toChatError(error, 'storage', 'cannot store the message');
+      this.#remove(item, failure);
+      throw failure;
+    }
+    this.#changed(item);
+    return { key: item.key, published };
+  }
+
+  retry(key: string): void {
+    const item = this.#items.find((one) => one.key === key);
+    if (!item?.error) return;
+    if (item.error.code === 'unknown_outcome') delete item.attempt;
+    delete item.error;
+    this.#saveLater(item);
+    this.#changed(item);
+  }
+
+  discard(key: string): void {
+    const item = this.#items.find((one) => one.key === key);
+    if (item) this.#remove(item, new ChatError('closed', 'the message was discarded'));
+  }
+
+  /** Removes the items that the chat shows by now: those among its entries, and those that were published up to the id. */
+  confirm(topic: string, entries: readonly Entry[], upto: string | undefined): void {
+    for (const item of this.#items.filter((one) => one.topic === topic && one.attempt)) {
+      const id = entries.findLast((entry) => entry.properties[KEY] === item.key && entry.sender === this.#around.user)?.id;
+      const published = this.#published.get(item.key);
+      if (id || (published && published <= (upto ?? published))) this.#remove(item, id ?? published);
+    }
+  }
+
+  /** Sends over this connection until it ends. */
+  connect(link: Link): void {
+    this.#connection = { link, busy: new Set() };
+    this.#claimOthers().catch(this.#around.report);
+    this.#sendAll();
+  }
+
+  /** The next item of each chat. */
+  get #firsts(): Item[] {
+    const waiting = this.#items.filter((item) => !item.error && !this.#published.has(item.key));
+    return [...new Map(waiting.toReversed().map((item) => [item.topic, item])).values()].reverse();
+  }
+
+  #sendAll(): void {
+    if (!this.#connection?.link.isOpen) return;
+    const { link, busy } = this.#connection;
+    const needed = this.clientId ?? link.clientId;
+    if (needed !== link.clientId) return link.close(new ChatError('offline', 'reconnecting to resend the messages of an earlier page'));
+    // While a message waits for another client id, no new one starts, or it might wait for ever.
+    const isDraining = this.#firsts.some((item) => item.attempt && item.attempt.clientId !== link.clientId);
+    for (const item of this.#firsts) {
+      if (busy.has(item.topic) || (item.attempt ? item.attempt.clientId !== link.clientId : isDraining)) continue;
+      busy.add(item.topic);
+      void this.#send(link, item).then(() => busy.delete(item.topic) && this.#changed(item));
+    }
+  }
+
+  async #send(link: Link, item: Item): Promise<void> {
+    const { topic, key } = item;
+    try {
+      let id = item.attempt && (await findPublished(link, this.#around.user, item, item.attempt));
+      if (!item.attempt) {
+        item.attempt = { clientId: link.clientId, time: Date.now(), after: this.#around.position(topic) };
+        await this.#save(item);
+      }
+      const publish = async (): Promise<string | undefined> =>
+        this.#items.includes(item) ? link.publish({ ...item, properties: { ...item.properties, [KEY]: key } }) : undefined;
+      id ??= await link.retry(publish);
+      if (!id || !this.#items.includes(item)) return this.#remove(item, id);
+      this.#published.set(key, id);
+      this.#promises.get(key)?.resolve(id);
+    } catch (error) {
+      if (!link.isRefusal(error)) return;
+      const failure = toChatError(error, 'storage', 'cannot store the message');
+      item.error = failure.toJSON();
+      this.#promises.get(key)?.reject(failure);
+    }
+    this.#saveLater(item);
+  }
+
+  #remove(item: Item, outcome: ChatError | string | undefined): void {
+    if (!this.#items.includes(item)) return;
+    this.#items = this.#items.filter((one) => one !== item);
+    if (outcome instanceof ChatError) this.#promises.get(item.key)?.reject(outcome);
+    else this.#promises.get(item.key)?.resolve(outcome);
+    this.#promises.delete(item.key);
+    if (!this.#published.delete(item.key)) this.#saveLater(item);
+    this.#changed(item);
+  }
+
+  #changed({ topic }: Item): void {
+    this.#around.changed(topic);
+    this.#sendAll();
+  }
+
+  #prefixOf(owner: string): string {
+    return `${this.#around.prefix}${owner}/`;
+  }
+
+  /** Writes the item's record, or deletes it if the item is done. After the close, the records belong to the next client. */
+  async #save(item: Item): Promise<void> {
+    const isKept = this.#items.includes(item) && !this.#published.has(item.key);
+    if (!this.#around.signal.aborted) await this.#around.store.save(new Map([[this.#prefixOf(this.#owner) + item.key, isKept ? item : undefined]]));
+  }
+
+  /** A record that is out of date costs a search, but never a duplicate. */
+  #saveLater(item: Item): void {
+    this.#save(item).catch(this.#around.report);
+  }
+
+  async #claimOthers(): Promise<void> {
+    const { store, prefix, signal, report } = this.#around;
+    for (const key of (await store.load(prefix)).keys()) {
+      const owner = key.slice(prefix.length).split('/')[0] ?? '';
+      if (owner === this.#owner || this.#claims.has(owner) || signal.aborted) continue;
+      const claim = new AbortController();
+      this.#claims.set(owner, claim);
+      void this.#adopt(owner, claim.signal)
+        .catch((error: unknown) => signal.aborted || report(error))
+        .finally(() => this.#claims.delete(owner) && claim.abort());
+    }
+  }
+
+  async #adopt(owner: string, signal: AbortSignal): Promise<void> {
+    const { store } = this.#around;
+    await store.lock(this.#prefixOf(owner), signal);
+    const records = await store.load(this.#prefixOf(owner));
+    const items = [...records.values()] as Item[];
+    const moves = new Map<string, unknown>([...records.keys()].map((key) => [key, undefined]));
+    for (const item of items) moves.set(this.#prefixOf(this.#owner) + item.key, item);
+    signal.throwIfAborted();
+    await store.save(moves);
+    this.#items = [...items, ...this.#items].sort((a, b) => a.time - b.time);
+    this.#lastTime = Math.max(this.#lastTime, this.#items.at(-1)?.time ?? 0);
+    for (const topic of new Set(items.map((item) => item.topic))) this.#around.changed(topic);
+    this.#sendAll();
+    // That owner may have adopted, or outlived, outboxes that this one has not seen.
+    await this.#claimOthers();
+  }
+}
+
+function toOutgoing({ key, topic, text, properties, time, error }: Item): Outgoing {
+  const kind = EDITS in properties ? 'edit' : DELETES in properties ? 'delete' : REACTS_TO in properties ? 'reaction' : 'message';
+  const target = properties[EDITS] ?? properties[DELETES] ?? properties[REACTS_TO] ?? properties[REPLIES_TO];
+  return { key, topic, kind, target, text, properties: ownProperties(properties), time, error: error && new ChatError(error.code, error.message) };
+}

@@ -1,0 +1,110 @@
+// The JSON of `$history/` and `$chats/`, as in `schemas/`, and the user properties of a chat.
+
+export const KEY = 'magpie-key';
+export const QUIET = 'magpie-quiet';
+export const EDITS = 'magpie-edits';
+export const DELETES = 'magpie-deletes';
+export const ERASED = 'magpie-erased';
+export const ERASED_UPTO = 'magpie-erased-upto';
+// The broker does not know the next three. They are conventions between clients.
+export const REACTS_TO = 'reacts-to';
+export const REACTS_OFF = 'reacts-off';
+export const REPLIES_TO = 'replies-to';
+
+export type Properties = Readonly<Record<string, string>>;
+
+export interface HistoryMessage {
+  id: string;
+  published_ms: number;
+  sender: string | null;
+  payload?: string;
+  expiry_s?: number;
+  edits?: string;
+  deletes?: string;
+  user_properties?: [string, string][];
+}
+
+export interface PageRequest {
+  limit: number;
+  before?: string;
+  after?: string;
+}
+
+export interface Page {
+  messages: HistoryMessage[];
+  next: string | null;
+  upto: string | null;
+  gap: boolean;
+}
+
+export interface Row {
+  topic: string;
+  joined: string;
+  scope: string;
+  latest: string | null;
+  read: string;
+  unread: number;
+  more: boolean;
+  newest: HistoryMessage | null;
+  newest_edit: HistoryMessage | null;
+  muted_until_ms: number | null;
+  incomplete?: boolean;
+  upto: string | null;
+}
+
+export interface ListPage {
+  chats: Row[];
+  next: string | null;
+  sync: string | null;
+  unchanged?: string[];
+  reset?: boolean;
+}
+
+export interface Marks {
+  read?: string;
+  muted_until_ms?: number | null;
+}
+
+export interface WatchAnswer {
+  members: { user: string; read: string | null; online?: boolean | null }[];
+  more: boolean;
+}
+
+export type MemberNotice = { topic: string; user: string } & (
+  | { event: 'member_read'; read: string }
+  | { event: 'member_joined'; read: string | null; online?: boolean | null }
+  | { event: 'member_left' }
+  | { event: 'presence'; online: boolean | null }
+  | { event: 'typing' }
+);
+
+export type Notice = MemberNotice | ({ topic: string; event: 'read' | 'muted' | 'joined' | 'left' | 'stale' } & Marks);
+
+/** A message of any kind, from a page or live. */
+export interface Entry {
+  readonly id: string;
+  readonly time: number;
+  readonly sender: string | undefined;
+  readonly text: string | undefined;
+  readonly properties: Properties;
+  /** In Unix milliseconds. */
+  readonly expires: number | undefined;
+}
+
+export function toEntry(message: HistoryMessage): Entry {
+  // The first of repeated properties counts. A message that is too large for a page has none, but still has `edits` or `deletes`.
+  const properties = Object.fromEntries((message.user_properties ?? []).toReversed());
+  if (message.edits) properties[EDITS] = message.edits;
+  if (message.deletes) properties[DELETES] = message.deletes;
+  return {
+    id: message.id,
+    time: message.published_ms,
+    sender: message.sender ?? undefined,
+    text: message.payload,
+    properties,
+    expires: message.expiry_s === undefined ? undefined : message.published_ms + message.expiry_s * 1000,
+  };
+}
+
+/** The higher of two ids of one chat. The empty string precedes every id. */
+export const later = (a: string, b: string | null | undefined): string => (b && b > a ? b : a);

@@ -1,0 +1,63 @@
+// The members of a watched chat. There is no I/O and no clock.
+
+import { later, type MemberNotice, type WatchAnswer } from './protocol.js';
+
+const TYPING_SHOWN_MS = 5000;
+/** A watch names up to 1,000 members. Others appear with their first receipt, up to this total. */
+const MEMBERS_MAX = 2000;
+
+export interface Member {
+  readonly user: string;
+  /** The member has read all messages up to this id. It is undefined before the first marker. */
+  readonly read: string | undefined;
+  /** Undefined if that is not known, or the broker does not have `cluster.chat_presence`. */
+  readonly online: boolean | undefined;
+  readonly typing: boolean;
+}
+
+interface Known {
+  read?: string;
+  online?: boolean;
+  typingUntil?: number;
+}
+
+export class Roster {
+  /** Whether the chat has members that the watch does not name. */
+  more = false;
+  #members = new Map<string, Known>();
+
+  /** By name. */
+  members(now: number): Member[] {
+    const sorted = [...this.#members].sort(([a], [b]) => (a < b ? -1 : 1));
+    return sorted.map(([user, { read, online, typingUntil = 0 }]) => ({ user, read, online, typing: typingUntil > now }));
+  }
+
+  /** The next time at which a member stops typing. */
+  nextChange(now: number): number {
+    return Math.min(...[...this.#members.values()].map(({ typingUntil = 0 }) => (typingUntil > now ? typingUntil : Infinity)));
+  }
+
+  takeAnswer({ members, more }: WatchAnswer): void {
+    this.#members = new Map(members.map(({ user, read, online }) => [user, { read: read ?? undefined, online: online ?? undefined }]));
+    this.more = more;
+  }
+
+  takeNotice(notice: MemberNotice, now: number): void {
+    const member = this.#members.get(notice.user) ?? {};
+    if ('read' in notice && notice.read) member.read = later(notice.read, member.read);
+    if ('online' in notice) member.online = notice.online ?? undefined;
+    if (notice.event === 'typing') member.typingUntil = now + TYPING_SHOWN_MS;
+    if (notice.event === 'member_left') this.#members.delete(notice.user);
+    else if (this.#members.size < MEMBERS_MAX) this.#members.set(notice.user, member);
+  }
+
+  /** A message ends its sender's typing. */
+  takeMessage(sender: string): void {
+    delete this.#members.get(sender)?.typingUntil;
+  }
+
+  /** The watch has ended. The receipts stay true, but presence does not. */
+  takeEnd(): void {
+    for (const [user, { read }] of this.#members) this.#members.set(user, { read });
+  }
+}

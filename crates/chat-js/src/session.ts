@@ -1,0 +1,73 @@
+// The catch-up of one connection: it requests the chat list, and holds back what arrives meanwhile, which may be newer than the list.
+
+import type { Cache } from './cache.js';
+import { COUNT_MAX } from './copy.js';
+import { ChatError, toChatError } from './errors.js';
+import type { Link } from './link.js';
+import type { ListPage } from './protocol.js';
+
+/** Beyond this, the client reconnects, and gets the messages from history. */
+const HELD_MAX = 10_000;
+
+export class Session {
+  readonly #link: Link;
+  readonly #cache: Cache;
+  readonly #listed: (changed: Set<string>) => void;
+  /** Defined while a list is on its way, and before the first one. */
+  #held: (() => void)[] | undefined = [];
+  #isListing = false;
+  #isStale = false;
+
+  /** `listed` is called after each list, before the events that were held back. */
+  constructor(link: Link, cache: Cache, listed: (changed: Set<string>) => void) {
+    this.#link = link;
+    this.#cache = cache;
+    this.#listed = listed;
+  }
+
+  /** Runs the handler of a message or a notice, now or after the list. */
+  handle(event: () => void): void {
+    if (!this.#held) event();
+    else if (this.#held.push(event) > HELD_MAX) this.#link.close(new ChatError('offline', 'too many messages arrived before the chat list'));
+  }
+
+  /** Requests the changes of the list. If a list is on its way, another follows it. */
+  refresh(): void {
+    this.#isStale = true;
+    if (!this.#isListing) this.#list().catch((error: unknown) => this.#link.close(toChatError(error, 'bad_request', 'cannot read the chat list')));
+  }
+
+  async #list(): Promise<void> {
+    this.#isListing = true;
+    while (this.#isStale) {
+      this.#isStale = false;
+      const held = (this.#held ??= []);
+      const since = this.#cache.sync;
+      const pages = await this.#pages(since);
+      // The cache has reached its maximum age meanwhile, or the broker has refused its `sync`.
+      if (!pages || since !== this.#cache.sync) {
+        this.#cache.sync = undefined;
+        this.#isStale = true;
+        continue;
+      }
+      this.#held = undefined;
+      this.#listed(this.#cache.takeList(pages, Date.now()));
+      for (const event of held) event();
+    }
+    this.#isListing = false;
+  }
+
+  /** Returns undefined if `since` is of another cluster. */
+  async #pages(since: string | undefined): Promise<ListPage[] | undefined> {
+    const pages: ListPage[] = [];
+    try {
+      do pages.push(await this.#link.request<ListPage>('$chats/', { count_max: COUNT_MAX, since, after: pages.at(-1)?.next ?? undefined }));
+      while (pages.at(-1)?.next);
+    } catch (error) {
+      if (since && error instanceof ChatError && error.code === 'bad_request') return undefined;
+      throw error;
+    }
+    if (!pages[0]?.sync) throw new ChatError('not_enabled', 'the chat list has no sync: the cluster needs data format 6');
+    return pages;
+  }
+}

@@ -1,0 +1,43 @@
+// Where a client keeps its cache and its outbox.
+
+/** A key-value store with locks. Several clients, such as the tabs of a browser, may share one. Values are plain data that JSON can hold. */
+export interface Store {
+  /** Returns the records whose keys begin with the prefix. */
+  load(prefix: string): Promise<Map<string, unknown>>;
+  /** Writes all records or none, and resolves when they are durable. `undefined` deletes a record. Calls take effect in their order. */
+  save(records: ReadonlyMap<string, unknown>): Promise<void>;
+  /** Resolves when the caller holds the lock, which it does until the signal is aborted or its process ends. Rejects if the signal is aborted first. */
+  lock(name: string, signal: AbortSignal): Promise<void>;
+  /** Deletes the records of all users. Close the clients first. */
+  clear(): Promise<void>;
+}
+
+/** A store that ends with the page or the process. */
+export function memoryStore(): Store {
+  const records = new Map<string, string>();
+  /** For each lock, the promise that its last claimant has released it. */
+  const released = new Map<string, Promise<unknown>>();
+  return {
+    async load(prefix) {
+      return new Map([...records].filter(([key]) => key.startsWith(prefix)).map(([key, json]) => [key, JSON.parse(json)]));
+    },
+    async save(changes) {
+      for (const [key, value] of changes) {
+        if (value === undefined) records.delete(key);
+        else records.set(key, JSON.stringify(value));
+      }
+    },
+    async lock(name, signal) {
+      signal.throwIfAborted();
+      const previous = released.get(name);
+      const aborted = new Promise((resolve) => signal.addEventListener('abort', resolve));
+      const own: Promise<unknown> = Promise.all([previous, aborted]).then(() => released.get(name) === own && released.delete(name));
+      released.set(name, own);
+      await Promise.race([previous, aborted]);
+      signal.throwIfAborted();
+    },
+    async clear() {
+      records.clear();
+    },
+  };
+}

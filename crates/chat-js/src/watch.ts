@@ -1,0 +1,87 @@
+// Watches a chat while its members have a subscriber.
+
+import type { Host } from './chat.js';
+import type { Copy } from './copy.js';
+import { ChatError } from './errors.js';
+import type { Link } from './link.js';
+import type { MemberNotice, WatchAnswer } from './protocol.js';
+import { type Member, Roster } from './roster.js';
+import { Derived } from './state.js';
+import { Alarm } from './time.js';
+
+export class Watch {
+  readonly members = new Derived<readonly Member[]>(
+    () => this.roster.members(Date.now()),
+    () => this.update(),
+  );
+  roster = new Roster();
+  error?: ChatError;
+  readonly #topic: string;
+  readonly #host: Host;
+  readonly #changed: () => void;
+  readonly #typingEnd: Alarm;
+  /** The connection and the membership for which the watch was requested. */
+  #active?: { link: Link; copy: Copy };
+  #isRequesting = false;
+
+  constructor(topic: string, host: Host, changed: () => void) {
+    this.#topic = topic;
+    this.#host = host;
+    this.#changed = changed;
+    this.#typingEnd = new Alarm(host.signal, () => this.#show());
+  }
+
+  /** Starts or ends the watch, whichever is due. */
+  update(): void {
+    const [link, copy] = [this.#host.link(), this.#host.copy(this.#topic)];
+    if (this.#active && (this.#active.link !== link || this.#active.copy !== copy)) this.#end();
+    if (this.#isRequesting || !link || !copy || this.members.isUsed === (this.#active !== undefined)) return;
+    if (this.#active) this.#end();
+    else this.#active = { link, copy };
+    void this.#request(link, this.members.isUsed);
+  }
+
+  takeNotice(notice: MemberNotice): void {
+    if (!this.#active) return;
+    this.roster.takeNotice(notice, Date.now());
+    this.#show();
+  }
+
+  takeMessage(sender: string): void {
+    if (!this.#active) return;
+    this.roster.takeMessage(sender);
+    this.#show();
+  }
+
+  /** The broker has ended the watch. */
+  takeStale(): void {
+    this.#end();
+    this.update();
+  }
+
+  async #request(link: Link, watch: boolean): Promise<void> {
+    this.#isRequesting = true;
+    try {
+      await link.request<WatchAnswer>(`$chats/${this.#topic}`, { watch }, (answer) => this.#active && this.roster.takeAnswer(answer));
+    } catch (error) {
+      if (!(error instanceof ChatError)) throw error;
+      if (this.#active && link.isRefusal(error)) this.error = error;
+    }
+    this.#isRequesting = false;
+    this.#show();
+    this.update();
+  }
+
+  #end(): void {
+    this.#active = this.error = undefined;
+    if (this.#host.copy(this.#topic)) this.roster.takeEnd();
+    else this.roster = new Roster();
+    this.#show();
+  }
+
+  #show(): void {
+    this.#typingEnd.set(this.roster.nextChange(Date.now()));
+    this.members.invalidate();
+    this.#changed();
+  }
+}

@@ -1,0 +1,159 @@
+// Seeded random schedules against three nodes. After each round, every device equals a fresh read, and each message was published once.
+// SEED chooses the operations, but not their timing. ROUNDS makes it longer.
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { Cluster, eventually } from './rig.js';
+
+const SEED = Number(process.env.SEED ?? 1);
+const ROUNDS = Number(process.env.ROUNDS ?? 4);
+const STEPS = 120;
+const USERS = ['ann', 'ben', '지민'];
+const TOPICS = ['chat/1', 'chat/2', 'chat/가족'];
+
+const propertyOf = (message, name) => message.user_properties?.find((pair) => pair[0] === name)?.[1];
+
+/** What a chat shows, from history alone. It shares no code with the library. */
+function expectedMessages(history) {
+  const isShown = (message) => !message.edits && !message.deletes && propertyOf(message, 'magpie-quiet') === undefined;
+  return history.filter(isShown).map(({ id, sender, payload }) => {
+    const reactions = new Map(history.filter((one) => propertyOf(one, 'reacts-to') === id).map((one) => [`${one.payload} ${one.sender}`, one]));
+    const standing = [...reactions].filter(([, one]) => !propertyOf(one, 'reacts-off')).map(([name]) => name);
+    return { id, sender, text: history.findLast((one) => one.edits === id)?.payload ?? payload, reactions: standing.sort() };
+  });
+}
+
+const shownMessages = (chat) =>
+  chat.messages.get().map(({ id, sender, text, reactions }) => ({ id, sender, text, reactions: reactions.flatMap((one) => one.users.map((user) => `${one.emoji} ${user}`)).sort() }));
+
+class Schedule {
+  state = SEED;
+  /** The messages that users have written: their key, topic, user and text. */
+  written = [];
+  removedIds = new Set();
+  counts = {};
+  texts = 0;
+
+  constructor(cluster, devices) {
+    Object.assign(this, { cluster, devices });
+  }
+
+  below(bound) {
+    this.state = (Math.imul(this.state, 1664525) + 1013904223) >>> 0;
+    return Math.floor((this.state / 2 ** 32) * bound);
+  }
+
+  pick(items) {
+    return items[this.below(items.length)];
+  }
+
+  /** Each operation has a weight. */
+  operations(device, topic) {
+    const { cluster } = this;
+    const { user } = device;
+    const chat = device.client.chat(topic);
+    const recent = chat.messages.get().slice(-8);
+    const [any, own] = [this.pick(recent), this.pick(recent.filter((message) => message.sender === user))];
+    const [path, text] = [`/messages/${encodeURIComponent(topic)}`, `text ${++this.texts};`];
+    const send = async (content) => this.written.push({ key: (await chat.send(content)).key, topic, user, text: content });
+    const erase = async (request, isCovered) => {
+      await cluster.call('DELETE', request);
+      for (const message of this.written.filter(isCovered)) message.mayBeErased = true;
+    };
+    return {
+      send: [30, () => send(text)],
+      burst: [2, () => Promise.all(Array.from({ length: 30 }, (_, index) => send(`${text} ${index};`)))],
+      edit: [8, () => own && chat.edit(own.id, text)],
+      delete: [8, () => own && this.removedIds.add(own.id) && chat.delete(own.id)],
+      react: [8, () => any && chat.react(any.id, this.pick(['👍', '🎉']), this.below(3) > 0)],
+      read: [8, () => any && chat.markRead(any.id)],
+      mute: [2, () => chat.mute(this.pick([null, 4e12 + this.texts]))],
+      open: [4, () => chat.messages.subscribe(() => {}) && chat.members.subscribe(() => {})],
+      older: [2, () => void chat.loadOlder().catch(() => {})],
+      eraseMessage: [2, () => any && this.removedIds.add(any.id) && cluster.call('DELETE', `${path}/${any.id}`)],
+      eraseTopic: [1, () => erase(path, (message) => message.topic === topic)],
+      eraseUser: [1, () => erase(`/users/${encodeURIComponent(user)}/data?messages=true`, (message) => message.user === user).then(() => cluster.join(TOPICS, [user]))],
+      rejoin: [1, () => cluster.leave(topic, user).then(() => cluster.join(topic, [user]))],
+      reload: [4, () => device.reload()],
+      cut: [3, () => device.cut()],
+      loseAck: [6, () => (device.cutAt = (packet) => packet.properties?.userProperties?.['magpie-id'] !== undefined) && send(text)],
+      offline: [2, () => device.offline()],
+      online: [6, () => (device.isOffline = false) || device.client.reconnect()],
+    };
+  }
+
+  async step() {
+    const operations = Object.entries(this.operations(this.pick(this.devices), this.pick(TOPICS)));
+    const [name, [, run]] = this.pick(operations.flatMap((operation) => Array(operation[1][0]).fill(operation)));
+    this.counts[name] = (this.counts[name] ?? 0) + 1;
+    await run();
+    await sleep(this.below(40));
+  }
+
+  async round() {
+    const [victim, killAt] = [this.pick(this.cluster.nodes), this.below(STEPS / 2)];
+    for (let step = 0; step < STEPS; step++) {
+      if (step === killAt) await this.cluster.kill(victim);
+      if (step === killAt + STEPS / 4) this.cluster.run(victim);
+      await this.step();
+    }
+    for (const device of this.devices) device.cutAt = undefined;
+    await this.cluster.ready();
+    await Promise.all(this.devices.map((device) => device.online()));
+    await eventually(() => this.check());
+  }
+
+  async check() {
+    const histories = new Map(await Promise.all(TOPICS.map(async (topic) => [topic, await this.cluster.history(topic)])));
+    const failed = new Map(this.devices.flatMap((device) => device.client.outbox.get().map((item) => [item.key, item.error?.code])));
+    // A user who is no member for a moment is refused, and so is an edit of a message that is gone.
+    assert.deepEqual([...failed].filter(([, code]) => code !== 'not_authorized'), []);
+    for (const device of this.devices) await this.checkDevice(device, histories);
+
+    const stored = [...histories.values()].flat();
+    for (const key of new Set([...this.cluster.ids.keys(), ...this.written.map((message) => message.key)])) {
+      const kept = stored.filter((message) => propertyOf(message, 'magpie-key') === key).map((message) => message.id);
+      const ids = new Set([...(this.cluster.ids.get(key) ?? []), ...kept]);
+      assert.ok(ids.size <= 1, `${key} was published as ${[...ids]}`);
+      const message = this.written.find((one) => one.key === key);
+      const isAccounted = !message || kept.length === 1 || failed.has(key) || message.mayBeErased || this.removedIds.has([...ids][0]);
+      assert.ok(isAccounted, `${JSON.stringify(message)} is lost`);
+    }
+  }
+
+  async checkDevice({ user, client, store }, histories) {
+    const { chats } = await this.cluster.call('GET', `/users/${encodeURIComponent(user)}/chats?count_max=99`);
+    const byTopic = (rows) => Object.fromEntries(rows.map(([topic, ...rest]) => [topic, rest]));
+    assert.deepEqual(
+      byTopic(client.chats.get().map((row) => [row.topic, row.newest?.id, row.newest?.text, row.unread, row.read, row.mutedUntil])),
+      byTopic(chats.map((row) => [row.topic, row.newest?.id, (row.newest_edit ?? row.newest)?.payload, row.unread, row.read, row.muted_until_ms ?? undefined])),
+    );
+    for (const [topic, history] of histories) {
+      const [chat, expected] = [client.chat(topic), expectedMessages(history)];
+      const shown = shownMessages(chat);
+      assert.equal(chat.status.get().error, undefined);
+      assert.ok(shown.length >= Math.min(expected.length, 1), `${user} sees nothing in ${topic}`);
+      // A closed chat may have only the row's message, which lacks its reactions.
+      if (shown.length === 1 && !chat.messages.isUsed) shown[0].reactions = expected.at(-1)?.reactions;
+      assert.deepEqual(shown, chat.status.get().hasOlder ? expected.slice(expected.length - shown.length) : expected, `${user} in ${topic}`);
+    }
+    const existing = new Set([...histories.values()].flat().map((message) => message.payload));
+    const cached = JSON.stringify([...(await store.load(''))].filter(([key]) => key.includes('/cache/')));
+    assert.deepEqual((cached.match(/text \d+;( \d+;)?/g) ?? []).filter((text) => !existing.has(text)), [], `the store of ${user} has removed texts`);
+  }
+}
+
+test(`seed ${SEED}: every device ends equal to a fresh read, and each message is published once`, async (context) => {
+  const cluster = await Cluster.start(3);
+  context.after(() => cluster.stop());
+  await cluster.join(TOPICS, USERS);
+  const devices = await Promise.all([...USERS, 'ann'].map((user) => cluster.device(user)));
+  // A second tab shares the store of the first.
+  devices.push(await cluster.device('ben', { store: devices[1].store }));
+  const schedule = new Schedule(cluster, devices);
+  for (let round = 0; round < ROUNDS; round++) await schedule.round();
+  assert.deepEqual(cluster.violations, []);
+  assert.ok(cluster.ids.size > schedule.written.length / 2, 'most messages have reached no device');
+  context.diagnostic(`${schedule.written.length} messages; ${JSON.stringify(schedule.counts)}`);
+});

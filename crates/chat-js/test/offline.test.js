@@ -1,0 +1,95 @@
+// A client that never gets a token, and so never opens a socket.
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { setImmediate as turn } from 'node:timers/promises';
+import { Copy } from '../dist/copy.js';
+import { connect, indexedDbStore, memoryStore } from '../dist/index.js';
+
+const OPTIONS = { urls: ['mqtt://127.0.0.1:1'], user: 'ann', getToken: () => Promise.reject(new Error('no network')) };
+
+async function open(context, options) {
+  const client = await connect({ ...OPTIONS, ...options });
+  context.after(() => client.close());
+  await turn();
+  return client;
+}
+
+const texts = (client) => client.outbox.get().map((item) => item.text);
+
+test('mistakes in the options name the option', async () => {
+  for (const wrong of [{ urls: 'ws://host' }, { urls: [] }, { urls: ['http://host'] }, { user: '' }, { getToken: 'secret' }, { maxAge: NaN }]) {
+    await assert.rejects(connect({ ...OPTIONS, ...wrong }), { name: 'ChatError', code: 'bad_request', message: new RegExp(`^${Object.keys(wrong)[0]} `) });
+  }
+  assert.throws(indexedDbStore, { code: 'storage', message: /memoryStore/ });
+});
+
+test('the status has the reason why there is no token', async (context) => {
+  const { state, error } = (await open(context)).status.get();
+  assert.deepEqual([state, error.code, error.cause.message], ['offline', 'token', 'no network']);
+});
+
+test('what would close the connection is refused', async (context) => {
+  const client = await open(context);
+  for (const topic of ['', 'chat/#', 'chat/+/x', '$chats/', 'a\0', undefined]) assert.throws(() => client.chat(topic), { code: 'bad_request' });
+  const chat = client.chat('chat/1');
+  const wrong = [{ properties: { 'magpie-id': '1' } }, { properties: { a: 'x'.repeat(70_000) } }, { properties: { a: 1 } }, { expiresIn: 0.5 }];
+  for (const options of wrong) await assert.rejects(chat.send('hi', options), { code: 'bad_request' });
+  await assert.rejects(chat.delete(undefined), { code: 'bad_request' });
+  assert.deepEqual(texts(client), []);
+});
+
+test('a tab adopts the outbox of a closed tab, in order, and not that of an open tab or of another user', async (context) => {
+  const store = memoryStore();
+  const first = await open(context, { store });
+  const sent = await Promise.all(['a', 'b'].map((text) => first.chat('chat/1').send(text)));
+  const [second, third, ben] = [await open(context, { store }), await open(context, { store }), await open(context, { store, user: 'ben' })];
+  assert.deepEqual([first, second, third].map(texts), [['a', 'b'], [], []]);
+  await first.close();
+  await assert.rejects(sent[0].published, { code: 'closed' });
+  await turn();
+  assert.deepEqual([second, third, ben].map(texts), [['a', 'b'], [], []]);
+  second.discard(sent[0].key);
+  await second.close();
+  await turn();
+  assert.deepEqual(texts(third), ['b']);
+});
+
+test('a message that cannot be stored is rejected, and so is one beyond the limit', async (context) => {
+  const store = memoryStore();
+  const client = await open(context, { store });
+  const failing = context.mock.method(store, 'save', () => Promise.reject(new Error('quota')));
+  await assert.rejects(client.chat('chat/1').send('lost?'), { code: 'storage', message: /quota/ });
+  failing.mock.restore();
+  for (let count = 0; count < 1000; count++) await client.chat('chat/1').send('hi');
+  await assert.rejects(client.chat('chat/1').send('hi'), { code: 'outbox_full' });
+  assert.ok(!texts(client).includes('lost?'));
+});
+
+test('a snapshot keeps its identity until it changes, and a listener gets each change', async (context) => {
+  const client = await open(context);
+  const [one, other, seen] = [client.chat('chat/1'), client.chat('chat/2'), []];
+  const unsubscribe = one.outbox.subscribe((items) => seen.push(items.length));
+  const before = one.outbox.get();
+  await other.send('elsewhere');
+  assert.equal(one.outbox.get(), before);
+  await one.send('here');
+  await turn();
+  unsubscribe();
+  await one.send('unseen');
+  await turn();
+  assert.deepEqual(seen, [0, 1]);
+});
+
+test('a copy is bounded, and reactions do not displace its messages before that bound', () => {
+  const copy = Copy.of('ann', { topic: 'chat/1', joined: '0', latest: null, read: '0', unread: 0, more: false, newest: null, newest_edit: null, upto: '0' }, 0);
+  let last = 0;
+  const receive = (count, properties) => {
+    for (const end = last + count; last < end; ) copy.takeLive({ id: String(++last).padStart(6, '0'), time: last, sender: 'ben', text: 'x', properties });
+  };
+  receive(150, {});
+  receive(1900, { 'magpie-quiet': '1' });
+  assert.deepEqual([copy.entries.length, copy.entries[0].id, copy.hasOlder], [2000, '000051', true]);
+  receive(200, { 'magpie-quiet': '1' });
+  assert.deepEqual([copy.stored.range.entries.length, copy.entries.map((entry) => entry.id), copy.nextRequest], [2000, ['000150'], undefined]);
+});
