@@ -222,7 +222,7 @@ class Device:
 
 
 def new_device(world):
-    """While all write, a new user's first device loads its chats as chat.html does. Another client scrolls back, and continues with `$from/`."""
+    """While all write, a new user's first device loads its chats. Another client scrolls back, and continues with `$from/`."""
     service, long_chat = world.service, world.long_chat
     access = Person(service, "newcomer").ask("POST", "/api/token", client=None)
     for chat, owner in [*((chat, world.people[name]) for chat, name in world.owners.items()), (long_chat.id, long_chat.owner)]:

@@ -18,6 +18,8 @@ KEY = Path(os.environ.get("TOKEN_KEY", "token.key")).read_text().strip()
 
 # Longer than a membership change waits for a failed node.
 RETRY_S = 30
+# The API key must not go to a proxy that the environment names.
+DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 class Refused(Exception):
@@ -40,7 +42,7 @@ def call(method: str, path: str, body: dict[str, Any] | None = None) -> Any:
     for node in itertools.cycle(random.sample(API, len(API))):
         request = urllib.request.Request(f"{node}/api/v1{path}", json.dumps(body).encode() if body else None, headers, method=method)
         try:
-            with urllib.request.urlopen(request, timeout=RETRY_S / 2) as response:
+            with DIRECT.open(request, timeout=RETRY_S / 2) as response:
                 return json.loads(response.read() or b"{}")
         except urllib.error.HTTPError as refusal:
             error = refusal.read().decode()

@@ -15,24 +15,25 @@ from urllib.parse import quote
 import broker
 import database
 import waitress
-from flask import Flask, Response, abort, g, request, session
+from flask import Flask, Response, abort, g, render_template, request, send_file, session
 from werkzeug.exceptions import HTTPException
 from werkzeug.security import check_password_hash, generate_password_hash
 
-# Where people open the page, and where it finds the broker.
+# Where people open the page, and where it finds the nodes or their load balancer, separated by commas.
 ORIGIN = os.environ.get("ORIGIN", "http://127.0.0.1:8000")
 WEBSOCKET = os.environ.get("BROKER_WEBSOCKET", "ws://127.0.0.1:8083/mqtt")
 CHECK_KEY = Path(os.environ.get("CHECK_KEY", "check.key")).read_text().strip()
-HERE = Path(__file__).parent
+# page/app.js with all that it imports.
+BUNDLE = Path(os.environ.get("BUNDLE", "app.js")).resolve()
+PAGE = Path(__file__).resolve().with_name("page")
 TOKEN_S = 3600
-MEMBERS_SHOWN = 100
 TEXT_MAX = 4000
 NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")
 # For names that do not exist, so that an answer does not tell whether one does.
 NO_PASSWORD = generate_password_hash(secrets.token_hex())
 Json = dict[str, Any]
 
-app = Flask(__name__, static_folder=None)
+app = Flask(__name__, static_folder=None, template_folder=PAGE)
 app.config.update(
     SECRET_KEY=Path(os.environ.get("SESSION_KEY", "session.key")).read_text().strip(),
     SESSION_COOKIE_SAMESITE="Strict",
@@ -108,6 +109,12 @@ def require_member(chat: str) -> None:
 # Login and devices
 
 
+def begin_session(name: str) -> Json:
+    session.clear()
+    session["user"], session.permanent = name, True
+    return {"user": name}
+
+
 @app.post("/api/users")
 def sign_up() -> Json:
     name, password = field("name", 32), field("password", 200)
@@ -120,8 +127,7 @@ def sign_up() -> Json:
             db().execute("INSERT INTO users VALUES (?, ?)", [name, generate_password_hash(password)])
     except sqlite3.IntegrityError:
         abort(409, f"somebody else is {name}")
-    session["user"] = name
-    return {"user": name}
+    return begin_session(name)
 
 
 @app.post("/api/login")
@@ -130,9 +136,7 @@ def log_in() -> Json:
     user = db().execute("SELECT password FROM users WHERE name = ?", [name]).fetchone()
     if not check_password_hash(user["password"] if user else NO_PASSWORD, password) or not user:
         abort(403, "wrong name or password")
-    session.clear()
-    session["user"] = name
-    return {"user": name}
+    return begin_session(name)
 
 
 @app.post("/api/logout")
@@ -150,7 +154,7 @@ def token() -> Json:
     user, client = me(), str(given("client"))
     if not re.fullmatch(user + "-[0-9a-f]{16}", client):
         client = f"{user}-{secrets.token_hex(8)}"
-    return {"user": user, "client": client, "token": broker.token(user, client, TOKEN_S), "url": WEBSOCKET}
+    return {"user": user, "client": client, "token": broker.token(user, client, TOKEN_S)}
 
 
 @app.put("/api/push")
@@ -182,14 +186,6 @@ def begin_chat() -> Json:
             chat = str(db().execute("INSERT INTO groups (name) VALUES (?)", [name]).lastrowid)
     join(chat, users)
     return {"id": chat}
-
-
-@app.get("/api/chats/<chat>/members")
-def members(chat: str) -> Json:
-    require_member(chat)
-    page = broker.call("GET", f"/memberships?filter=chat%2F{chat}&limit={MEMBERS_SHOWN}")
-    names = sorted(one["user"] for one in page["memberships"])
-    return {"members": names, "more": page["next"] is not None, "online": broker.call("POST", "/online", {"users": names})["online"]}
 
 
 @app.post("/api/chats/<int:group>/members")
@@ -230,8 +226,12 @@ def check_message() -> Json:
     if not secrets.compare_digest(request.headers.get("Authorization", "").encode(), f"Bearer {CHECK_KEY}".encode()):
         abort(401)
     message = request.get_json()
-    if message["qos"] == 0 or message["retain"] or not 0 < len(message.get("payload", "")) <= TEXT_MAX:
-        return {"result": "deny", "reason": f"a message is a text of 1 to {TEXT_MAX:,} characters, at QoS 1 or 2, and not retained"}
+    is_delete = any(name == "magpie-deletes" for name, _ in message["user_properties"])
+    is_text = "payload" in message and (0 if is_delete else 1) <= len(message["payload"]) <= TEXT_MAX
+    if message["qos"] == 0 or message["retain"]:
+        return {"result": "deny", "reason": "a message must have QoS 1 or 2, and must not be retained"}
+    if not is_text:
+        return {"result": "deny", "reason": f"a message is a text of 1 to {TEXT_MAX:,} characters"}
     return {"result": "allow"}
 
 
@@ -240,20 +240,18 @@ def check_message() -> Json:
 
 @app.get("/")
 def page() -> Response:
-    nonce = secrets.token_urlsafe()
+    # MQTT.js runs its timers in a worker that it makes from a blob.
     policy = (
-        f"default-src 'none'; script-src 'self' 'nonce-{nonce}'; style-src 'nonce-{nonce}'; connect-src 'self' {WEBSOCKET}; "
-        "worker-src blob:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+        f"default-src 'self'; connect-src 'self' {WEBSOCKET.replace(',', ' ')}; worker-src 'self' blob:; "
+        "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     )
-    html = (HERE / "chat.html").read_text().replace("NONCE", nonce)
-    return Response(html, mimetype="text/html", headers={"Content-Security-Policy": policy, "Cache-Control": "no-store"})
+    return Response(render_template("index.html", brokers=WEBSOCKET), headers={"Content-Security-Policy": policy, "Cache-Control": "no-cache"})
 
 
-@app.get("/mqtt.js")
-def library() -> Response:
-    return Response((HERE / "node_modules/mqtt/dist/mqtt.esm.js").read_text(), mimetype="text/javascript", headers={"Cache-Control": "max-age=3600"})
+@app.get("/<any('app.js', 'icon.svg', 'offline.js', 'style.css'):name>")
+def asset(name: str) -> Response:
+    return send_file(BUNDLE if name == "app.js" else PAGE / name)
 
 
 if __name__ == "__main__":
-    print(f"Open {ORIGIN}", flush=True)
     waitress.serve(app, listen=os.environ.get("LISTEN", "127.0.0.1:8000"), threads=16)

@@ -1,0 +1,78 @@
+// Turns the library's snapshots into the lines of a conversation.
+
+import { dayOf, isToday, make, timeOf, tinted } from './dom.js';
+import { isGroup, me } from './service.js';
+
+/** A message that follows its sender's previous one within this time joins it. */
+const RUN_MS = 5 * 60_000;
+const FAILED = { message: 'Not sent', edit: 'Not edited', delete: 'Not deleted', reaction: 'Reaction not sent' };
+
+/** `firstUnread` is the id of the message that gets the divider. */
+export function linesOf(chat, firstUnread) {
+  const messages = chat.messages.get();
+  const byId = new Map(messages.map((message) => [message.id, message]));
+  const others = chat.members.get().filter((member) => member.user !== me);
+  const unsent = chat.outbox.get().filter((item) => item.kind === 'message' || item.error);
+  const lines = [];
+  let previous;
+  for (const item of [...messages, ...unsent]) {
+    const { id, time, text, edited, reactions, kind, error } = item;
+    const sender = id ? (item.sender ?? 'System') : me;
+    const before = lines.length;
+    if (!previous || (dayOf(time) !== dayOf(previous.time) && time > previous.time)) lines.push({ key: `day-${time}`, divider: isToday(time) ? 'Today' : dayOf(time) });
+    if (id && id === firstUnread) lines.push({ key: 'new', divider: 'New messages' });
+    const isFirst = lines.length > before || previous.sender !== sender || time - previous.time > RUN_MS;
+    const isMine = id ? item.sender === me : true;
+    const target = id ? item.replyTo : item.target;
+    const original = byId.get(target);
+    lines.push({
+      key: id ?? item.key,
+      id,
+      isFirst,
+      isMine,
+      sender: isFirst && !isMine && isGroup(chat.topic) && sender,
+      quote: target && (original ? `${original.sender}: ${original.text?.slice(0, 200)}` : 'An earlier or deleted message'),
+      text,
+      time,
+      edited,
+      reactions,
+      readers: id && isMine && others.filter((member) => member.read >= id).map((member) => member.user),
+      problem: error && `${FAILED[kind]}: ${error.message}`,
+      isText: kind === 'message' || kind === 'edit',
+    });
+    previous = { sender, time };
+  }
+  return lines;
+}
+
+export function drawLine({ key, divider, id, isFirst, isMine, sender, quote, text, time, edited, reactions, readers, problem, isText }) {
+  if (divider) return make('li', { className: 'divider', id: key === 'new' ? key : '' }, divider);
+  const button = (name, label, properties) => make('button', { name, ...properties }, label);
+  const reaction = ({ emoji, users }) =>
+    button('react', `${emoji.slice(0, 16)} ${users.length}`, { value: emoji, title: users.join(', '), ariaPressed: users.includes(me), tabIndex: -1 });
+  const bubble = make(
+    'div',
+    { className: 'bubble' },
+    sender && tinted(make('span', { className: 'sender' }, sender), sender),
+    quote && make('blockquote', {}, quote),
+    make('span', { className: 'text' }, ...withLinks(text ?? '(This message cannot be shown.)')),
+    !problem && make('span', { className: 'about' }, edited && 'edited ', id ? timeOf(time) : 'sending…', readers && ' ', readers && receipt(readers)),
+    reactions?.length > 0 && make('div', { className: 'reactions' }, ...reactions.map(reaction)),
+    problem && make('p', { className: 'problem' }, problem),
+    problem && make('div', { className: 'choices' }, button('retry', 'Retry'), isText && button('revise', 'Change'), button('discard', 'Discard')),
+  );
+  const className = ['message', isFirst && 'first', isMine && 'mine', problem && 'failed'].filter(Boolean).join(' ');
+  const line = make('li', { className }, bubble, id && button('more', '⋯', { className: 'more', ariaLabel: 'Actions', tabIndex: -1 }));
+  if (id) line.dataset.id = id;
+  return line;
+}
+
+function receipt(readers) {
+  const title = readers.length ? `Read by ${readers.length > 5 ? `${readers.length} members` : readers.join(', ')}` : 'Sent';
+  return make('span', { className: readers.length ? 'receipt read' : 'receipt', role: 'img', title, ariaLabel: title }, readers.length ? '✓✓' : '✓');
+}
+
+function withLinks(text) {
+  const parts = text.split(/(https?:\/\/[!#-;=?-~]*[\w/=#-])/);
+  return parts.map((part, index) => (index % 2 ? make('a', { href: part, target: '_blank', rel: 'noreferrer' }, part) : part));
+}

@@ -1,0 +1,71 @@
+// Helpers for the page. Users' text only ever becomes a text node or an attribute.
+
+export const $ = (selector) => document.querySelector(selector);
+
+/** Children that are false, empty or undefined are left out. */
+export function make(tag, properties, ...children) {
+  const element = Object.assign(document.createElement(tag), properties);
+  element.append(...children.filter(Boolean));
+  return element;
+}
+
+/** Gives the element a color that follows from a name. */
+export function tinted(element, name) {
+  element.style.setProperty('--hue', [...name].reduce((hash, letter) => (hash * 29 + letter.codePointAt(0) * 97) % 360, 0));
+  return element;
+}
+
+export const avatar = (name) => tinted(make('span', { className: 'avatar', ariaHidden: 'true' }, [...name][0]?.toUpperCase()), name);
+
+const drawn = new WeakMap();
+
+/** Shows one child for each item, and draws only those that have changed, so that the focus and the selection stay. Items have a `key`. */
+export function showList(list, items, draw) {
+  const focused = list.contains(document.activeElement) ? document.activeElement : undefined;
+  const known = new Map([...list.children].map((child) => [drawn.get(child), child]));
+  const children = items.map((item) => {
+    const json = JSON.stringify(item);
+    const child = known.get(json) ?? draw(item);
+    known.delete(json);
+    drawn.set(child, json);
+    child.dataset.key = item.key;
+    return child;
+  });
+  known.forEach((child) => child.remove());
+  let next = list.firstElementChild;
+  for (const child of children) {
+    if (child === next) next = next.nextElementSibling;
+    else list.insertBefore(child, next);
+  }
+  const key = focused?.closest('[data-key]').dataset.key;
+  if (focused && focused !== document.activeElement) children.find((child) => child.dataset.key === key)?.querySelector('.more, a')?.focus({ preventScroll: true });
+}
+
+/** Shows an error until the user closes it: in an open dialog, or else above the page. */
+export function complain(text) {
+  const inDialog = $('dialog[open] p.problem');
+  (inDialog ?? $('#problem span')).textContent = text;
+  if (!inDialog) $('#problem').hidden = false;
+}
+
+/** Handles the event instead of the browser until the signal is aborted, and shows a failure. */
+export function on(selector, type, failure, act, signal) {
+  async function handle(event) {
+    event.preventDefault();
+    try {
+      await act(event);
+    } catch (error) {
+      complain(`${failure}: ${error.message}`);
+    }
+  }
+  $(selector).addEventListener(type, handle, { signal });
+}
+
+/** Calls `show` now and after each change of the library's states, until the signal is aborted. */
+export function follow(states, show, signal) {
+  for (const state of states) signal.addEventListener('abort', state.subscribe(show));
+}
+
+export const timeOf = (ms) => new Date(ms).toLocaleTimeString(undefined, { timeStyle: 'short' });
+export const dayOf = (ms, dateStyle = 'full') => new Date(ms).toLocaleDateString(undefined, { dateStyle });
+export const isToday = (ms) => dayOf(ms) === dayOf(Date.now());

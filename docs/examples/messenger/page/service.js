@@ -1,0 +1,48 @@
+// Requests to service.py, and what the browser remembers beside the library's store: the user, the names of groups, and drafts.
+
+export async function ask(method, path, body) {
+  const options = { method, headers: { 'Content-Type': 'application/json' }, body: body && JSON.stringify(body) };
+  const answer = await fetch(path, options).catch(() => Promise.reject(new Error('there is no connection')));
+  const content = await answer.json().catch(() => ({}));
+  if (!answer.ok) throw Object.assign(new Error(content.error ?? answer.statusText), { status: answer.status });
+  return content;
+}
+
+/** Undefined before the login. */
+export const me = localStorage.user;
+
+export const recall = (name) => JSON.parse(localStorage.getItem(`${me}/${name}`));
+
+/** Returns false if the browser has no space for it. */
+export function remember(name, value) {
+  try {
+    if (value) localStorage.setItem(`${me}/${name}`, JSON.stringify(value));
+    else localStorage.removeItem(`${me}/${name}`);
+    return true;
+  } catch {
+    return false;
+  }
+}
+
+let names = recall('names') ?? {};
+const asked = new Set();
+
+/** A group is `chat/42`, and a one-to-one chat is `chat/anna:ben`. */
+export const isGroup = (topic) => !topic.includes(':');
+
+export const nameOf = (topic) => (isGroup(topic) ? (names[topic] ?? 'Group') : (topic.split(/[/:]/).slice(1).find((name) => name !== me) ?? me));
+
+/** Resolves with true if it has fetched names. */
+export async function learnNames(topics) {
+  const unknown = topics.filter((topic) => isGroup(topic) && !names[topic] && !asked.has(topic));
+  if (unknown.length === 0) return false;
+  unknown.forEach((topic) => asked.add(topic));
+  try {
+    names = { ...names, ...(await ask('GET', '/api/names')) };
+    remember('names', names);
+    return true;
+  } catch {
+    unknown.forEach((topic) => asked.delete(topic));
+    return false;
+  }
+}
