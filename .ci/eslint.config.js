@@ -2,10 +2,12 @@
 
 const { configs } = require('@eslint/js');
 const { browser, nodeBuiltin } = require('globals');
+const typescript = require('typescript-eslint');
 
 module.exports = [
   configs.recommended,
   { files: ['crates/**/*.js'], languageOptions: { sourceType: 'module', globals: browser } },
-  { files: ['docs/**/*.{js,mjs}'], languageOptions: { sourceType: 'module', globals: { ...browser, ...nodeBuiltin } } },
+  ...typescript.configs.strict.map((config) => ({ ...config, files: ['**/*.ts'] })),
+  { files: ['docs/**/*.{js,mjs}', 'crates/chat-js/test/**/*.js'], languageOptions: { sourceType: 'module', globals: { ...browser, ...nodeBuiltin } } },
   { files: ['{.ci,tests}/**/*.js'], languageOptions: { sourceType: 'commonjs', globals: { process: 'readonly' } } },
 ];

@@ -6,6 +6,7 @@ const { X509Certificate, createHash } = require('crypto');
 const { readFile } = require('fs/promises');
 const readline = require('readline');
 const { chromium } = require('playwright-core');
+const { Network } = require('./browser_network.js');
 
 const WITHIN_MS = 15_000;
 
@@ -14,22 +15,24 @@ async function main([url, scope, certificate]) {
   const trust = key ? [`--ignore-certificate-errors-spki-list=${createHash('sha256').update(key).digest('base64')}`] : [];
   // As root there is no sandbox.
   const browser = await chromium.launch({ executablePath: process.env.CHROMIUM || '/usr/bin/chromium', args: ['--no-sandbox', '--disable-dev-shm-usage', ...trust] });
-  const page = await browser.newPage({ viewport: { width: 1280, height: 860 } });
-  page.setDefaultTimeout(WITHIN_MS);
+  const context = await browser.newContext({ viewport: { width: 1280, height: 860 } });
+  context.setDefaultTimeout(WITHIN_MS);
   const errors = [];
-  page.on('pageerror', (error) => errors.push(String(error)));
+  context.on('weberror', (error) => errors.push(String(error.error())));
   // What the Content-Security-Policy refuses is told there, too. A failed request is told by the page itself.
-  page.on('console', (message) => message.type() === 'error' && !message.text().startsWith('Failed to load resource') && errors.push(message.text()));
+  context.on('console', (message) => message.type() === 'error' && !message.text().startsWith('Failed to load resource') && errors.push(message.text()));
   // A dialog of the browser's own would be markup that came to life.
-  page.on('dialog', (dialog) => errors.push(`${dialog.type()}: ${dialog.message()}`) && dialog.dismiss());
+  context.on('dialog', (dialog) => errors.push(`${dialog.type()}: ${dialog.message()}`) && dialog.dismiss());
 
   // A script that does not load leaves an empty page and no error.
   const unanswered = [];
-  page.on('requestfailed', (request) => unanswered.push(`${request.url()} ${request.failure().errorText}`));
+  context.on('requestfailed', (request) => unanswered.push(`${request.url()} ${request.failure().errorText}`));
 
   const forbidden = [];
-  page.on('response', (response) => response.status() === 403 && forbidden.push(response.url()));
+  context.on('response', (response) => response.status() === 403 && forbidden.push(response.url()));
 
+  let page = await context.newPage();
+  const network = new Network(context);
   const inside = () => page.locator('dialog[open]').or(page.locator(scope)).last();
   const commands = {
     open: (view) => page.goto(`${url}#/${view}`),
@@ -45,10 +48,20 @@ async function main([url, scope, certificate]) {
     focused: () => page.evaluate(() => document.activeElement.getAttribute('aria-label') ?? document.activeElement.textContent),
     reload: () => page.reload(),
     network: async (isThere) => {
-      await page.context().setOffline(!isThere);
+      await network.set(isThere);
       // On a machine without a network, the browser tells the page nothing.
-      await page.evaluate((name) => window.dispatchEvent(new Event(name)), isThere ? 'online' : 'offline');
+      for (const tab of context.pages()) await tab.evaluate((name) => window.dispatchEvent(new Event(name)), isThere ? 'online' : 'offline');
     },
+    intercept: () => network.intercept(),
+    deafen: () => network.deafen(),
+    traffic: () => network.traffic.splice(0),
+    sockets: () => network.urls(),
+    tab: async (index) => (page = context.pages()[index] ?? (await context.newPage())),
+    closeTab: (index) => context.pages()[index].close(),
+    evaluate: (script) => page.evaluate(script),
+    // As an input method does: the text is in the field, but not final.
+    compose: async (text) => (await context.newCDPSession(page)).send('Input.imeSetComposition', { text, selectionStart: text.length, selectionEnd: text.length }),
+    insert: (text) => page.keyboard.insertText(text),
     failOnce: (pattern) => page.route(pattern, (route) => route.abort(), { times: 1 }),
     dark: () => page.emulateMedia({ colorScheme: 'dark' }),
     picture: (path) => page.screenshot({ path }),

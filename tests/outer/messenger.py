@@ -20,7 +20,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import disks
 import messenger_alone
-import messenger_browser
 import messenger_checks as checks
 import messenger_history as history
 import packets
@@ -356,7 +355,6 @@ def phases(suite, world):
         return done
 
     devices = world.fleet.devices.values()
-    suite.step("two more talk in browsers, one of them on two devices", messenger_browser.chat, world.service, world.long_chat, world.push)
     suite.step("they talk, join and leave", talk, 10)
     suite.step("some mark chats as read", world.mark_read)
     suite.step(f"the same while {', '.join(name for name, _ in faults)}", talk, 0, lambda: world.disturb(faults))

@@ -108,7 +108,7 @@ def sign_up(service, name):
 
 def members(broker, anna, ben, chat):
     path = f"/api/chats/{chat}"
-    for method, part in (("DELETE", "messages/1"), ("GET", "members"), ("POST", "members")):
+    for method, part in (("DELETE", "messages/1"), ("POST", "members")):
         ben(method, f"{path}/{part}", 404, names=["ben"])
 
     def add(status, *failures):

@@ -12,7 +12,6 @@ import urllib.error
 import urllib.request
 from http.cookiejar import CookieJar
 from pathlib import Path
-from types import SimpleNamespace
 
 import disks
 from balancer import balancer
@@ -46,25 +45,20 @@ class Program:
 
 
 class Service:
-    """Three nodes, a balancer for phones and one for browsers, and the programs of the example. As a context manager."""
+    """Three nodes, a load balancer for phones, and the programs of the example. As a context manager."""
 
     def __init__(self, magpie, push_url):
-        # As a reader copies it. Its library for browsers is installed already.
         self.cluster = Cluster(magpie, flags=("--config", str(EXAMPLE / "magpie.toml")))
         self.home = self.cluster.home / "messenger"
-        shutil.copytree(EXAMPLE, self.home, ignore=shutil.ignore_patterns("__pycache__", "node_modules"))
-        (self.home / "node_modules").symlink_to(os.environ["NODE_PATH"])
+        shutil.copytree(EXAMPLE, self.home, ignore=shutil.ignore_patterns("__pycache__", "data"))
         for key in ("token", "session", "webhook", "check"):
             (self.home / f"{key}.key").write_bytes(base64.b64encode(os.urandom(32)))
         self.port, self.push_port = free_ports(1), free_ports(1)
         self.url = f"http://127.0.0.1:{self.port}"
         self.magpie, self.push_url = Path(magpie).resolve(), push_url
-        base = free_ports(3)
-        self.websockets = [SimpleNamespace(name=node.name, mqtt=base + number, http=node.http) for number, node in enumerate(self.cluster.nodes)]
-        for node, websocket in zip(self.cluster.nodes, self.websockets, strict=True):
+        for node in self.cluster.nodes:
             # Without a token, nobody is let in.
             node.arguments.remove("--allow-anonymous")
-            node.arguments += ["--ws-listen", f"127.0.0.1:{websocket.mqtt}"]
             node.environment = {"MAGPIE_AUTH__JWT_SECRET_FILE": str(self.home / "token.key"), "MAGPIE_CLUSTER__EVENTS": "true"}
             # History moves from the log into its files within seconds, and a node that was down has holes to fill.
             node.environment["MAGPIE_CLUSTER__LOG_RETAIN"] = "4s"
@@ -82,12 +76,10 @@ class Service:
             self.ctl("history", "set", "chat/+", "--for", "365d", "--bytes", "1GiB", "--edit-within", "48h")
             (self.home / "api.key").write_text(self.ctl("api-key", "add", "messenger", "--scope", "backend"))
             self.phones = ends.enter_context(balancer(self.cluster.nodes))
-            self.browsers = ends.enter_context(balancer(self.websockets))
             environment = {
                 **os.environ,
                 "PYTHONUNBUFFERED": "1",
                 "BROKER_API": ",".join(f"http://127.0.0.1:{node.http}" for node in self.cluster.nodes),
-                "BROKER_WEBSOCKET": f"ws://127.0.0.1:{self.browsers.port}/mqtt",
                 "ORIGIN": self.url,
                 "LISTEN": f"127.0.0.1:{self.port}",
                 "PUSH_LISTEN": f"127.0.0.1:{self.push_port}",

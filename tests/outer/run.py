@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 # Name and time limit in seconds.
-SUITES = {"interop": 1500, "popular": 300, "compare": 285, "stored": 285, "recovery": 780, "messenger": 600, "backend": 180, "push": 420, "chats": 285, "dashboard": 600, "guards": 400, "faults": 600, "durable": 600, "sinks": 600, "shares": 600, "attacks": 600, "bytefuzz": 240, "failpoints": 480, "rare": 480, "surroundings": 420, "examples": 170, "rolling": 600, "install": 330, "compose": 3000, "soak": 600, "zones": 420, "helm": 170, "backups": 1500, "availability": 420}
+SUITES = {"interop": 1500, "popular": 300, "compare": 285, "stored": 285, "recovery": 780, "messenger": 600, "page": 600, "generators": 240, "backend": 180, "push": 420, "chats": 285, "dashboard": 600, "guards": 400, "faults": 600, "durable": 600, "sinks": 600, "shares": 600, "attacks": 600, "bytefuzz": 240, "failpoints": 480, "rare": 480, "surroundings": 420, "examples": 170, "rolling": 600, "install": 330, "compose": 3000, "soak": 600, "zones": 420, "helm": 170, "backups": 1500, "availability": 420}
 # The flags and the time limit of the long variants.
 LONG = {
     "availability": (["--long"], 7200),
@@ -32,7 +32,7 @@ LONG = {
 }
 # Chromium aborts its requests, also those to loopback, whenever a network interface changes, as when another suite starts a container.
 # So the suites with a browser get their own network namespace, where the system permits that.
-WITH_BROWSER = {"dashboard", "examples", "interop", "messenger"}
+WITH_BROWSER = {"dashboard", "examples", "interop", "page"}
 # With only loopback, pages are told that they are offline. An IPv6 address would appear late, which is a change.
 ISOLATED = ["unshare", "--net", "sh", "-ec", """
     ip link add eth0 type veth peer name eth1

@@ -113,30 +113,34 @@ export class ChatHandle implements Chat {
     }));
   }
 
-  async send(text: string, { replyTo, properties = {}, expiresIn }: SendOptions = {}): Promise<Sending> {
-    const reserved = Object.keys(properties).find(isReserved);
-    if (reserved) throw new ChatError('bad_request', `the property ${reserved} is reserved`);
+  async send(text: string, options?: SendOptions): Promise<Sending> {
+    const { replyTo, properties = {}, expiresIn } = options ?? {};
+    const pairs = Object.entries(properties ?? {});
+    const isValid = ([name, value]: [string, unknown]): boolean => isMqttString(name) && isMqttString(value) && !isReserved(name);
+    if (typeof properties !== 'object' || pairs.length > PROPERTIES_MAX || !pairs.every(isValid)) {
+      throw new ChatError('bad_request', `properties takes up to ${PROPERTIES_MAX} strings of up to 65,535 bytes, without U+0000 or a reserved name`);
+    }
     if (expiresIn !== undefined && !(Number.isInteger(expiresIn) && expiresIn > 0 && expiresIn < 2 ** 32)) {
       throw new ChatError('bad_request', 'expiresIn must be a positive whole number of seconds');
     }
-    return this.#enqueue(text, replyTo === undefined ? { ...properties } : { ...properties, [REPLIES_TO]: replyTo }, expiresIn);
+    return this.#enqueue(text, { ...properties, ...(replyTo && { [REPLIES_TO]: checked(replyTo) }) }, expiresIn);
   }
 
-  edit(id: string, text: string): Promise<Sending> {
-    return this.#enqueue(text, { [EDITS]: id });
+  async edit(id: string, text: string): Promise<Sending> {
+    return this.#enqueue(text, { [EDITS]: checked(id) });
   }
 
-  delete(id: string): Promise<Sending> {
-    return this.#enqueue('', { [DELETES]: id });
+  async delete(id: string): Promise<Sending> {
+    return this.#enqueue('', { [DELETES]: checked(id) });
   }
 
-  react(id: string, emoji: string, isOn = true): Promise<Sending> {
-    return this.#enqueue(emoji, { [REACTS_TO]: id, [QUIET]: '1', ...(!isOn && { [REACTS_OFF]: '1' }) });
+  async react(id: string, emoji: string, isOn = true): Promise<Sending> {
+    return this.#enqueue(emoji, { [REACTS_TO]: checked(id), [QUIET]: '1', ...(!isOn && { [REACTS_OFF]: '1' }) });
   }
 
   async loadOlder(): Promise<void> {
     const link = this.#host.link();
-    if (!link) throw new ChatError('offline', 'older messages need a connection');
+    if (!link) throw new ChatError(this.#host.signal.aborted ? 'closed' : 'offline', 'older messages need a connection');
     if (!this.#copy) throw new ChatError('not_authorized', `the user is no member of ${this.topic}`);
     this.#refusal = undefined;
     this.#want(this.#copy.entries.filter(isVisible).length + PAGE);
@@ -147,7 +151,7 @@ export class ChatHandle implements Chat {
 
   markRead(id = this.#copy?.entries.findLast(isVisible)?.id): void {
     const copy = this.#copy;
-    if (!copy || id === undefined || id <= copy.data.read) return;
+    if (!copy || id === undefined || checked(id) <= copy.data.read) return;
     if (id > copy.position) throw new ChatError('bad_request', `${id} is not the id of a message in ${this.topic}`);
     this.#change(() => copy.mark({ read: id }));
   }
@@ -197,12 +201,8 @@ export class ChatHandle implements Chat {
     this.#host.changed(this.topic);
   }
 
-  async #enqueue(text: string, properties: Properties, expiresIn?: number): Promise<Sending> {
+  #enqueue(text: string, properties: Properties, expiresIn?: number): Promise<Sending> {
     if (typeof text !== 'string') throw new ChatError('bad_request', 'a text must be a string');
-    const strings = Object.entries(properties).flat();
-    if (strings.length > 2 * PROPERTIES_MAX || !strings.every(isMqttString)) {
-      throw new ChatError('bad_request', `an id or a property must be a string of up to 65,535 bytes without U+0000, and at most ${PROPERTIES_MAX} are allowed`);
-    }
     // The message ends the typing at its receivers, so the next key must tell them again.
     this.#typedAt = -Infinity;
     return this.#host.outbox.add({ topic: this.topic, text, properties, expiresIn });
@@ -239,6 +239,11 @@ export class ChatHandle implements Chat {
     if (link.isOpen && copy.data.unsent === marks) copy.data.unsent = {};
     this.#host.changed(this.topic);
   }
+}
+
+function checked(id: unknown): string {
+  if (typeof id === 'string' && /^\w{20}$/.test(id)) return id;
+  throw new ChatError('bad_request', `${String(id).slice(0, 40)} is not a message id`);
 }
 
 export const isMqttString = (value: unknown): value is string => typeof value === 'string' && !value.includes('\0') && byteLength(value) <= 0xffff;

@@ -43,6 +43,8 @@ export interface Client {
   readonly outbox: State<readonly Outgoing[]>;
   /** Returns the same object for the same topic. */
   chat(topic: string): Chat;
+  /** Counts the user's outbox entries in the store, including those of other tabs. Ask before a logout, which deletes them. */
+  countUnsent(): Promise<number>;
   /** Sends a failed message of the outbox again. */
   retry(key: string): void;
   /** Removes a message from the outbox. One that has not failed may be published nevertheless. */
@@ -55,15 +57,16 @@ export interface Client {
 
 /** Resolves when the store is read, so that the application can show its chats offline. The connection follows, and `status` reports it. */
 export async function connect(options: Options): Promise<Client> {
-  const { urls, user, getToken, maxAge = MAX_AGE_MS } = options;
+  const { urls, user, getToken, maxAge = MAX_AGE_MS, store = memoryStore() } = { ...options };
   const isUrl = (url: unknown): boolean => typeof url === 'string' && /^(wss?|mqtts?):\/\/[^/\s]/.test(url);
   if (!Array.isArray(urls) || urls.length === 0 || !urls.every(isUrl)) {
     throw new ChatError('bad_request', 'urls must be a list of addresses that begin with ws://, wss://, mqtt:// or mqtts://');
   }
   if (!user || !isMqttString(user)) throw new ChatError('bad_request', "user must be the user's name");
   if (typeof getToken !== 'function') throw new ChatError('bad_request', 'getToken must be a function that returns a token or a password');
+  if (!store?.onClear) throw new ChatError('bad_request', 'store must be a Store, such as memoryStore()');
   if (!(maxAge >= 1000)) throw new ChatError('bad_request', 'maxAge must be at least 1,000 milliseconds');
-  const client = new ChatClient({ ...options, maxAge, store: options.store ?? memoryStore() });
+  const client = new ChatClient({ ...options, maxAge, store });
   try {
     await client.start();
   } catch (error) {
@@ -104,10 +107,15 @@ class ChatClient implements Client {
       this.#storeError = error === undefined ? undefined : toChatError(error, 'storage', 'cannot write to the store');
       this.status.invalidate();
     };
+    const stop = (): void => {
+      void this.close();
+      this.#locks.abort();
+    };
+    store.onClear(stop, this.#locks.signal);
     this.user = user;
     this.#maxAge = options.maxAge;
     this.#cache = new Cache(user);
-    this.#mirror = new Mirror(this.#cache, store, `${prefix}cache/`, report);
+    this.#mirror = new Mirror(this.#cache, store, `${prefix}cache/`, this.#locks.signal, report);
     this.#outbox = new Outbox({
       user,
       store,
@@ -126,7 +134,11 @@ class ChatClient implements Client {
       refresh: () => this.#session?.refresh(),
     };
     this.#dialer = new Dialer(options, {
-      clientId: () => this.#outbox.clientId,
+      clientId: () => {
+        // The messages of a closed tab then have their place in the queues when the connection opens.
+        this.#outbox.claimOthers();
+        return this.#outbox.clientId;
+      },
       dialing: (link) => this.#takeLink(link),
       lost: (reason) => this.#setState('offline', reason),
       message: (topic, entry) => this.#session?.handle(() => this.#takeMessage(topic, entry)),
@@ -135,7 +147,7 @@ class ChatClient implements Client {
   }
 
   async start(): Promise<void> {
-    await Promise.all([this.#mirror.start(this.#locks.signal), this.#outbox.start()]);
+    await Promise.all([this.#mirror.start(), this.#outbox.start()]);
     const now = Date.now();
     if (now - this.#cache.created >= this.#maxAge) this.#dropCache();
     for (const [topic, copy] of this.#cache.copies) {
@@ -160,6 +172,10 @@ class ChatClient implements Client {
     return handle;
   }
 
+  countUnsent(): Promise<number> {
+    return this.#outbox.countStored();
+  }
+
   retry(key: string): void {
     this.#outbox.retry(key);
   }
@@ -175,7 +191,7 @@ class ChatClient implements Client {
   async close(): Promise<void> {
     this.#connection.abort();
     this.#setState('closed');
-    await this.#mirror.stop();
+    await this.#mirror.flush();
     this.#locks.abort();
   }
 

@@ -22,7 +22,7 @@ export interface Access {
 }
 
 export interface Events extends Receiver {
-  /** The client id to connect with, if it matters. */
+  /** Called first in each attempt. Returns the client id to connect with, if it matters. */
   clientId(): string | undefined;
   /** Called before the link has opened. */
   dialing(link: Link): void;

@@ -10,23 +10,27 @@ export function indexedDbStore(name = 'magpiemq-chat'): Store {
   if (typeof indexedDB === 'undefined' || !navigator.locks) {
     throw new ChatError('storage', 'IndexedDB or Web Locks are missing: serve the page over HTTPS or from localhost, or use memoryStore()');
   }
+  const events = new EventTarget();
   let opened: Promise<IDBDatabase> | undefined;
+  let clears = 0;
 
-  function open(): Promise<IDBDatabase> {
-    return new Promise((resolve, reject) => {
-      const request = indexedDB.open(name, 1);
-      request.onupgradeneeded = () => request.result.createObjectStore(RECORDS);
-      request.onsuccess = () => {
-        request.result.onversionchange = () => request.result.close();
-        resolve(request.result);
-      };
-      request.onerror = () => reject(request.error);
-    });
+  async function open(): Promise<IDBDatabase> {
+    const request = indexedDB.open(name, 1);
+    request.onupgradeneeded = () => request.result.createObjectStore(RECORDS);
+    const database = await resultOf(request);
+    // The deletion in `clear` waits until every tab has handled this.
+    database.onversionchange = () => {
+      clears++;
+      events.dispatchEvent(new Event('clear'));
+      opened = undefined;
+      database.close();
+    };
+    return database;
   }
 
   /** Returns what `work` returns, after the commit. */
-  async function transact<T>(mode: IDBTransactionMode, work: (records: IDBObjectStore) => T): Promise<T> {
-    const used = (opened ??= open());
+  async function transact<T>(mode: IDBTransactionMode, work: (records: IDBObjectStore) => T, isRetry = false): Promise<T> {
+    const [used, clearsBefore] = [(opened ??= open()), clears];
     try {
       const transaction = (await used).transaction(RECORDS, mode, { durability: 'strict' });
       const result = work(transaction.objectStore(RECORDS));
@@ -35,10 +39,11 @@ export function indexedDbStore(name = 'magpiemq-chat'): Store {
         transaction.onabort = () => reject(transaction.error);
       });
     } catch (error) {
+      if (isRetry || clears !== clearsBefore) throw error;
       // Browsers close the database when the user clears the site's data, and some when a page was in the background.
       if (opened === used) opened = undefined;
       used.then((database) => database.close()).catch(() => undefined);
-      throw error;
+      return transact(mode, work, true);
     }
   }
 
@@ -58,6 +63,16 @@ export function indexedDbStore(name = 'magpiemq-chat'): Store {
         };
         navigator.locks.request(`${name}/${lock}`, { signal }, hold).catch(reject);
       }),
-    clear: () => transact('readwrite', (records) => void records.clear()),
+    async clear() {
+      await resultOf(indexedDB.deleteDatabase(name));
+    },
+    onClear: (listener, signal) => events.addEventListener('clear', listener, { signal }),
   };
+}
+
+function resultOf<T>(request: IDBRequest<T>): Promise<T> {
+  return new Promise((resolve, reject) => {
+    request.onsuccess = () => resolve(request.result);
+    request.onerror = () => reject(request.error);
+  });
 }

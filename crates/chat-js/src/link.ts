@@ -11,7 +11,8 @@ const ANSWER_WITHIN_MS = 60_000;
 /** Below the broker's default of 32 unanswered requests. */
 const IN_FLIGHT_MAX = 16;
 const WANTED = ['id', 'sender'];
-const NOT_AUTHORIZED = [0x86, 0x87, 0x8a];
+const BANNED = 0x8a;
+const NOT_AUTHORIZED = [0x86, 0x87, BANNED];
 /** The DISCONNECT codes that blame a packet. */
 const BAD_PACKET: Record<number, ErrorCode> = { 0x81: 'bad_request', 0x82: 'bad_request', 0x90: 'bad_request', 0x95: 'too_large' };
 
@@ -204,7 +205,7 @@ export class Link {
     const granted = [properties.userProperties?.['magpie-want']].flat();
     if (reasonCode !== 0) {
       const code = NOT_AUTHORIZED.includes(reasonCode) ? 'not_authorized' : 'offline';
-      const reason = properties.reasonString ?? (code === 'offline' ? 'it cannot accept it now' : 'check the user name, the token and the client id');
+      const reason = properties.reasonString ?? (reasonCode === BANNED ? 'banned' : code === 'offline' ? 'not available now' : 'check the user and the token');
       this.close(new ChatError(code, `${url} refused the connection with ${hex(reasonCode)}: ${reason}`));
     } else if (!WANTED.every((name) => granted.includes(name))) {
       this.close(new ChatError('not_enabled', `${url} sends no message ids or senders: it must be MagpieMQ with data format 6`));

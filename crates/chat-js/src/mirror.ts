@@ -8,6 +8,8 @@ import type { Store } from './store.js';
 interface ListRecord {
   sync?: string;
   created: number;
+  /** The number of chats. A browser may delete the records while a client continues to write its changes. */
+  count: number;
   /** Changes with every write. */
   revision: string;
 }
@@ -16,6 +18,7 @@ export class Mirror {
   readonly #cache: Cache;
   readonly #store: Store;
   readonly #prefix: string;
+  readonly #signal: AbortSignal;
   readonly #report: (error?: unknown) => void;
   /** The topics whose records differ from the cache. */
   #changed = new Set<string>();
@@ -25,20 +28,21 @@ export class Mirror {
   #written = Promise.resolve();
 
   /** `report` is called after each write, with its error if it has failed. */
-  constructor(cache: Cache, store: Store, prefix: string, report: (error?: unknown) => void) {
+  constructor(cache: Cache, store: Store, prefix: string, signal: AbortSignal, report: (error?: unknown) => void) {
     this.#cache = cache;
     this.#store = store;
     this.#prefix = prefix;
+    this.#signal = signal;
     this.#report = report;
   }
 
   /** Fills the cache, and writes from when the lock is free until the signal is aborted. */
-  async start(signal: AbortSignal): Promise<void> {
+  async start(): Promise<void> {
     const { list, chats } = await this.#load();
     for (const data of chats) this.#cache.copies.set(data.topic, new Copy(this.#cache.user, data));
-    Object.assign(this.#cache, { sync: list?.sync, created: list?.created ?? Infinity });
+    Object.assign(this.#cache, { sync: list?.count === chats.length ? list.sync : undefined, created: list?.created ?? Infinity });
     this.#revision = list?.revision;
-    this.#takeOver(signal).catch((error: unknown) => signal.aborted || this.#report(error));
+    this.#takeOver().catch((error: unknown) => this.#signal.aborted || this.#report(error));
   }
 
   /** Writes these chats and the list's `sync` in one transaction. Changes that come during a write share the next one. */
@@ -49,16 +53,15 @@ export class Mirror {
     this.#written = this.#written.then(() => this.#save());
   }
 
-  /** Resolves when the last write has ended. */
-  stop(): Promise<void> {
-    this.#isWriter = false;
+  /** Resolves when the writes so far have ended. */
+  flush(): Promise<void> {
     return this.#written;
   }
 
-  async #takeOver(signal: AbortSignal): Promise<void> {
-    await this.#store.lock(this.#prefix, signal);
+  async #takeOver(): Promise<void> {
+    await this.#store.lock(this.#prefix, this.#signal);
     const { list, chats } = await this.#load();
-    this.#isWriter = !signal.aborted;
+    this.#isWriter = true;
     const isUnchanged = list?.revision === this.#revision;
     this.write(isUnchanged ? [] : [...chats.map((data) => data.topic), ...this.#cache.copies.keys()]);
   }
@@ -71,12 +74,13 @@ export class Mirror {
   }
 
   async #save(): Promise<void> {
+    if (this.#signal.aborted) return;
     const { copies, sync, created } = this.#cache;
     const topics = this.#changed;
     this.#changed = new Set();
     this.#isQueued = false;
     const records = new Map<string, unknown>([...topics].map((topic) => [`${this.#prefix}chat/${topic}`, copies.get(topic)?.stored]));
-    const list: ListRecord = { sync, created, revision: randomName() };
+    const list: ListRecord = { sync, created, count: copies.size, revision: randomName() };
     try {
       await this.#store.save(records.set(`${this.#prefix}list`, created === Infinity ? undefined : list));
       this.#report();

@@ -76,7 +76,6 @@ export class Outbox {
 
   async start(): Promise<void> {
     await this.#around.store.lock(this.#prefixOf(this.#owner), this.#around.signal);
-    await this.#claimOthers();
   }
 
   /** Oldest first. */
@@ -99,6 +98,8 @@ export class Outbox {
   async add(publication: Publication): Promise<Sending> {
     if (this.#around.signal.aborted) throw new ChatError('closed', 'the client is closed');
     if (this.#items.length >= OUTBOX_MAX) throw new ChatError('outbox_full', `the outbox has ${OUTBOX_MAX} messages: wait, or discard the failed ones`);
+    // A tab that has closed may have left earlier messages.
+    if (this.#items.length === 0) this.claimOthers();
     const item: Item = { ...publication, key: randomName(), time: (this.#lastTime = Math.max(Date.now(), this.#lastTime + 1)) };
     const published = new Promise<string | undefined>((resolve, reject) => this.#promises.set(item.key, { resolve, reject }));
     // Most callers watch the outbox instead.
@@ -141,8 +142,20 @@ export class Outbox {
   /** Sends over this connection until it ends. */
   connect(link: Link): void {
     this.#connection = { link, busy: new Set() };
-    this.#claimOthers().catch(this.#around.report);
     this.#sendAll();
+  }
+
+  /** Waits for the locks of the other outboxes in the store, to adopt each when its client has ended. */
+  claimOthers(): void {
+    this.#claimOthers().catch(this.#around.report);
+  }
+
+  async countStored(): Promise<number> {
+    try {
+      return (await this.#around.store.load(this.#around.prefix)).size;
+    } catch (error) {
+      throw toChatError(error, 'storage', 'cannot read the store');
+    }
   }
 
   /** The next item of each chat. */

@@ -8,8 +8,10 @@ export interface Store {
   save(records: ReadonlyMap<string, unknown>): Promise<void>;
   /** Resolves when the caller holds the lock, which it does until the signal is aborted or its process ends. Rejects if the signal is aborted first. */
   lock(name: string, signal: AbortSignal): Promise<void>;
-  /** Deletes the records of all users. Close the clients first. */
+  /** Deletes the records of all users, and closes every client of the store, also in other tabs. */
   clear(): Promise<void>;
+  /** Until the signal is aborted, calls the listener before a `clear` takes effect. A client would otherwise write its records again. */
+  onClear(listener: () => void, signal: AbortSignal): void;
 }
 
 /** A store that ends with the page or the process. */
@@ -17,6 +19,7 @@ export function memoryStore(): Store {
   const records = new Map<string, string>();
   /** For each lock, the promise that its last claimant has released it. */
   const released = new Map<string, Promise<unknown>>();
+  const events = new EventTarget();
   return {
     async load(prefix) {
       return new Map([...records].filter(([key]) => key.startsWith(prefix)).map(([key, json]) => [key, JSON.parse(json)]));
@@ -37,7 +40,9 @@ export function memoryStore(): Store {
       signal.throwIfAborted();
     },
     async clear() {
+      events.dispatchEvent(new Event('clear'));
       records.clear();
     },
+    onClear: (listener, signal) => events.addEventListener('clear', listener, { signal }),
   };
 }

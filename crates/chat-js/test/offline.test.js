@@ -18,9 +18,10 @@ async function open(context, options) {
 const texts = (client) => client.outbox.get().map((item) => item.text);
 
 test('mistakes in the options name the option', async () => {
-  for (const wrong of [{ urls: 'ws://host' }, { urls: [] }, { urls: ['http://host'] }, { user: '' }, { getToken: 'secret' }, { maxAge: NaN }]) {
+  for (const wrong of [{ urls: 'ws://host' }, { urls: [] }, { urls: ['http://host'] }, { user: '' }, { getToken: 'secret' }, { maxAge: NaN }, { store: memoryStore }]) {
     await assert.rejects(connect({ ...OPTIONS, ...wrong }), { name: 'ChatError', code: 'bad_request', message: new RegExp(`^${Object.keys(wrong)[0]} `) });
   }
+  await assert.rejects(connect(), { code: 'bad_request' });
   assert.throws(indexedDbStore, { code: 'storage', message: /memoryStore/ });
 });
 
@@ -33,9 +34,9 @@ test('what would close the connection is refused', async (context) => {
   const client = await open(context);
   for (const topic of ['', 'chat/#', 'chat/+/x', '$chats/', 'a\0', undefined]) assert.throws(() => client.chat(topic), { code: 'bad_request' });
   const chat = client.chat('chat/1');
-  const wrong = [{ properties: { 'magpie-id': '1' } }, { properties: { a: 'x'.repeat(70_000) } }, { properties: { a: 1 } }, { expiresIn: 0.5 }];
+  const wrong = [{ properties: { 'magpie-id': '1' } }, { properties: { a: 'x'.repeat(70_000) } }, { properties: { a: 1 } }, { properties: 'ab' }, { expiresIn: 0.5 }];
   for (const options of wrong) await assert.rejects(chat.send('hi', options), { code: 'bad_request' });
-  await assert.rejects(chat.delete(undefined), { code: 'bad_request' });
+  for (const sent of [chat.delete(undefined), chat.react('👍', '0'.repeat(20))]) await assert.rejects(sent, { code: 'bad_request', message: /not a message id/ });
   assert.deepEqual(texts(client), []);
 });
 
@@ -45,6 +46,7 @@ test('a tab adopts the outbox of a closed tab, in order, and not that of an open
   const sent = await Promise.all(['a', 'b'].map((text) => first.chat('chat/1').send(text)));
   const [second, third, ben] = [await open(context, { store }), await open(context, { store }), await open(context, { store, user: 'ben' })];
   assert.deepEqual([first, second, third].map(texts), [['a', 'b'], [], []]);
+  assert.deepEqual([await second.countUnsent(), await ben.countUnsent()], [2, 0]);
   await first.close();
   await assert.rejects(sent[0].published, { code: 'closed' });
   await turn();
@@ -53,6 +55,16 @@ test('a tab adopts the outbox of a closed tab, in order, and not that of an open
   await second.close();
   await turn();
   assert.deepEqual(texts(third), ['b']);
+});
+
+test('clearing the store closes all its clients, and none writes again', async (context) => {
+  const store = memoryStore();
+  const [first, second] = [await open(context, { store }), await open(context, { store })];
+  await second.chat('chat/1').send('a');
+  await store.clear();
+  await turn();
+  await assert.rejects(second.chat('chat/1').send('b'), { code: 'closed' });
+  assert.deepEqual([first.status.get().state, (await store.load('')).size], ['closed', 0]);
 });
 
 test('a message that cannot be stored is rejected, and so is one beyond the limit', async (context) => {

@@ -143,7 +143,7 @@ def log_in() -> Json:
 def log_out() -> Json:
     """A phone sends its push address, so that it gets no more notifications."""
     with db():
-        db().execute("DELETE FROM phones WHERE address = ? AND user = ?", [str(given("address")), me()])
+        db().execute("DELETE FROM phones WHERE address = ? AND user = ?", [str(given("address")), session.get("user")])
     session.clear()
     return {}
 

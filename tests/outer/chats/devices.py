@@ -7,7 +7,6 @@ import statistics
 import time
 from typing import Any
 
-import packets
 from amendments import WANTS_IDS, accepted, refused
 from lists import same
 from mqtt_kit.blocking import Client

@@ -76,8 +76,17 @@ impl UserMemberships {
 
     /// Whether the user is a member of a chat with the option `receipts`; `None` without the membership.
     pub(crate) fn has_receipts(&self, chat: &str) -> Option<bool> {
+        self.of_chat(chat).map(|it| it.receipts)
+    }
+
+    /// The option `history` of the membership of a chat; `None` without the membership.
+    pub(crate) fn history_of(&self, chat: &str) -> Option<VisibleHistory> {
+        self.of_chat(chat).map(|it| it.history)
+    }
+
+    fn of_chat(&self, chat: &str) -> Option<&Grant> {
         let at = self.all.binary_search_by(|it| it.filter.as_str().cmp(chat));
-        at.ok().map(|at| self.all[at].receipts)
+        at.ok().map(|at| &self.all[at])
     }
 
     /// Whether a topic's message at this place precedes all of the user's memberships of it, and there is one.

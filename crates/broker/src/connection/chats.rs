@@ -174,7 +174,8 @@ impl Driver {
         }
     }
 
-    /// Tells a listening client of the chats that its user has joined and left.
+    /// Tells a listening client of the chats that its user has joined and left. Another part of history counts as a join, because a
+    /// device must then fetch its copy again.
     pub(super) fn send_membership_notices(
         &mut self,
         before: Option<&UserMemberships>,
@@ -183,13 +184,17 @@ impl Driver {
         if !self.session.listens_to_chats() {
             return;
         }
-        for (event, has, lacks) in [("left", before, Some(now)), ("joined", Some(now), before)] {
-            let filters = has.into_iter().flat_map(UserMemberships::subscriptions);
-            let changed =
-                filters.filter(|(filter, _)| lacks.is_none_or(|it| it.qos_of(filter).is_none()));
-            for notice in changed.filter_map(|(filter, _)| plain_notice(filter.as_str(), event)) {
-                self.send_chat_notice(&notice);
-            }
+        let (earlier, current) = (
+            before.into_iter().flat_map(UserMemberships::subscriptions),
+            now.subscriptions(),
+        );
+        let left = earlier.filter(|(filter, _)| now.qos_of(filter).is_none());
+        let joined = current.filter(|(filter, _)| {
+            before.and_then(|it| it.history_of(filter.as_str())) != now.history_of(filter.as_str())
+        });
+        let events = (left.map(|it| (it.0, "left"))).chain(joined.map(|it| (it.0, "joined")));
+        for notice in events.filter_map(|(filter, event)| plain_notice(filter.as_str(), event)) {
+            self.send_chat_notice(&notice);
         }
     }
 

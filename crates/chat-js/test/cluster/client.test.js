@@ -6,7 +6,7 @@ import { createServer } from 'node:http';
 import { json } from 'node:stream/consumers';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Cluster, eventually } from './rig.js';
+import { Cluster, eventually, hasMessageId } from './rig.js';
 
 let cluster;
 let isCheckDown = false;
@@ -78,7 +78,7 @@ test('the largest message is sent, and pages of such messages are read', async (
 test('after a lost PUBACK and a forgotten key, a message is neither published again nor brought back', async () => {
   for (const [user, isDeleted] of [['tunnel', false], ['regret', true]]) {
     const [device, chat] = await member(user);
-    device.cutAt = (packet) => (device.isOffline = packet.properties?.userProperties?.['magpie-id'] !== undefined);
+    device.cutAt = (packet) => (device.isOffline = hasMessageId(packet));
     const { key } = await chat.send('once');
     await becomes(() => device.isOffline, true);
     await device.client.close();
@@ -182,6 +182,17 @@ test('a cache is dropped at its maximum age', async () => {
   assert.deepEqual(texts(chat.messages), ['old']);
 });
 
+test('a store that has lost records while a client was running is not trusted', async () => {
+  await cluster.join('chat/other', ['wiped']);
+  const [device, chat] = await member('wiped');
+  await device.store.save(new Map([...(await device.store.load('')).keys()].map((key) => [key, undefined])));
+  await (await chat.send('afterwards')).published;
+  await becomes(() => texts(chat.messages), ['afterwards']);
+  await device.reload();
+  await device.online();
+  assert.equal(device.client.chats.get().length, 2);
+});
+
 test('a token is used until the broker refuses it, and the status names a wrong one', async () => {
   const tokens = ['wrong', cluster.token('renewed', 4), cluster.token('renewed')];
   const errors = new Set();
@@ -195,7 +206,7 @@ test('a token is used until the broker refuses it, and the status names a wrong 
   assert.ok(errors.has('not_authorized') && !errors.has('token'), [...errors].join());
 });
 
-test('a chat without permission for history reports that, and asks once', async () => {
+test('a chat without permission for history reports that, asks once, and follows a change of the permission', async () => {
   await cluster.join('chat/closed', ['blind'], 'none');
   const device = await cluster.device('blind');
   const chat = device.client.chat('chat/closed');
@@ -205,4 +216,8 @@ test('a chat without permission for history reports that, and asks once', async 
   await becomes(() => texts(chat.messages), ['live']);
   await sleep(300);
   assert.equal(device.packets.filter(({ topic }) => topic === '$history/chat/closed').length, 2);
+  await cluster.join(chat.topic, ['blind'], 'all');
+  await becomes(() => [chat.status.get().error, chat.status.get().hasOlder], [undefined, false]);
+  await cluster.join(chat.topic, ['blind'], 'none');
+  await becomes(() => texts(chat.messages), []);
 });

@@ -14,9 +14,12 @@ import Ajv from 'ajv/dist/2020.js';
 import mqttPacket from 'mqtt-packet';
 import { connect, memoryStore } from '../../dist/index.js';
 
-const MAGPIE = process.env.MAGPIE ?? fileURLToPath(new URL('../../../../target/debug/magpie', import.meta.url));
+export const MAGPIE = process.env.MAGPIE ?? fileURLToPath(new URL('../../../../target/debug/magpie', import.meta.url));
 const SCHEMAS = JSON.parse(readFileSync(new URL('../../schemas/chat.schema.json', import.meta.url)));
 const ajv = new Ajv({ allowUnionTypes: true }).addSchema(SCHEMAS, 'chat');
+
+/** True for the PUBACK of a message, and for its delivery. */
+export const hasMessageId = (packet) => packet.properties?.userProperties?.['magpie-id'] !== undefined;
 
 /** Repeats the check until it does not throw. */
 export async function eventually(check, seconds = 60) {
@@ -49,7 +52,8 @@ export class Cluster {
   /** For each idempotency key, the ids with which devices have received it. */
   ids = new Map();
 
-  static async start(count, settings = '') {
+  /** `prepare` adds the rules. */
+  static async start(count, settings = '', prepare = (cluster) => cluster.addRules()) {
     assert.ok(existsSync(MAGPIE), `${MAGPIE} does not exist: run cargo build, or set MAGPIE`);
     const cluster = new Cluster();
     const { home } = cluster;
@@ -61,13 +65,17 @@ export class Cluster {
     try {
       cluster.nodes.forEach((node) => cluster.run(node));
       await cluster.ready();
-      await cluster.call('POST', '/acl', { effect: 'allow', action: 'subscribe', who: 'everybody', pattern: 'user/%u' });
-      await cluster.call('PUT', '/history-rules/chat%2F%2B', { for_s: 86_400, edit_within_s: 3600, announce_erasures: true });
+      await prepare(cluster);
     } catch (error) {
       await cluster.stop();
       throw error;
     }
     return cluster;
+  }
+
+  async addRules() {
+    await this.call('POST', '/acl', { effect: 'allow', action: 'subscribe', who: 'everybody', pattern: 'user/%u' });
+    await this.call('PUT', '/history-rules/chat%2F%2B', { for_s: 86_400, edit_within_s: 3600, announce_erasures: true });
   }
 
   run(node) {

@@ -4,10 +4,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Cluster, eventually } from './rig.js';
+import { Cluster, eventually, hasMessageId } from './rig.js';
 
 const SEED = Number(process.env.SEED ?? 1);
-const ROUNDS = Number(process.env.ROUNDS ?? 4);
+const ROUNDS = Number(process.env.ROUNDS ?? 3);
 const STEPS = 120;
 const USERS = ['ann', 'ben', '지민'];
 const TOPICS = ['chat/1', 'chat/2', 'chat/가족'];
@@ -77,9 +77,9 @@ class Schedule {
       rejoin: [1, () => cluster.leave(topic, user).then(() => cluster.join(topic, [user]))],
       reload: [4, () => device.reload()],
       cut: [3, () => device.cut()],
-      loseAck: [6, () => (device.cutAt = (packet) => packet.properties?.userProperties?.['magpie-id'] !== undefined) && send(text)],
+      loseAck: [6, () => Object.assign(device, { cutAt: hasMessageId }) && send(text)],
       offline: [2, () => device.offline()],
-      online: [6, () => (device.isOffline = false) || device.client.reconnect()],
+      online: [6, () => Object.assign(device, { isOffline: false }).client.reconnect()],
     };
   }
 

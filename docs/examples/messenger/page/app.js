@@ -5,19 +5,11 @@ import { openComposer } from './composer.js';
 import { openConversation } from './conversation.js';
 import { openDetails } from './details.js';
 import { $, avatar, complain, dayOf, isToday, make, on, showList, timeOf } from './dom.js';
-import { ask, isGroup, learnNames, me, nameOf, recall } from './service.js';
+import { ask, isGroup, learnNames, me, nameOf, recall, switchUser } from './service.js';
 
 // Without HTTPS, browsers have no Web Locks and no service workers.
 const store = navigator.locks ? indexedDbStore() : memoryStore();
 navigator.serviceWorker?.register('/offline.js');
-
-/** Each tab of the browser follows a login or a logout. */
-function switchUser(user) {
-  if (user) localStorage.user = user;
-  else localStorage.removeItem('user');
-  location.reload();
-}
-addEventListener('storage', () => localStorage.user !== me && location.reload());
 
 function showLogin() {
   $('#login').hidden = false;
@@ -32,8 +24,7 @@ function showLogin() {
 }
 
 async function getToken(client) {
-  const access = await ask('POST', '/api/token', { client }).catch((error) => (error.status === 401 ? {} : Promise.reject(error)));
-  // The login has ended. The store keeps the unsent messages for the next one.
+  const access = await ask('POST', '/api/token', { client });
   if (access.user !== me) switchUser(access.user);
   return access.token;
 }
@@ -97,9 +88,8 @@ async function start() {
   async function logOut() {
     await ask('POST', '/api/logout', {});
     visit.abort();
-    await client.close();
-    localStorage.clear();
     await store.clear();
+    localStorage.clear();
     history.replaceState(null, '', '/');
     switchUser(undefined);
   }
@@ -115,7 +105,7 @@ async function start() {
     location.hash = `chat/${(await ask('POST', '/api/chats', { name: target.elements.name.value })).id}`;
     target.reset();
   });
-  on('#logout', 'click', 'You are still logged in', () => (client.outbox.get().length > 0 ? $('#unsent').showModal() : logOut()));
+  on('#logout', 'click', 'You are still logged in', async () => ((await client.countUnsent()) > 0 ? $('#unsent').showModal() : logOut()));
   on('#logout-anyway', 'click', 'You are still logged in', () => {
     $('#unsent').close();
     return logOut();

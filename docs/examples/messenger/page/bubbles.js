@@ -73,6 +73,6 @@ function receipt(readers) {
 }
 
 function withLinks(text) {
-  const parts = text.split(/(https?:\/\/[!#-;=?-~]*[\w/=#-])/);
+  const parts = text.split(/(https?:\/\/[^\s<>"]*[^\s<>".,;:!?)])/);
   return parts.map((part, index) => (index % 2 ? make('a', { href: part, target: '_blank', rel: 'noreferrer' }, part) : part));
 }

@@ -40,6 +40,7 @@ export function openComposer(client, chat, signal) {
     if (!text) return;
     // Otherwise, an input method would put its unfinished syllable into the next message.
     if (isComposing) field.blur();
+    $('#problem').hidden = true;
     set(sent.aside);
     field.focus();
     try {
@@ -73,6 +74,8 @@ export function openComposer(client, chat, signal) {
   field.addEventListener('input', takeInput, { signal });
   field.addEventListener('compositionstart', () => (isComposing = true), { signal });
   field.addEventListener('compositionend', () => (isComposing = false), { signal });
+  // Another tab may have replaced the stored draft.
+  signal.addEventListener('abort', () => field.value && keep());
   // A phone's keyboard stays open.
   $('#write button').addEventListener('pointerdown', (event) => event.preventDefault(), { signal });
   $('#mode button').addEventListener('click', cancel, { signal });

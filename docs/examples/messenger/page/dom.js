@@ -38,7 +38,8 @@ export function showList(list, items, draw) {
     else list.insertBefore(child, next);
   }
   const key = focused?.closest('[data-key]').dataset.key;
-  if (focused && focused !== document.activeElement) children.find((child) => child.dataset.key === key)?.querySelector('.more, a')?.focus({ preventScroll: true });
+  const successor = children.find((child) => child.dataset.key === key)?.querySelector('.more, :scope > a') ?? list.closest('[tabindex]');
+  if (focused && focused !== document.activeElement) successor?.focus({ preventScroll: true });
 }
 
 /** Shows an error until the user closes it: in an open dialog, or else above the page. */

@@ -4,12 +4,22 @@ export async function ask(method, path, body) {
   const options = { method, headers: { 'Content-Type': 'application/json' }, body: body && JSON.stringify(body) };
   const answer = await fetch(path, options).catch(() => Promise.reject(new Error('there is no connection')));
   const content = await answer.json().catch(() => ({}));
-  if (!answer.ok) throw Object.assign(new Error(content.error ?? answer.statusText), { status: answer.status });
+  // The login has ended. The library's store keeps the unsent messages for the next one.
+  if (answer.status === 401) switchUser(undefined);
+  if (!answer.ok) throw new Error(content.error ?? answer.statusText);
   return content;
 }
 
 /** Undefined before the login. */
 export const me = localStorage.user;
+
+/** Each tab of the browser follows a login or a logout. */
+export function switchUser(user) {
+  if (user) localStorage.user = user;
+  else localStorage.removeItem('user');
+  location.reload();
+}
+addEventListener('storage', () => localStorage.user !== me && location.reload());
 
 export const recall = (name) => JSON.parse(localStorage.getItem(`${me}/${name}`));
 
@@ -32,9 +42,9 @@ export const isGroup = (topic) => !topic.includes(':');
 
 export const nameOf = (topic) => (isGroup(topic) ? (names[topic] ?? 'Group') : (topic.split(/[/:]/).slice(1).find((name) => name !== me) ?? me));
 
-/** Resolves with true if it has fetched names. */
+/** The remembered names serve until this has fetched the current ones. It then resolves with true. */
 export async function learnNames(topics) {
-  const unknown = topics.filter((topic) => isGroup(topic) && !names[topic] && !asked.has(topic));
+  const unknown = topics.filter((topic) => isGroup(topic) && !asked.has(topic));
   if (unknown.length === 0) return false;
   unknown.forEach((topic) => asked.add(topic));
   try {

@@ -1,0 +1,60 @@
+"""A browser with the messenger, in the terms of its user."""
+
+from browser import Page
+from messenger_service import PASSWORD
+from report import Failure, wait_until
+
+ROWS = "[...document.querySelectorAll('#chats a')].map((row) => ['b', 'small', '.unread'].map((part) => row.querySelector(part)?.textContent ?? null))"
+
+
+def becomes(what, read, expected, seconds=30):
+    try:
+        wait_until(what, seconds, lambda: read() == expected)
+    except Failure as error:
+        raise Failure(f"{what}: {str(read())[:2000]}, and not {str(expected)[:2000]}") from error
+
+
+class Device(Page):
+    def __init__(self, url):
+        super().__init__(url, "body")
+        self.intercept()
+
+    def log_in(self, name, button="Log in"):
+        self.open("")
+        self.fill("Name", name)
+        self.fill("Password", PASSWORD)
+        self.press(button)
+        self.see("Log out")
+
+    def begin(self, name):
+        """Returns the chat's topic."""
+        self.fill("Name of a new chat", name)
+        self.key("Enter")
+        becomes("the title", lambda: self.contents("#title"), [name.removeprefix("@")])
+        return self.evaluate("location.hash").removeprefix("#")
+
+    def enter(self, name):
+        self.evaluate("location.hash = ''")
+        self.follow(name)
+        becomes("the title", lambda: self.contents("#title"), [name])
+
+    def write(self, text):
+        self.fill("Message", text)
+        self.key("Enter")
+
+    def act(self, text, action):
+        self.click(f"li[data-id]:has(.text:text-is('{text}')) .more")
+        self.press(action)
+
+    def texts(self):
+        """Of the published messages."""
+        return self.contents("li[data-id] .text")
+
+    def ends_with(self, *texts):
+        becomes("the last messages", lambda: self.texts()[-len(texts) :], list(texts))
+
+    def has_row(self, name, preview, unread=None):
+        becomes(f"the row of {name}", lambda: [row for row in self.evaluate(ROWS) if row[0] == name], [[name, preview, unread]])
+
+    def scroll_to(self, top):
+        self.evaluate(f"document.querySelector('#log').scrollTop = {top}")
