@@ -214,6 +214,7 @@ class ChatClient implements Client {
   #takeMessage(topic: string, entry: Entry): void {
     const copy = this.#cache.copies.get(topic);
     if (copy) {
+      this.#strangers.delete(topic);
       copy.takeLive(entry);
       if (entry.sender && isVisible(entry)) this.#handles.get(topic)?.watch.takeMessage(entry.sender);
       this.#changed([topic]);

@@ -100,9 +100,10 @@ export class Link {
       try {
         return await task();
       } catch (error) {
-        if (!this.isOpen || !isTemporary(error)) throw error;
+        if (!isTemporary(error)) throw error;
       }
       await sleep(backoff(failures), this.#end.signal);
+      this.#end.signal.throwIfAborted();
     }
   }
 

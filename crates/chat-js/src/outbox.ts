@@ -179,10 +179,10 @@ export class Outbox {
   }
 
   async #send(link: Link, item: Item): Promise<void> {
-    const { topic, key } = item;
+    const { topic, key, attempt: earlier } = item;
     try {
-      let id = item.attempt && (await findPublished(link, this.#around.user, item, item.attempt));
-      if (!item.attempt) {
+      let id = earlier && (await findPublished(link, this.#around.user, item, earlier));
+      if (!earlier) {
         item.attempt = { clientId: link.clientId, time: Date.now(), after: this.#around.position(topic) };
         await this.#save(item);
       }
@@ -196,6 +196,8 @@ export class Outbox {
       if (!link.isRefusal(error)) return;
       const failure = toChatError(error, 'storage', 'cannot store the message');
       item.error = failure.toJSON();
+      // Every attempt has had its answer, so the message is certainly not published.
+      if (!earlier && link.isOpen) delete item.attempt;
       this.#promises.get(key)?.reject(failure);
     }
     this.#saveLater(item);

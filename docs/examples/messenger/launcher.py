@@ -37,7 +37,6 @@ def main() -> None:
     if not 1024 <= port <= 65000:
         sys.exit("--port must be between 1024 and 65000.")
     magpie = find_magpie(arguments.magpie)
-    os.umask(0o077)
     home.mkdir(parents=True, exist_ok=True)
     os.chdir(home)
     with open("lock", "w") as lock, contextlib.ExitStack() as programs:
@@ -85,6 +84,8 @@ def install() -> None:
             step("Installing the npm packages", "npm", "install", "--prefix", LIBRARY, "--no-audit", "--no-fund", "--loglevel=error")
     bundle = ("--bundle", "--minify", "--format=esm", "--outfile=app.js", "--log-level=warning", f"--alias:@magpiemq/chat={LIBRARY / 'src/index.ts'}")
     step("Bundling the page", LIBRARY / "node_modules/.bin/esbuild", HERE / "page/app.js", *bundle)
+    # From here on, the files are keys, users and messages.
+    os.umask(0o077)
     for key in (Path(f"{name}.key") for name in ("token", "session", "webhook", "check")):
         if not has_content(key):
             key.write_bytes(base64.b64encode(os.urandom(32)))

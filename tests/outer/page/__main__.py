@@ -271,7 +271,7 @@ class People:
             phone.tab(tab)
             phone.see("Sign up")
         stored = phone.evaluate("indexedDB.databases()")
-        check(not stored and "ben" not in phone.markup(), "the browser keeps data after the logout")
+        check(not stored and phone.evaluate("localStorage.length") == 0, "the browser keeps data after the logout")
 
 
 def refuse_mistakes(messenger):

@@ -33,7 +33,7 @@ pub struct ChatActivity {
     pub user: Text,
     /// The chat.
     pub chat: TopicName,
-    /// What it is.
+    /// A marker, typing, or a change of the members.
     pub kind: ActivityKind,
 }
 

@@ -73,8 +73,8 @@ impl Generator {
         }
     }
 
-    /// Caches and lists are compared at the end, when later steps have covered most traces of earlier ones. So some plans end with a member
-    /// who joins between a message and its edit, with edits that bury the newest message, or with the erasure of a sender.
+    /// Caches and lists are compared at the end, when later steps have covered most traces of earlier ones. So some plans end with a join
+    /// between a message and its edit, with edits that bury the newest message, or with the erasure of a sender.
     pub(super) fn maybe_end_with_changes_to_the_chat(&mut self) {
         let device = self.free_device(None);
         let Some(user) = self.plan.user(device).filter(|_| self.plan.has_chats()) else {

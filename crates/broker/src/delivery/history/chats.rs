@@ -51,7 +51,7 @@ pub struct ChatList {
     /// On the first page: the changes since `since` are not known, so all chats have a row.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reset: bool,
-    /// What the cursors of the rows begin with.
+    /// The cursors of the rows begin with this.
     #[serde(skip)]
     pub(super) cursor_prefix: String,
 }

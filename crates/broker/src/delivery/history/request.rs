@@ -66,7 +66,7 @@ enum Wanted {
     },
 }
 
-/// What a request does in an open chat.
+/// The effect of a request in an open chat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Live {
     Watch,

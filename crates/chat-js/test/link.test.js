@@ -1,0 +1,55 @@
+// A client against a mock broker, for the orders of packets that a real one produces only by chance.
+
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { createServer } from 'node:net';
+import { test } from 'node:test';
+import mqttPacket from 'mqtt-packet';
+import { connect } from '../dist/index.js';
+
+const V5 = { protocolVersion: 5 };
+const ID = '0'.repeat(20);
+const ACCEPTED = { cmd: 'puback', properties: { userProperties: { 'magpie-id': ID } } };
+
+/** The broker answers each message with the next list of packets, in one write. Returns the client and the topics that it has published to. */
+async function start(context, ...replies) {
+  const topics = [];
+  const server = createServer((socket) => {
+    const write = (packets, messageId) => socket.write(Buffer.concat(packets.map((packet) => mqttPacket.generate({ messageId, ...packet }, V5))));
+    const parser = mqttPacket.parser(V5).on('packet', ({ cmd, topic, payload, messageId }) => {
+      if (cmd === 'connect') write([{ cmd: 'connack', reasonCode: 0, properties: { userProperties: { 'magpie-want': ['id', 'sender'] } } }]);
+      if (cmd !== 'publish') return;
+      topics.push(topic);
+      if (!topic.startsWith('$')) return write(replies.shift(), messageId);
+      const answer = { ...JSON.parse(payload), chats: [], sync: 's', messages: [], gap: false, next: null };
+      write([{ cmd: 'puback' }, { cmd: 'publish', topic, payload: JSON.stringify(answer) }], messageId);
+    });
+    socket.on('data', (bytes) => parser.parse(bytes)).on('error', () => {});
+  });
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  const client = await connect({ urls: [`mqtt://127.0.0.1:${server.address().port}`], user: 'ann', getToken: () => 'token' });
+  context.after(() => client.close().then(() => server.close()));
+  return [client, topics];
+}
+
+test('a temporary refusal that arrives with the DISCONNECT is retried', async (context) => {
+  const [client] = await start(context, [{ cmd: 'puback', reasonCode: 0x83 }, { cmd: 'disconnect', reasonCode: 0x8b }], [ACCEPTED]);
+  assert.equal(await (await client.chat('chat/1').send('hi')).published, ID);
+});
+
+test('a message for which the broker closes the connection fails, and blocks no other', async (context) => {
+  const [client] = await start(context, [{ cmd: 'disconnect', reasonCode: 0x95 }], [ACCEPTED]);
+  const [first, second] = await Promise.all(['poison', 'hi'].map((text) => client.chat('chat/1').send(text)));
+  await assert.rejects(first.published, { code: 'too_large' });
+  assert.equal(await second.published, ID);
+});
+
+test('the retry of a message that was refused at its only attempt needs no search', async (context) => {
+  const denied = { cmd: 'puback', reasonCode: 0x87, properties: { userProperties: { 'magpie-final': '1' } } };
+  const [client, topics] = await start(context, [denied], [ACCEPTED]);
+  const { key, published } = await client.chat('chat/1').send('hi');
+  await assert.rejects(published, { code: 'not_authorized' });
+  client.retry(key);
+  await new Promise((resolve) => client.outbox.subscribe((items) => items.length === 0 && resolve()));
+  assert.deepEqual(topics, ['$chats/', 'chat/1', 'chat/1']);
+});
