@@ -304,7 +304,7 @@ def misbehaving_member(service):
             device.send(packets.publish(topic, payload, 1, retain=retain, properties=packets.user_property("magpie-key", key) if key else b""))
             while (packet := device.receive()).kind != packets.PUBACK:
                 check(b"no id" not in packet.payload, "a message at QoS 0 is delivered")
-            check(packet.code == code and (not code or "a message is a text" in packet.reason()), f"{payload[:20]} gets {packet}")
+            check(packet.code == code and (not code or ("must not be retained" if retain else "a message is a text") in packet.reason()), f"{payload[:20]} gets {packet}")
     with contextlib.closing((device := history.Device(service, "mallory", access["client"], access["token"])).raw):
         stored = [(one["sender"], one["payload"]) for one in device.ask(topic)["messages"]]
         check(stored == [("mallory", text) for text in ("good \U0001f600", "no key")], f"the history is {stored}")

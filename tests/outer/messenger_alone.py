@@ -138,7 +138,9 @@ def one_to_one(broker: Broker, anna: Ask, ben: Ask) -> None:
     added = {(one["user"], one["filter"]) for *_, body in broker.asked for one in body["add"]}
     check(ids == {"anna:ben"} and added == {("anna", "chat/anna:ben"), ("ben", "chat/anna:ben")}, f"the chats are {ids}, with {added}")
     broker.failures = [("GET", "/users/anna/memberships", 200, {"memberships": [{"filter": "chat/anna:ben"}], "next": None})]
-    anna("POST", "/api/chats/anna:ben/members", 405, names=["anna"])
+    broker.asked.clear()
+    anna("POST", "/api/chats/anna:ben/members", 404, names=["anna"])
+    check(not broker.asked, f"adding to a one-to-one chat causes {broker.asked}")
     broker.failures = []
 
 

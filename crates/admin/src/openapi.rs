@@ -328,7 +328,9 @@ fn tidy_request(schema: &mut Schema) {
         let is_evident = |it: &Value| [json!(null), json!(""), json!([]), json!({})].contains(it);
         if let Some(default) = default.filter(|it| !is_evident(it)) {
             let text = field["description"].as_str().unwrap_or_default();
-            let value = default.as_str().map_or(default.to_string(), str::to_owned);
+            let value = default
+                .as_str()
+                .map_or_else(|| default.to_string(), str::to_owned);
             field["description"] = json!(format!("{text} Default `{value}`."));
         }
     }
