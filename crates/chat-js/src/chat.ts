@@ -83,6 +83,8 @@ export class ChatHandle implements Chat {
   readonly watch: Watch;
   readonly #host: Host;
   readonly #expiry: Alarm;
+  /** After a long time offline, hundreds of closed chats may catch up. */
+  readonly #priority = { canWait: (): boolean => this.#wanted === 0 };
   #wanted = 0;
   #loading?: Promise<void>;
   #isMarking = false;
@@ -210,7 +212,7 @@ export class ChatHandle implements Chat {
 
   async #load(link: Link, copy: Copy, request: PageRequest): Promise<void> {
     try {
-      copy.takePage(request, await link.request<Page>(`$history/${this.topic}`, request));
+      copy.takePage(request, await link.request<Page>(`$history/${this.topic}`, request, this.#priority));
     } catch (error) {
       if (!(error instanceof ChatError)) throw error;
       if (link.isRefusal(error)) {
@@ -227,7 +229,7 @@ export class ChatHandle implements Chat {
     const marks = copy.data.unsent;
     this.#isMarking = true;
     try {
-      await link.request(`$chats/${this.topic}`, marks);
+      await link.request(`$chats/${this.topic}`, marks, this.#priority);
       this.#refusedMark = undefined;
       // A list that was on its way may have the earlier mute.
       if ('muted_until_ms' in marks) this.#host.refresh();

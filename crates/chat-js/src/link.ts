@@ -31,6 +31,13 @@ export interface Receiver {
 
 type Puback = Extract<Packet, { cmd: 'puback' }>;
 
+export interface RequestOptions<T> {
+  /** Gets the answer before the next packet is read, which a promise cannot guarantee. */
+  readonly take?: (answer: T) => void;
+  /** While this is true, other requests and messages overtake the request in the queue. */
+  readonly canWait?: () => boolean;
+}
+
 interface Answer {
   request_id?: number;
   event?: string;
@@ -50,7 +57,7 @@ export class Link {
   readonly #waiting = new Set<(error: ChatError) => void>();
   readonly #acks = new Map<number | undefined, Puback>();
   readonly #answers = new Map<number | undefined, (answer: Answer) => void>();
-  readonly #queue: (() => void)[] = [];
+  readonly #queue: { start: () => void; canWait?: () => boolean }[] = [];
   #freeSlots = IN_FLIGHT_MAX;
   #packetMax = Infinity;
   #requests = 0;
@@ -124,9 +131,9 @@ export class Link {
     });
   }
 
-  /** Requests until there is an answer or a final error. `take` gets the answer before the next packet is read, which a promise cannot guarantee. */
-  request<T>(topic: string, body: object, take?: (answer: T) => void): Promise<T> {
-    return this.retry(() => this.#withSlot(() => this.#request(topic, body, take)));
+  /** Requests until there is an answer or a final error. */
+  request<T>(topic: string, body: object, { take, canWait }: RequestOptions<T> = {}): Promise<T> {
+    return this.retry(() => this.#withSlot(() => this.#request(topic, body, take), canWait));
   }
 
   /** Sends a request whose answer does not matter. */
@@ -178,14 +185,15 @@ export class Link {
   }
 
   /** MQTT.js ignores the broker's Receive Maximum. */
-  async #withSlot<T>(task: () => Promise<T>): Promise<T> {
+  async #withSlot<T>(task: () => Promise<T>, canWait?: () => boolean): Promise<T> {
     if (this.#freeSlots > 0) this.#freeSlots--;
-    else await this.#until<undefined>((resolve) => this.#queue.push(() => resolve(undefined)));
+    else await this.#until((start) => this.#queue.push({ start, canWait }));
     try {
       return await task();
     } finally {
-      const next = this.#queue.shift();
-      if (next) next();
+      const urgent = this.#queue.findIndex((waiting) => !waiting.canWait?.());
+      const [next] = this.#queue.splice(Math.max(urgent, 0), 1);
+      if (next) next.start();
       else this.#freeSlots++;
     }
   }

@@ -62,7 +62,7 @@ export class Watch {
   async #request(link: Link, watch: boolean): Promise<void> {
     this.#isRequesting = true;
     try {
-      await link.request<WatchAnswer>(`$chats/${this.#topic}`, { watch }, (answer) => this.#active && this.roster.takeAnswer(answer));
+      await link.request<WatchAnswer>(`$chats/${this.#topic}`, { watch }, { take: (answer) => this.#active && this.roster.takeAnswer(answer) });
     } catch (error) {
       if (!(error instanceof ChatError)) throw error;
       if (this.#active && link.isRefusal(error)) this.error = error;

@@ -9,6 +9,8 @@ import { connect } from '../dist/index.js';
 
 const V5 = { protocolVersion: 5 };
 const ID = '0'.repeat(20);
+const ROW = { joined: ID, scope: '', latest: null, read: ID, unread: 0, more: false, newest: null, newest_edit: null, upto: ID };
+const ROWS = Array.from({ length: 100 }, (_, index) => ({ ...ROW, topic: `chat/${index}` }));
 const ACCEPTED = { cmd: 'puback', properties: { userProperties: { 'magpie-id': ID } } };
 
 /** The broker answers each message with the next list of packets, in one write. Returns the client and the topics that it has published to. */
@@ -21,7 +23,7 @@ async function start(context, ...replies) {
       if (cmd !== 'publish') return;
       topics.push(topic);
       if (!topic.startsWith('$')) return write(replies.shift(), messageId);
-      const answer = { ...JSON.parse(payload), chats: [], sync: 's', messages: [], gap: false, next: null };
+      const answer = { ...JSON.parse(payload), chats: ROWS, sync: 's', messages: [], gap: false, next: null };
       write([{ cmd: 'puback' }, { cmd: 'publish', topic, payload: JSON.stringify(answer) }], messageId);
     });
     socket.on('data', (bytes) => parser.parse(bytes)).on('error', () => {});
@@ -52,4 +54,13 @@ test('the retry of a message that was refused at its only attempt needs no searc
   client.retry(key);
   await new Promise((resolve) => client.outbox.subscribe((items) => items.length === 0 && resolve()));
   assert.deepEqual(topics, ['$chats/', 'chat/1', 'chat/1']);
+});
+
+test('a message overtakes the requests of closed chats', async (context) => {
+  const [client, topics] = await start(context, [ACCEPTED]);
+  await new Promise((resolve) => client.status.subscribe(({ state }) => state === 'online' && resolve()));
+  for (const { topic } of ROWS) client.chat(topic).mute(1);
+  await (await client.chat('chat/1').send('hi')).published;
+  // The list, and the 16 requests that are in flight.
+  assert.equal(topics.indexOf('chat/1'), 17);
 });

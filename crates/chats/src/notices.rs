@@ -1,6 +1,6 @@
 //! Carries notices of markers, typing and memberships to all nodes, in batches.
 //!
-//! They are best effort. But each node numbers its calls, and reports the last number with its [presence], so a node whose clients watch chats
+//! They are best effort. But each node numbers its calls, and reports the last number with its presence, so a node whose clients watch chats
 //! notices a loss within seconds.
 
 mod presence;

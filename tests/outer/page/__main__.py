@@ -219,7 +219,7 @@ class People:
         messenger.call("POST", "/publish", {"messages": [{"topic": topic, "payload": "hello"} for topic in topics]})
         becomes("the unread chats", lambda: phone.count(".unread"), 200)
         phone.enter("anna")
-        phone.see("online")
+        becomes("the presence", lambda: phone.contents("#subtitle"), ["online"])
         time.sleep(5)
         phone.traffic()
         for number in range(10):

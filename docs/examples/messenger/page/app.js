@@ -4,7 +4,7 @@ import { connect, indexedDbStore, memoryStore } from '@magpiemq/chat';
 import { openComposer } from './composer.js';
 import { openConversation } from './conversation.js';
 import { openDetails } from './details.js';
-import { $, avatar, complain, dayOf, isToday, make, on, showList, timeOf } from './dom.js';
+import { $, avatar, complain, isToday, make, on, shortDayOf, showList, timeOf } from './dom.js';
 import { ask, isGroup, learnNames, me, nameOf, recall, switchUser } from './service.js';
 
 // Without HTTPS, browsers have no Web Locks and no service workers.
@@ -44,7 +44,7 @@ function showChats(client) {
     const draft = !isOpen && recall(`draft/${topic}`)?.text;
     const author = newest?.sender === me ? 'You: ' : newest?.sender && isGroup(topic) ? `${newest.sender}: ` : '';
     const preview = hasFailed ? 'A message is not sent' : draft ? `Draft: ${draft}` : newest ? author + (newest.text ?? '…') : '';
-    const time = newest && (isToday(newest.time) ? timeOf(newest.time) : dayOf(newest.time, 'short'));
+    const time = newest && (isToday(newest.time) ? timeOf(newest.time) : shortDayOf(newest.time));
     const count = unread > 0 && `${unread}${more ? '+' : ''}`;
     return { key: topic, name: nameOf(topic), preview: preview.slice(0, 200), time, count, isOpen, hasFailed, isMuted: mutedUntil > Date.now() };
   });

@@ -67,6 +67,9 @@ export function follow(states, show, signal) {
   for (const state of states) signal.addEventListener('abort', state.subscribe(show));
 }
 
-export const timeOf = (ms) => new Date(ms).toLocaleTimeString(undefined, { timeStyle: 'short' });
-export const dayOf = (ms, dateStyle = 'full') => new Date(ms).toLocaleDateString(undefined, { dateStyle });
+// Creating a format is slow, and a long list needs hundreds of dates.
+const format = (options) => new Intl.DateTimeFormat(undefined, options).format;
+export const timeOf = format({ timeStyle: 'short' });
+export const dayOf = format({ dateStyle: 'full' });
+export const shortDayOf = format({ dateStyle: 'short' });
 export const isToday = (ms) => dayOf(ms) === dayOf(Date.now());
