@@ -46,7 +46,7 @@ pub(crate) struct Scan {
     /// The messages that an earlier connection of a restored session has sent.
     sent: Option<Arc<HashSet<Origin>>>,
     /// An earlier connection made the subscription. It did not record which QoS 0 messages it sent, and they must arrive at most once.
-    /// One that is newer than that connection's progress is still sent: it may have replaced the value that the client is owed.
+    /// If it ended before it had sent any retained message, a newer one is still sent: that may have replaced the value that the client is owed.
     skips_qos_0: bool,
     /// See [`RetainedRead::require`].
     required: Arc<[(PartitionId, u64)]>,
@@ -126,12 +126,13 @@ impl RetainedRead {
             return;
         };
         self.pages += 1;
+        let has_sent_any = scan.sent.as_ref().is_some_and(|it| !it.is_empty());
         for (item, is_direct) in items {
             let origin = Origin::Retained(partition, item.position);
             let is_newer = item.position > upto;
             let comes_by_lane = is_newer && !is_direct;
             let was_sent = match item.qos {
-                QoS::AtMostOnce => scan.skips_qos_0 && !is_newer,
+                QoS::AtMostOnce => scan.skips_qos_0 && (has_sent_any || !is_newer),
                 _ => scan.sent.as_ref().is_some_and(|it| it.contains(&origin)),
             };
             // [MQTT-3.8.3-3]

@@ -216,12 +216,14 @@ class People:
         anna, phone, messenger = self.anna, self.phone, self.messenger
         topics = [f"chat/ben:user{number}" for number in range(200)]
         messenger.call("POST", "/memberships", {"add": [{"user": "ben", "filter": topic, "receipts": True} for topic in topics]})
+        becomes("the chats", lambda: phone.count("#chats a"), 202)
+        # A list that overlapped the messages would make the chats catch up during the measurement.
+        phone.wait_until_quiet()
         messenger.call("POST", "/publish", {"messages": [{"topic": topic, "payload": "hello"} for topic in topics]})
         becomes("the unread chats", lambda: phone.count(".unread"), 200)
         phone.enter("anna")
         becomes("the presence", lambda: phone.contents("#subtitle"), ["online"])
-        time.sleep(5)
-        phone.traffic()
+        phone.wait_until_quiet()
         for number in range(10):
             anna.write(f"short {number}")
             phone.ends_with(f"short {number}")

@@ -56,5 +56,9 @@ class Device(Page):
     def has_row(self, name, preview, unread=None):
         becomes(f"the row of {name}", lambda: [row for row in self.evaluate(ROWS) if row[0] == name], [[name, preview, unread]])
 
+    def wait_until_quiet(self):
+        """Forgets the traffic so far."""
+        wait_until("the page has no traffic", 120, lambda: not self.traffic(), every=3)
+
     def scroll_to(self, top):
         self.evaluate(f"document.querySelector('#log').scrollTop = {top}")
