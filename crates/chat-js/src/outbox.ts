@@ -42,7 +42,7 @@ interface Item extends Publication {
   error?: { code: ErrorCode; message: string };
 }
 
-export interface Surroundings {
+export interface Environment {
   readonly user: string;
   readonly store: Store;
   readonly prefix: string;
@@ -55,7 +55,7 @@ export interface Surroundings {
 }
 
 export class Outbox {
-  readonly #around: Surroundings;
+  readonly #environment: Environment;
   readonly #owner = randomName();
   #items: Item[] = [];
   /** The ids of the items that are published, by key. They are no longer stored, and are shown until the chat has them. */
@@ -66,16 +66,16 @@ export class Outbox {
   #lastTime = 0;
   #connection?: { link: Link; busy: Set<string> };
 
-  constructor(around: Surroundings) {
-    this.#around = around;
-    around.signal.addEventListener('abort', () => {
+  constructor(environment: Environment) {
+    this.#environment = environment;
+    environment.signal.addEventListener('abort', () => {
       for (const claim of this.#claims.values()) claim.abort();
       for (const { reject } of this.#promises.values()) reject(new ChatError('closed', 'the client is closed; the message stays in the store'));
     });
   }
 
   async start(): Promise<void> {
-    await this.#around.store.lock(this.#prefixOf(this.#owner), this.#around.signal);
+    await this.#environment.store.lock(this.#prefixOf(this.#owner), this.#environment.signal);
   }
 
   /** Oldest first. */
@@ -86,7 +86,7 @@ export class Outbox {
   /** The chat's edits, deletes and reactions as entries that follow all others, so that they show at once. */
   amendments(topic: string): Entry[] {
     const items = this.#items.filter((item) => item.topic === topic && !item.error && toOutgoing(item).kind !== 'message');
-    return items.map(({ time, text, properties }) => ({ id: `~${time}`, time, sender: this.#around.user, text, properties, expires: undefined }));
+    return items.map(({ time, text, properties }) => ({ id: `~${time}`, time, sender: this.#environment.user, text, properties, expires: undefined }));
   }
 
   /** Idempotency keys belong to a client id, so a message whose outcome is unknown is resent under the id of its first attempt. */
@@ -96,7 +96,7 @@ export class Outbox {
   }
 
   async add(publication: Publication): Promise<Sending> {
-    if (this.#around.signal.aborted) throw new ChatError('closed', 'the client is closed');
+    if (this.#environment.signal.aborted) throw new ChatError('closed', 'the client is closed');
     if (this.#items.length >= OUTBOX_MAX) throw new ChatError('outbox_full', `the outbox has ${OUTBOX_MAX} messages: wait, or discard the failed ones`);
     // A tab that has closed may have left earlier messages.
     if (this.#items.length === 0) this.claimOthers();
@@ -133,7 +133,7 @@ export class Outbox {
   /** Removes the items that the chat shows by now: those among its entries, and those that were published up to the id. */
   confirm(topic: string, entries: readonly Entry[], upto: string | undefined): void {
     for (const item of this.#items.filter((one) => one.topic === topic && one.attempt)) {
-      const id = entries.findLast((entry) => entry.properties[KEY] === item.key && entry.sender === this.#around.user)?.id;
+      const id = entries.findLast((entry) => entry.properties[KEY] === item.key && entry.sender === this.#environment.user)?.id;
       const published = this.#published.get(item.key);
       if (id || (published && published <= (upto ?? published))) this.#remove(item, id ?? published);
     }
@@ -147,12 +147,12 @@ export class Outbox {
 
   /** Waits for the locks of the other outboxes in the store, to adopt each when its client has ended. */
   claimOthers(): void {
-    this.#claimOthers().catch(this.#around.report);
+    this.#claimOthers().catch(this.#environment.report);
   }
 
   async countStored(): Promise<number> {
     try {
-      return (await this.#around.store.load(this.#around.prefix)).size;
+      return (await this.#environment.store.load(this.#environment.prefix)).size;
     } catch (error) {
       throw toChatError(error, 'storage', 'cannot read the store');
     }
@@ -181,9 +181,9 @@ export class Outbox {
   async #send(link: Link, item: Item): Promise<void> {
     const { topic, key, attempt: earlier } = item;
     try {
-      let id = earlier && (await findPublished(link, this.#around.user, item, earlier));
+      let id = earlier && (await findPublished(link, this.#environment.user, item, earlier));
       if (!earlier) {
-        item.attempt = { clientId: link.clientId, time: Date.now(), after: this.#around.position(topic) };
+        item.attempt = { clientId: link.clientId, time: Date.now(), after: this.#environment.position(topic) };
         await this.#save(item);
       }
       const publish = async (): Promise<string | undefined> =>
@@ -214,27 +214,27 @@ export class Outbox {
   }
 
   #changed({ topic }: Item): void {
-    this.#around.changed(topic);
+    this.#environment.changed(topic);
     this.#sendAll();
   }
 
   #prefixOf(owner: string): string {
-    return `${this.#around.prefix}${owner}/`;
+    return `${this.#environment.prefix}${owner}/`;
   }
 
   /** Writes the item's record, or deletes it if the item is done. After the close, the records belong to the next client. */
   async #save(item: Item): Promise<void> {
     const isKept = this.#items.includes(item) && !this.#published.has(item.key);
-    if (!this.#around.signal.aborted) await this.#around.store.save(new Map([[this.#prefixOf(this.#owner) + item.key, isKept ? item : undefined]]));
+    if (!this.#environment.signal.aborted) await this.#environment.store.save(new Map([[this.#prefixOf(this.#owner) + item.key, isKept ? item : undefined]]));
   }
 
   /** A record that is out of date costs a search, but never a duplicate. */
   #saveLater(item: Item): void {
-    this.#save(item).catch(this.#around.report);
+    this.#save(item).catch(this.#environment.report);
   }
 
   async #claimOthers(): Promise<void> {
-    const { store, prefix, signal, report } = this.#around;
+    const { store, prefix, signal, report } = this.#environment;
     for (const key of (await store.load(prefix)).keys()) {
       const owner = key.slice(prefix.length).split('/')[0] ?? '';
       if (owner === this.#owner || this.#claims.has(owner) || signal.aborted) continue;
@@ -247,7 +247,7 @@ export class Outbox {
   }
 
   async #adopt(owner: string, signal: AbortSignal): Promise<void> {
-    const { store } = this.#around;
+    const { store } = this.#environment;
     await store.lock(this.#prefixOf(owner), signal);
     const records = await store.load(this.#prefixOf(owner));
     const items = [...records.values()] as Item[];
@@ -257,7 +257,7 @@ export class Outbox {
     await store.save(moves);
     this.#items = [...items, ...this.#items].sort((a, b) => a.time - b.time);
     this.#lastTime = Math.max(this.#lastTime, this.#items.at(-1)?.time ?? 0);
-    for (const topic of new Set(items.map((item) => item.topic))) this.#around.changed(topic);
+    for (const topic of new Set(items.map((item) => item.topic))) this.#environment.changed(topic);
     this.#sendAll();
     // That owner may have adopted, or outlived, outboxes that this one has not seen.
     await this.#claimOthers();
