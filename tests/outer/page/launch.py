@@ -1,5 +1,6 @@
 """The example messenger, started by its one command."""
 
+import itertools
 import json
 import os
 import re
@@ -65,8 +66,16 @@ class Messenger:
         os.kill(int(pid), signal.SIGKILL)
 
     def call(self, method, path, body=None):
-        """A request to the broker's API, at a node that runs."""
-        port = next(port for port in range(self.port + 30, self.port + 33) if http(port, "/readyz")[0] == 200)
+        """A request to the broker's API, at a node that is ready. There is none while a stalled disk or an election delays a quorum."""
+        ports = itertools.cycle(range(self.port + 30, self.port + 33))
+        port = None
+
+        def is_next_ready():
+            nonlocal port
+            port = next(ports)
+            return http(port, "/readyz")[0] == 200
+
+        wait_until("a node is ready", 60, is_next_ready)
         data = body and json.dumps(body).encode()
         request = urllib.request.Request(f"http://127.0.0.1:{port}/api/v1{path}", data, {"Content-Type": "application/json"}, method=method)
         with urllib.request.urlopen(request, timeout=60) as answer:
