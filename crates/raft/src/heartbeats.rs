@@ -34,9 +34,9 @@ struct State {
     followers: usize,
     /// The heartbeats that the current round still waits for.
     missing: usize,
-    /// By target node.
-    batches: HashMap<u64, Batch>,
-    /// The same for the heartbeats between rounds.
+    /// By target node, and whether the groups are busy.
+    batches: HashMap<(u64, bool), Batch>,
+    /// The heartbeats between rounds, by target node.
     extra: HashMap<u64, Batch>,
 }
 
@@ -67,7 +67,7 @@ impl Heartbeats {
         }
     }
 
-    /// Sends the heartbeats that `start` causes, with one request per node. `within` is its timeout.
+    /// Sends the heartbeats that `start` causes, with at most two requests per node. `within` is its timeout.
     pub(super) async fn round(&self, within: Duration, start: impl FnOnce()) {
         let is_complete = self.is_complete.notified();
         let expected = {
@@ -97,8 +97,8 @@ impl Heartbeats {
 }
 
 impl Follower {
-    /// Sends a heartbeat with others. `None` if the caller must send it alone: in a round, because the group is busy; between rounds, because it
-    /// has no company or got no reply; or because the node's release takes no batches. `within` is the timeout between rounds.
+    /// Sends a heartbeat with others. `None` if the caller must send it alone: between rounds, because it has no company or got no reply; or
+    /// because the node's release takes no batches. `within` is the timeout between rounds.
     pub(super) async fn send(
         &self,
         client: &Client,
@@ -107,26 +107,24 @@ impl Follower {
     ) -> Option<Result<AppendReply, Status>> {
         let replied = {
             let state = &mut *self.all.state.lock();
-            let batches = if let Some(missing) = state.missing.checked_sub(1) {
+            let new = || Batch {
+                client: client.clone(),
+                heartbeats: Vec::new(),
+                replies: Vec::new(),
+            };
+            let batch = if let Some(missing) = state.missing.checked_sub(1) {
                 state.missing = missing;
                 if missing == 0 {
                     self.all.is_complete.notify_waiters();
                 }
-                if self.is_busy(request.prev) {
-                    return None;
-                }
-                &mut state.batches
+                let key = (self.node, self.is_busy(request.prev));
+                state.batches.entry(key).or_insert_with(new)
             } else {
                 if !state.extra.contains_key(&self.node) {
                     magpie_task::spawn(Arc::clone(&self.all).send_extra(self.node, within));
                 }
-                &mut state.extra
+                state.extra.entry(self.node).or_insert_with(new)
             };
-            let batch = batches.entry(self.node).or_insert_with(|| Batch {
-                client: client.clone(),
-                heartbeats: Vec::new(),
-                replies: Vec::new(),
-            });
             let (reply, replied) = oneshot::channel();
             batch.replies.push(reply);
             batch.heartbeats.push(Heartbeat {
@@ -138,7 +136,7 @@ impl Follower {
         replied.await.ok()
     }
 
-    /// Whether the log has grown in both of the last two intervals. The reply of such a group waits for the disk, and would delay the others.
+    /// Whether the log has grown in both of the last two intervals. Such groups may reply late, so they have a request of their own.
     fn is_busy(&self, now: Option<LogId>) -> bool {
         let mut named = self.named.lock();
         let [last, earlier] = *named;
@@ -173,5 +171,48 @@ impl Batch {
             let _ =
                 reply.send(result.ok_or_else(|| Status::unavailable("the heartbeat has no reply")));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use futures::FutureExt as _;
+    use magpie_rpc::{Channels, Directory, Identity, Purpose, Secret};
+    use magpie_state::{Incarnation, NodeId};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn busy_groups_share_a_request_apart_from_the_others() {
+        let all = Arc::new(Heartbeats::default());
+        let followers = [1, 2, 3].map(|group| all.follower(group, 7));
+        let incarnation = Incarnation {
+            counter: 1,
+            nonce: 1,
+        };
+        let identity = Identity::new(NodeId(1), incarnation, Secret::new(b"secret"));
+        let channels = Channels::new(identity, Directory::default());
+        let client = Client::new(channels.to(NodeId(7), Purpose::Control));
+        let requests_of_a_round = |indexes: [u64; 3]| {
+            all.state.lock().missing = followers.len();
+            for (follower, index) in followers.iter().zip(indexes) {
+                let request = AppendRequest {
+                    prev: Some(LogId { term: 1, index }),
+                    ..AppendRequest::default()
+                };
+                let sent = follower.send(&client, &request, Duration::MAX);
+                assert!(sent.now_or_never().is_none());
+            }
+            let batches = std::mem::take(&mut all.state.lock().batches).into_values();
+            let groups = batches.map(|it| Vec::from_iter(it.heartbeats.iter().map(|it| it.group)));
+            BTreeSet::from_iter(groups)
+        };
+        requests_of_a_round([1, 1, 1]);
+        requests_of_a_round([1, 1, 1]);
+        assert_eq!(requests_of_a_round([1, 2, 2]), [vec![1, 2, 3]].into());
+        assert_eq!(requests_of_a_round([1, 3, 3]), [vec![1], vec![2, 3]].into());
+        assert_eq!(requests_of_a_round([1, 3, 4]), [vec![1, 2], vec![3]].into());
     }
 }

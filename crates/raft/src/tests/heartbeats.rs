@@ -10,8 +10,8 @@ use super::harness::{GROUP, Nodes, SOON, eventually, quick, steady};
 use super::peer::{self, PEER};
 use crate::entry::Vote;
 use crate::heartbeats::Heartbeats;
+use crate::proto::AppendRequest;
 use crate::proto::raft_client::RaftClient;
-use crate::proto::{AppendRequest, LogId};
 use crate::{Config, wire};
 
 #[test]
@@ -47,30 +47,6 @@ fn a_round_has_a_result_for_each_group_unless_the_node_takes_no_batches() {
     assert_eq!(node.block_on(round), [Some(false), Some(true), None]);
     // Between rounds, the caller repeats a heartbeat that got no reply.
     assert_eq!(node.block_on(send_all()), [None, Some(true), None]);
-}
-
-#[test]
-fn a_busy_group_sends_its_heartbeats_alone() {
-    let nodes = Nodes::start(2, steady());
-    let (node, all) = (nodes.node(2), Arc::new(Heartbeats::default()));
-    let follower = all.follower(GROUP.0 + 1, 1);
-    let is_in_batch = |index| {
-        let prev = Some(LogId { term: 1, index });
-        node.block_on(async {
-            let client = RaftClient::new(node.channels.to(NodeId(1), Purpose::Control));
-            let request = AppendRequest {
-                prev,
-                ..AppendRequest::default()
-            };
-            tokio::join!(biased; all.round(SOON, || ()), follower.send(&client, &request, SOON))
-                .1
-                .is_some()
-        })
-    };
-    assert_eq!(
-        [1, 1, 2, 3, 4, 4].map(is_in_batch),
-        [true, true, true, false, false, true]
-    );
 }
 
 #[test]
