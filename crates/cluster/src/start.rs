@@ -112,9 +112,9 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
     let (partitions, feeds) = (Partitions::new(local, config, channels), Feeds::default());
     let (events, taken_events) = mpsc::channel(EVENTS);
     let feed_of = {
-        let feeds = feeds.clone();
+        let (feeds, groups) = (feeds.clone(), partitions.groups.clone());
         Arc::new(move |partition: PartitionId| {
-            let feed = feeds.restart(partition);
+            let feed = feeds.restart(partition, &groups);
             let hold = feed.hold();
             (
                 feed as Arc<dyn magpie_raft::Observer<magpie_state::partition::PartitionState>>,

@@ -12,9 +12,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt as _;
+use futures::{FutureExt as _, StreamExt as _};
 use magpie_failpoint::fail_point;
-use magpie_state::{Position, StateMachine};
+use magpie_state::{NodeId, Position, StateMachine};
 use magpie_storage::GroupId;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, alias};
@@ -49,6 +49,12 @@ pub trait Observer<M: StateMachine>: Send + Sync + 'static {
     /// Reports that a snapshot was installed. The state now includes all entries through `to_index`, some of which were never passed to
     /// [`applied`](Self::applied).
     fn jumped(&self, to_index: u64);
+
+    /// Whether anything on `follower` may wait for this command to be applied there, other than through a read index. If not, the follower
+    /// may apply it up to one heartbeat interval later. The leader calls this while it replicates the command.
+    fn is_awaited_on(&self, _follower: NodeId, _command: &Bytes) -> bool {
+        true
+    }
 }
 
 impl<M: StateMachine> Observer<M> for () {
@@ -361,8 +367,11 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
         S: futures::Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
         let shared = &*self.shared;
-        let mut batches = entries.ready_chunks(APPLY_ENTRIES);
-        while let Some(batch) = batches.next().await {
+        let mut entries = entries.fuse();
+        while let Some(first) = entries.next().await {
+            // `ready_chunks` would allocate the largest batch for every commit.
+            let ready = std::iter::from_fn(|| entries.next().now_or_never().flatten());
+            let batch = Vec::from_iter([first].into_iter().chain(ready).take(APPLY_ENTRIES));
             let mut done = Vec::with_capacity(batch.len());
             let mut bytes = 0;
             let mut failed = None;

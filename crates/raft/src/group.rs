@@ -25,6 +25,7 @@ use tracing::{Instrument as _, Span, debug_span};
 use super::any_driver::{AnyDriver, Raft};
 use super::candidacy::Candidacy;
 use super::checkpoint::Stores;
+use super::commit_notices::Awaited;
 use super::compaction::Compaction;
 use super::config::Config;
 use super::driver::{AppliedState, Driver, Observer};
@@ -162,6 +163,11 @@ impl<M: StateMachine> RaftGroup<M> {
         let config = Arc::new(config);
         let store = LogStore::new(log, group, config.append_bytes_max);
         observer.started(RawAccess {});
+        let (read_index, asked) = (watch::Sender::new(0), Arc::clone(&observer));
+        let awaited = Awaited {
+            command: Arc::new(move |follower, command| asked.is_awaited_on(follower, command)),
+            read_index: read_index.subscribe(),
+        };
         let driver = {
             let store = store.clone();
             magpie_task::spawn_blocking(move || Driver::open(&stores, group, store, observer))
@@ -184,6 +190,7 @@ impl<M: StateMachine> RaftGroup<M> {
             store.clone(),
             Arc::clone(&config),
             excerpt,
+            awaited,
         );
         // openraft refuses this too, but in its own terms.
         let has_gap = store.range().start > *shared.applied().borrow() + 1;
@@ -224,7 +231,7 @@ impl<M: StateMachine> RaftGroup<M> {
             inner: OpaqueArc::new(RunningGroup {
                 group,
                 node,
-                reads: ReadQueue::start(raft.clone(), config.read_within, span.clone()),
+                reads: ReadQueue::start(raft.clone(), config.read_within, read_index, span.clone()),
                 inflight: Arc::new(Semaphore::new(config.inflight_bytes_max)),
                 raft,
                 candidacy,
@@ -568,7 +575,6 @@ fn watch_raft<M: StateMachine>(
 ) -> Watched {
     let metrics = raft.metrics();
     let shared = Arc::clone(shared);
-    // Server metrics change only with the vote, the role and the membership, so this task does not wake for every entry.
     let mut server = raft.server_metrics();
     let (leadership, watched_leadership) = watch::channel(Leadership::default());
     let (fatal, watched_fatal) = watch::channel(None);

@@ -5,12 +5,14 @@
 //!
 //! 1. [`RaftGroup::submit`] proposes it on the leader, unless it needs a newer data format than the cluster has.
 //! 2. `log_store` appends it to the node-wide log, while `transport` sends it to the followers, where `service` receives it.
-//! 3. Once a majority has it on disk, `driver` applies it on every replica, and `proposal` returns the answer to the proposer.
+//! 3. Once a majority has it on disk, `driver` applies it, and `proposal` returns the answer to the proposer. `commit_notices` decides
+//!    how soon each follower learns of the commit, and applies it too.
 //! 4. `checkpoint` later writes the state to disk, so that the log can be purged. A follower that needs purged entries gets a `snapshot`.
 
 mod any_driver;
 mod candidacy;
 mod checkpoint;
+mod commit_notices;
 mod compaction;
 mod config;
 mod discard;

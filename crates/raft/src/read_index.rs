@@ -9,7 +9,7 @@ use std::time::Duration;
 use magpie_state::NodeId;
 use openraft::LinearizerOption;
 use openraft::errors::{LinearizableReadError, RaftError};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{Instrument as _, Span};
 
 use super::any_driver::Raft;
@@ -43,10 +43,15 @@ pub(super) struct ReadQueue {
 }
 
 impl ReadQueue {
-    /// Starts the task that runs the rounds; it ends when the queue is dropped.
-    pub(super) fn start(raft: Raft, within: Duration, span: Span) -> Self {
+    /// Starts the task that runs the rounds; it ends when the queue is dropped. `highest` gets the read indexes.
+    pub(super) fn start(
+        raft: Raft,
+        within: Duration,
+        highest: watch::Sender<u64>,
+        span: Span,
+    ) -> Self {
         let (waiting, requests) = mpsc::channel(WAITING_MAX);
-        magpie_task::spawn(run(raft, within, requests).instrument(span));
+        magpie_task::spawn(run(raft, within, highest, requests).instrument(span));
         Self { waiting }
     }
 
@@ -60,10 +65,18 @@ impl ReadQueue {
     }
 }
 
-async fn run(raft: Raft, within: Duration, mut requests: mpsc::Receiver<Answer>) {
+async fn run(
+    raft: Raft,
+    within: Duration,
+    highest: watch::Sender<u64>,
+    mut requests: mpsc::Receiver<Answer>,
+) {
     let mut round = Vec::new();
     while requests.recv_many(&mut round, WAITING_MAX).await > 0 {
         let outcome = confirm(&raft, within).await;
+        if let Ok(index) = outcome {
+            highest.send_if_modified(|it| std::mem::replace(it, index) != index);
+        }
         for answer in round.drain(..) {
             // The send fails if the caller has stopped waiting.
             let _ = answer.send(outcome.clone());

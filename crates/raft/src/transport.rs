@@ -31,6 +31,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::commit_notices::{Awaited, only_awaited};
 use super::config::Config;
 use super::entry::{Types, Vote};
 use super::heartbeats::{Follower, Heartbeats};
@@ -58,6 +59,7 @@ pub(super) struct Transport {
     log: LogStore,
     config: Arc<Config>,
     excerpt: NewExcerpt,
+    awaited: Awaited,
 }
 
 impl Transport {
@@ -68,6 +70,7 @@ impl Transport {
         log: LogStore,
         config: Arc<Config>,
         excerpt: NewExcerpt,
+        awaited: Awaited,
     ) -> Self {
         Self {
             group,
@@ -76,6 +79,7 @@ impl Transport {
             log,
             config,
             excerpt,
+            awaited,
         }
     }
 
@@ -93,6 +97,8 @@ impl Transport {
             config: Arc::clone(&self.config),
             failures: 0,
             excerpt: self.excerpt,
+            target: NodeId(target),
+            awaited: self.awaited.clone(),
         }
     }
 }
@@ -126,6 +132,8 @@ pub(super) struct MemberClient {
     /// The number of consecutive failures to open an append stream.
     failures: u32,
     excerpt: NewExcerpt,
+    target: NodeId,
+    awaited: Awaited,
 }
 
 impl MemberClient {
@@ -201,6 +209,7 @@ impl NetStreamAppend<Types> for MemberClient {
         // The connection's task keeps polling the requests after openraft has dropped the replies, so end both together. openraft 0.10.2
         // also does this (ADR 43).
         let ended = CancellationToken::new();
+        let input = only_awaited(input, self.target, self.awaited.clone());
         let input = input.take_until(ended.clone().cancelled_owned());
         let ended = ended.drop_guard();
         let unanswered = Unanswered::default();

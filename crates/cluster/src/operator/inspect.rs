@@ -2,6 +2,9 @@
 //!
 //! The HTTP API calls these methods. They do not check permissions, and changes take the same replicated paths as those of clients.
 
+use std::collections::BTreeSet;
+
+use magpie_partitions::replica_task::Partition;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -83,6 +86,17 @@ impl Inspector {
         })
     }
 
+    /// The local replica, once it has applied what was committed before this call. A lagging one has stale data, instead of failing.
+    async fn fresh_replica(&self, partition: PartitionId) -> Option<Partition> {
+        let Partitions {
+            groups, leaders, ..
+        } = &self.partitions;
+        let group = groups.knowing(partition, leaders)?;
+        let applied = group.wait_applied(self.partitions.index_now(partition).await);
+        let _ = tokio::time::timeout(FRESH_WITHIN, applied).await;
+        Some(group)
+    }
+
     async fn sessions_of(
         &self,
         partition: PartitionId,
@@ -90,10 +104,7 @@ impl Inspector {
         limit: usize,
     ) -> Result<Vec<SessionSummary>, Error> {
         let leaders = &self.partitions.leaders;
-        if let Some(group) = self.partitions.groups.knowing(partition, leaders) {
-            let applied = group.wait_applied(self.partitions.index_now(partition).await);
-            // A lagging replica returns stale data instead of failing.
-            let _ = tokio::time::timeout(FRESH_WITHIN, applied).await;
+        if let Some(group) = self.fresh_replica(partition).await {
             return Ok(
                 group.with_state(|state: &PartitionState| state.sessions_after(after, limit))
             );
@@ -147,7 +158,11 @@ impl Inspector {
                 is_complete: true,
                 ..WaitingMessages::default()
             };
-            for partition in self.partitions.all() {
+            let queueing = session.queueing();
+            let partitions = queueing.flat_map(|it| self.partitions.of_filter(&it.filter));
+            let partitions = BTreeSet::from_iter(partitions);
+            futures::future::join_all(partitions.iter().map(|it| self.fresh_replica(*it))).await;
+            for partition in partitions {
                 self.count_waiting(session, partition, &mut waiting).await?;
             }
             Ok(waiting)

@@ -61,7 +61,7 @@ async fn make_blank(node: &Node, partition: PartitionId) -> tempfile::TempDir {
         registry: Registry::default(),
         config: Config::default(),
         format: inner.control.format().clone(),
-        observer: inner.feeds.restart(partition),
+        observer: inner.feeds.restart(partition, &inner.partitions.groups),
         hold: Arc::new(u64::MAX.into()),
     };
     let (blank, access) = RaftGroup::start(blank).await.unwrap();

@@ -1,8 +1,12 @@
 //! A log entry, and the messages that it holds for subscribers.
 
 use bytes::Bytes;
+use magpie_codec::TopicName;
 use magpie_state::partition::{PartitionCommand, Queueable, Skip, queueable};
 use magpie_state::{LogMessage, PartitionId, Position, Record};
+
+/// An entry with more messages probably has a subscriber on every node, so their topics are not checked.
+const TOPICS_CHECKED_MAX: u32 = 4;
 
 /// A log entry with records.
 #[derive(Debug, Clone)]
@@ -61,6 +65,22 @@ pub(super) fn items(partition: PartitionId, entry: &Entry) -> Vec<LogMessage> {
         items.push(LogMessage::new(partition, position, publish));
     }
     items
+}
+
+/// Whether anything on a node may wait for a command. Only subscribers wait for messages that change no state, unless these come from an
+/// outbox, which has a [barrier](super::barrier).
+pub(super) fn is_awaited(command: &Bytes, has_subscriber: impl Fn(&TopicName) -> bool) -> bool {
+    let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(command) else {
+        return true;
+    };
+    let is_awaited = |record| match record {
+        Record::Publish(publish) => has_subscriber(&publish.message.topic),
+        _ => true,
+    };
+    append.has_control
+        || append.stream.is_outbox()
+        || append.count > TOPICS_CHECKED_MAX
+        || append.records().any(is_awaited)
 }
 
 impl Refused {

@@ -10,10 +10,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use magpie_failpoint::Size;
+use magpie_partitions::groups::Groups;
 use magpie_partitions::replica_task::Partition;
-use magpie_raft::{Observer, RawAccess};
+use magpie_raft::{Observer, RaftGroup, RawAccess};
+use magpie_state::control::ControlState;
 use magpie_state::partition::{AppendAnswer, PartitionAnswer, PartitionState};
-use magpie_state::{LogMessage, PartitionId, Position};
+use magpie_state::{LogMessage, NodeId, PartitionId, Position};
 use parking_lot::Mutex;
 
 use super::entry::{self, Entry, Refused};
@@ -36,6 +38,8 @@ pub struct Feed {
     /// Set when the first replica starts. A tail is not filtered, because a message may be erased while it waits in a mailbox, and a node may
     /// have no replica. Its messages go only to inboxes, which check each one when they release it.
     pub(super) access: OnceLock<RawAccess>,
+    /// Its routes tell which followers have subscribers.
+    control: OnceLock<RaftGroup<ControlState>>,
 }
 
 #[derive(Default)]
@@ -61,8 +65,11 @@ impl Feeds {
     }
 
     /// Empties the feed before a replica starts, because the replica will apply the entries after its checkpoint again.
-    pub fn restart(&self, partition: PartitionId) -> Arc<Feed> {
+    pub fn restart(&self, partition: PartitionId, groups: &Groups) -> Arc<Feed> {
         let feed = self.of(partition);
+        if let Some(control) = groups.control() {
+            feed.control.get_or_init(|| control.clone());
+        }
         feed.clear(0);
         feed
     }
@@ -76,6 +83,7 @@ impl Default for Feed {
             next_reader: AtomicU64::new(0),
             hold: Arc::new(AtomicU64::new(u64::MAX)),
             access: OnceLock::new(),
+            control: OnceLock::new(),
         }
     }
 }
@@ -103,6 +111,14 @@ impl Observer<PartitionState> for Feed {
 
     fn jumped(&self, to_index: u64) {
         self.clear(to_index + 1);
+    }
+
+    fn is_awaited_on(&self, follower: NodeId, command: &Bytes) -> bool {
+        self.control.get().is_none_or(|control| {
+            entry::is_awaited(command, |topic| {
+                control.with_state(|state| state.routes().nodes_for(topic).contains(&follower))
+            })
+        })
     }
 }
 

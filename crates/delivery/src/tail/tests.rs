@@ -1,4 +1,4 @@
-//! Readers of a replica whose log is purged, on a real log, and a tail whose leader falls silent.
+//! Readers of a replica whose log is purged, on a real log, a tail whose leader falls silent, and which entries a tail waits for.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Arc;
@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use magpie_codec::QoS;
 use magpie_raft::Observer as _;
-use magpie_state::partition::{AppendAnswer, PartitionAnswer, PartitionCommand};
-use magpie_state::{PartitionId, Record};
+use magpie_state::partition::{Append, AppendAnswer, PartitionAnswer, PartitionCommand};
+use magpie_state::{EncodedRecords, Incarnation, NodeId, NodeIncarnation, PartitionId, Record};
 
 use super::feed::{Fed, Feed};
 use super::interest::Interest;
 use super::reader::{Read, Reader};
-use super::{Source, Tail};
+use super::{Source, Tail, entry};
 use crate::kit::replicas::{self, Replicas, publish};
 use crate::kit::silent_leader::SilentLeader;
 use magpie_partitions::Partitions;
@@ -108,4 +108,41 @@ async fn a_silent_leader_is_given_up_as_source_when_another_is_elected() {
     let mut tail = Tail::new(partition, partitions, feeds, interest, passed);
     leader.replace_during(tail.find_source()).await;
     assert!(matches!(tail.source, Source::None));
+}
+
+#[test]
+fn only_subscribers_wait_for_a_few_messages_of_a_node_that_change_no_state() {
+    let node = NodeIncarnation {
+        node: NodeId(1),
+        incarnation: Incarnation {
+            counter: 1,
+            nonce: 1,
+        },
+    };
+    let is_awaited = |stream, topics: &[&str], retain| {
+        let record = |topic: &&str| {
+            let mut publish = publish("publisher", topic, QoS::AtLeastOnce, Bytes::new());
+            publish.retain = retain;
+            Record::Publish(publish)
+        };
+        let records = EncodedRecords::of(&Vec::from_iter(topics.iter().map(record)));
+        let command = PartitionCommand::Append(Append {
+            stream,
+            seq: 1,
+            has_control: records.must_read(),
+            count: records.count(),
+            records: records.into_bytes(),
+        });
+        entry::is_awaited(&command.encode(), |topic| topic.as_str() == "subscribed")
+    };
+    assert!(!is_awaited(node, &["a", "b"], false));
+    assert!(is_awaited(node, &["a", "subscribed"], false));
+    assert!(is_awaited(node, &["a"], true));
+    assert!(is_awaited(node, &["a"; 5], false));
+    assert!(is_awaited(
+        NodeIncarnation::outbox(PartitionId(0)),
+        &["a"],
+        false
+    ));
+    assert!(entry::is_awaited(&tick(), |_| false));
 }

@@ -17,6 +17,7 @@ use tonic::{Code, Request, Status};
 
 use super::harness::{GROUP, Node, Nodes, SOON, Tally, eventually, quick, steady};
 use super::peer::{self, PEER};
+use crate::commit_notices::Awaited;
 use crate::driver::Driver;
 use crate::entry::{Command, Entry, LogId, Membership, Payload, SnapshotMeta, Types, Vote, log_id};
 use crate::log_store::LogStore;
@@ -119,6 +120,10 @@ async fn link_with(node: &Node, config: Config) -> MemberClient {
         other_log(node),
         config,
         || Box::new(()),
+        Awaited {
+            command: Arc::new(|_, _| true),
+            read_index: tokio::sync::watch::channel(0).1,
+        },
     );
     transport.new_client(PEER.0, &()).await
 }
