@@ -229,7 +229,7 @@ export class ChatHandle implements Chat {
     const marks = copy.data.unsent;
     this.#isMarking = true;
     try {
-      await link.request(`$chats/${this.topic}`, marks, this.#priority);
+      await link.request(`$chats/${this.topic}`, marks, { ...this.#priority, isMarker: true });
       this.#refusedMark = undefined;
       // A list that was on its way may have the earlier mute.
       if ('muted_until_ms' in marks) this.#host.refresh();

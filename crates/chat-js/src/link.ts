@@ -36,6 +36,8 @@ export interface RequestOptions<T> {
   readonly take?: (answer: T) => void;
   /** While this is true, other requests and messages overtake the request in the queue. */
   readonly canWait?: () => boolean;
+  /** A marker at QoS 0 is cheaper for the broker, which answers it later. */
+  readonly isMarker?: boolean;
 }
 
 interface Answer {
@@ -132,16 +134,16 @@ export class Link {
   }
 
   /** Requests until there is an answer or a final error. */
-  request<T>(topic: string, body: object, { take, canWait }: RequestOptions<T> = {}): Promise<T> {
-    return this.retry(() => this.#withSlot(() => this.#request(topic, body, take), canWait));
+  request<T>(topic: string, body: object, options: RequestOptions<T> = {}): Promise<T> {
+    return this.retry(() => this.#withSlot(() => this.#request(topic, body, options), options.canWait));
   }
 
-  /** Sends a request whose answer does not matter. */
+  /** Sends a request at QoS 0, without waiting for its answer. */
   notify(topic: string, body: object): void {
     if (this.isOpen) this.#client.publish(topic, JSON.stringify(body));
   }
 
-  async #request<T>(topic: string, body: object, take?: (answer: T) => void): Promise<T> {
+  async #request<T>(topic: string, body: object, { take, isMarker }: RequestOptions<T>): Promise<T> {
     const id = ++this.#requests;
     const timer = setTimeout(() => this.close(new ChatError('offline', `no answer on ${topic}`)), ANSWER_WITHIN_MS);
     const answered = this.#until<Answer>((resolve) =>
@@ -151,7 +153,11 @@ export class Link {
       }),
     );
     try {
-      const [answer] = await Promise.all([answered, this.#publish({ topic, text: JSON.stringify({ ...body, request_id: id }), properties: {} })]);
+      const request = { ...body, request_id: id };
+      // Markers that wait must leave slots for messages.
+      const isLazy = isMarker && this.#freeSlots > IN_FLIGHT_MAX / 2;
+      if (isLazy) this.notify(topic, request);
+      const [answer] = await Promise.all([answered, isLazy || this.#publish({ topic, text: JSON.stringify(request), properties: {} })]);
       if (answer.error) throw new ChatError(answer.code ?? 'bad_request', `${topic}: ${answer.error}`);
       return answer as T;
     } finally {

@@ -12,6 +12,7 @@
 mod backfill;
 mod confirm;
 mod erased_chats;
+mod marker_rounds;
 mod markers;
 
 use std::collections::BTreeMap;
@@ -42,6 +43,9 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::notices::ChatNotices;
+use marker_rounds::MarkerRounds;
+
+pub use markers::Hurry;
 
 /// How long the local replica gets to catch up before the leader is asked.
 const LOCAL_WITHIN: Duration = Duration::from_millis(200);
@@ -70,6 +74,7 @@ pub struct TopicMemberships {
     sent: OutboxProgress,
     /// Whether this node has seen that every node reads memberships at CONNECT.
     is_enabled_everywhere: AtomicBool,
+    marker_rounds: Arc<MarkerRounds>,
     /// Live notices and presence.
     pub notices: Arc<ChatNotices>,
 }
@@ -90,6 +95,7 @@ impl TopicMemberships {
             events,
             sent: sessions.sent.clone(),
             is_enabled_everywhere: false.into(),
+            marker_rounds: Arc::default(),
         }
     }
 

@@ -35,7 +35,7 @@ pub use magpie_archive::{
     History, HistoryPage, HistorySelection, HistoryUsage, NewSink, SinkError, SinkStatus,
     SinkUpdate, Sinks,
 };
-pub use magpie_chats::{MembershipOutcome, TopicMemberships};
+pub use magpie_chats::{Hurry, MembershipOutcome, TopicMemberships};
 pub use magpie_control::{
     Access, Disk, Formats, Health, Load, Loads, Members, NodeLoad, Removal, StoredIdentity,
 };

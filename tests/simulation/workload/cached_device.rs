@@ -128,10 +128,15 @@ impl<'a> Visit<'a> {
         self.stay(Duration::ZERO).await?;
         self.ask(&format!("$chats/{CHAT}"), json!({"typing": true}))
             .await?;
-        if !is_over.get() && self.rng.u8(..3) == 0 {
-            self.mark_in_a_burst(user).await?;
+        match self.rng.u8(..3) {
+            0 if !is_over.get() => self.mark_in_a_burst(user).await?,
+            1 if !is_over.get() => self.mark_and_list(user).await?,
+            _ => {}
         }
-        let seconds = [0, 0, 1, 4, 30][self.rng.usize(..5)];
+        let seconds = match self.world.plan.has_lasting_watches {
+            true => u32::MAX,
+            false => [0, 0, 1, 4, 30][self.rng.usize(..5)],
+        };
         for _ in (0..seconds).take_while(|_| !is_over.get()) {
             self.stay(Duration::from_secs(1)).await?;
         }
@@ -247,7 +252,8 @@ impl<'a> Visit<'a> {
         };
         let topic = format!("$chats/{CHAT}");
         for _ in 0..BURST {
-            self.send(&topic, json!({"read": row["joined"]})).await?;
+            let marker = json!({"read": row["joined"]});
+            self.send(&topic, marker, QoS::AtLeastOnce).await?;
         }
         let answer = self.ask(&topic, body).await?;
         let is_refused = answer["code"] == "not_authorized" || answer["code"] == "bad_request";
@@ -258,6 +264,34 @@ impl<'a> Visit<'a> {
             if is_refused { &answer } else { &Value::Null },
         );
         count("cache: a burst of markers");
+        Ok(())
+    }
+
+    /// Requests a list right behind markers at QoS 0. The first starts a round, and the others wait for the next.
+    async fn mark_and_list(&mut self, user: usize) -> anyhow::Result<()> {
+        let Some(row) = self.cache.row.clone() else {
+            return Ok(());
+        };
+        let record = &self.world.record;
+        let Some((index, body)) = chats::begin(&mut record.borrow_mut(), user, None, Mark::Read(0))
+        else {
+            return Ok(());
+        };
+        let (topic, lower) = (format!("$chats/{CHAT}"), json!({"read": row["joined"]}));
+        self.send(&topic, lower.clone(), QoS::AtMostOnce).await?;
+        sleep(Duration::from_millis(self.rng.u64(..50))).await;
+        let marker = self.send(&topic, body.clone(), QoS::AtMostOnce).await?;
+        self.send(&topic, lower, QoS::AtMostOnce).await?;
+        let list = self.send("$chats/", json!({}), QoS::AtMostOnce).await?;
+        let [marked, list] = self.answers([marker, list]).await?;
+        chats::end(&mut record.borrow_mut(), index, &marked);
+        if let (None, Some(row)) = (marked.get("error"), list["chats"].get(0)) {
+            count("cache: a list behind a marker at QoS 0");
+            if text(&row["read"]) < text(&body["read"]) {
+                let what = format_args!("{body}, and then {row}");
+                (record.borrow_mut()).violate("a later request sees the marker", what);
+            }
+        }
         Ok(())
     }
 
@@ -304,12 +338,12 @@ impl<'a> Visit<'a> {
         Ok(())
     }
 
-    async fn send(&mut self, topic: &str, mut body: Value) -> anyhow::Result<u16> {
+    async fn send(&mut self, topic: &str, mut body: Value, qos: QoS) -> anyhow::Result<u16> {
         self.last_request += 1;
         body["request_id"] = self.last_request.into();
         let publish = Publish {
-            qos: QoS::AtLeastOnce,
-            packet_id: PacketId::new(self.last_request),
+            qos,
+            packet_id: PacketId::new(self.last_request).filter(|_| qos != QoS::AtMostOnce),
             topic: Some(topic.try_into().expect("a topic")),
             payload: body.to_string().into(),
             dup: false,
@@ -322,29 +356,37 @@ impl<'a> Visit<'a> {
         Ok(self.last_request)
     }
 
-    /// A request that may succeed later ends the connection.
     async fn ask(&mut self, topic: &str, body: Value) -> anyhow::Result<Value> {
-        let id = self.send(topic, body.clone()).await?;
-        loop {
+        let id = self.send(topic, body.clone(), QoS::AtLeastOnce).await?;
+        let [answer] = self.answers([id]).await?;
+        tell(
+            &self.name,
+            format_args!("asks {topic} {body}: {:.600}", answer.to_string()),
+        );
+        if answer["code"] == "bad_request" && body["read"].is_null() {
+            self.world
+                .record
+                .borrow_mut()
+                .violate("a valid request is accepted", &answer);
+        }
+        Ok(answer)
+    }
+
+    /// Waits for the answers to these requests. One that may succeed later ends the connection.
+    async fn answers<const N: usize>(&mut self, ids: [u16; N]) -> anyhow::Result<[Value; N]> {
+        let mut answers = [const { Value::Null }; N];
+        while answers.contains(&Value::Null) {
             let packet = timeout(ANSWER_WITHIN, self.wire.receive()).await??;
-            let Some(answer) = self.take(packet).await?.filter(|it| it["request_id"] == id) else {
+            let answer = self.take(packet).await?.unwrap_or_default();
+            let Some(at) = ids.iter().position(|id| answer["request_id"] == *id) else {
                 continue;
             };
-            tell(
-                &self.name,
-                format_args!("asks {topic} {body}: {:.600}", answer.to_string()),
-            );
             if answer["code"] == "unavailable" {
-                bail!("unavailable");
+                bail!("{answer}");
             }
-            if answer["code"] == "bad_request" && body["read"].is_null() {
-                self.world
-                    .record
-                    .borrow_mut()
-                    .violate("a valid request is accepted", &answer);
-            }
-            return Ok(answer);
+            answers[at] = answer;
         }
+        Ok(answers)
     }
 
     /// Returns the payload of an answer.

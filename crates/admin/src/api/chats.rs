@@ -110,7 +110,7 @@ async fn mark(
     match state
         .node()?
         .history()
-        .mark(user(name)?, chat, backend, request)
+        .mark(user(name)?, chat, backend, request, None)
         .await
     {
         Ok(marked) => Ok(Json(marked).into_response()),

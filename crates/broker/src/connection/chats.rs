@@ -9,9 +9,10 @@ use std::time::Instant;
 
 use futures::FutureExt as _;
 use magpie_access::{Action, Modes};
+use magpie_cluster::Hurry;
 use magpie_codec::{Message, PublishHeader, ReasonCode, Text, TopicName, publish_bytes};
 use magpie_session::{Answer, Ticket};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::Driver;
 use crate::auth::memberships::UserMemberships;
@@ -30,6 +31,8 @@ pub(super) struct Marks {
     done: u64,
     /// Resolves when the latest change of a mute is done. Unlike read markers, mutes depend on their order.
     last_mute: Option<oneshot::Receiver<()>>,
+    /// While this exists, the marks at QoS 0 may wait for those of other connections.
+    patience: Option<watch::Sender<()>>,
 }
 
 pub(super) struct OpenMark {
@@ -45,7 +48,18 @@ impl Marks {
             open: VecDeque::new(),
             done: 0,
             last_mute: None,
+            patience: None,
         }
+    }
+
+    /// Has the open marks committed at once, because something waits for them. The end of the connection does this too.
+    pub(super) fn hurry(&mut self) {
+        self.patience = None;
+    }
+
+    fn until_hurried(&mut self) -> Hurry {
+        let mut patience = self.patience.get_or_insert_default().subscribe();
+        Box::pin(async move { drop(patience.changed().await) })
     }
 
     pub(super) fn open(&self) -> usize {
@@ -132,9 +146,15 @@ impl Driver {
         };
         let pause = history.marks.rate.take(1, now);
         history.marks.paused_until = now.checked_add(pause);
-        if !pause.is_zero() || history.marks.open() + 1 >= self.node.config.history.pending_requests
-        {
+        let is_full = history.marks.open() + 1 >= self.node.config.history.pending_requests;
+        if !pause.is_zero() || is_full {
             metrics::counter!("magpie_chat_marks_throttled_total").increment(1);
+        }
+        // Marks are answered in order, so one that cannot wait hurries the earlier ones.
+        let can_wait = ticket.is_none() && mark.muted_until_ms.is_none() && !is_full;
+        let hurry = can_wait.then(|| history.marks.until_hurried());
+        if !can_wait {
+            history.marks.hurry();
         }
         let (reader, (reply_to, result)) = (Arc::clone(&self.node.history), oneshot::channel());
         let (ending, ended) = oneshot::channel();
@@ -150,7 +170,7 @@ impl Driver {
                 let _ = previous.await;
             }
             // The connection may have closed.
-            let _ = reply_to.send(reader.mark(user, chat, client, mark).await);
+            let _ = reply_to.send(reader.mark(user, chat, client, mark, hurry).await);
             drop(ending);
         });
     }

@@ -85,6 +85,7 @@ impl Driver {
             Ok(request) => {
                 let after = self.session.barrier();
                 if let Some(history) = &mut self.history {
+                    history.marks.hurry();
                     let marks = history.marks.begun();
                     history.queue.push_back(Arc::new(Queued {
                         request,

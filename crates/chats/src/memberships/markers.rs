@@ -3,42 +3,85 @@
 //! A mark is one record in the user's partition, and shares its log entry with the node's other submissions.
 
 use futures::future::BoxFuture;
-use magpie_codec::Text;
-use magpie_partitions::{Error, Exception, Mark, proto};
+use magpie_codec::{Text, TopicName};
+use magpie_partitions::stream::Stream;
+use magpie_partitions::{Committed, Error, Exception, Mark, proto};
 use magpie_state::{
     Position, Record, TopicMembership, TopicMembershipRecord, Version, partition_of,
 };
 
 use super::TopicMemberships;
 
+/// Resolves when somebody has begun to wait for a marker. Until then, the marker may wait for others to share its commit.
+pub type Hurry = BoxFuture<'static, ()>;
+
+/// The outcome of a committed mark.
+#[derive(Clone, Copy)]
+pub(super) struct Marked {
+    /// The index of its log entry, if known.
+    index: Option<u64>,
+    exception: Option<Exception>,
+}
+
+impl Marked {
+    pub(super) fn of(committed: &Committed, ordinal: u32) -> Self {
+        let exception = committed.exceptions.iter().find(|it| it.0 == ordinal);
+        Self {
+            index: committed.first.map(Position::index),
+            exception: exception.map(|it| it.1),
+        }
+    }
+}
+
+pub(super) fn record(
+    user: Text,
+    chat: TopicName,
+    read: Position,
+    muted_until_ms: Option<u64>,
+) -> Record {
+    Record::TopicMembership(Box::new(TopicMembershipRecord::Mark {
+        user,
+        chat: chat.into(),
+        read,
+        muted_until_ms,
+    }))
+}
+
+pub(super) async fn commit(stream: &Stream, records: &[Record]) -> Result<Committed, Error> {
+    stream.commit(records).await?.or(
+        "the user's partition has no leader",
+        "the user's partition did not answer",
+    )
+}
+
 impl TopicMemberships {
-    /// Changes a marker, and returns its membership; `None` if there is none. The position must be committed.
+    /// Changes a marker, and returns its membership; `None` if there is none. The position must be committed. A mute, and a mark without a
+    /// [`Hurry`], is committed at once.
     ///
     /// # Errors
     /// The change may still take effect; retrying is safe.
-    pub fn mark(&self, mark: Mark) -> BoxFuture<'_, Result<Option<TopicMembership>, Error>> {
+    pub fn mark(
+        &self,
+        mark: Mark,
+        hurry: Option<Hurry>,
+    ) -> BoxFuture<'_, Result<Option<TopicMembership>, Error>> {
         Box::pin(async move {
-            let partition = partition_of(&mark.user, self.partitions.count());
-            let record = Record::TopicMembership(Box::new(TopicMembershipRecord::Mark {
-                user: mark.user.clone(),
-                chat: mark.chat.clone().into(),
-                read: mark.read.unwrap_or(Position::START),
-                muted_until_ms: mark.muted_until_ms,
-            }));
-            let committed = self
-                .partitions
-                .stream(partition)
-                .commit(&[record])
-                .await?
-                .or(
-                    "the user's partition has no leader",
-                    "the user's partition did not answer",
-                )?;
-            let exception = committed.exceptions.first().map(|it| it.1);
+            let (user, chat) = (mark.user.clone(), mark.chat.clone());
+            let (read, partitions) = (mark.read.unwrap_or(Position::START), &self.partitions);
+            let Marked { index, exception } = match (hurry, mark.muted_until_ms) {
+                (Some(hurry), None) => {
+                    let rounds = &self.marker_rounds;
+                    rounds.commit(partitions, (user, chat, read), hurry).await?
+                }
+                (_, muted_until_ms) => {
+                    let stream = partitions.stream(partition_of(&user, partitions.count()));
+                    let records = [record(user, chat, read, muted_until_ms)];
+                    Marked::of(&commit(stream, &records).await?, 0)
+                }
+            };
             if exception == Some(Exception::Refused) {
                 return Ok(None);
             }
-            let index = committed.first.map(Position::index);
             let membership = self.one(&mark.user, mark.chat.as_str(), index).await?;
             if let Some(membership) = &membership {
                 self.notify(&mark, membership, exception.is_none());

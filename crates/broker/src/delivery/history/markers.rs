@@ -1,6 +1,6 @@
 //! Sets a user's marker in a chat, and reads those of the other members.
 
-use magpie_cluster::Mark;
+use magpie_cluster::{Hurry, Mark};
 use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_state::control::Requirement;
 use magpie_state::{ClientId, PartitionId, Position, TopicMembership};
@@ -46,7 +46,7 @@ pub(super) struct MemberMarker {
 }
 
 impl Reader {
-    /// Changes a user's marker. `by` is the client that needs no notice of it.
+    /// Changes a user's marker. `by` is the client that needs no notice of it. Without a [`Hurry`], it is committed at once.
     ///
     /// # Errors
     /// Chats are not enabled, the id is invalid, the user is no member, or a partition is unavailable.
@@ -56,6 +56,7 @@ impl Reader {
         chat: TopicName,
         by: ClientId,
         request: MarkRequest,
+        hurry: Option<Hurry>,
     ) -> Result<Marked, Failure> {
         self.require_chats()?;
         let partition = self.cluster.partition_of(&chat);
@@ -82,13 +83,16 @@ impl Reader {
         let marked = self
             .cluster
             .memberships
-            .mark(Mark {
-                user,
-                chat,
-                by,
-                read,
-                muted_until_ms,
-            })
+            .mark(
+                Mark {
+                    user,
+                    chat,
+                    by,
+                    read,
+                    muted_until_ms,
+                },
+                hurry,
+            )
             .await;
         let membership = marked.map_err(unavailable)?.ok_or_else(no_member)?;
         Ok(self.marked(&membership, partition))

@@ -1,0 +1,108 @@
+//! Commits the read markers that nobody waits for in rounds, keeping only the highest of each user and chat (ADR 49).
+//!
+//! A marker follows nearly every delivery, so markers would otherwise cause more commits than messages. Those of a round share their log
+//! entries, disk writes and notices. A marker on a quiet node starts a round at once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_codec::{Text, TopicName};
+use magpie_partitions::{Error, Partitions};
+use magpie_state::{PartitionId, Position, partition_of};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
+
+use super::markers::{self, Marked};
+
+const ROUND_EVERY: Duration = Duration::from_millis(200);
+/// The most records in one submission, which then fits into a log entry even with the longest names.
+const RECORDS_MAX: usize = 64;
+
+/// This node's markers that wait for the next round. Each connection limits its own.
+#[derive(Default)]
+pub(super) struct MarkerRounds {
+    state: Mutex<State>,
+    hurry: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    waiting: BTreeMap<(PartitionId, Text, TopicName), Waiting>,
+    is_running: bool,
+}
+
+#[derive(Default)]
+struct Waiting {
+    read: Position,
+    callers: Vec<oneshot::Sender<Result<Marked, Error>>>,
+}
+
+impl MarkerRounds {
+    /// Commits a marker with the next round. That round starts early if `hurry` resolves.
+    pub(super) async fn commit(
+        self: &Arc<Self>,
+        partitions: &Partitions,
+        (user, chat, read): (Text, TopicName, Position),
+        hurry: impl Future<Output = ()>,
+    ) -> Result<Marked, Error> {
+        let (caller, mut outcome) = oneshot::channel();
+        {
+            let mut state = self.state.lock();
+            let key = (partition_of(&user, partitions.count()), user, chat);
+            let waiting = state.waiting.entry(key).or_default();
+            waiting.read = waiting.read.max(read);
+            waiting.callers.push(caller);
+            if !std::mem::replace(&mut state.is_running, true) {
+                magpie_task::spawn(Arc::clone(self).run(partitions.clone()));
+            }
+        }
+        let outcome = tokio::select! {
+            biased;
+            outcome = &mut outcome => outcome,
+            () = hurry => {
+                self.hurry.notify_one();
+                outcome.await
+            }
+        };
+        outcome.unwrap_or(Err(Error::Stopping))
+    }
+
+    /// Runs rounds until one is empty. A round does not wait for earlier ones, so a partition without a leader delays no other.
+    async fn run(self: Arc<Self>, partitions: Partitions) {
+        while let Some(round) = self.take() {
+            let mut round = round.into_iter().peekable();
+            while let Some(((partition, ..), _)) = round.peek() {
+                let partition = *partition;
+                let same = std::iter::from_fn(|| round.next_if(|(key, _)| key.0 == partition));
+                let (records, callers): (Vec<_>, Vec<_>) = (same.take(RECORDS_MAX))
+                    .map(|((_, user, chat), it)| {
+                        (markers::record(user, chat, it.read, None), it.callers)
+                    })
+                    .unzip();
+                let stream = partitions.stream(partition).clone();
+                magpie_task::spawn(async move {
+                    let committed = markers::commit(&stream, &records).await;
+                    for (ordinal, callers) in (0..).zip(callers) {
+                        let marked = committed.as_ref().map(|it| Marked::of(it, ordinal));
+                        for caller in callers {
+                            // The node may be stopping.
+                            let _ = caller.send(marked.map_err(Error::clone));
+                        }
+                    }
+                });
+            }
+            tokio::select! {
+                () = magpie_task::tick_after(Instant::now(), ROUND_EVERY) => {}
+                () = self.hurry.notified() => {}
+            }
+        }
+    }
+
+    fn take(&self) -> Option<BTreeMap<(PartitionId, Text, TopicName), Waiting>> {
+        let mut state = self.state.lock();
+        state.is_running = !state.waiting.is_empty();
+        state.is_running.then(|| std::mem::take(&mut state.waiting))
+    }
+}
