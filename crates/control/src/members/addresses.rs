@@ -26,6 +26,8 @@ use crate::throttled_log::ThrottledLog;
 
 /// The longest pause between discovery rounds.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The interval of the check for unreachable members, while there are none.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// After this long without a quorum, the node logs the unreachable members.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
@@ -143,10 +145,14 @@ impl Members {
                 true => 0,
                 false => retries.saturating_add(1),
             };
+            let pause = match missing.is_empty() {
+                true => magpie_task::tick(LOOK_EVERY),
+                false => tokio::time::sleep(pause(retries)),
+            };
             missed = missing;
             tokio::select! {
                 () = self.node.stop.cancelled() => return,
-                () = tokio::time::sleep(pause(retries)) => {}
+                () = pause => {}
             }
         }
     }

@@ -69,7 +69,7 @@ struct Table {
     lingering: VecDeque<(Instant, TopicFilter)>,
     /// The last ticket issued.
     ticket: u64,
-    /// Whether a refusal was logged.
+    /// Whether any route was ever refused.
     has_refusals: bool,
 }
 
@@ -168,8 +168,8 @@ impl Routes {
     /// Whether the route of `filter` was refused because the cluster's route table is full.
     pub(crate) fn is_refused(&self, filter: &TopicFilter) -> bool {
         let table = self.inner.table.lock();
-        let route = table.filters.get(table.route_of(filter));
-        route.is_some_and(|route| route.is_refused)
+        let route = || table.filters.get(table.route_of(filter));
+        table.has_refusals && route().is_some_and(|route| route.is_refused)
     }
 
     /// Resolves when a ticket's route is applied on every live node, or after a timeout.
