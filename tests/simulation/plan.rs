@@ -57,6 +57,9 @@ pub(crate) struct Plan {
     /// Whether each user has a further device, which keeps a copy of [`CHAT`]. Members then have receipts at QoS 1.
     #[serde(default)]
     pub(crate) has_caches: bool,
+    /// Whether those devices stay connected for as long as they can.
+    #[serde(default)]
+    pub(crate) has_lasting_watches: bool,
     /// Whether most backups are taken by partition.
     #[serde(default)]
     pub(crate) has_backup_parts: bool,

@@ -172,6 +172,7 @@ impl Plan {
             }
         }
         it.maybe_end_with_changes_to_the_chat();
+        it.maybe_end_with_a_lost_notice();
         it.maybe_add_lone_cut();
         it.plan
     }
@@ -243,6 +244,7 @@ impl Generator {
             has_edits,
             announces_erasures: has_chats && rng.u8(..4) > 0,
             has_caches: has_chats,
+            has_lasting_watches: false,
             has_backup_parts: rng.bool(),
             rule: (has_history && (has_edits || rng.u8(..5) > 0)).then(|| pick(&mut rng, &RULES)),
             sink: pick(

@@ -2,7 +2,7 @@
 
 use super::{Generator, Use};
 use crate::hooks::POINTS;
-use crate::plan::{Action, Fault, Leave, Sources, Step};
+use crate::plan::{Action, CHAT, Call, Change, Fault, Leave, Mark, Sources, Step};
 
 /// Makes a fault of one kind, given a node and another one; `None` skips it this time.
 type Kind = fn(&mut Generator, usize, usize) -> Option<Fault>;
@@ -90,13 +90,48 @@ impl Generator {
 
     /// Gives some plans without faults a long partial partition. Leadership is only observed in one that no other fault disturbs.
     pub(super) fn maybe_add_lone_cut(&mut self) {
-        let disturbs = |step: &Step| matches!(step, Step::Fault(fault, _) if !matches!(fault, Fault::FailReceiver));
-        if !self.plan.steps.iter().any(|it| disturbs(&it.1)) && self.one_in(3) {
+        if !self.is_disturbed() && self.one_in(3) {
             let node = self.rng.usize(..self.plan.nodes);
             let cut = self.pick(&[Fault::Cut as fn(_, _) -> _, Fault::CutOneWay]);
             let cut = cut(node, (node + 1) % self.plan.nodes);
             self.plan.steps.insert(0, (0, Step::Fault(cut, 13_000)));
         }
+    }
+
+    /// Ends some plans with markers that a node misses, while it is isolated too briefly to close its clients.
+    pub(super) fn maybe_end_with_a_lost_notice(&mut self) {
+        if !self.plan.has_caches || !self.is_disturbed() || !self.one_in(3) {
+            return;
+        }
+        self.plan.has_lasting_watches = true;
+        let join = |user| {
+            Step::Change(Change::Join {
+                user,
+                group: 0,
+                qos: 1,
+                lacks: Vec::new(),
+            })
+        };
+        let mark = |user| Step::Backend(Call::Mark(user, Mark::Read(0)));
+        let isolate = Fault::Isolate(self.rng.usize(..self.plan.nodes));
+        // The first pause outlasts the earlier faults.
+        let steps = [
+            (14_000, join(0)),
+            (0, join(1)),
+            (2000, Step::Backend(Call::Publish { topic: CHAT.into() })),
+            (2000, Step::Fault(isolate, 1000)),
+            (50, mark(0)),
+            (0, mark(1)),
+        ];
+        for (pause_ms, step) in steps {
+            self.at_ms += pause_ms;
+            self.plan.steps.push((self.at_ms, step));
+        }
+    }
+
+    fn is_disturbed(&self) -> bool {
+        let disturbs = |step: &Step| matches!(step, Step::Fault(fault, _) if !matches!(fault, Fault::FailReceiver));
+        self.plan.steps.iter().any(|it| disturbs(&it.1))
     }
 
     fn push_fault(&mut self, fault: Fault) {
