@@ -19,7 +19,7 @@ const ENTRIES_CHECKED_MAX: usize = 4;
 
 type Request = AppendEntriesRequest<Types>;
 
-/// What a group's followers wait for. Cheap to clone.
+/// Tells which commits a group's followers wait for. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Awaited {
     /// See [`Observer::is_awaited_on`](crate::Observer::is_awaited_on).
@@ -35,7 +35,7 @@ struct Notices<S> {
     awaited: Awaited,
     /// The follower waits for the commit of the entries below this index.
     awaited_below: u64,
-    /// It was told the commit of the entries below this index; `None` before the first request.
+    /// It has received the commit of the entries below this index; `None` before the first request.
     told_below: Option<u64>,
     /// The latest notice, unless a request was sent since.
     held: Option<Request>,

@@ -12,7 +12,7 @@ use magpie_state::{
 
 use super::TopicMemberships;
 
-/// Resolves when somebody has begun to wait for a marker. Until then, the marker may wait for others to share its commit.
+/// Resolves when the connection needs its marker committed. Until then, the marker may wait for others to share its commit.
 pub type Hurry = BoxFuture<'static, ()>;
 
 /// The outcome of a committed mark.

@@ -1,4 +1,4 @@
-//! Readers of a replica whose log is purged, on a real log, a tail whose leader falls silent, and which entries a tail waits for.
+//! Readers of a replica whose log is purged, on a real log, a tail whose leader becomes unresponsive, and which entries a tail waits for.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Arc;
