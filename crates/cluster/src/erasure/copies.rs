@@ -63,13 +63,7 @@ impl Eraser {
             let is_original =
                 |it: &LogMessage| it.position == position || it.message.edits().is_none();
             if !all.iter().any(is_original) {
-                let versions = HistorySelection {
-                    above: position,
-                    edits_of: Some(position),
-                    ..HistorySelection::new(topic.clone().into(), EDITS_MAX)
-                };
-                let pages = self.history.read(partition, &[versions]).await?;
-                all.extend(pages.into_iter().flat_map(|it| it.messages));
+                all.extend(self.versions_in_history(topic, position).await?);
             }
             let (mut originals, edits): (Vec<_>, _) = all.into_iter().partition(is_original);
             Ok(Copies {
@@ -78,6 +72,29 @@ impl Eraser {
                 edits,
             })
         })
+    }
+
+    /// The first edits of a message, or that scheduled message after its publication. Any number of other messages may precede them.
+    async fn versions_in_history(
+        &self,
+        topic: &TopicName,
+        position: Position,
+    ) -> Result<Vec<LogMessage>, Error> {
+        let mut versions = [HistorySelection {
+            above: position,
+            edits_of: Some(position),
+            ..HistorySelection::new(topic.clone().into(), EDITS_MAX)
+        }];
+        loop {
+            let pages = self
+                .history
+                .read(self.partitions.of_topic(topic), &versions);
+            let page = pages.await?.pop().unwrap_or_default();
+            if !page.messages.is_empty() || page.next.is_none() {
+                return Ok(page.messages);
+            }
+            versions[0].after = page.next;
+        }
     }
 
     /// Erases the scheduled message of a position, within the limit on the deletes of `user`. Returns whether it was still waiting.
