@@ -15,7 +15,7 @@ use magpie_partitions::replica_task::Partition;
 use magpie_raft::{Observer, RaftGroup, RawAccess};
 use magpie_state::control::ControlState;
 use magpie_state::partition::{AppendAnswer, PartitionAnswer, PartitionState};
-use magpie_state::{LogMessage, NodeId, PartitionId, Position};
+use magpie_state::{LogMessage, NodeId, PartitionId, Position, StateMachine as _, Version};
 use parking_lot::Mutex;
 
 use super::entry::{self, Entry, Refused};
@@ -113,8 +113,11 @@ impl Observer<PartitionState> for Feed {
         self.clear(to_index + 1);
     }
 
+    /// Releases before data format 6 count queued messages without a read index, so they need every commit at once.
     fn is_awaited_on(&self, follower: NodeId, command: &Bytes) -> bool {
-        self.control.get().is_none_or(|control| {
+        let is_new = |state: &ControlState| state.data_format() >= Version::SIXTH;
+        let control = self.control.get().filter(|it| it.with_state(is_new));
+        control.is_none_or(|control| {
             entry::is_awaited(command, |topic| {
                 control.with_state(|state| state.routes().nodes_for(topic).contains(&follower))
             })
