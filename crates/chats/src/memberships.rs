@@ -45,7 +45,7 @@ use tonic::Status;
 use crate::notices::ChatNotices;
 use marker_rounds::MarkerRounds;
 
-pub use markers::Hurry;
+pub use markers::{Hurry, MarkedMembership};
 
 /// How long the local replica gets to catch up before the leader is asked.
 const LOCAL_WITHIN: Duration = Duration::from_millis(200);

@@ -267,7 +267,7 @@ impl<'a> Visit<'a> {
         Ok(())
     }
 
-    /// Requests a list right behind markers at QoS 0. The first starts a round, and the others wait for the next.
+    /// Sends a lower marker and requests a list right behind a marker at QoS 0. An earlier one has started a round, so it waits for the next.
     async fn mark_and_list(&mut self, user: usize) -> anyhow::Result<()> {
         let Some(row) = self.cache.row.clone() else {
             return Ok(());
@@ -281,15 +281,18 @@ impl<'a> Visit<'a> {
         self.send(&topic, lower.clone(), QoS::AtMostOnce).await?;
         sleep(Duration::from_millis(self.rng.u64(..50))).await;
         let marker = self.send(&topic, body.clone(), QoS::AtMostOnce).await?;
-        self.send(&topic, lower, QoS::AtMostOnce).await?;
+        let qos = [QoS::AtMostOnce, QoS::AtLeastOnce][self.rng.usize(..2)];
+        let lower = self.send(&topic, lower, qos).await?;
         let list = self.send("$chats/", json!({}), QoS::AtMostOnce).await?;
-        let [marked, list] = self.answers([marker, list]).await?;
+        let [marked, lower, list] = self.answers([marker, lower, list]).await?;
         chats::end(&mut record.borrow_mut(), index, &marked);
-        if let (None, Some(row)) = (marked.get("error"), list["chats"].get(0)) {
-            count("cache: a list behind a marker at QoS 0");
-            if text(&row["read"]) < text(&body["read"]) {
-                let what = format_args!("{body}, and then {row}");
-                (record.borrow_mut()).violate("a later request sees the marker", what);
+        for later in [&lower, &list["chats"][0]] {
+            if let (None, Some(read)) = (marked.get("error"), later["read"].as_str()) {
+                count("cache: a request behind a marker at QoS 0");
+                if Some(read) < body["read"].as_str() {
+                    let what = format_args!("{body}, and then {later}");
+                    (record.borrow_mut()).violate("a later request sees the marker", what);
+                }
             }
         }
         Ok(())

@@ -38,6 +38,8 @@ pub(super) struct Marks {
 pub(super) struct OpenMark {
     ticket: Option<Ticket>,
     reply: Reply,
+    /// The answer to the previous mark of the same chat, which may have committed later than this one.
+    previous: Option<Marked>,
 }
 
 impl Marks {
@@ -92,7 +94,18 @@ impl Marks {
         };
         self.done += 1;
         let stopping = |_| Err(Failure::new(Code::Unavailable, "the node is stopping"));
-        Some((self.open.pop_front()?.0, result.unwrap_or_else(stopping)))
+        let (mut mark, mut result) = (self.open.pop_front()?.0, result.unwrap_or_else(stopping));
+        if let Ok(marked) = &mut result {
+            let is_newer = |it: &Marked| marked.index.is_some() && it.index > marked.index;
+            if let Some(newer) = mark.previous.take().filter(is_newer) {
+                *marked = newer;
+            }
+            let later = self.open.iter_mut().map(|it| &mut it.0);
+            for later in later.filter(|it| it.reply.message.topic == mark.reply.message.topic) {
+                later.previous = Some(marked.clone());
+            }
+        }
+        Some((mark, result))
     }
 }
 
@@ -161,10 +174,12 @@ impl Driver {
         let previous = mark
             .muted_until_ms
             .and_then(|_| history.marks.last_mute.replace(ended));
-        history
-            .marks
-            .open
-            .push_back((OpenMark { ticket, reply }, result));
+        let open = OpenMark {
+            ticket,
+            reply,
+            previous: None,
+        };
+        history.marks.open.push_back((open, result));
         task::spawn(async move {
             if let Some(previous) = previous {
                 let _ = previous.await;
@@ -178,7 +193,7 @@ impl Driver {
     /// A mark whose outcome is unknown is not acknowledged, so that its client retries.
     pub(super) fn answer_mark(
         &mut self,
-        (OpenMark { ticket, reply }, result): (OpenMark, Result<Marked, Failure>),
+        (OpenMark { ticket, reply, .. }, result): (OpenMark, Result<Marked, Failure>),
     ) {
         let answer = match &result {
             Err(failure) if failure.code == Code::Unavailable => Answer::PublishUnknown,

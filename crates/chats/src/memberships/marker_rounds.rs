@@ -3,6 +3,7 @@
 //! A marker follows nearly every delivery, so markers would otherwise cause more commits than messages. Those of a round share their log
 //! entries, disk writes and notices. A marker on a quiet node starts a round at once.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use super::markers::{self, Marked};
+use super::markers::{Outcome, commit, record};
 
 const ROUND_EVERY: Duration = Duration::from_millis(200);
 /// The most records in one submission, which then fits into a log entry even with the longest names.
@@ -33,10 +34,29 @@ struct State {
     is_running: bool,
 }
 
+/// The markers of one user and chat, each with its caller.
 #[derive(Default)]
-struct Waiting {
-    read: Position,
-    callers: Vec<oneshot::Sender<Result<Marked, Error>>>,
+struct Waiting(Vec<(Position, oneshot::Sender<Result<Outcome, Error>>)>);
+
+impl Waiting {
+    fn highest(&self) -> Position {
+        self.0
+            .iter()
+            .map(|it| it.0)
+            .max()
+            .unwrap_or(Position::START)
+    }
+
+    /// Only the first caller with the highest marker has changed anything, so the other devices get one notice.
+    fn answer(self, mut outcome: Result<Outcome, Error>) {
+        let mut callers = self.0;
+        callers.sort_by_key(|it| Reverse(it.0));
+        for (_, caller) in callers {
+            // The node may be stopping.
+            let _ = caller.send(outcome.clone());
+            outcome = outcome.map(Outcome::repeated);
+        }
+    }
 }
 
 impl MarkerRounds {
@@ -46,14 +66,12 @@ impl MarkerRounds {
         partitions: &Partitions,
         (user, chat, read): (Text, TopicName, Position),
         hurry: impl Future<Output = ()>,
-    ) -> Result<Marked, Error> {
+    ) -> Result<Outcome, Error> {
         let (caller, mut outcome) = oneshot::channel();
         {
             let mut state = self.state.lock();
             let key = (partition_of(&user, partitions.count()), user, chat);
-            let waiting = state.waiting.entry(key).or_default();
-            waiting.read = waiting.read.max(read);
-            waiting.callers.push(caller);
+            state.waiting.entry(key).or_default().0.push((read, caller));
             if !std::mem::replace(&mut state.is_running, true) {
                 magpie_task::spawn(Arc::clone(self).run(partitions.clone()));
             }
@@ -76,20 +94,15 @@ impl MarkerRounds {
             while let Some(((partition, ..), _)) = round.peek() {
                 let partition = *partition;
                 let same = std::iter::from_fn(|| round.next_if(|(key, _)| key.0 == partition));
-                let (records, callers): (Vec<_>, Vec<_>) = (same.take(RECORDS_MAX))
-                    .map(|((_, user, chat), it)| {
-                        (markers::record(user, chat, it.read, None), it.callers)
-                    })
+                let (records, waiting): (Vec<_>, Vec<_>) = (same.take(RECORDS_MAX))
+                    .map(|((_, user, chat), it)| (record(user, chat, it.highest(), None), it))
                     .unzip();
                 let stream = partitions.stream(partition).clone();
                 magpie_task::spawn(async move {
-                    let committed = markers::commit(&stream, &records).await;
-                    for (ordinal, callers) in (0..).zip(callers) {
-                        let marked = committed.as_ref().map(|it| Marked::of(it, ordinal));
-                        for caller in callers {
-                            // The node may be stopping.
-                            let _ = caller.send(marked.map_err(Error::clone));
-                        }
+                    let committed = commit(&stream, &records).await;
+                    for (ordinal, waiting) in (0..).zip(waiting) {
+                        let outcome = committed.as_ref().map(|it| Outcome::of(it, ordinal));
+                        waiting.answer(outcome.map_err(Error::clone));
                     }
                 });
             }
@@ -104,5 +117,33 @@ impl MarkerRounds {
         let mut state = self.state.lock();
         state.is_running = !state.waiting.is_empty();
         state.is_running.then(|| std::mem::take(&mut state.waiting))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use magpie_partitions::Committed;
+
+    use super::*;
+
+    #[test]
+    fn a_round_has_the_highest_marker_and_only_its_first_caller_has_moved_it() {
+        let (mut waiting, mut outcomes) = (Waiting::default(), Vec::new());
+        for read in [5, 9, 9, 7] {
+            let (caller, outcome) = oneshot::channel();
+            waiting.0.push((Position(read), caller));
+            outcomes.push(outcome);
+        }
+        assert_eq!(waiting.highest(), Position(9));
+        let committed = Committed {
+            first: Some(Position::at(3, 0)),
+            exceptions: Vec::new(),
+        };
+        let moved = Outcome::of(&committed, 0);
+        waiting.answer(Ok(moved));
+        let outcomes = Vec::from_iter(outcomes.iter_mut().flat_map(|it| it.try_recv()).flatten());
+        let repeated = moved.repeated();
+        assert_ne!(repeated, moved);
+        assert_eq!(outcomes, [repeated, moved, repeated, repeated]);
     }
 }

@@ -15,21 +15,30 @@ use super::TopicMemberships;
 /// Resolves when the connection needs its marker committed. Until then, the marker may wait for others to share its commit.
 pub type Hurry = BoxFuture<'static, ()>;
 
+/// A membership after a mark, and the index of the mark's log entry if that is known.
+pub type MarkedMembership = (TopicMembership, Option<u64>);
+
 /// The outcome of a committed mark.
-#[derive(Clone, Copy)]
-pub(super) struct Marked {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Outcome {
     /// The index of its log entry, if known.
     index: Option<u64>,
     exception: Option<Exception>,
 }
 
-impl Marked {
+impl Outcome {
     pub(super) fn of(committed: &Committed, ordinal: u32) -> Self {
         let exception = committed.exceptions.iter().find(|it| it.0 == ordinal);
         Self {
             index: committed.first.map(Position::index),
             exception: exception.map(|it| it.1),
         }
+    }
+
+    /// The outcome of another mark that the same record stands for.
+    pub(super) fn repeated(mut self) -> Self {
+        self.exception.get_or_insert(Exception::Repeated(None));
+        self
     }
 }
 
@@ -64,11 +73,11 @@ impl TopicMemberships {
         &self,
         mark: Mark,
         hurry: Option<Hurry>,
-    ) -> BoxFuture<'_, Result<Option<TopicMembership>, Error>> {
+    ) -> BoxFuture<'_, Result<Option<MarkedMembership>, Error>> {
         Box::pin(async move {
             let (user, chat) = (mark.user.clone(), mark.chat.clone());
             let (read, partitions) = (mark.read.unwrap_or(Position::START), &self.partitions);
-            let Marked { index, exception } = match (hurry, mark.muted_until_ms) {
+            let Outcome { index, exception } = match (hurry, mark.muted_until_ms) {
                 (Some(hurry), None) => {
                     let rounds = &self.marker_rounds;
                     rounds.commit(partitions, (user, chat, read), hurry).await?
@@ -76,7 +85,7 @@ impl TopicMemberships {
                 (_, muted_until_ms) => {
                     let stream = partitions.stream(partition_of(&user, partitions.count()));
                     let records = [record(user, chat, read, muted_until_ms)];
-                    Marked::of(&commit(stream, &records).await?, 0)
+                    Outcome::of(&commit(stream, &records).await?, 0)
                 }
             };
             if exception == Some(Exception::Refused) {
@@ -86,7 +95,7 @@ impl TopicMemberships {
             if let Some(membership) = &membership {
                 self.notify(&mark, membership, exception.is_none());
             }
-            Ok(membership)
+            Ok(membership.map(|it| (it, index)))
         })
     }
 

@@ -21,6 +21,9 @@ pub struct Marked {
     pub read: String,
     /// The end of the mute, in Unix milliseconds; `None` if it is not muted.
     pub muted_until_ms: Option<u64>,
+    /// It includes the changes up to this index of the log of the user's partition.
+    #[serde(skip)]
+    pub(crate) index: Option<u64>,
 }
 
 /// A change of a marker, as the caller gave it.
@@ -94,8 +97,11 @@ impl Reader {
                 hurry,
             )
             .await;
-        let membership = marked.map_err(unavailable)?.ok_or_else(no_member)?;
-        Ok(self.marked(&membership, partition))
+        let (membership, index) = marked.map_err(unavailable)?.ok_or_else(no_member)?;
+        Ok(Marked {
+            index,
+            ..self.marked(&membership, partition)
+        })
     }
 
     pub(super) async fn readers(
@@ -151,6 +157,7 @@ impl Reader {
             read: self.id(partition, membership.read()),
             muted_until_ms: Some(membership.marker.muted_until_ms)
                 .filter(|it| *it > clock::wall_ms()),
+            index: None,
         }
     }
 
