@@ -98,7 +98,7 @@ impl Generator {
         }
     }
 
-    /// Ends some plans with markers that a node misses, while it is isolated too briefly to close its clients.
+    /// Ends some plans with markers that a frozen node misses: the others take it for unreachable, but it keeps its clients.
     pub(super) fn maybe_end_with_a_lost_notice(&mut self) {
         if !self.plan.has_caches || !self.is_disturbed() || !self.one_in(3) {
             return;
@@ -113,14 +113,14 @@ impl Generator {
             })
         };
         let mark = |user| Step::Backend(Call::Mark(user, Mark::Read(0)));
-        let isolate = Fault::Isolate(self.rng.usize(..self.plan.nodes));
+        let freeze = Fault::Freeze(self.rng.usize(..self.plan.nodes));
         // The first pause outlasts the earlier faults.
         let steps = [
             (14_000, join(0)),
             (0, join(1)),
             (2000, Step::Backend(Call::Publish { topic: CHAT.into() })),
-            (2000, Step::Fault(isolate, 1000)),
-            (50, mark(0)),
+            (2000, Step::Fault(freeze, 3000)),
+            (2200, mark(0)),
             (0, mark(1)),
         ];
         for (pause_ms, step) in steps {
