@@ -21,16 +21,8 @@ use proto::raft_client::RaftClient;
 use proto::raft_server::{Raft, RaftServer};
 use proto::{AppendReply, AppendRequest, Entry};
 
-#[allow(
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::use_self,
-    reason = "generated"
-)]
-mod proto {
-    tonic::include_proto!("magpie.raft.v1");
-}
+#[path = "../src/proto.rs"]
+mod proto;
 
 const SECONDS: u32 = 5;
 const PAGE: [u8; 4096] = [1; 4096];
