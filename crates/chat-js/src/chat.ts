@@ -227,12 +227,13 @@ export class ChatHandle implements Chat {
   /** One request is on its way at a time, and the next has the latest of all marks since. */
   async #sendMarks(link: Link, copy: Copy): Promise<void> {
     const marks = copy.data.unsent;
+    const isMute = 'muted_until_ms' in marks;
     this.#isMarking = true;
     try {
-      await link.request(`$chats/${this.topic}`, marks, { ...this.#priority, isMarker: true });
+      await link.request(`$chats/${this.topic}`, marks, { ...this.#priority, isMarker: !isMute });
       this.#refusedMark = undefined;
       // A list that was on its way may have the earlier mute.
-      if ('muted_until_ms' in marks) this.#host.refresh();
+      if (isMute) this.#host.refresh();
     } catch (error) {
       if (!(error instanceof ChatError)) throw error;
       if (link.isRefusal(error)) this.#refusedMark = { copy, error };

@@ -9,29 +9,31 @@ import { connect } from '../dist/index.js';
 
 const V5 = { protocolVersion: 5 };
 const ID = '0'.repeat(20);
-const ROW = { joined: ID, scope: '', latest: null, read: ID, unread: 0, more: false, newest: null, newest_edit: null, upto: ID };
+const UPTO = '1'.repeat(20);
+const ROW = { joined: ID, scope: '', latest: null, read: ID, unread: 0, more: false, newest: null, newest_edit: null, upto: UPTO };
 const ROWS = Array.from({ length: 100 }, (_, index) => ({ ...ROW, topic: `chat/${index}` }));
 const ACCEPTED = { cmd: 'puback', properties: { userProperties: { 'magpie-id': ID } } };
 
-/** The broker answers each message with the next list of packets, in one write. Returns the client and the topics that it has published to. */
+/** The broker answers each message with the next list of packets, in one write. Returns the client, and the topics and QoS of its messages. */
 async function start(context, ...replies) {
-  const topics = [];
+  const [topics, levels] = [[], []];
   const server = createServer((socket) => {
     const write = (packets, messageId) => socket.write(Buffer.concat(packets.map((packet) => mqttPacket.generate({ messageId, ...packet }, V5))));
-    const parser = mqttPacket.parser(V5).on('packet', ({ cmd, topic, payload, messageId }) => {
+    const parser = mqttPacket.parser(V5).on('packet', ({ cmd, topic, payload, qos, messageId }) => {
       if (cmd === 'connect') write([{ cmd: 'connack', reasonCode: 0, properties: { userProperties: { 'magpie-want': ['id', 'sender'] } } }]);
       if (cmd !== 'publish') return;
       topics.push(topic);
+      levels.push(qos);
       if (!topic.startsWith('$')) return write(replies.shift(), messageId);
       const answer = { ...JSON.parse(payload), chats: ROWS, sync: 's', messages: [], gap: false, next: null };
-      write([{ cmd: 'puback' }, { cmd: 'publish', topic, payload: JSON.stringify(answer) }], messageId);
+      write([...(qos ? [{ cmd: 'puback' }] : []), { cmd: 'publish', topic, payload: JSON.stringify(answer) }], messageId);
     });
     socket.on('data', (bytes) => parser.parse(bytes)).on('error', () => {});
   });
   await once(server.listen(0, '127.0.0.1'), 'listening');
   const client = await connect({ urls: [`mqtt://127.0.0.1:${server.address().port}`], user: 'ann', getToken: () => 'token' });
   context.after(() => client.close().then(() => server.close()));
-  return [client, topics];
+  return [client, topics, levels];
 }
 
 test('a temporary refusal that arrives with the DISCONNECT is retried', async (context) => {
@@ -63,4 +65,12 @@ test('a message overtakes the requests of closed chats', async (context) => {
   await (await client.chat('chat/1').send('hi')).published;
   // The list, and the 16 requests that are in flight.
   assert.equal(topics.indexOf('chat/1'), 17);
+});
+
+test('markers go at QoS 0 until they take half of the slots', async (context) => {
+  const [client, , levels] = await start(context, [ACCEPTED]);
+  await new Promise((resolve) => client.status.subscribe(({ state }) => state === 'online' && resolve()));
+  for (const { topic } of ROWS.slice(0, 9)) client.chat(topic).markRead(UPTO);
+  await (await client.chat('chat/1').send('hi')).published;
+  assert.deepEqual(levels.slice(1, 10), [0, 0, 0, 0, 0, 0, 0, 1, 1]);
 });

@@ -3,8 +3,6 @@
 //! The HTTP API calls these methods. They do not check permissions, and changes take the same replicated paths as those of clients.
 
 use std::collections::BTreeSet;
-
-use magpie_partitions::replica_task::Partition;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -14,6 +12,7 @@ use magpie_delivery::sessions::Sessions;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_partitions::query::{partition_id, replica};
+use magpie_partitions::replica_task::Partition;
 use magpie_partitions::{FRESH_WITHIN, Partitions, proto};
 use magpie_rpc::MESSAGE_BYTES_MAX;
 use magpie_state::partition::{PartitionState, SessionSummary, StoredSession};
