@@ -18,12 +18,13 @@ use super::entry::{Payload, Types};
 const ENTRIES_CHECKED_MAX: usize = 4;
 
 type Request = AppendEntriesRequest<Types>;
+/// See [`Observer::is_awaited_on`](crate::Observer::is_awaited_on).
+type IsAwaitedOn = dyn Fn(NodeId, &Bytes) -> bool + Send + Sync;
 
 /// Tells which commits a group's followers wait for. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Awaited {
-    /// See [`Observer::is_awaited_on`](crate::Observer::is_awaited_on).
-    pub(super) command: Arc<dyn Fn(NodeId, &Bytes) -> bool + Send + Sync>,
+    pub(super) command: Arc<IsAwaitedOn>,
     /// The highest read index that this node has given out. Its reader may wait on any replica.
     pub(super) read_index: watch::Receiver<u64>,
 }
