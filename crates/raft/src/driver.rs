@@ -136,7 +136,7 @@ impl<M: StateMachine> Driver<M> {
         let mut checkpoint = Checkpoint::open(stores, group, M::RECORDS)?;
         let meta = checkpoint.meta().clone();
         let machine: M = load(&store, &checkpoint)?;
-        checkpoint.raise_format(machine.data_format());
+        checkpoint.raise_format(machine.format_of_rows());
         let applied = meta.last_log_id.map_or(0, |last| last.index);
         let latest = LatestMeta::default();
         latest.set(meta.clone());
@@ -329,7 +329,7 @@ impl<M: StateMachine> AppliedState<M> {
             }
             let bytes = self.applied_bytes.load(Ordering::Relaxed);
             self.checkpointed_bytes.store(bytes, Ordering::Relaxed);
-            checkpoint.raise_format(state.machine.data_format());
+            checkpoint.raise_format(state.machine.format_of_rows());
             let rows = state.machine.take_changed();
             (rows, state.meta(), state.machine.purge_bound())
         };

@@ -303,7 +303,7 @@ impl<M: StateMachine> RaftGroup<M> {
         let allowed = self.inner.format.get();
         let needed = (allowed < Version::NEWEST).then(|| M::version_of(command))?;
         // This node's view of the cluster may lag. The state's own format proves that the cluster has reached it.
-        (needed > allowed && needed > self.with_state(M::data_format)).then_some(needed)
+        (needed > allowed && needed > self.with_state(M::format_of_rows)).then_some(needed)
     }
 
     /// The longest command, in bytes: 16 MiB, or less if the segments of the node's log are small.

@@ -126,8 +126,8 @@ pub trait StateMachine: Default + Send + Sync + 'static {
         u64::MAX
     }
 
-    /// The data format in which the rows may be stored. Only a state with long keys or records needs to report it.
-    fn data_format(&self) -> crate::Version {
+    /// The data format in which the rows may be stored, which is not the cluster's. Only a state with long keys or records reports it.
+    fn format_of_rows(&self) -> crate::Version {
         crate::Version::FIRST
     }
 

@@ -537,7 +537,7 @@ impl StateMachine for PartitionState {
         self.kept.trimmed()
     }
 
-    fn data_format(&self) -> Version {
+    fn format_of_rows(&self) -> Version {
         self.version
     }
 

@@ -1,14 +1,18 @@
-//! Nothing that is newer than the cluster's data format reaches a log.
+//! Nothing that is newer than the cluster's data format reaches a log, or another node.
 
 use bytes::Bytes;
 use magpie_access::{Action, Change, Effect, Rule, Who};
 use magpie_codec::Text;
+use magpie_delivery::tail::Feeds;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::stream::{Done, Records};
-use magpie_raft::{ProposeError, RaftGroup};
+use magpie_raft::{Observer as _, ProposeError, RaftGroup};
 use magpie_state::control::ControlCommand;
-use magpie_state::partition::PartitionCommand;
-use magpie_state::{EncodedRecords, Epoch, PartitionId, Record, StateMachine, Version};
+use magpie_state::partition::{Append, PartitionCommand};
+use magpie_state::{
+    EncodedRecords, Epoch, Incarnation, NodeId, NodeIncarnation, PartitionId, Record, StateMachine,
+    Version,
+};
 
 use crate::Error;
 use crate::node::{client, head, message, nodes_with};
@@ -95,5 +99,30 @@ async fn partition_commands_and_records_that_are_too_new_are_refused() {
     while format.get() != Version::FIRST {
         format.set(Version::FIRST);
         group.propose(raise(Version::THIRD)).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_without_a_subscriber_waits_for_a_commit_only_before_the_sixth_format() {
+    let mut records = EncodedRecords::default();
+    records.push_publish(&head(&client("phone"), Epoch(1)), &message("a", "b"));
+    let incarnation = Incarnation {
+        counter: 1,
+        nonce: 1,
+    };
+    let append = PartitionCommand::Append(Append {
+        stream: NodeIncarnation {
+            node: NodeId(1),
+            incarnation,
+        },
+        seq: 1,
+        has_control: records.must_read(),
+        count: records.count(),
+        records: records.into_bytes(),
+    });
+    for (format, is_awaited) in [(Version::FIFTH, true), (Version::SIXTH, false)] {
+        let nodes = nodes_with(1, |config| config.newest = format).await;
+        let feed = Feeds::default().restart(PartitionId(0), &nodes[0].cluster.partitions.groups);
+        assert_eq!(feed.is_awaited_on(NodeId(2), &append.encode()), is_awaited);
     }
 }

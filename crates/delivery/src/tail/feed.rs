@@ -15,7 +15,7 @@ use magpie_partitions::replica_task::Partition;
 use magpie_raft::{Observer, RaftGroup, RawAccess};
 use magpie_state::control::ControlState;
 use magpie_state::partition::{AppendAnswer, PartitionAnswer, PartitionState};
-use magpie_state::{LogMessage, NodeId, PartitionId, Position, StateMachine as _, Version};
+use magpie_state::{LogMessage, NodeId, PartitionId, Position, Version};
 use parking_lot::Mutex;
 
 use super::entry::{self, Entry, Refused};
@@ -115,7 +115,7 @@ impl Observer<PartitionState> for Feed {
 
     /// Releases before data format 6 count queued messages without a read index, so they need every commit at once.
     fn is_awaited_on(&self, follower: NodeId, command: &Bytes) -> bool {
-        let is_new = |state: &ControlState| state.data_format() >= Version::SIXTH;
+        let is_new = |state: &ControlState| state.version() >= Version::SIXTH;
         let control = self.control.get().filter(|it| it.with_state(is_new));
         control.is_none_or(|control| {
             entry::is_awaited(command, |topic| {
