@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tonic::{Code, Status};
 
+use super::heartbeat_streams::Streams;
 use super::proto::{
     AppendReply, AppendRequest, Heartbeat, HeartbeatResult, HeartbeatsRequest, LogId,
 };
@@ -26,6 +27,7 @@ type Reply = oneshot::Sender<Result<AppendReply, Status>>;
 pub(super) struct Heartbeats {
     state: Mutex<State>,
     is_complete: Notify,
+    streams: Streams,
 }
 
 #[derive(Default)]
@@ -41,6 +43,7 @@ struct State {
 }
 
 struct Batch {
+    node: u64,
     client: Client,
     heartbeats: Vec<Heartbeat>,
     replies: Vec<Reply>,
@@ -68,7 +71,8 @@ impl Heartbeats {
     }
 
     /// Sends the heartbeats that `start` causes, with at most two requests per node. `within` is its timeout.
-    pub(super) async fn round(&self, within: Duration, start: impl FnOnce()) {
+    pub(super) async fn round(self: &Arc<Self>, within: Duration, start: impl FnOnce()) {
+        self.streams.close_unused();
         let is_complete = self.is_complete.notified();
         let expected = {
             let mut state = self.state.lock();
@@ -82,7 +86,7 @@ impl Heartbeats {
         let mut state = self.state.lock();
         state.missing = 0;
         for (_, batch) in state.batches.drain() {
-            magpie_task::spawn(batch.send(within, true));
+            magpie_task::spawn(batch.send(Arc::clone(self), within, true));
         }
     }
 
@@ -91,7 +95,7 @@ impl Heartbeats {
         tokio::task::yield_now().await;
         let batch = self.state.lock().extra.remove(&node);
         if let Some(batch) = batch.filter(|it| it.heartbeats.len() > 1) {
-            batch.send(within, false).await;
+            batch.send(self, within, false).await;
         }
     }
 }
@@ -108,6 +112,7 @@ impl Follower {
         let replied = {
             let state = &mut *self.all.state.lock();
             let new = || Batch {
+                node: self.node,
                 client: client.clone(),
                 heartbeats: Vec::new(),
                 replies: Vec::new(),
@@ -153,12 +158,13 @@ impl Drop for Follower {
 
 impl Batch {
     /// A follower gives a group less time in a batch than alone. So unless the batch `is_periodic`, a heartbeat that was left out is sent again.
-    async fn send(mut self, within: Duration, is_periodic: bool) {
+    async fn send(mut self, all: Arc<Heartbeats>, within: Duration, is_periodic: bool) {
         let heartbeats = self.heartbeats;
-        let call = self.client.heartbeats(HeartbeatsRequest { heartbeats });
+        let request = HeartbeatsRequest { heartbeats };
+        let call = all.streams.send(self.node, &mut self.client, request);
         let results = match tokio::time::timeout(within, call).await {
             Ok(Err(status)) if status.code() == Code::Unimplemented => return,
-            Ok(Ok(reply)) => reply.into_inner().results,
+            Ok(Ok(reply)) => reply.results,
             Ok(Err(_)) | Err(_) => Vec::new(),
         };
         let mut results = results.into_iter();

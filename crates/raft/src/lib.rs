@@ -21,6 +21,7 @@ mod entry;
 mod erase;
 mod format;
 mod group;
+mod heartbeat_streams;
 mod heartbeats;
 mod leadership;
 mod log_growth;

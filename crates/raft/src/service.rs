@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::{self, BoxStream, StreamExt as _};
-use magpie_rpc::{Guard, MESSAGE_BYTES_MAX, MemberGuard};
+use magpie_rpc::{Guard, MESSAGE_BYTES_MAX, MemberGuard, Peer};
 use magpie_state::StateMachine;
 use magpie_storage::GroupId;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -48,6 +48,8 @@ pub struct Registry {
     timer: Arc<OnceLock<()>>,
     is_held_back: Arc<AtomicBool>,
     broken: Arc<Notify>,
+    /// Ends the heartbeat streams when it turns false, because a server that stops waits for them.
+    has_groups: watch::Sender<bool>,
 }
 
 impl Registry {
@@ -56,6 +58,7 @@ impl Registry {
     pub fn service(&self, guard: &Guard) -> InterceptedService<RaftServer<Service>, MemberGuard> {
         let service = RaftServer::new(Service {
             registry: self.clone(),
+            guard: guard.clone(),
         })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -108,7 +111,9 @@ impl Registry {
             leadership,
             span,
         };
-        self.groups.write().insert(group.0, Arc::new(handler));
+        let mut groups = self.groups.write();
+        groups.insert(group.0, Arc::new(handler));
+        self.has_groups.send_replace(true);
     }
 
     pub(super) fn heartbeats(&self) -> Arc<Heartbeats> {
@@ -116,7 +121,24 @@ impl Registry {
     }
 
     pub(super) fn remove(&self, group: GroupId) {
-        self.groups.write().remove(&group.0);
+        let mut groups = self.groups.write();
+        groups.remove(&group.0);
+        self.has_groups.send_replace(!groups.is_empty());
+    }
+
+    async fn reply_to(&self, batch: HeartbeatsRequest) -> HeartbeatsReply {
+        let reply_to = async |Heartbeat { group, request }| {
+            let group = self.get(group).ok()?;
+            // A stalled group must not cost the others their replies, for which the leader waits one interval.
+            let within = group.heartbeat_every() * 3 / 4;
+            let reply = group.heartbeat(request?).instrument(group.span());
+            tokio::time::timeout(within, reply).await.ok()?.ok()
+        };
+        let replies = join_all(batch.heartbeats.into_iter().map(reply_to)).await;
+        let results = replies.into_iter().map(|reply| HeartbeatResult { reply });
+        HeartbeatsReply {
+            results: results.collect(),
+        }
     }
 
     fn find(&self, metadata: &MetadataMap) -> Result<Arc<dyn Handler>, Status> {
@@ -321,6 +343,7 @@ async fn respond<T>(
 /// The gRPC service, created by [`Registry::service`].
 pub struct Service {
     registry: Registry,
+    guard: Guard,
 }
 
 #[tonic::async_trait]
@@ -365,18 +388,26 @@ impl RaftRpcs for Service {
         &self,
         request: Request<HeartbeatsRequest>,
     ) -> Result<Response<HeartbeatsReply>, Status> {
-        let reply_to = async |Heartbeat { group, request }| {
-            let group = self.registry.get(group).ok()?;
-            // A stalled group must not cost the others their replies, for which the leader waits one interval.
-            let within = group.heartbeat_every() * 3 / 4;
-            let reply = group.heartbeat(request?).instrument(group.span());
-            tokio::time::timeout(within, reply).await.ok()?.ok()
-        };
-        let replies = join_all(request.into_inner().heartbeats.into_iter().map(reply_to)).await;
-        let results = replies.into_iter().map(|reply| HeartbeatResult { reply });
-        Ok(Response::new(HeartbeatsReply {
-            results: results.collect(),
-        }))
+        let reply = self.registry.reply_to(request.into_inner()).await;
+        Ok(Response::new(reply))
+    }
+
+    type StreamHeartbeatsStream = BoxStream<'static, Result<HeartbeatsReply, Status>>;
+
+    async fn stream_heartbeats(
+        &self,
+        request: Request<Streaming<HeartbeatsRequest>>,
+    ) -> Result<Response<Self::StreamHeartbeatsStream>, Status> {
+        let (peer, guard) = (Peer::of(&request)?, self.guard.clone());
+        let registry = self.registry.clone();
+        let mut has_groups = registry.has_groups.subscribe();
+        let stopped = async move { has_groups.wait_for(|it| !it).await.is_ok() };
+        let replies = request.into_inner().take_until(stopped).then(move |batch| {
+            // A leader that has been declared down since it opened the stream must lose its leases.
+            let (admitted, registry) = (guard.ask_doorkeeper(&peer), registry.clone());
+            async move { Ok(registry.reply_to(admitted.and(batch)?).await) }
+        });
+        Ok(Response::new(replies.boxed()))
     }
 
     async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteReply>, Status> {

@@ -1,6 +1,6 @@
 //! The client side of the Raft RPCs: openraft's network traits, implemented with gRPC.
 //!
-//! Entries are pipelined on one stream per follower. Heartbeats and votes are unary calls on a separate connection, and snapshots use a
+//! Entries are pipelined on one stream per follower. Heartbeats and votes have a separate connection, and snapshots use a
 //! third, so that bulk traffic cannot delay an election or a heartbeat. `magpie_rpc` handles addresses and connections, and `service` is
 //! the receiving side.
 

@@ -133,6 +133,16 @@ impl Guard {
         self.inner.doorkeeper.store(Some(Arc::new(Box::new(check))));
     }
 
+    /// Runs the [additional check](Self::set_doorkeeper). A stream can repeat it for each of its messages.
+    ///
+    /// # Errors
+    /// The caller is refused.
+    pub fn ask_doorkeeper(&self, peer: &Peer) -> Result<(), Status> {
+        let doorkeeper = self.inner.doorkeeper.load();
+        let outcome = doorkeeper.as_ref().map_or(Ok(()), |check| check(peer));
+        outcome.map_err(Status::permission_denied)
+    }
+
     /// An interceptor for services between members. A call must have the right secret, come from the same cluster, name this node as its
     /// target, and pass the [additional check](Self::set_doorkeeper).
     #[must_use]
@@ -198,12 +208,10 @@ impl Guard {
                 Status::failed_precondition(format!("this is node {}", identity.node)),
             );
         }
-        if let Some(doorkeeper) = &*self.inner.doorkeeper.load()
-            && let Err(reason) = doorkeeper(&peer)
-        {
-            return refuse(&peer.node, Status::permission_denied(reason));
+        match self.ask_doorkeeper(&peer) {
+            Ok(()) => Ok(peer),
+            Err(status) => refuse(&peer.node, status),
         }
-        Ok(peer)
     }
 
     fn has_secret(&self, request: &Request<()>) -> bool {

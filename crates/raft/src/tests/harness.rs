@@ -137,6 +137,7 @@ pub(super) struct Node {
     pub(super) seen: Arc<Seen>,
     pub(super) hold: Arc<AtomicU64>,
     pub(super) channels: Channels,
+    pub(super) guard: Guard,
     runtime: Runtime,
     pub(super) log: Log,
 }
@@ -230,11 +231,11 @@ impl Nodes {
             observer: Arc::clone(&seen) as Arc<dyn Observer<Tally>>,
             hold: Arc::clone(&hold),
         };
-        let directory = self.directory.clone();
+        let (directory, service) = (self.directory.clone(), registry.service(&guard));
         let group = runtime.block_on(async move {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             directory.set(NodeId(id), listener.local_addr().unwrap().to_string());
-            let services = Routes::new(registry.service(&guard));
+            let services = Routes::new(service);
             magpie_task::spawn(magpie_rpc::serve(
                 listener.into(),
                 None,
@@ -249,6 +250,7 @@ impl Nodes {
             seen,
             hold,
             channels,
+            guard,
             runtime,
             log,
         };
