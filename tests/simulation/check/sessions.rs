@@ -57,8 +57,14 @@ pub(super) fn a_minority_answers_nothing(record: &Record, found: &mut Found) {
         .messages
         .iter()
         .filter(|it| it.is_replicated() && !record.may_be_dropped(it));
-    let publishes =
-        replicated.filter_map(|it| Some((record.connections[it.publisher?.1].node, it.span)));
+    // A subscriber's receipt also counts as an answer, and the publisher may retry on another node after it.
+    let publishes = replicated.filter_map(|message| {
+        let (device, last) = message.publisher?;
+        let connections = record.connections[..=last].iter();
+        let mut own = connections.filter(|it| it.device == device);
+        let used = own.rfind(|it| it.span.answered < message.span.answered)?;
+        Some((used.node, message.span))
+    });
     for (node, request) in connects.chain(publishes) {
         let mut isolations = record
             .faults

@@ -169,10 +169,11 @@ impl Generator {
             focus,
         );
         self.at_ms += self.rng.u64(500..2000);
-        match self.rng.u8(..5) {
+        match self.rng.u8(..6) {
             0 => Fault::DamagePayloads,
             1 => Fault::KillAt("payloads.written".into()),
-            2 => {
+            2 => Fault::KillAt("payloads.committed".into()),
+            3 => {
                 self.plan.has_fallocate = true;
                 Fault::FillDisk { node, free_mib: 0 }
             }
