@@ -101,11 +101,11 @@ impl Lanes {
     /// start of the subscriptions, for partitions without a cursor. `inflight` gives the messages that were sent and not acknowledged.
     pub(crate) fn restore<'a>(
         &mut self,
-        cursors: impl Iterator<Item = &'a Cursor>,
+        cursors: impl Iterator<Item = &'a Cursor> + Clone,
         since: impl IntoIterator<Item = (PartitionId, Position)>,
         mut inflight: Positions,
     ) {
-        for cursor in cursors {
+        for cursor in cursors.clone() {
             let lane = self.lane_or_insert(cursor.partition, || {
                 Lane::unread(cursor.partition, cursor.floor)
             });
@@ -119,7 +119,9 @@ impl Lanes {
         for (partition, position) in inflight {
             let before = Position(position.0.saturating_sub(1));
             let lane = self.lane_or_insert(partition, || Lane::unread(partition, before));
-            if position > lane.handed {
+            // A message from before the start of the subscriptions is not done, so only a cursor's floor counts.
+            let is_done = |it: &Cursor| it.partition == partition && position <= it.floor;
+            if !cursors.clone().any(is_done) {
                 lane.hold(position);
             }
         }

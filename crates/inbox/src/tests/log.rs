@@ -275,6 +275,24 @@ fn what_is_in_flight_stays_open_in_whichever_order_it_is_stored() {
     }
 }
 
+/// The session's size limit moves the start of a subscription, and so does a new SUBSCRIBE after an UNSUBSCRIBE.
+#[test]
+fn what_is_in_flight_stays_open_below_the_start_of_the_subscriptions() {
+    let mut world = persistent();
+    world.publish("t/a", 3);
+    world.take(2);
+    let mut progress = world.close();
+    // The state drops a cursor that is below the start.
+    progress.cursors.clear();
+    world.subscriptions[0].since = everywhere(3);
+    world.restore(progress);
+    world.publish("t/a", 1);
+    assert_eq!(world.receive(), [4]);
+    world.acknowledge(1);
+    let cursor = world.close().cursors.remove(0);
+    assert_eq!(cursor.floor, Position::end_of(1));
+}
+
 #[test]
 fn partitions_are_read_in_turn() {
     let mut world = World::persistent(1, 1000).subscribed("t/+");
