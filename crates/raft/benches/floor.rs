@@ -60,10 +60,11 @@ impl Log {
 }
 
 macro_rules! follower {
-    ($($unused:ident($request:ty) -> $reply:ident;)*) => {
+    ($($unused:ident($request:ty) -> $reply:ty;)*) => {
         #[tonic::async_trait]
         impl Raft for Log {
             type StreamAppendStream = BoxStream<'static, Result<AppendReply, Status>>;
+            type StreamHeartbeatsStream = BoxStream<'static, Result<proto::HeartbeatsReply, Status>>;
 
             async fn stream_append(
                 &self,
@@ -80,7 +81,7 @@ macro_rules! follower {
                 Ok(Response::new(replies.boxed()))
             }
 
-            $(async fn $unused(&self, _: Request<$request>) -> Result<Response<proto::$reply>, Status> {
+            $(async fn $unused(&self, _: Request<$request>) -> Result<Response<$reply>, Status> {
                 Err(Status::unimplemented(""))
             })*
         }
@@ -89,11 +90,12 @@ macro_rules! follower {
 
 follower! {
     append(AppendRequest) -> AppendReply;
-    heartbeats(proto::HeartbeatsRequest) -> HeartbeatsReply;
-    vote(proto::VoteRequest) -> VoteReply;
-    pre_vote(proto::VoteRequest) -> VoteReply;
-    transfer_leader(proto::TransferRequest) -> TransferReply;
-    snapshot(Streaming<proto::SnapshotPart>) -> SnapshotReply;
+    heartbeats(proto::HeartbeatsRequest) -> proto::HeartbeatsReply;
+    stream_heartbeats(Streaming<proto::HeartbeatsRequest>) -> Self::StreamHeartbeatsStream;
+    vote(proto::VoteRequest) -> proto::VoteReply;
+    pre_vote(proto::VoteRequest) -> proto::VoteReply;
+    transfer_leader(proto::TransferRequest) -> proto::TransferReply;
+    snapshot(Streaming<proto::SnapshotPart>) -> proto::SnapshotReply;
 }
 
 /// Prints its address, and serves until the leader's process ends.
