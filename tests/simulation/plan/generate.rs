@@ -2,6 +2,7 @@
 
 mod amendments;
 mod faults;
+mod memberships;
 
 use std::collections::BTreeMap;
 
@@ -174,6 +175,7 @@ impl Plan {
         it.maybe_end_with_changes_to_the_chat();
         it.maybe_end_with_a_lost_notice();
         it.maybe_add_lone_cut();
+        it.maybe_end_with_memberships();
         it.plan
     }
 }
