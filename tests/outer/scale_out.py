@@ -23,6 +23,8 @@ from report import say, wait_until
 
 SETTINGS = {"CLUSTER__CHATS": "true", "CLUSTER__MEMBER_PUSH_FILTERS": "bench/chat/#", "CLUSTER__MEMBERSHIPS_MAX": "100000000"}
 SECRET = "a secret of more than thirty-two bytes"
+# Leaders have moved to their preferred nodes by then.
+SETTLE_S = 6
 
 
 def cluster_of(magpie: Path, nodes: int, partitions: int) -> Cluster:
@@ -37,14 +39,17 @@ def api(cluster: Cluster) -> list[str]:
     return ["--http", f"127.0.0.1:{cluster.nodes[0].http}", "--token-file", str(cluster.home / "token")]
 
 
-@contextlib.contextmanager
-def bench(magpie: Path, cluster: Cluster, flags: list[str]) -> Iterator[None]:
-    """Runs the workload beside the block, and then prints its report."""
+def bench_command(magpie: Path, cluster: Cluster, flags: list[str]) -> list[str]:
     nodes = cluster.nodes
     command = [str(magpie), "bench", "messenger", "--json", *api(cluster), "--jwt-secret-file", str(cluster.home / "jwt"), *flags]
     command += ["--hosts", ",".join(f"127.0.0.1:{it.mqtt}" for it in nodes), "--pid", ",".join(str(it.process.pid) for it in nodes)]
-    command += [f"--other-http=127.0.0.1:{it.http}" for it in nodes[1:]]
-    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True) as process:
+    return command + [f"--other-http=127.0.0.1:{it.http}" for it in nodes[1:]]
+
+
+@contextlib.contextmanager
+def bench(magpie: Path, cluster: Cluster, flags: list[str]) -> Iterator[None]:
+    """Runs the workload beside the block, and then prints its report."""
+    with subprocess.Popen(bench_command(magpie, cluster, flags), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True) as process:
         try:
             yield
             show(json.loads(process.communicate()[0]))
@@ -130,8 +135,7 @@ def main() -> None:
         with tempfile.TemporaryDirectory(prefix="magpie-backup-") as directory:
             backup = Path(directory) / "magpie.backup"
             with cluster_of(magpie, arguments.nodes, arguments.partitions) as cluster:
-                # The leaders move to their preferred nodes first.
-                time.sleep(6)
+                time.sleep(SETTLE_S)
                 with bench(newest, cluster, flags):
                     pass
                 store = [[int(metric(it, f"magpie_store_{name}")) for it in cluster.nodes] for name in ("file_bytes", "live_bytes", "rewrites_total")]

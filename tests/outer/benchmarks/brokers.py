@@ -16,6 +16,7 @@ import packets
 from nodes import Cluster, free_ports
 from report import Failure, wait_until
 
+RELEASE, PGO = "MagpieMQ", "With PGO"
 MOSQUITTO_SETTINGS = """
 listener {port} 127.0.0.1
 allow_anonymous true
@@ -60,21 +61,22 @@ class Running:
 @dataclass(frozen=True)
 class Broker:
     name: str
+    program: Path
     version: str
     nodes_max: int
     start: Callable[..., contextlib.AbstractContextManager[Running]]
 
 
-def installed(magpie: Path) -> list[Broker]:
-    """Ours comes first."""
-    brokers = [Broker("MagpieMQ", version_of(magpie, "--version"), 3, partial(ours, magpie))]
+def installed(magpie: Path, optimized: Path | None) -> list[Broker]:
+    """Our builds come first."""
+    brokers = [Broker(name, path, version_of(path, "--version"), 8, partial(ours, path)) for name, path in ((RELEASE, magpie), (PGO, optimized)) if path]
     for name, program, flag, nodes_max, start in (
         ("Mosquitto", "mosquitto", "-h", 1, partial(single, MOSQUITTO_SETTINGS)),
         ("FlashMQ", "flashmq", "--version", 1, partial(single, FLASHMQ_SETTINGS)),
         ("NATS", "nats-server", "--version", 3, nats),
     ):
         if path := shutil.which(program) or shutil.which(program, path="/usr/sbin"):
-            brokers.append(Broker(name, version_of(path, flag), nodes_max, partial(start, path)))
+            brokers.append(Broker(name, Path(path), version_of(path, flag), nodes_max, partial(start, path)))
     return brokers
 
 
@@ -84,14 +86,19 @@ def version_of(program: Path | str, flag: str) -> str:
 
 
 @contextlib.contextmanager
-def ours(magpie: Path, nodes: int, *flags: str) -> Iterator[Running]:
-    cluster = Cluster(magpie, nodes, ("--direct-filters", "direct/#", *flags))
+def started(cluster: Cluster) -> Iterator[Cluster]:
     with contextlib.ExitStack() as ends:
         with contextlib.redirect_stdout(io.StringIO()):
             ends.enter_context(cluster)
         for node in cluster.nodes:
             # A drain would take seconds.
             ends.callback(node.kill)
+        yield cluster
+
+
+@contextlib.contextmanager
+def ours(magpie: Path, nodes: int, *flags: str) -> Iterator[Running]:
+    with started(Cluster(magpie, nodes, ("--direct-filters", "direct/#", *flags))) as cluster:
         yield Running([node.mqtt for node in cluster.nodes], [node.process.pid for node in cluster.nodes])
 
 

@@ -3,11 +3,11 @@
 import os
 import platform
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import scenarios
-from brokers import Broker
+from brokers import PGO, Broker
 from matplotlib import pyplot, ticker
 from scenarios import Figures, Scenario
 
@@ -60,26 +60,37 @@ def blocks(brokers: list[Broker], results: Results, method: str) -> dict[str, st
     def paced(it: Figures) -> str:
         return f"{number(it['cpu'])} µs, {number(it['p50'])} ms, {number(it['p99'])} ms" if it["is_on_time"] else f"only {number(it['rate'])}/s"
 
+    def messenger_rows() -> Iterator[list[str]]:
+        for scenario in scenarios.MESSENGER:
+            for broker in brokers:
+                if it := results.get((scenario, broker.name)):
+                    times = (f"{number(it[phase] / 1000)} ms" for phase in ("message", "connect", "member_list", "join"))
+                    yield [PGO if broker.name == PGO else scenario.title, *times, f"{number(it['import'])} µs", f"{number(it['mib'])} MiB"]
+
+    summary = [scenarios.QOS0, scenarios.QOS1, scenarios.FANOUT, scenarios.QOS1_ACROSS, scenarios.PACED[1, 100]]
     everyday = [scenarios.PACED[1, rate] for rate in (1000, 5000)]
     across = (scenarios.QOS0_ACROSS, scenarios.QOS1_ACROSS, scenarios.QOS2_ACROSS)
     connection_kib = ours(scenarios.HELD, "kib")
-    versions = ", ".join(f"{it.name} {it.version}" for it in brokers)
+    versions = ", ".join(f"{it.name} {it.version}" for it in brokers if it.name != PGO)
     return {
         "method": f"Measured with {versions} on {os.cpu_count()} cores ({processor()}): {method}.",
+        "messenger": table(
+            ["Cluster", "Message with its markers", "Connect with its chat list", "Member list", "Single join", "Imported membership", "Memory per node"], messenger_rows(),
+        ),
         "saturated": compared("Load", scenarios.SATURATED, cpu_and_rate),
         "paced": compared("Load", [*scenarios.PACED.values(), scenarios.LONE], paced, False),
         "idle": compared("Three nodes", scenarios.IDLE, lambda it: f"{number(it['percent'])}%", False),
         "arrivals": compared("One node", scenarios.ARRIVALS, cpu_and_rate),
         "held": compared("Memory", [scenarios.HELD], lambda it: f"{number(it['kib'])} KiB"),
         "offline": compared("Messages per second", scenarios.OFFLINE, lambda it: f"{number(it['queued'])} queued, {number(it['delivered'])} delivered"),
-        "summary": compared("Load", [scenarios.QOS0, scenarios.QOS1, scenarios.FANOUT, scenarios.QOS1_ACROSS], lambda it: f"{number(it['cpu'])} µs", False),
+        "summary": compared("Load", summary, lambda it: f"{number(it['cpu'])} µs", False),
         "connection": f"An idle connection without TLS takes {number(connection_kib)} KiB, so 1 GiB holds {number(2**20 / connection_kib)}.",
         "capacity": table(
             ["At saturation", "Deliveries per second and core, all nodes together"],
             ([it.title, number(1e6 / ours(it, "cpu"))] for it in across),
         ),
         "everyday": table(
-            ["Below saturation", "Cores, all three nodes together"],
+            ["Below saturation", "Cores, all nodes together"],
             ([it.title, number(ours(it, "cpu") * ours(it, "rate") / 1e6)] for it in everyday),
         ),
     }
@@ -92,7 +103,7 @@ def write(brokers: list[Broker], results: Results, method: str) -> None:
     texts = blocks(brokers, results, method)
     for page in (ROOT / name for name in PAGES):
         page.write_text(BLOCK.sub(lambda found: f"{found[1]}{texts[found[2]]}\n{found[3]}", page.read_text(encoding="utf-8")), encoding="utf-8")
-    plot(brokers, results)
+    plot([it for it in brokers if it.name != PGO], results)
 
 
 def plot(brokers: list[Broker], results: Results) -> None:

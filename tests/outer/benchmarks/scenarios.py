@@ -9,14 +9,16 @@ from pathlib import Path
 from typing import Any
 
 import packets
-from brokers import Broker, Running
+import scale_out
+from brokers import PGO, RELEASE, Broker, Running, started
 from report import say
 
 Figures = dict[str, float]
 # Log files are preallocated and leaders have moved to their preferred nodes by then, and an idle cluster has written its first checkpoints.
 SETTLE_S, IDLE_SETTLE_S = 2, 6
-OURS = ("MagpieMQ",)
-BUT_NATS = (*OURS, "Mosquitto", "FlashMQ")
+OURS = (RELEASE,)
+BOTH_BUILDS = (RELEASE, PGO)
+BUT_NATS = (*BOTH_BUILDS, "Mosquitto", "FlashMQ")
 ALL = (*BUT_NATS, "NATS")
 
 
@@ -36,6 +38,10 @@ def queues(report: Any) -> Figures:
     return {"queued": report["published_per_s"], "delivered": report["drained_per_s"]}
 
 
+def operations(report: Any) -> Figures:
+    return {it["name"]: it["cpu_us_each"] for it in report["phases"]} | {"mib": max(report["resident_bytes"]) / 2**20}
+
+
 @dataclass(frozen=True)
 class Scenario:
     title: str
@@ -50,15 +56,17 @@ class Scenario:
 
     def measure(self, broker: Broker, generator: Path, seconds: int) -> Figures | None:
         """Returns None if the broker has not kept the guarantees of the QoS, or has dropped a client."""
-        flags = ("--partitions", str(self.partitions)) if broker.name in OURS else ()
+        flags = ("--partitions", str(self.partitions)) if broker.name in BOTH_BUILDS else ()
         with broker.start(self.nodes, *flags) as running:
             if not self.bench:
                 return self.measure_idle(running, seconds)
             time.sleep(SETTLE_S)
             hosts, pids = ",".join(f"127.0.0.1:{port}" for port in running.ports), ",".join(map(str, running.pids))
             duration = ["--duration", f"{seconds}s"] if self.read is deliveries else []
-            command = [str(generator), "bench", *self.bench.split(), *duration, "--hosts", hosts, "--pid", pids, "--json"]
-            ran = subprocess.run(command, capture_output=True, text=True, timeout=seconds + 300, check=False)
+            return self.run(broker, [str(generator), "bench", *self.bench.split(), *duration, "--hosts", hosts, "--pid", pids, "--json"], seconds)
+
+    def run(self, broker: Broker, command: list[str], seconds: int) -> Figures | None:
+        ran = subprocess.run(command, capture_output=True, text=True, timeout=seconds + 300, check=False)
         if ran.returncode != 0:
             say(f"{broker.name} failed in `{self.bench}`: {ran.stderr.strip() or ran.stdout}")
             return None
@@ -74,6 +82,22 @@ class Scenario:
         return {"percent": (running.cpu_s() - before) / seconds * 100}
 
 
+class Messenger(Scenario):
+    """`bench` has the flags of `magpie bench messenger`, which also needs the HTTP API and its own settings."""
+
+    def measure(self, broker: Broker, generator: Path, seconds: int) -> Figures | None:
+        with started(scale_out.cluster_of(broker.program, self.nodes, self.partitions)) as cluster:
+            time.sleep(scale_out.SETTLE_S)
+            return self.run(broker, scale_out.bench_command(generator, cluster, self.bench.split()), seconds)
+
+
+MESSENGER = [
+    Messenger("3 nodes, 8 partitions", 3, "--users 4000 --online 1000", BOTH_BUILDS, operations),
+    Messenger("With persistent sessions", 3, "--users 4000 --online 1000 --durable", OURS, operations),
+    Messenger("With 20,000 users, 3,000 online", 3, "--users 20000 --online 3000", OURS, operations),
+    Messenger("5 nodes, 32 partitions", 5, "--users 4000 --online 1000", OURS, operations, partitions=32),
+    Messenger("8 nodes, 64 partitions", 8, "--users 4000 --online 1000", OURS, operations, partitions=64),
+]
 QOS0 = Scenario("One node, QoS 0", 1, "pubsub -q 0")
 QOS1 = Scenario("One node, QoS 1", 1, "pubsub -q 1")
 FANOUT = Scenario("One node, fan-out to 500", 1, "fanout -q 0")
@@ -94,12 +118,12 @@ SATURATED = [
 ]
 # By QoS and messages per second.
 PACED = {
-    (qos, rate): Scenario(f"QoS {qos}, {rate:,} per second", 3, f"latency -q {qos} --cross --rate {rate}")
+    (qos, rate): Scenario(f"Three nodes, QoS {qos}, {rate:,} per second", 3, f"latency -q {qos} --cross --rate {rate}")
     for qos in (0, 1)
-    for rate in (200, 1000, 5000, 20000)
+    for rate in (100, 1000, 5000, 20000)
 }
 LONE_RATE = 1000
-LONE = Scenario(f"On one node, QoS 0, {LONE_RATE:,} per second", 1, f"latency -q 0 --rate {LONE_RATE}", BUT_NATS)
+LONE = Scenario(f"One node, QoS 0, {LONE_RATE:,} per second", 1, f"latency -q 0 --rate {LONE_RATE}", BUT_NATS)
 IDLE = [
     Scenario(f"{partitions} partitions{', 500 offline sessions' * offline}", 3, "", OURS if offline or partitions > 8 else ALL, partitions=partitions, offline_sessions=500 * offline)
     for partitions in (8, 64)
@@ -111,4 +135,4 @@ ARRIVALS = [
 ]
 HELD = Scenario("An idle connection", 1, "connect --clients 5000 --rate 5000 --hold 1s", BUT_NATS, connections)
 OFFLINE = [Scenario(f"QoS {qos}", 3, f"offline -q {qos}", OURS, queues) for qos in (1, 2)]
-SCENARIOS = [*SATURATED, *PACED.values(), LONE, *IDLE, *ARRIVALS, HELD, *OFFLINE]
+SCENARIOS = [*MESSENGER, *SATURATED, *PACED.values(), LONE, *IDLE, *ARRIVALS, HELD, *OFFLINE]
