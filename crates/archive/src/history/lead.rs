@@ -164,7 +164,7 @@ impl HistoryTasks {
         let now_ms = self
             .clock
             .lock()
-            .now_ms(wall_ms(), tokio::time::Instant::now());
+            .now_ms(wall_ms(), tokio::time::Instant::now())?;
         (*self.health.readiness().borrow() == Readiness::Ready).then_some(now_ms)
     }
 }
