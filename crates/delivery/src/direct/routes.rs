@@ -7,7 +7,7 @@
 
 mod covers;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,8 +63,8 @@ struct Table {
     /// The current and the announced subscriber count of each filter. A hash table of a million would block for a long time whenever it grows.
     filters: BTreeMap<TopicFilter, Route>,
     covers: Covers,
-    /// Filters whose count has to be announced.
-    dirty: BTreeSet<TopicFilter>,
+    /// Filters whose count has to be announced, oldest first. Each has the last ticket that was issued before it.
+    dirty: VecDeque<(u64, TopicFilter)>,
     /// Filters that lost their last subscriber, oldest first, with the time at which to announce that.
     lingering: VecDeque<(Instant, TopicFilter)>,
     /// The last ticket issued.
@@ -79,6 +79,7 @@ struct Route {
     announced: u32,
     /// The ticket of the last change.
     ticket: u64,
+    is_dirty: bool,
     is_lingering: bool,
     /// The cluster's route table was full. The route is retried when the subscriber count changes.
     is_refused: bool,
@@ -113,22 +114,12 @@ impl Routes {
 
     /// Adds a subscriber, and returns a ticket for [`visible`](Self::visible).
     pub(crate) fn add(&self, filter: &TopicFilter) -> u64 {
-        let mut guard = self.inner.table.lock();
-        let table = &mut *guard;
-        let filter = &table.route_of(filter).clone();
-        let route = table.filters.entry(filter.clone()).or_default();
-        route.subscribers += 1;
-        let must_announce = route.has_changed(filter);
-        if !must_announce {
-            // The first subscriber's change may still be in flight.
-            return route.ticket;
+        let mut table = self.inner.table.lock();
+        let (last, ticket) = (table.ticket, table.add(filter));
+        drop(table);
+        if ticket > last {
+            self.inner.more.notify_one();
         }
-        let ticket = table.ticket + 1;
-        table.ticket = ticket;
-        route.ticket = ticket;
-        table.dirty.insert(filter.clone());
-        drop(guard);
-        self.inner.more.notify_one();
         ticket
     }
 
@@ -183,7 +174,7 @@ impl Routes {
     async fn run(&self) {
         loop {
             let due = self.take_due();
-            let (changes, ticket) = self.take_changes();
+            let (changes, ticket) = self.inner.table.lock().take_changes();
             if changes.is_empty() {
                 // Complete the tickets of subscribers that left before they were announced.
                 self.note_announced(0, ticket);
@@ -193,17 +184,15 @@ impl Routes {
                 }
                 continue;
             }
-            match self.announce(&changes).await {
-                Some((index, refused)) => {
-                    self.mark_refused(&changes, &refused);
-                    self.forget_unused(changes);
-                    self.note_announced(index, ticket);
+            let (index, refused) = loop {
+                match self.announce(&changes).await {
+                    Some(outcome) => break outcome,
+                    None => Backoff::Background.pause().await,
                 }
-                None => {
-                    self.mark_dirty(changes);
-                    Backoff::Background.pause().await;
-                }
-            }
+            };
+            self.mark_refused(&changes, &refused);
+            self.forget_unused(changes);
+            self.note_announced(index, ticket);
         }
     }
 
@@ -250,7 +239,7 @@ impl Routes {
     /// Marks the filters whose linger time has elapsed as dirty, and returns when the next one is due. They fill at most half of a command, so
     /// that a mass of them does not delay new subscriptions.
     fn take_due(&self) -> Option<Instant> {
-        let mut table = self.inner.table.lock();
+        let table = &mut *self.inner.table.lock();
         let now = Instant::now();
         while let Some((due, filter)) = table.lingering.front() {
             if *due > now || table.dirty.len() >= CHANGES_MAX / 2 {
@@ -260,45 +249,12 @@ impl Routes {
             table.lingering.pop_front();
             if let Some(route) = table.filters.get_mut(&filter) {
                 route.is_lingering = false;
-                if route.subscribers == 0 {
-                    table.dirty.insert(filter);
+                if route.subscribers == 0 && route.mark_dirty() {
+                    table.dirty.push_back((table.ticket, filter));
                 }
             }
         }
         None
-    }
-
-    /// Takes the next batch of changes to announce, with the ticket that it completes.
-    fn take_changes(&self) -> (Vec<RouteChange>, u64) {
-        let mut guard = self.inner.table.lock();
-        let table = &mut *guard;
-        let mut bytes = 0;
-        let few = table.dirty.iter().take(CHANGES_MAX).take_while(|filter| {
-            let has_room = bytes < CHANGES_BYTES;
-            bytes += filter.as_str().len();
-            has_room
-        });
-        let taken: Vec<TopicFilter> = few.cloned().collect();
-        let mut changes = Vec::with_capacity(taken.len());
-        for filter in taken {
-            table.dirty.remove(&filter);
-            if let Some(route) = table.filters.get_mut(&filter) {
-                // Count it as announced now, so that a change during the proposal is detected.
-                route.announced = route.count_to_announce(&filter);
-                route.is_refused = false;
-                changes.push(RouteChange {
-                    members: route.announced,
-                    filter,
-                });
-            }
-        }
-        // If changes remain, the last ticket has to wait for a later command.
-        let ticket = if table.dirty.is_empty() {
-            table.ticket
-        } else {
-            0
-        };
-        (changes, ticket)
     }
 
     /// Proposes the changes. Returns the index in the control log and the ordinals of the refused changes, or `None` on failure.
@@ -336,22 +292,12 @@ impl Routes {
     fn forget_unused(&self, changes: Vec<RouteChange>) {
         let mut table = self.inner.table.lock();
         for RouteChange { filter, members } in changes {
-            let route = table.filters.get(&filter);
-            if members == 0
-                && route.is_some_and(|route| route.subscribers == 0 && route.announced == 0)
-            {
+            let is_unused = |it: &Route| it.subscribers == 0 && it.announced == 0 && !it.is_dirty;
+            if members == 0 && table.filters.get(&filter).is_some_and(is_unused) {
                 table.filters.remove(&filter);
                 table.covers.end(&filter);
             }
         }
-    }
-
-    fn mark_dirty(&self, changes: Vec<RouteChange>) {
-        self.inner
-            .table
-            .lock()
-            .dirty
-            .extend(changes.into_iter().map(|change| change.filter));
     }
 
     /// Resolves when every other live member has applied an index of the control log.
@@ -406,6 +352,43 @@ impl Table {
         self.filters.len() > before
     }
 
+    /// Adds a subscriber, and returns the ticket of its route's last change, which may be that of an earlier subscriber.
+    fn add(&mut self, filter: &TopicFilter) -> u64 {
+        let filter = self.route_of(filter).clone();
+        let route = self.filters.entry(filter.clone()).or_default();
+        route.subscribers += 1;
+        if route.has_changed(&filter) {
+            if route.mark_dirty() {
+                self.dirty.push_back((self.ticket, filter));
+            }
+            self.ticket += 1;
+            route.ticket = self.ticket;
+        }
+        route.ticket
+    }
+
+    /// Takes the next batch of changes to announce, with the last ticket that it completes.
+    fn take_changes(&mut self) -> (Vec<RouteChange>, u64) {
+        let (mut changes, mut bytes) = (Vec::new(), 0);
+        while changes.len() < CHANGES_MAX
+            && bytes < CHANGES_BYTES
+            && let Some((_, filter)) = self.dirty.pop_front()
+        {
+            if let Some(route) = self.filters.get_mut(&filter) {
+                // Count it as announced now, so that a change during the proposal is detected.
+                route.announced = route.count_to_announce(&filter);
+                (route.is_dirty, route.is_refused) = (false, false);
+                bytes += filter.as_str().len();
+                changes.push(RouteChange {
+                    members: route.announced,
+                    filter,
+                });
+            }
+        }
+        let next = self.dirty.front();
+        (changes, next.map_or(self.ticket, |(before, _)| *before))
+    }
+
     fn remove(&mut self, filter: &TopicFilter, linger: Duration) {
         let Some(route) = self.filters.get_mut(filter) else {
             return;
@@ -418,8 +401,10 @@ impl Table {
             }
         } else if route.has_changed(filter) {
             // No linger for share groups: nodes are chosen by member count, so a decrease must be announced promptly.
-            self.dirty.insert(filter.clone());
-        } else if route.subscribers == 0 && route.is_refused {
+            if route.mark_dirty() {
+                self.dirty.push_back((self.ticket, filter.clone()));
+            }
+        } else if route.subscribers == 0 && route.is_refused && !route.is_dirty {
             // The route was refused, so there is nothing to withdraw.
             self.filters.remove(filter);
         }
@@ -450,6 +435,11 @@ impl Route {
         } else {
             self.subscribers.min(1)
         }
+    }
+
+    /// Returns whether the caller must queue the route, because it is not queued yet.
+    const fn mark_dirty(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_dirty, true)
     }
 
     fn has_changed(&self, filter: &TopicFilter) -> bool {
@@ -493,6 +483,23 @@ mod tests {
         let mut table = refused(&filter);
         table.remove(&filter, Duration::ZERO);
         assert!(table.filters.is_empty() && table.dirty.is_empty());
+    }
+
+    #[test]
+    fn a_subscription_does_not_wait_for_later_ones() {
+        let (mut table, first) = (Table::default(), TopicFilter::from_static("z"));
+        let mut tickets = vec![table.add(&first)];
+        for number in 0..CHANGES_MAX {
+            let filter = TopicFilter::try_from(format!("a/{number}").as_str());
+            tickets.push(table.add(&filter.expect("it is valid")));
+        }
+        let repeated = table.add(&first);
+
+        let (changes, completed) = table.take_changes();
+        assert_eq!((changes.len(), &changes[0].filter), (CHANGES_MAX, &first));
+        assert_eq!(completed, tickets[CHANGES_MAX - 1]);
+        let (changes, completed) = table.take_changes();
+        assert_eq!((changes.len(), completed), (1, repeated));
     }
 
     #[derive(Clone, Default)]
