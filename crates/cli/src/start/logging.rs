@@ -12,7 +12,7 @@ use magpie_node::config::LogFormat;
 
 /// These libraries log many times a second while another node is down or this one stops; the node logs such events once itself. The operator's
 /// filter comes after this one and overrides it.
-const QUIET: &str = "openraft=error,openraft::core::heartbeat=off,openraft::raft::raft_inner=off,h2=error,rskafka=off";
+const QUIET: &str = "openraft=error,openraft::core::heartbeat=off,openraft::raft::raft_inner=off,openraft::raft::stream_append=off,h2=error,rskafka=off";
 
 /// Installs the global subscriber.
 ///
