@@ -23,6 +23,7 @@ mod format;
 mod group;
 mod heartbeat_streams;
 mod heartbeats;
+mod incoming_appends;
 mod leadership;
 mod log_growth;
 mod log_store;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
-use futures::stream::{self, BoxStream, StreamExt as _};
+use futures::stream::{BoxStream, StreamExt as _};
 use magpie_rpc::{Guard, MESSAGE_BYTES_MAX, MemberGuard, Peer};
 use magpie_state::StateMachine;
 use magpie_storage::GroupId;
@@ -29,6 +29,7 @@ use super::config::Config;
 use super::driver::AppliedState;
 use super::entry::{LogId, Types, Vote};
 use super::heartbeats::Heartbeats;
+use super::incoming_appends;
 use super::leadership::Leadership;
 use super::proto::raft_server::{Raft as RaftRpcs, RaftServer};
 use super::proto::{
@@ -355,23 +356,9 @@ impl RaftRpcs for Service {
         request: Request<Streaming<AppendRequest>>,
     ) -> Result<Response<Self::StreamAppendStream>, Status> {
         let group = self.registry.find(request.metadata())?;
-        let source = (request.into_inner(), self.registry.broken(), group.span());
-        let requests = stream::unfold(source, |(mut incoming, broken, span)| async move {
-            // A transport error or a malformed request ends the stream, and the leader opens a new one.
-            match incoming
-                .message()
-                .await
-                .and_then(|request| request.map(wire::to_append).transpose())
-            {
-                Ok(request) => request.map(|request| (request, (incoming, broken, span))),
-                Err(status) => {
-                    tracing::debug!(parent: &span, %status, "append stream failed");
-                    broken.notify_one();
-                    None
-                }
-            }
-        });
-        let answers = group.stream_append(requests.boxed());
+        let received = request.into_inner().boxed();
+        let requests = incoming_appends::decode(received, self.registry.broken(), group.span());
+        let answers = group.stream_append(requests);
         let replies = answers.map(|answer| answer.map(wire::append_reply));
         Ok(Response::new(replies.boxed()))
     }

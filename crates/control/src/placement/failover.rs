@@ -18,10 +18,10 @@ use crate::this_node::ThisNode;
 
 const LOG: &str = "magpie_cluster::control::failover";
 
-/// A connection attempt that takes longer is inconclusive.
-const DIAL_WITHIN: Duration = Duration::from_millis(250);
-/// An exiting process may still accept connections for a moment, so it is dialled several times with a pause.
-const DIALS_MAX: usize = 6;
+/// The time for all connection attempts to one leader.
+const DIAL_WITHIN: Duration = Duration::from_millis(500);
+/// An exiting process may still accept or reset connections for a moment, so it is dialled several times with growing pauses.
+const DIALS_MAX: u32 = 6;
 const DIAL_PAUSE: Duration = Duration::from_millis(15);
 /// Candidates start `TURN` apart, because the first may lack entries that another has. Each makes `LOOKS` attempts with growing pauses,
 /// because the others may not have noticed the failure yet, or the vote may split.
@@ -44,12 +44,14 @@ impl Failover {
                 () = self.node.stop.cancelled() => return,
                 () = broken.notified() => {}
             }
-            for leader in self.leaders_elsewhere() {
-                if self.is_gone(leader).await {
+            // A leader that is alive takes all attempts, and must not delay the failover of another.
+            let checks = self.leaders_elsewhere().into_iter().map(async |leader| {
+                if is_gone(|| self.node.channels.is_refused(leader, DIAL_WITHIN)).await {
                     tracing::info!(target: LOG, node = %leader, "a leader's process has exited, starting failover");
                     self.fail_over_groups(leader);
                 }
-            }
+            });
+            futures::future::join_all(checks).await;
         }
     }
 
@@ -63,17 +65,6 @@ impl Failover {
             .chain(control)
             .filter(|leader| *leader != self.node.id())
             .collect()
-    }
-
-    /// Whether the node's host refuses connections to its address.
-    async fn is_gone(&self, node: NodeId) -> bool {
-        for _ in 0..DIALS_MAX {
-            match self.node.channels.is_refused(node, DIAL_WITHIN).await {
-                Some(false) => tokio::time::sleep(DIAL_PAUSE).await,
-                refused => return refused.is_some(),
-            }
-        }
-        false
     }
 
     fn fail_over_groups(&self, gone: NodeId) {
@@ -120,5 +111,36 @@ impl Failover {
                 }
             }
         });
+    }
+}
+
+/// Whether one of several connection attempts is refused.
+async fn is_gone<F: Future<Output = Option<bool>>>(is_refused: impl Fn() -> F) -> bool {
+    let dials = async {
+        for dial in 1..DIALS_MAX {
+            if is_refused().await == Some(true) {
+                return true;
+            }
+            tokio::time::sleep(DIAL_PAUSE * dial).await;
+        }
+        is_refused().await == Some(true)
+    };
+    tokio::time::timeout(DIAL_WITHIN, dials).await == Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_refusal_shows_an_exit_and_it_may_follow_a_reset() {
+        let exiting = RefCell::new([Some(false), None, Some(true)].into_iter());
+        assert!(is_gone(|| ready(exiting.borrow_mut().next().flatten())).await);
+        assert!(!is_gone(|| ready(Some(false))).await);
+        assert!(!is_gone(|| ready(None)).await);
+        assert!(!is_gone(pending).await);
     }
 }
