@@ -213,10 +213,13 @@ impl ClientSession {
             self.unacknowledged.retain(|(_, message)| message.is_some());
         }
         for id in self.unacknowledged.iter().filter_map(|it| it.1) {
-            // After any restore, messages that were in flight may arrive again.
-            let first = record.message(id).span;
+            // After any restore, messages that were in flight may arrive again. A scheduled message's own span ends at its first delivery.
+            let in_flight = Span {
+                answered: At::NEVER,
+                ..record.message(id).span
+            };
             let is_forgotten =
-                !continues || record.restores.iter().any(|it| it.span.overlaps(first));
+                !continues || record.restores.iter().any(|it| it.span.overlaps(in_flight));
             let message = &mut record.messages[id.0];
             message.attempts += 1;
             message.copies_max +=
