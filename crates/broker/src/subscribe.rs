@@ -27,7 +27,7 @@ use magpie_cluster::{Cluster, Error};
 use magpie_codec::{ReasonCode, TopicFilter};
 use magpie_inbox::{Inbox, RetainedRead};
 use magpie_session::{Answer, Session, Subscription, Ticket};
-use magpie_state::{ClientId, Record, Replay, ReplayChange};
+use magpie_state::{ClientId, Record, ReplayChange};
 
 use crate::delivery::inbox_reads;
 use crate::handle::Handle;
@@ -529,7 +529,7 @@ async fn settle(
     mut commit: Option<Record>,
     mut retained: RetainedRead,
     owed: HashSet<TopicFilter>,
-    mut replays: Vec<Replay>,
+    mut planned: Vec<replay::Planned>,
     end: Option<ReplayChange>,
 ) -> Settled {
     if !retained.is_empty() {
@@ -540,11 +540,12 @@ async fn settle(
     let mut error = inbox_reads::retained(&cluster, &client, &mut retained)
         .await
         .err();
-    for replay in &mut replays {
+    for replay in &mut planned {
         if error.is_none() {
             error = replay::resolve(&cluster, replay).await.err();
         }
     }
+    let replays: Vec<_> = planned.into_iter().map(|it| it.replay).collect();
     if let Some(Record::Subscribe { subscriptions, .. }) = &mut commit {
         retained.mark_pending(subscriptions, &owed);
     }

@@ -100,6 +100,8 @@ struct Step {
     parity: bool,
     /// An earlier connection opened it, and it has to be read again.
     is_resumed: bool,
+    /// The cursors at which its pages begin.
+    began: Vec<(u32, ReplayCursor)>,
     /// The cursors after it, which the next step stores.
     advanced: Vec<(u32, ReplayCursor)>,
     /// The number of its unacknowledged QoS 1 and 2 messages.
@@ -132,6 +134,24 @@ impl Inbox {
         let all = self.replays.iter().flat_map(|it| it.all.values());
         let mut known = all.filter(|it| !it.is_repeatable).map(|it| &it.replay);
         known.any(|it| it.filter == *filter && it.start == *start && !it.is_ended())
+    }
+
+    /// What the replay of `filter` has yet to deliver, including all of the open step. It has only the unfinished cursors.
+    #[must_use]
+    pub fn rest_of_replay(&self, filter: &TopicFilter) -> Option<Replay> {
+        let mut rest = self.replays().find(|it| it.filter == *filter)?.clone();
+        for (number, cursor) in &self.replays.as_ref()?.step.began {
+            if *number == rest.number
+                && let Some(at) = rest.cursor_of(cursor.partition)
+            {
+                rest.cursors[at] = ReplayCursor {
+                    terms: rest.cursors[at].terms.clone(),
+                    ..cursor.clone()
+                };
+            }
+        }
+        rest.cursors.retain(|it| !it.is_finished());
+        Some(rest)
     }
 
     /// Allocates the number of a new replay.

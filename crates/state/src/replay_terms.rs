@@ -40,6 +40,14 @@ pub struct ReplayOldest {
     pub from_ms: u64,
 }
 
+impl ReplayOldest {
+    /// Before history had dropped any message. A replay with this beginning reports all dropped messages as a gap.
+    pub const INITIAL: Self = Self {
+        floors: 0,
+        from_ms: 0,
+    };
+}
+
 impl Default for ReplayTerms {
     fn default() -> Self {
         Self {

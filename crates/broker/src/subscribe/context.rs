@@ -13,7 +13,7 @@ use magpie_state::{
     StoredSubscription, Version,
 };
 
-use super::replay;
+use super::replay::{self, Planned};
 use crate::delivery::share_groups::ShareGroups;
 use crate::delivery::subscribers::{Inserted, Subscribers};
 use crate::handle::Handle;
@@ -52,7 +52,7 @@ pub(super) struct Inserting {
     pub(super) has_changed: bool,
     pub(super) commit: Option<Record>,
     pub(super) retained: RetainedRead,
-    pub(super) replays: Vec<Replay>,
+    pub(super) replays: Vec<Planned>,
 }
 
 impl SubscribeContext<'_> {
@@ -119,7 +119,8 @@ impl SubscribeContext<'_> {
                         replay.cursors[at].terms.live_above = *since;
                     }
                 }
-                inserting.replays.push(replay);
+                let replaced = inbox.rest_of_replay(&replay.filter);
+                inserting.replays.push(Planned { replay, replaced });
             }
             stored.push(new);
         }
@@ -140,7 +141,7 @@ impl SubscribeContext<'_> {
         subscription: &Subscription,
         windows: Vec<Vec<ReplayWindow>>,
         inbox: &mut Inbox,
-        planned: &[Replay],
+        planned: &[Planned],
     ) -> Result<Option<Replay>, ReasonCode> {
         let filter = &subscription.filter;
         let Some(start) = subscription
@@ -160,7 +161,7 @@ impl SubscribeContext<'_> {
         let others = inbox
             .replays()
             .filter(|it| it.filter != *filter)
-            .chain(planned);
+            .chain(planned.iter().map(|it| &it.replay));
         let (mut cursors, mut ended) = (replay.cursors.len(), 0);
         for it in others {
             *(if it.is_ended() {
@@ -264,7 +265,7 @@ impl SubscribeContext<'_> {
         commit: Option<Record>,
         retained: RetainedRead,
         owed: HashSet<TopicFilter>,
-        replays: Vec<Replay>,
+        replays: Vec<Planned>,
         end: Option<ReplayChange>,
     ) -> Option<Settled> {
         let (cluster, client) = (self.cluster.clone(), self.handle.client()?.clone());

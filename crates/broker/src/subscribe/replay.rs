@@ -14,7 +14,7 @@ use magpie_session::Eviction;
 use magpie_state::partition::StoredSession;
 use magpie_state::{
     ClientId, Epoch, HistoryRule, Position, Record, Replay, ReplayChange, ReplayCursor,
-    ReplayRecord, ReplayTerms, ReplayWindow, Version,
+    ReplayOldest, ReplayRecord, ReplayTerms, ReplayWindow, Version,
 };
 use magpie_task::Backoff;
 use tracing::debug;
@@ -34,6 +34,13 @@ const ALL: &str = "all";
 const STORED_WINDOWS_MAX: usize = 8;
 /// The longest starting point.
 const START_BYTES_MAX: usize = 64;
+
+/// A replay that [`resolve`] has yet to complete.
+pub(super) struct Planned {
+    pub(super) replay: Replay,
+    /// The rest of the filter's earlier replay.
+    pub(super) replaced: Option<Replay>,
+}
 
 /// Creates the replay of `filter` from `start`. `windows` is the client's permission in each partition of the filter. [`resolve`] must complete it.
 ///
@@ -98,13 +105,17 @@ pub(super) fn plan(
 
 /// If a replay starts at an id, makes the partitions in which that has no position start at the time of its message. If history does not have
 /// the message, they start at the beginning, with a notice. A replay of everything notes where history begins now.
-pub(super) async fn resolve(cluster: &Cluster, replay: &mut Replay) -> Result<(), Error> {
+pub(super) async fn resolve(cluster: &Cluster, planned: &mut Planned) -> Result<(), Error> {
+    let Planned { replay, replaced } = planned;
     if replay.start.as_str() == ALL {
         let parts = (0..replay.cursors.len()).map(|at| ReplayPart::of(replay, at));
         let parts: Vec<_> = parts.collect();
         let probes = try_join_all(parts.iter().map(|part| page::probe(cluster, part))).await?;
         for (cursor, (_, oldest)) in replay.cursors.iter_mut().zip(probes) {
             cursor.terms.oldest = Some(oldest);
+        }
+        if let Some(replaced) = replaced {
+            inherit_gaps(cluster, replay, replaced).await?;
         }
         return Ok(());
     }
@@ -125,6 +136,35 @@ pub(super) async fn resolve(cluster: &Cluster, replay: &mut Replay) -> Result<()
         replay.from_ms = replay
             .from_ms
             .max(page.messages.first().map_or(1, |it| it.published_ms));
+    }
+    Ok(())
+}
+
+/// Makes a replay of everything report the gaps of the replay that it replaces, which may have discarded queued messages that history has
+/// dropped since. A replay with any other starting point reports those anyway.
+async fn inherit_gaps(
+    cluster: &Cluster,
+    replay: &mut Replay,
+    replaced: &Replay,
+) -> Result<(), Error> {
+    let parts = (0..replaced.cursors.len()).map(|at| ReplayPart::of(replaced, at));
+    let parts: Vec<_> = parts.collect();
+    let gaps = try_join_all(parts.iter().map(|part| page::has_gap(cluster, part))).await?;
+    for (cursor, has_gap) in replaced.cursors.iter().zip(gaps) {
+        let at = replay.cursor_of(cursor.partition);
+        let Some(oldest) = at.and_then(|at| replay.cursors[at].terms.oldest.as_mut()) else {
+            continue;
+        };
+        if has_gap {
+            *oldest = ReplayOldest::INITIAL;
+        } else if !replaced.filter.is_exact() {
+            // Expired messages show only when a read passes them, and that read has not reached the later topics.
+            let from_ms = cursor
+                .terms
+                .oldest
+                .map_or(replaced.from_ms, |it| it.from_ms);
+            oldest.from_ms = oldest.from_ms.min(from_ms);
+        }
     }
     Ok(())
 }

@@ -196,7 +196,7 @@ impl Replays {
             .had_gap
             .unwrap_or_else(|| tracks.iter().any(|it| it.had_gap == Some(true)));
         (tracks[at].had_gap, tracks[at].has_queued) = (Some(page.notice.is_some()), false);
-        let mut cursor = part.cursor;
+        let mut cursor = part.cursor.clone();
         // The terms may have narrowed during the read.
         cursor.terms = replay.cursors[at].terms.clone();
         (cursor.open, cursor.after) = (0, page.next);
@@ -229,6 +229,7 @@ impl Replays {
         }
         self.turns.retain(|turn| *turn != (number, partition));
         self.enqueue(number, &cursor);
+        self.step.began.push((number, part.cursor));
         self.step.advanced.push((number, cursor));
     }
 }

@@ -81,10 +81,7 @@ pub(super) async fn read(
     page.messages
         .retain(|it| has_rule(&rules, &part.rules, &it.message.topic));
     let kept = kept_by(&rules, &page);
-    let is_complete = rules.len() == part.rules.len()
-        && !page.crosses_gap
-        && (page.floor).is_some_and(|floor| !begins_below(part, floor, oldest_of(&kept, &page)));
-    let notice = (!is_complete).then(|| {
+    let notice = follows_gap(part, &page, &kept).then(|| {
         let complete_from_ms = page.floor.map(|_| page.complete_from_ms);
         let replay = (&part.filter, part.start.as_str());
         part.notice(gap_notice(
@@ -106,6 +103,18 @@ pub(super) async fn read(
         notice,
         kept,
     })
+}
+
+/// Reads only whether the page of a part would come with a notice of a gap.
+pub(super) async fn has_gap(cluster: &Cluster, part: &ReplayPart) -> Result<bool, Error> {
+    let (page, rules) = read_with_rules(cluster, part, selection(part, 1)).await?;
+    Ok(follows_gap(part, &page, &kept_by(&rules, &page)))
+}
+
+fn follows_gap(part: &ReplayPart, page: &HistoryPage, kept: &[Kept]) -> bool {
+    kept.len() < part.rules.len()
+        || page.crosses_gap
+        || (page.floor).is_none_or(|floor| begins_below(part, floor, oldest_of(kept, page)))
 }
 
 /// Also returns those of the replay's rules that still exist. Waits while one of them is being added or removed, and the partition lacks it.

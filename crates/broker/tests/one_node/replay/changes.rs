@@ -220,6 +220,30 @@ async fn a_wildcard_replay_of_everything_reports_what_was_dropped_between_its_st
 }
 
 #[tokio::test]
+async fn a_replay_of_everything_reports_only_what_the_replaced_one_has_lost() {
+    // With 900 messages, the first replay has read all of them, but not sent them.
+    for (count, is_dropped) in [(900, true), (1100, true), (1100, false)] {
+        let (node, mut writer) = start().await;
+        write(&mut writer, &["chat/a"], 0..count).await;
+        let from_id = format!("$from/{}/chat/a", stamp(&node, "chat/a", 0).await.0);
+        let mut reader = resume_with(&node, &from_id).await;
+        let first = reader.next_unacknowledged().await;
+        if is_dropped {
+            drop_history(&node, "chat/#", "chat/a").await;
+        }
+        reader.subscribe(FROM_ALL, QOS1).await;
+        let ack = Ack::new(first.packet_id.unwrap(), ReasonCode::Success);
+        reader.send(&Packet::PubAck(ack)).await;
+        expect(&mut reader, &["chat/a"], 2..WINDOW + 1).await;
+        match is_dropped {
+            true => assert_eq!(reason_after(&mut reader, 0, 0).await, "not_kept"),
+            false => expect(&mut reader, &["chat/a"], 0..count).await,
+        }
+        reader.hears_nothing().await;
+    }
+}
+
+#[tokio::test]
 async fn a_lost_permission_stops_history_at_once_and_keeps_the_live_messages() {
     let (node, mut writer, _secret) = start_with_tokens().await;
     node.allow_subscribing("chat/#").await;
