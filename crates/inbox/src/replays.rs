@@ -136,7 +136,7 @@ impl Inbox {
         known.any(|it| it.filter == *filter && it.start == *start && !it.is_ended())
     }
 
-    /// What the replay of `filter` has yet to deliver, including all of the open step. It has only the unfinished cursors.
+    /// Returns the replay of `filter` with only its unfinished cursors, as they were before the open step.
     #[must_use]
     pub fn rest_of_replay(&self, filter: &TopicFilter) -> Option<Replay> {
         let mut rest = self.replays().find(|it| it.filter == *filter)?.clone();
