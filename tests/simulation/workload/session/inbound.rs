@@ -256,7 +256,8 @@ impl ClientSession {
         }
         let (topic, mut span) = (message.topic.clone(), message.span);
         drop(record);
-        span.end();
+        // The delivery of a scheduled message may have ended its span before this retry.
+        span.answered = At::now();
         if self.profile.is_bridge {
             self.refused_topics.insert(topic.clone());
         }
