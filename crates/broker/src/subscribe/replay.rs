@@ -107,6 +107,11 @@ pub(super) fn plan(
 /// the message, they start at the beginning, with a notice. A replay of everything notes where history begins now.
 pub(super) async fn resolve(cluster: &Cluster, planned: &mut Planned) -> Result<(), Error> {
     let Planned { replay, replaced } = planned;
+    if let Some(unfinished) = replaced.as_ref().filter(|it| !it.cursors.is_empty()) {
+        // A removed rule leaves no floor behind. A replay reports it for as long as it has the rule's id.
+        let removed = (unfinished.rules.iter()).find(|it| !replay.rules.contains(it));
+        replay.rules.extend(removed);
+    }
     if replay.start.as_str() == ALL {
         let parts = (0..replay.cursors.len()).map(|at| ReplayPart::of(replay, at));
         let parts: Vec<_> = parts.collect();
