@@ -36,6 +36,7 @@ pub(crate) fn safety(record: &Record) -> Vec<Violation> {
         retained::are_current(record, session, &mut found);
         history::notices_have_a_cause(record, session, &mut found);
         owed::precede_the_end_of_a_replay(record, session, &mut found);
+        owed::only_running_replays_end(session, &mut found);
     }
     for read in &record.reads {
         history::is_complete(record, read, &mut found);

@@ -152,6 +152,9 @@ pub(crate) struct Notice {
 #[derive(Clone)]
 pub(crate) struct ReplayEnd {
     pub(crate) filter: String,
+    pub(crate) is_from_all: bool,
+    pub(crate) dup: bool,
+    pub(crate) at: At,
     /// [`Session::received`] at that moment.
     pub(crate) received: BTreeSet<MessageId>,
 }

@@ -78,6 +78,23 @@ pub(super) fn precede_the_end_of_a_replay(record: &Record, session: &Session, fo
     }
 }
 
+pub(super) fn only_running_replays_end(session: &Session, found: &mut Found) {
+    for end in session.replay_ends.iter().filter(|it| !it.dup) {
+        let mut replays = session.subscriptions.iter().filter(|it| {
+            it.filter == end.filter && matches!(it.kind, Kind::Replay(_)) && it.span.sent < end.at
+        });
+        let is_its_own = |it: &Subscription| {
+            (it.kind == Kind::Replay(None)) == end.is_from_all && end.at < it.unsubscribed.answered
+        };
+        // An acknowledged replay has replaced all earlier ones.
+        let newest = replays.rfind(|it| is_its_own(it) || it.span.answered < end.at);
+        if !newest.is_some_and(is_its_own) {
+            let detail = format_args!("device{} at {:?}", session.device, end.at.time);
+            found.add("a cancelled replay has no notice of its end", detail);
+        }
+    }
+}
+
 pub(super) fn replays_end(record: &Record, session: &Session, found: &mut Found) {
     for (index, it) in plain_replays(record, session) {
         if record.plan.profile(session.device).wants_live

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::mem;
 
 use magpie_codec::{Message, QoS, TopicFilter};
-use magpie_session::{Delivery, Session};
+use magpie_session::{Delivery, LIVE_TOPIC, Session};
 use magpie_state::{PartitionId, Position, Replay, ReplayWindow};
 
 use super::read::{NoticeKind, notice_of};
@@ -22,6 +22,7 @@ impl Inbox {
             && let Some(running) = (replays.all.values_mut()).find(|it| it.replay.filter == *filter)
         {
             running.replay.end();
+            self.freed += (replays.step).withdraw_live_notice(&mut self.batch, &running.replay);
             (replays.is_sifting, replays.must_narrow) = (true, true);
         }
     }
@@ -40,8 +41,9 @@ impl Inbox {
         };
         replays.turns.retain(|(of, _)| *of != number);
         replays.must_resift = true;
+        let (step, batch) = (&mut replays.step, &mut self.batch);
+        self.freed += step.withdraw_live_notice(batch, &replay);
         for cursor in &replay.cursors {
-            let (step, batch) = (&mut replays.step, &mut self.batch);
             self.freed += step.withdraw(batch, &replay, cursor.partition, |_, _| true);
         }
     }
@@ -110,13 +112,35 @@ impl Inbox {
                 let delivery = grant.delivery(&item, qos, origin, now);
                 step.open += usize::from(qos > QoS::AtMostOnce);
                 queue.with_queue(|queue| queue.held += Weight::of(&delivery));
-                self.batch.push_back(delivery);
+                let at = find_live_notice(&self.batch, replay).unwrap_or(self.batch.len());
+                self.batch.insert(at, delivery);
             }
         }
     }
 }
 
+/// The index of the unsent notice of a replay's end. A client resumes from that notice, so it must follow all messages and gaps of the replay.
+fn find_live_notice(batch: &VecDeque<Delivery>, replay: &Replay) -> Option<usize> {
+    let position = NoticeKind::Live.position(replay.number);
+    batch.iter().position(|it| {
+        matches!(it.token.into(), Origin::Replayed(_, at, _) if at == position)
+            && it.message.topic.as_str() == LIVE_TOPIC
+    })
+}
+
 impl Step {
+    /// Removes the unsent notice of a replay's end from `batch`. Returns its weight.
+    fn withdraw_live_notice(&mut self, batch: &mut VecDeque<Delivery>, replay: &Replay) -> Weight {
+        let notice = find_live_notice(batch, replay).and_then(|at| batch.remove(at));
+        notice.map_or_else(Weight::default, |it| self.release(&it))
+    }
+
+    /// Stops waiting for the acknowledgement of a withdrawn message. Returns its weight.
+    fn release(&mut self, delivery: &Delivery) -> Weight {
+        self.open = (self.open).saturating_sub(usize::from(delivery.qos > QoS::AtMostOnce));
+        Weight::of(delivery)
+    }
+
     /// Removes unsent messages of a replay's page from `batch`, chosen by their position and time. Returns their weight.
     fn withdraw(
         &mut self,
@@ -141,8 +165,7 @@ impl Step {
                 && replay.filter.matches(&delivery.message.topic)
                 && is_withdrawn(position, stamp.published_ms());
             if goes {
-                freed += Weight::of(delivery);
-                self.open = (self.open).saturating_sub(usize::from(delivery.qos > QoS::AtMostOnce));
+                freed += self.release(delivery);
             }
             !goes
         });

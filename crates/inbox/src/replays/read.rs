@@ -199,15 +199,21 @@ pub(super) enum NoticeKind {
     Live,
 }
 
-/// The position of a notice lies before the first log entry, so it is no other message's.
+impl NoticeKind {
+    /// The position of a replay's notice lies before the first log entry, so it is no other message's.
+    pub(super) fn position(self, number: u32) -> Position {
+        let (count, number) = (u64::from(u16::MAX), u64::from(number));
+        Position(match self {
+            Self::NotKept => 1 + number % count,
+            Self::Narrowed => count - number % count,
+            Self::Live => 1 + (number + count / 2) % count,
+        })
+    }
+}
+
 pub(super) fn notice_of(number: u32, kind: NoticeKind, message: Message) -> LogMessage {
-    let (count, number) = (u64::from(u16::MAX), u64::from(number));
     LogMessage {
-        position: Position(match kind {
-            NoticeKind::NotKept => 1 + number % count,
-            NoticeKind::Narrowed => count - number % count,
-            NoticeKind::Live => 1 + (number + count / 2) % count,
-        }),
+        position: kind.position(number),
         publisher: ClientId(Text::from_static("")),
         qos: QoS::AtLeastOnce,
         retain: false,

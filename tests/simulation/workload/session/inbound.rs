@@ -93,7 +93,7 @@ impl ClientSession {
         match topic.split('/').collect::<Vec<_>>()[..] {
             _ if is_repeat => {}
             ["$from", "gap"] => self.notice(&json()),
-            ["$from", "live"] => self.replay_end(&json()),
+            ["$from", "live"] => self.replay_end(&json(), publish.dup),
             ["$chats", ..] => self.chat(&json())?,
             ["$history", ..] => self.page(&json())?,
             ["$events", "push", _] => self.push(&json(), &id.unwrap_or_default()),
@@ -147,11 +147,14 @@ impl ClientSession {
         });
     }
 
-    fn replay_end(&self, notice: &Value) {
+    fn replay_end(&self, notice: &Value, dup: bool) {
         count("replay: a notice of its end");
         let session = &mut *self.session();
         session.replay_ends.push(ReplayEnd {
             filter: notice["filter"].as_str().expect("a filter").to_owned(),
+            is_from_all: notice["from"] == "all",
+            dup,
+            at: At::now(),
             received: session.received.clone(),
         });
     }

@@ -12,6 +12,7 @@ use crate::token_acl::ann;
 /// The Receive Maximum of the readers.
 const WINDOW: usize = 5;
 const FROM_ALL: &str = "$from/all/chat/a";
+const LIVE: &str = "$from/live";
 
 fn slow(greeting: Greeting, is_persistent: bool) -> Greeting {
     let session = match is_persistent {
@@ -241,6 +242,68 @@ async fn a_replay_of_everything_reports_only_what_the_replaced_one_has_lost() {
         }
         reader.hears_nothing().await;
     }
+}
+
+#[tokio::test]
+async fn a_replay_reports_the_rule_that_the_replaced_one_has_lost() {
+    let node = TestNode::start().await;
+    keep(&node, "chat/a").await;
+    keep(&node, "chat/b").await;
+    let mut writer = TestClient::connect(node.address, "writer").await;
+    write(&mut writer, &["chat/a"], 0..1100).await;
+    let from_time = format!("$from/{}/chat/#", stamp(&node, "chat/a", 999).await.1);
+    let mut reader = resume_with(&node, "$from/all/chat/#").await;
+    let first = reader.next_unacknowledged().await;
+    let removal = HistoryChange::Remove {
+        filter: "chat/a".to_owned(),
+    };
+    node.cluster.history.change(removal).await.unwrap();
+    reader.subscribe(&from_time, QOS1).await;
+    let ack = Ack::new(first.packet_id.unwrap(), ReasonCode::Success);
+    reader.send(&Packet::PubAck(ack)).await;
+    assert_eq!(reason_after(&mut reader, 1, WINDOW).await, "not_kept");
+    reader.hears_nothing().await;
+}
+
+#[tokio::test]
+async fn a_cancelled_replay_has_no_notice_of_its_end() {
+    let (node, mut writer, _secret) = start_with_tokens().await;
+    write(&mut writer, &["chat/a"], 0..20).await;
+    set_membership(&node, "chat/a", VisibleHistory::All).await;
+    for is_replaced in [false, true] {
+        let mut reader = connect(&node, member(), is_replaced).await;
+        reader.subscribe(LIVE, QOS1).await;
+        reader.subscribe(FROM_ALL, QOS1).await;
+        let first = reader.next_unacknowledged().await;
+        if is_replaced {
+            let from_id = format!("$from/{}/chat/a", stamp(&node, "chat/a", 0).await.0);
+            reader.subscribe(&from_id, QOS1).await;
+        } else {
+            reader.unsubscribe(FROM_ALL).await;
+        }
+        let ack = Ack::new(first.packet_id.unwrap(), ReasonCode::Success);
+        reader.send(&Packet::PubAck(ack)).await;
+        expect(&mut reader, &["chat/a"], 1..WINDOW).await;
+        if is_replaced {
+            expect(&mut reader, &["chat/a"], 1..20).await;
+            assert_eq!(topic(&reader.next().await), LIVE);
+        }
+        reader.hears_nothing().await;
+    }
+}
+
+#[tokio::test]
+async fn a_lost_permission_is_reported_before_the_end_of_the_replay() {
+    let (node, mut writer, _secret) = start_with_tokens().await;
+    write(&mut writer, &["chat/a"], 0..20).await;
+    set_membership(&node, "chat/a", VisibleHistory::All).await;
+    let mut reader = connect(&node, member(), false).await;
+    reader.subscribe(LIVE, QOS1).await;
+    reader.subscribe(FROM_ALL, QOS1).await;
+    expect(&mut reader, &["chat/a"], 0..1).await;
+    set_membership(&node, "chat/a", VisibleHistory::None).await;
+    assert_eq!(reason_after(&mut reader, 1, WINDOW).await, "not_authorized");
+    assert_eq!(topic(&reader.next().await), LIVE);
 }
 
 #[tokio::test]
