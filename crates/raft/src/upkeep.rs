@@ -1,4 +1,4 @@
-//! Background work on a replica's checkpoint: it compacts payload files, and clears the staging slot after a start or a failed transfer.
+//! Background work on a replica's checkpoint: it verifies and compacts payload files, and clears the staging slot after a start or a failed transfer.
 //! The cluster's crates decide when to repair and to scrub.
 
 use std::io;
@@ -16,6 +16,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The shortest pause after a compaction. It is otherwise as long as the compaction took, which leaves the disk to the log.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
+/// Bytes of records that one step verifies.
+const VERIFY_BYTES: usize = 16 << 20;
 
 /// Never returns.
 pub(super) async fn run<M: StateMachine>(shared: Arc<AppliedState<M>>, group: crate::GroupId) {
@@ -41,8 +43,14 @@ async fn step<M: StateMachine>(shared: &AppliedState<M>) -> io::Result<bool> {
     {
         blocking(move || checkpoint.drop_replaced().map(|()| *is_used = false)).await?;
     }
+    let mut records = shared.records();
+    let is_verifying = records.is_verification_due();
+    if is_verifying {
+        let verifying = magpie_task::spawn_blocking(move || records.verify(VERIFY_BYTES));
+        verifying.await.map_err(io::Error::other)?;
+    }
     if !checkpoint.try_read().is_ok_and(|it| it.is_compaction_due()) {
-        return Ok(false);
+        return Ok(is_verifying);
     }
     if let Ok(mut checkpoint) = checkpoint.try_write_owned() {
         blocking(move || checkpoint.compact()).await?;

@@ -288,6 +288,27 @@ fn damage_is_isolated_and_repaired() {
 }
 
 #[test]
+fn one_failed_read_leads_to_all_damaged_files() {
+    let node = Node::new();
+    // Each start begins a file.
+    for first in [0, 10, 20, 30] {
+        change(&mut node.start(), first..first + 10, 0..0).unwrap();
+    }
+    let (checkpoint, files) = (node.start(), node.files());
+    for damaged in [0, 1, 3] {
+        std::fs::remove_file(&files[damaged]).unwrap();
+    }
+    let mut records = checkpoint.records();
+    records.get(Position(15)).unwrap_err();
+    while records.is_verification_due() {
+        records.verify(100);
+    }
+    assert_eq!(records.usage().1, 3);
+    records.get(Position(15)).unwrap_err();
+    assert!(!records.is_verification_due());
+}
+
+#[test]
 fn a_start_with_the_wrong_store_removes_no_file() {
     let node = Node::new();
     change(&mut node.start(), 0..3, 0..0).unwrap();

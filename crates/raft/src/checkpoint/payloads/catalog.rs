@@ -14,6 +14,8 @@ pub(super) struct Catalog {
     /// A page has the records from its key up to the next key.
     pub(super) pages: BTreeMap<Position, Page>,
     pub(super) damaged: BTreeMap<u32, Damage>,
+    /// Where the search for more damage continues, if one is running.
+    pub(super) verify_from: Option<Position>,
     /// The length of all files.
     pub(super) file_bytes: u64,
 }

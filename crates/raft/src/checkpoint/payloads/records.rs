@@ -1,5 +1,6 @@
 //! Reads a checkpoint's records without its lock: from payload files, or from the rows that a data format before 5 has left.
 
+use std::collections::btree_map::Entry;
 use std::io;
 use std::sync::Arc;
 
@@ -40,10 +41,11 @@ impl Records {
             let mut catalog = self.catalog.write();
             // Otherwise the record was moved or deleted during the read.
             if catalog.location(position) == Some(location) {
-                catalog.damaged.entry(location.file).or_insert_with(|| {
+                if let Entry::Vacant(file) = catalog.damaged.entry(location.file) {
                     tracing::error!(%error, "a payload file is damaged");
-                    Damage::Found
-                });
+                    file.insert(Damage::Found);
+                    catalog.verify_from.get_or_insert(Position::START);
+                }
                 return Err(io::Error::new(io::ErrorKind::InvalidData, error));
             }
         }
@@ -103,22 +105,42 @@ impl Records {
         after: Option<Position>,
         bytes_max: usize,
     ) -> io::Result<Vec<StoredRow>> {
-        let mut bytes = 0;
-        let positions: Vec<Position> = {
-            let catalog = self.catalog.read();
-            let entries = catalog.after(after).take_while(|entry| {
-                let has_room = bytes < bytes_max;
-                bytes += entry.location.bytes as usize;
-                has_room
-            });
-            entries.map(|entry| entry.position).collect()
-        };
+        let positions = self.positions_after(after, bytes_max);
         let mut rows = Vec::with_capacity(positions.len());
         for position in positions {
             let key = self.table.map(|table| table.key(position));
             rows.push(key.zip(self.get(position)?).ok_or_else(page::unreadable)?);
         }
         Ok(rows)
+    }
+
+    fn positions_after(&self, after: Option<Position>, bytes_max: usize) -> Vec<Position> {
+        let (catalog, mut bytes) = (self.catalog.read(), 0);
+        let entries = catalog.after(after).take_while(|entry| {
+            let has_room = bytes < bytes_max;
+            bytes += entry.location.bytes as usize;
+            has_room
+        });
+        entries.map(|entry| entry.position).collect()
+    }
+
+    /// Whether damage was found, and [`verify`](Self::verify) has not read all records since.
+    pub(crate) fn is_verification_due(&self) -> bool {
+        self.catalog.read().verify_from.is_some()
+    }
+
+    /// Searches the next `bytes_max` bytes of records for damage. Blocks. Other readers stop at the first damaged file, so without this an
+    /// erasure, a snapshot or a backup would wait for a separate repair of each.
+    pub(crate) fn verify(&mut self, bytes_max: usize) {
+        let Some(from) = self.catalog.read().verify_from else {
+            return;
+        };
+        let positions = self.positions_after(from.0.checked_sub(1).map(Position), bytes_max);
+        for position in &positions {
+            // The read notes damage. Any other error is left to a reader that needs the record.
+            let _ = self.get(*position);
+        }
+        self.catalog.write().verify_from = positions.last().map(|last| Position(last.0 + 1));
     }
 
     /// The positions and lengths of at most `count_max` records that are known to be damaged, and that are `wanted`.
