@@ -127,8 +127,13 @@ impl History {
             };
             let done =
                 tokio::time::timeout(self.partitions.config.publish_deadline, in_force).await;
-            done.map_err(|_| Error::Unknown("a partition has not taken the history rules yet"))?
-                .map(drop)
+            match done {
+                Ok(Ok(_)) => Ok(()),
+                // The change is committed, whichever wait has failed.
+                _ => Err(Error::Unknown(
+                    "a partition has not taken the history rules yet",
+                )),
+            }
         })
     }
 
