@@ -89,6 +89,10 @@ pub(crate) enum Rule {
     SmallBudget,
 }
 
+impl Rule {
+    pub(crate) const SHORT_PERIOD_S: u32 = 3;
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Sink {
     Accepting,

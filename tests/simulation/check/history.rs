@@ -15,6 +15,15 @@ impl Record {
         since.is_some_and(|it| it < from)
     }
 
+    /// Whether a longer period was requested before a message expired, and was not yet confirmed at the time of a read.
+    fn expires_during_a_raise(&self, id: MessageId, read: Span) -> bool {
+        let expired = self.message(id).settled().plus_s(Rule::SHORT_PERIOD_S);
+        self.rule.transitions().any(|(old, new, change)| {
+            let is_raise = *old == Some(Rule::ShortPeriod) && new.is_some() && new != old;
+            is_raise && change.sent < expired && change.overlaps(read)
+        })
+    }
+
     /// Whether history may lack messages for a reader that starts after a message, or else with what is kept at `began`.
     fn may_have_gap(&self, after: Option<MessageId>, began: At, until: At) -> bool {
         let from = after.map_or(began, |it| self.message(it).span.sent);
@@ -121,6 +130,7 @@ pub(super) fn has_nothing_else(record: &Record, read: &HistoryRead, found: &mut 
             message.settled() < it.span.sent
                 && !it.messages.contains(id)
                 && !record.may_be_undone(between)
+                && !record.expires_during_a_raise(*id, it.span)
         };
         let broken = if message.topic != read.topic
             || !message.is_replicated()

@@ -125,6 +125,11 @@ impl<T> Timeline<T> {
             .any(|it| it.span.overlaps(Span { sent, answered }))
     }
 
+    /// Each change, with the values before and after it.
+    pub(crate) fn transitions(&self) -> impl Iterator<Item = (&T, &T, Span)> {
+        (self.0.windows(2)).map(|it| (&it[0].value, &it[1].value, it[1].span))
+    }
+
     /// The last moment at which a value may hold that `is` so, and was requested by `at`.
     pub(crate) fn possible_until(&self, at: At, is: impl Fn(&T) -> bool) -> Option<At> {
         let entries = self.0.iter().enumerate();

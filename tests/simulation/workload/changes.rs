@@ -188,7 +188,7 @@ pub(super) fn rule_request(
     let (for_s, bytes_max) = match rule {
         None => return Request::new("DELETE", path).accepting(&[404]),
         Some(Rule::Ample) => (86_400, 1 << 24),
-        Some(Rule::ShortPeriod) => (3, 1 << 24),
+        Some(Rule::ShortPeriod) => (Rule::SHORT_PERIOD_S, 1 << 24),
         Some(Rule::SmallBudget) => (86_400, 4096),
     };
     let edit_within_s = features_of
