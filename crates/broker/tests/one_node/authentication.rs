@@ -43,7 +43,7 @@ fn hmac(key: &[u8], message: &[u8]) -> [u8; 32] {
 }
 
 /// What a client with this password answers.
-fn proof(password: &str, first: &str, server_first: &[u8]) -> Bytes {
+async fn proof(password: &str, first: &str, server_first: &[u8]) -> Bytes {
     let server_first = std::str::from_utf8(server_first).unwrap();
     let attribute = |name: &str| {
         let mut attributes = server_first.split(',');
@@ -51,7 +51,10 @@ fn proof(password: &str, first: &str, server_first: &[u8]) -> Bytes {
     };
     let salt = BASE64.decode(attribute("s=")).unwrap();
     let iterations = attribute("i=").parse().unwrap();
-    let salted = pbkdf2::pbkdf2_hmac_array::<Sha256, 32>(password.as_bytes(), &salt, iterations);
+    // The node shares this thread, and closes its clients if it misses heartbeats.
+    let password = password.as_bytes().to_vec();
+    let derive = move || pbkdf2::pbkdf2_hmac_array::<Sha256, 32>(&password, &salt, iterations);
+    let salted = tokio::task::spawn_blocking(derive).await.unwrap();
     let client_key = hmac(&salted, b"Client Key");
     let stored_key = Sha256::digest(client_key);
     let without_proof = format!("c=biws,r={}", attribute("r="));
@@ -113,7 +116,7 @@ async fn begin(node: &TestNode, method: &'static str, first: &str) -> (TestClien
 async fn log_in(node: &TestNode, name: &str, password: &str) -> (TestClient, ConnAck) {
     let first = format!("n,,n={name},r=abc");
     let (mut client, answer) = begin(node, METHOD, &first).await;
-    let last = proof(password, &first, &challenge(answer));
+    let last = proof(password, &first, &challenge(answer)).await;
     client
         .send(&auth(ReasonCode::ContinueAuthentication, last))
         .await;
@@ -138,7 +141,7 @@ async fn an_exchange_does_not_outlive_its_password() {
     let node = with_scram().await;
     let first = "n,,n=ann,r=abc";
     let (mut client, answer) = begin(&node, METHOD, first).await;
-    let last = proof("pencil", first, &challenge(answer));
+    let last = proof("pencil", first, &challenge(answer)).await;
     let scram = ScramVerifier::of(b"brush", [6; SALT_BYTES], SCRAM_ITERATIONS).unwrap();
     let ann = User {
         scram: Some(scram),
@@ -176,7 +179,7 @@ async fn scram_lets_in_who_knows_the_password() {
             Bytes::from_static(first.as_bytes()),
         );
         client.send(&again).await;
-        let last = proof(password, first, &challenge(client.receive().await));
+        let last = proof(password, first, &challenge(client.receive().await)).await;
         client
             .send(&auth(ReasonCode::ContinueAuthentication, last))
             .await;
@@ -213,7 +216,7 @@ async fn who_shows_again_is_who_it_was() {
         Bytes::from_static(first.as_bytes()),
     );
     ann.send(&again).await;
-    let last = proof("pen", first, &challenge(ann.receive().await));
+    let last = proof("pen", first, &challenge(ann.receive().await)).await;
     ann.send(&auth(ReasonCode::ContinueAuthentication, last))
         .await;
     assert_eq!(ann.closed_with().await, ReasonCode::NotAuthorized);

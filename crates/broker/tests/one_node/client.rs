@@ -154,7 +154,8 @@ impl TestClient {
             is_bridge: false,
             client_id: Text::try_from(id).unwrap(),
             clean_start: greeting.clean_start,
-            keep_alive_s: 10,
+            // This client sends no PINGREQ while a test works with other clients.
+            keep_alive_s: 300,
             username: greeting
                 .user
                 .as_ref()
