@@ -9,8 +9,8 @@
 //! client at most once per topic. A large round takes several commands, and the next leader resumes it from the replicated cursor.
 //!
 //! The cursor does not hold back the log. Rounds read the topic index, which keeps a trimmed message for as long as a session has not
-//! acknowledged it. For `member_push_filters`, the recipients are the members of a chat, who need no session; their trimmed messages come
-//! from history.
+//! acknowledged it, or until the cursor passes it if a replay has yet to bring it. For `member_push_filters`, the recipients are the
+//! members of a chat, who need no session; their trimmed messages come from history.
 
 mod event;
 mod pace;

@@ -238,12 +238,9 @@ pub async fn trim(
         let young = index.oldest_young(settled, MESSAGES_MAX.get(), TOPICS_MAX);
         let young = young.await.ok()?;
         let last = young.messages.last().map(|it| it.position);
-        let mut needed = undelivered_query
-            .ask(partition, &young.topics, last)
+        let needed = undelivered_query
+            .ask(partition, group, &young.topics, last)
             .await?;
-        if group.with_state(PartitionState::share_generation) > 0 {
-            needed.add_shares(&young.topics, group);
-        }
         let is_needed = |topic, position| needed.is_needed(topic, position);
         for (upto, keep) in in_steps(&young, is_needed) {
             let copies = !keep.is_empty();

@@ -6,7 +6,7 @@ use magpie_codec::TopicName;
 use magpie_failpoint::Size;
 use magpie_partitions::index::PartitionIndex;
 use magpie_partitions::replica_task::{Partition, propose};
-use magpie_state::partition::{PartitionCommand, PartitionState};
+use magpie_state::partition::PartitionCommand;
 use magpie_state::{PartitionId, Position};
 
 use super::undelivered::UndeliveredQuery;
@@ -30,12 +30,9 @@ pub async fn sweep(
             .kept_topics(swept.as_ref(), TOPICS_MAX.get())
             .await
             .ok()?;
-        let mut needed = undelivered_query
-            .ask(partition, &kept.topics, Some(kept.newest))
+        let needed = undelivered_query
+            .ask(partition, group, &kept.topics, Some(kept.newest))
             .await?;
-        if group.with_state(PartitionState::share_generation) > 0 {
-            needed.add_shares(&kept.topics, group);
-        }
         // The reply says nothing about the messages that were kept after the query began.
         let unneeded = |(topic, number)| {
             (

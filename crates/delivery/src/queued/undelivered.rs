@@ -59,7 +59,7 @@ impl Undelivered {
     }
 
     /// Adds the messages that the share groups of the topics' own partition have not dispatched yet, or have in flight.
-    pub(crate) fn add_shares(&mut self, topics: &[TopicName], group: &RaftGroup<PartitionState>) {
+    fn add_shares(&mut self, topics: &[TopicName], group: &RaftGroup<PartitionState>) {
         for (known, topic) in self.above.iter_mut().zip(topics) {
             let above = group.with_state(|state| state.share_groups_need_above(topic));
             if let Some(above) = above {
@@ -78,7 +78,6 @@ impl Undelivered {
                 }
             }
         });
-        self.inflight.sort_unstable();
     }
 
     fn nobody(topics: usize) -> Self {
@@ -107,9 +106,12 @@ impl UndeliveredQuery<'_> {
     pub async fn ask(
         &self,
         partition: PartitionId,
+        group: &RaftGroup<PartitionState>,
         topics: &[TopicName],
         last: Option<Position>,
     ) -> Option<Undelivered> {
+        let pushed = group.with_state(|state| state.push_cursor().map(|it| it.after));
+        let pushed = pushed.filter(|it| Some(*it) < last);
         let last = last.filter(|_| self.awaits_reports);
         let mut needed = Undelivered::nobody(topics.len());
         let mut from = 0;
@@ -126,6 +128,7 @@ impl UndeliveredQuery<'_> {
                     partition: u32::from(partition.0),
                     topics: some.iter().map(|topic| topic.as_str().to_owned()).collect(),
                     reported_upto: last.map(|it| it.0),
+                    pushed_upto: pushed.map(|it| it.0),
                 };
                 self.asking
                     .leader(PartitionId(sessions), request, ANSWER_WITHIN)
@@ -138,6 +141,9 @@ impl UndeliveredQuery<'_> {
                 needed.add(from, &reply);
             }
             from += some.len();
+        }
+        if group.with_state(PartitionState::share_generation) > 0 {
+            needed.add_shares(topics, group);
         }
         needed.inflight.sort_unstable();
         Some(needed)
@@ -176,7 +182,14 @@ async fn serve(
             });
         }
         // Releases the state lock between topics, because a topic with many sessions is slow to check.
-        let needed = group.with_state(|state| state.needed_above(partition, &topic));
+        let mut needed = group.with_state(|state| state.needed_above(partition, &topic));
+        // A replay discards live messages as acknowledged, but their push events are still due. The push cursor limits what it keeps.
+        if let Some(pushed) = request.pushed_upto.map(Position)
+            && let Some(needed) = needed.as_mut().filter(|it| **it > pushed)
+            && let Some(awaited) = group.with_state(|it| it.replays_await_above(partition, &topic))
+        {
+            *needed = awaited.clamp(pushed, *needed);
+        }
         above.push(needed.map_or(NOBODY, |above| above.0));
         tokio::task::consume_budget().await;
     }

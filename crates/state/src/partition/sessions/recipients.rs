@@ -7,7 +7,7 @@ use magpie_codec::{QoS, Text, TopicFilter, TopicName};
 use super::super::PartitionState;
 use super::session::{Session, Subscription};
 use super::{Sessions, cursors};
-use crate::{Basis, ClientId, PartitionId, Position, ReplayCursor, Stage};
+use crate::{Basis, ClientId, PartitionId, Position, Replay, ReplayCursor, Stage};
 
 /// The newest message of a topic, within a range of its partition's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -106,6 +106,23 @@ impl PartitionState {
         awaits
     }
 
+    /// The position above which a replay may have yet to bring messages of `topic`; `None` if no unfinished replay matches it. Such a
+    /// message can have [recipients](Self::recipients) although it is not [needed](Self::needed_above).
+    #[must_use]
+    pub fn replays_await_above(
+        &self,
+        partition: PartitionId,
+        topic: &TopicName,
+    ) -> Option<Position> {
+        let (sessions, mut lowest) = (&self.sessions, None::<Position>);
+        sessions.interest.for_each_match(topic, |filter, number| {
+            if let Some((_, cursor)) = replay_of(sessions.table.at(number), filter, partition) {
+                lowest = Some(lowest.map_or(cursor.above, |it| it.min(cursor.above)));
+            }
+        });
+        lowest
+    }
+
     /// Whether a replay has yet to bring this message from history. Its live copy is discarded, and then counts as acknowledged.
     fn awaits_replay(
         &self,
@@ -114,16 +131,12 @@ impl PartitionState {
         topic: &TopicName,
         (partition, position): (PartitionId, Position),
     ) -> bool {
-        let mut replays = session.replays().into_iter().flat_map(|it| &it.all);
-        let Some(replay) = replays.find(|it| it.filter.as_str() == filter) else {
+        let Some((replay, cursor)) = replay_of(session, filter, partition) else {
             return false;
         };
-        let is_ahead =
-            |it: &ReplayCursor| it.above < position && !(it.is_last && it.upto < Some(position));
         let mut rules = self.history_rules();
-        replay
-            .cursor_of(partition)
-            .is_some_and(|at| is_ahead(&replay.cursors[at]))
+        cursor.above < position
+            && !(cursor.is_last && cursor.upto < Some(position))
             && rules.any(|(it, _)| replay.rules.contains(&it.id) && it.filter.matches(topic))
     }
 }
@@ -147,6 +160,17 @@ impl Sessions {
             && !cursors::is_done(&session.cursors, partition, position)
             && !is_received()
     }
+}
+
+/// The unfinished replay of a subscription, and its cursor in `partition`.
+fn replay_of<'a>(
+    session: &'a Session,
+    filter: &str,
+    partition: PartitionId,
+) -> Option<(&'a Replay, &'a ReplayCursor)> {
+    let mut replays = session.replays()?.all.iter();
+    let replay = replays.find(|it| it.filter.as_str() == filter)?;
+    Some((replay, &replay.cursors[replay.cursor_of(partition)?]))
 }
 
 /// Whether the message at `position` was queued for this subscription when it was published.
