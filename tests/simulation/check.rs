@@ -51,6 +51,7 @@ pub(crate) fn safety(record: &Record) -> Vec<Violation> {
         caches::equal_a_fresh_read(record, report, &mut found);
     }
     amendments::needless_deletes_leave_nothing(record, &mut found);
+    amendments::no_edit_follows_a_delete(record, &mut found);
     amendments::edits_show_nothing_older(record, &mut found);
     amendments::are_answered_rightly(record, &mut found);
     amendments::none_is_early_or_denied(record, &mut found);

@@ -1,5 +1,7 @@
 //! Edits, deletes and scheduled messages. A delete is an [erasure](crate::record::Erased) to all other checks.
 
+use std::collections::BTreeSet;
+
 use super::Found;
 use super::facts::group_of;
 use super::owed::follows;
@@ -104,6 +106,28 @@ pub(super) fn needless_deletes_leave_nothing(record: &Record, found: &mut Found)
             .filter(|it| is_version(*it) && !record.message(*it).expires)
         {
             found.add("an acknowledged delete has had its effect", id);
+        }
+    }
+}
+
+/// This also covers an edit that is sent before the delete is acknowledged. The order is that of first deliveries with the same QoS.
+pub(super) fn no_edit_follows_a_delete(record: &Record, found: &mut Found) {
+    for session in &record.sessions {
+        let (mut seen, mut deleted) = (BTreeSet::new(), BTreeSet::new());
+        for delivery in session
+            .in_sequence()
+            .filter(|it| seen.insert(it.message) && it.qos > 0)
+        {
+            let message = record.message(delivery.message);
+            let Some(amendment) = &message.amendment else {
+                continue;
+            };
+            let original = (amendment.original, &amendment.id, delivery.qos);
+            if !amendment.deletes && deleted.contains(&original) {
+                found.delivery("no edit is accepted after a delete", session, delivery);
+            } else if amendment.deletes && !record.may_be_undone(message.span) {
+                deleted.insert(original);
+            }
         }
     }
 }
