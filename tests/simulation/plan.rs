@@ -403,6 +403,8 @@ pub(crate) enum Fault {
     },
     /// Damages the payload files that one node has, or gets within the duration. It is always the same node, so an intact copy remains.
     DamagePayloads,
+    /// Damages those of each node, with the duration in between. Only for stored plans, which leave `history.verify_every` that time to repair.
+    DamagePayloadsInTurn,
     Isolate(usize),
     Cut(usize, usize),
     CutOneWay(usize, usize),

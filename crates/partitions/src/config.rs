@@ -81,7 +81,7 @@ pub struct Config {
     pub history_index_bytes: u64,
     /// The rate at which this node copies history from other replicas. Default 64 MiB/s.
     pub copy_bytes_per_s: u64,
-    /// The interval at which all history files are verified. Zero means never. Default 7 days.
+    /// The interval at which all history and payload files are verified. Zero means never. Default 7 days.
     pub verify_every: Duration,
     /// The rate at which they are read. Default 8 MiB/s.
     pub verify_bytes_per_s: u64,

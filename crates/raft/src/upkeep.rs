@@ -80,6 +80,18 @@ impl<M: StateMachine> RaftGroup<M> {
         self.with_state(|state| records.damaged(count_max, |it| state.holds_record(it)))
     }
 
+    /// Reads about `bytes_max` bytes of the records in payload files, so that [damage](Self::damaged) is found. Returns where to continue
+    /// and the bytes read; `None` at the end.
+    pub async fn verify_payloads(
+        &self,
+        from: Position,
+        bytes_max: usize,
+    ) -> Option<(Position, usize)> {
+        let mut records = self.inner.shared.records();
+        let reading = magpie_task::spawn_blocking(move || records.read_from(from, bytes_max));
+        reading.await.ok()?
+    }
+
     /// The length of this replica's payload files, and the number of those that are damaged.
     #[must_use]
     pub fn payload_usage(&self) -> (u64, usize) {

@@ -48,8 +48,9 @@ pub enum Error {
     },
     /// A payload file is damaged or missing.
     #[error(
-        "{cause}. {messages} queued messages of {group} cannot be read. Keep the directory. When its node runs, it copies them from the other \
-         replicas. For a restore, add the other nodes' directories or a backup, which make up for them"
+        "{cause}. {messages} queued messages of {group} cannot be read. Keep the directory. Its node copies them from the other replicas \
+         when it reads or verifies them (history.verify_every). For a restore, add the other nodes' directories or a backup, which make up \
+         for them"
     )]
     Payloads {
         /// The replica's group.

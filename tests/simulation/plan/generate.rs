@@ -189,8 +189,11 @@ impl Generator {
         rng.shuffle(&mut chats);
         chats.truncate(rng.usize(1..=3));
         chats.extend([STATE, LIVE].iter().filter(|_| rng.u8(..4) == 0));
-        // A device that resends its direct messages to itself would overflow a small mailbox after each CONNECT.
         let mut settings = settings(&mut rng);
+        if seed.is_multiple_of(3) {
+            settings.insert("history.verify_every".into(), "5s".into());
+        }
+        // A device that resends its direct messages to itself would overflow a small mailbox after each CONNECT.
         if chats.contains(&LIVE) {
             settings.insert("mailbox.bytes_max".into(), "8MiB".into());
         }

@@ -142,6 +142,15 @@ async fn apply(
                 sleep(Duration::from_millis(100)).await;
             }
         }
+        Fault::DamagePayloadsInTurn => {
+            for machine in world.nodes() {
+                machine
+                    .disk
+                    .damage("payloads")
+                    .expect("a writable directory");
+                sleep(time).await;
+            }
+        }
         Fault::Isolate(node) => isolate(world, node, time).await,
         Fault::Cut(a, b) => {
             links.cut(name(a), name(b));

@@ -1,10 +1,12 @@
-//! Reads all history files of this node in the background, so that damage is found while other replicas still have intact copies.
-//! A damaged file becomes a hole, which `repair` fills.
+//! Reads all history and payload files of this node in the background, so that damage is found while other replicas still have intact
+//! copies. A damaged history file becomes a hole, which `repair` fills.
 
 use std::time::Duration;
 
 use magpie_failpoint::wall_ms;
 use magpie_history::{Check, Error, Series};
+use magpie_partitions::replica_task::Partition;
+use magpie_state::Position;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{HistoryTasks, blocking};
@@ -32,7 +34,8 @@ impl HistoryTasks {
             let first = wall_ms() as usize % partitions.len().max(1);
             partitions.rotate_left(first);
             let mut is_complete = true;
-            for (partition, _) in partitions {
+            for (partition, group) in partitions {
+                self.check_payloads(&group).await;
                 let archive = self.partitions.groups.archive(partition);
                 is_complete &= archive.is_some();
                 for it in archive.map(|it| it.all()).unwrap_or_default() {
@@ -60,6 +63,23 @@ impl HistoryTasks {
         }
     }
 
+    /// Verifies the messages that are queued now. The replica reports and repairs the damage.
+    async fn check_payloads(&self, group: &Partition) {
+        let (mut from, end) = (Position::START, Position::end_of(group.applied()));
+        while from <= end
+            && let Some((next, bytes)) = group.verify_payloads(from, STEP_BYTES as usize).await
+        {
+            from = next;
+            self.pause_after(bytes as u64).await;
+        }
+    }
+
+    async fn pause_after(&self, bytes: u64) {
+        let micros =
+            bytes.max(STEP_BYTES_MIN) * 1_000_000 / self.partitions.config.verify_bytes_per_s;
+        sleep(Duration::from_micros(micros)).await;
+    }
+
     /// Verifies one file, unless the series replaces it meanwhile.
     async fn check(&self, series: &Series, mut check: Check) -> Result<(), Error> {
         loop {
@@ -70,9 +90,7 @@ impl HistoryTasks {
             }
             let (bytes, is_complete) = step?;
             metrics::counter!("magpie_history_verified_bytes_total").increment(bytes);
-            let micros =
-                bytes.max(STEP_BYTES_MIN) * 1_000_000 / self.partitions.config.verify_bytes_per_s;
-            sleep(Duration::from_micros(micros)).await;
+            self.pause_after(bytes).await;
             if is_complete {
                 return Ok(());
             }

@@ -100,10 +100,11 @@ impl Payloads {
                 .dir()
                 .check_exists()
                 .map_err(io::Error::other)?;
-            tracing::error!(
-                files = catalog.damaged.len(),
-                "payload files are missing or truncated"
-            );
+            for number in catalog.damaged.keys() {
+                let file = self.claim().path(*number);
+                tracing::error!(file = %file.display(), "a payload file is missing or truncated");
+            }
+            catalog.verify_from = Some(Position::START);
         }
         catalog.file_bytes = self.files.bytes();
         *self.records.catalog.write() = catalog;
@@ -171,6 +172,9 @@ impl Payloads {
         catalog
             .damaged
             .retain(|file, _| self.files.live_bytes(*file) > 0);
+        catalog
+            .unreadable
+            .retain(|file| self.files.live_bytes(*file) > 0);
         catalog
             .damaged
             .keys()

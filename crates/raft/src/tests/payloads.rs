@@ -309,6 +309,29 @@ fn one_failed_read_leads_to_all_damaged_files() {
 }
 
 #[test]
+fn verification_follows_damage_at_a_start_and_restarts_after_more() {
+    let node = Node::new();
+    for first in [0, 10, 20, 30] {
+        change(&mut node.start(), first..first + 10, 0..0).unwrap();
+    }
+    let files = node.files();
+    std::fs::remove_file(&files[3]).unwrap();
+    let checkpoint = node.start();
+    let mut records = checkpoint.records();
+    assert!(records.is_verification_due());
+    // One record per step, so this ends in the third file.
+    (0..25).for_each(|_| records.verify(1));
+    for verified in &files[..2] {
+        std::fs::remove_file(verified).unwrap();
+    }
+    records.get(Position(15)).unwrap_err();
+    while records.is_verification_due() {
+        records.verify(100);
+    }
+    assert_eq!(records.usage().1, 3);
+}
+
+#[test]
 fn a_start_with_the_wrong_store_removes_no_file() {
     let node = Node::new();
     change(&mut node.start(), 0..3, 0..0).unwrap();

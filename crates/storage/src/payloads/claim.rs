@@ -74,7 +74,9 @@ impl Claim {
         }
     }
 
-    pub(super) fn path(&self, number: u32) -> PathBuf {
+    /// The path of a file.
+    #[must_use]
+    pub fn path(&self, number: u32) -> PathBuf {
         self.dir.path_of(&self.name, number)
     }
 

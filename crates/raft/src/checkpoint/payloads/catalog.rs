@@ -1,6 +1,6 @@
 //! The catalog in memory: the location of each live record, and the files that are damaged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use magpie_state::Position;
@@ -14,6 +14,8 @@ pub(super) struct Catalog {
     /// A page has the records from its key up to the next key.
     pub(super) pages: BTreeMap<Position, Page>,
     pub(super) damaged: BTreeMap<u32, Damage>,
+    /// The files for which another error was logged, such as a missing permission.
+    pub(super) unreadable: BTreeSet<u32>,
     /// Where the search for more damage continues, if one is running.
     pub(super) verify_from: Option<Position>,
     /// The length of all files.

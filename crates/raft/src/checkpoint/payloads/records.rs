@@ -36,7 +36,14 @@ impl Records {
             let error = match self.files.read(position.0, location) {
                 Ok(record) => return Ok(Some(record)),
                 Err(error) if error.is_damage() => error,
-                Err(error) => return Err(io::Error::other(error)),
+                Err(error) => {
+                    // The record may be intact, so it does not count as damaged: the repair could then drop it.
+                    let is_closed = matches!(error, magpie_storage::Error::Closed);
+                    if !is_closed && self.catalog.write().unreadable.insert(location.file) {
+                        tracing::error!(%error, "cannot read a payload file");
+                    }
+                    return Err(io::Error::other(error));
+                }
             };
             let mut catalog = self.catalog.write();
             // Otherwise the record was moved or deleted during the read.
@@ -44,7 +51,10 @@ impl Records {
                 if let Entry::Vacant(file) = catalog.damaged.entry(location.file) {
                     tracing::error!(%error, "a payload file is damaged");
                     file.insert(Damage::Found);
-                    catalog.verify_from.get_or_insert(Position::START);
+                    // A verification that has passed this record ran before the damage.
+                    if catalog.verify_from.is_none_or(|from| position < from) {
+                        catalog.verify_from = Some(Position::START);
+                    }
                 }
                 return Err(io::Error::new(io::ErrorKind::InvalidData, error));
             }
@@ -135,12 +145,24 @@ impl Records {
         let Some(from) = self.catalog.read().verify_from else {
             return;
         };
-        let positions = self.positions_after(from.0.checked_sub(1).map(Position), bytes_max);
-        for position in &positions {
-            // The read notes damage. Any other error is left to a reader that needs the record.
-            let _ = self.get(*position);
+        let next = self.read_from(from, bytes_max).map(|(next, _)| next);
+        let mut catalog = self.catalog.write();
+        if catalog.verify_from == Some(from) {
+            catalog.verify_from = next;
         }
-        self.catalog.write().verify_from = positions.last().map(|last| Position(last.0 + 1));
+    }
+
+    /// Reads about `bytes_max` bytes of records to find damage. Blocks. Returns where to continue and the bytes read; `None` at the end.
+    pub(crate) fn read_from(
+        &mut self,
+        from: Position,
+        bytes_max: usize,
+    ) -> Option<(Position, usize)> {
+        let positions = self.positions_after(from.0.checked_sub(1).map(Position), bytes_max);
+        let next = Position(positions.last()?.0 + 1);
+        // The read itself reports a failure.
+        let records = positions.into_iter().filter_map(|it| self.get(it).ok()?);
+        Some((next, records.map(|it| it.len()).sum()))
     }
 
     /// The positions and lengths of at most `count_max` records that are known to be damaged, and that are `wanted`.
