@@ -133,11 +133,20 @@ impl Sessions {
     /// [`Error::NotProposed`], [`Error::Unknown`] (close the connection), [`Error::Full`], [`Error::Foreign`], [`Error::Stopping`]. The
     /// connection is then not attached.
     pub fn attach(&self, attach: Attach) -> BoxFuture<'_, Result<Attached, Error>> {
+        self.attach_then(attach, Box::new(|| ()))
+    }
+
+    /// As [`attach`](Self::attach). A successful one calls `on_attached` while the client's next attach still waits for it.
+    pub fn attach_then(
+        &self,
+        attach: Attach,
+        on_attached: Box<dyn FnOnce() + Send>,
+    ) -> BoxFuture<'_, Result<Attached, Error>> {
         let seen = (attach.session_expiry_s > 0).then(|| Record::ClientSeen {
             client: attach.client.clone(),
             at_ms: wall_ms(),
         });
-        self.attach_with(attach, seen)
+        self.run_attach(attach, seen, on_attached)
     }
 
     /// Attaches, and commits `note` right after the attach if the cluster's data format allows it.
@@ -146,12 +155,21 @@ impl Sessions {
         attach: Attach,
         note: Option<Record>,
     ) -> BoxFuture<'_, Result<Attached, Error>> {
+        self.run_attach(attach, note, Box::new(|| ()))
+    }
+
+    fn run_attach(
+        &self,
+        attach: Attach,
+        note: Option<Record>,
+        on_attached: Box<dyn FnOnce() + Send>,
+    ) -> BoxFuture<'_, Result<Attached, Error>> {
         Box::pin(async move {
             if self.health.is_split_off() {
                 return Err(Error::NotProposed("a seed belongs to another cluster"));
             }
             let note = note.filter(|it| self.control.allows(it.version()));
-            self.takeover.attach(attach, note).await
+            self.takeover.attach(attach, note, on_attached).await
         })
     }
 

@@ -108,8 +108,10 @@ async fn begin(
         // The watches start in parallel with the attach, so that CONNACK waits for the slower of the two and not for their sum.
         watches.add(cluster.sessions.filters_known(&client));
     }
-    let mut attached = cluster.sessions.attach(attach).await?;
-    handle.set_committed();
+    // If this task marked the connection, the client's next attach could overlook it until then, and publish an abandoned CONNECT's will.
+    let starting = Arc::clone(handle);
+    let mark = Box::new(move || starting.set_committed());
+    let mut attached = cluster.sessions.attach_then(attach, mark).await?;
     let epoch = attached.epoch;
     if let Err(error) = memberships::on_attach(sessions, handle, &mut attached, &mut watches).await
     {

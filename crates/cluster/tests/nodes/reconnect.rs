@@ -48,6 +48,19 @@ async fn a_disconnect_that_takes_seconds_still_discards_the_will() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_attach_is_announced_while_its_caller_does_not_run() {
+    let nodes = nodes_with(1, |_| ()).await;
+    let (announce, announced) = tokio::sync::oneshot::channel();
+    let on_attached = Box::new(move || announce.send(()).unwrap());
+    let sessions = &nodes[0].cluster.sessions;
+    let mut attaching = sessions.attach_then(attach("phone", 3600), on_attached);
+    // One poll starts it.
+    let _ = futures::FutureExt::now_or_never(&mut attaching);
+    timeout(PATIENCE, announced).await.unwrap().unwrap();
+    stop(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delayed_attach_does_not_take_over_a_newer_connection() {
     let mut nodes = patient_nodes(3).await;
     let (stalled, healthy) = (nodes[0].cluster.clone(), nodes[1].cluster.clone());

@@ -130,11 +130,12 @@ impl Takeover {
         &self,
         attach: Attach,
         note: Option<Record>,
+        on_attached: Box<dyn FnOnce() + Send>,
     ) -> Result<Attached, Error> {
         let (client, takeover) = (attach.client.clone(), self.clone());
         let (outcome_tx, mut outcome_rx) = oneshot::channel();
         magpie_task::spawn(async move {
-            let outcome = takeover.attach_to_the_end(attach, note).await;
+            let outcome = takeover.attach_to_the_end(attach, note, on_attached).await;
             if let Err(Ok(attached)) = outcome_tx.send(outcome) {
                 takeover.detach(attached.undo(client));
             }
@@ -154,6 +155,7 @@ impl Takeover {
         &self,
         attach: Attach,
         note: Option<Record>,
+        on_attached: Box<dyn FnOnce() + Send>,
     ) -> Result<Attached, Error> {
         let began = Instant::now();
         let (client, owner) = (attach.client.clone(), attach.owner.clone());
@@ -211,7 +213,11 @@ impl Takeover {
             outcome = Err(taken_over());
         }
         match outcome {
-            Ok(()) => Ok(attached),
+            Ok(()) => {
+                // Before `attaching` is dropped, which lets the client's next attach continue.
+                on_attached();
+                Ok(attached)
+            }
             Err(error) => {
                 // The caller never learns the epoch, so it cannot detach.
                 self.detach(attached.undo(client));
