@@ -108,7 +108,7 @@ async fn begin(
         // The watches start in parallel with the attach, so that CONNACK waits for the slower of the two and not for their sum.
         watches.add(cluster.sessions.filters_known(&client));
     }
-    // If this task marked the connection, the client's next attach could overlook it until then, and publish an abandoned CONNECT's will.
+    // The mark must be set before the client's next attach continues, or that one could publish the will of an abandoned CONNECT.
     let starting = Arc::clone(handle);
     let mark = Box::new(move || starting.set_committed());
     let mut attached = cluster.sessions.attach_then(attach, mark).await?;
