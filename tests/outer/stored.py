@@ -4,7 +4,8 @@
 `stored/VERSION.tar.xz` has the data directories of three nodes, and from format 4 on backups. They were made by
 `stored.py --make VERSION --magpie BINARY`, with the binary of that release, and are never made again: what a release wrote is what it wrote.
 
-Each sample waits for a delayed will, and all have the same ports. With root, they overlap in network namespaces; otherwise they take turns.
+Each sample waits for a delayed will, and all have the same ports. With root, another one is checked meanwhile in its own network namespace.
+Only one is busy at a time: on two cores, several busy clusters of a debug build miss heartbeats and lose their leaders.
 """
 
 import argparse
@@ -33,6 +34,7 @@ STORED = Path(__file__).with_name("stored")
 CLUSTER_PORTS = (19881, 19882, 19883)
 CLONE_NEWNET = 0x4000_0000
 WILL_DELAY_S = 30
+CLUSTERS_MAX = 2
 UNRELEASED_ID = 7
 CHAT = [f"message {number}" for number in range(20)]
 JOBS = [f"job {number}" for number in range(12)]
@@ -173,8 +175,17 @@ def isolate_thread():
     return is_isolated
 
 
-def opened(magpie, archive, next_may_start, on_exit):
-    """Checks that the sample is complete, and that its messages are delivered."""
+@contextlib.contextmanager
+def released(lock):
+    lock.release()
+    try:
+        yield
+    finally:
+        lock.acquire()
+
+
+def opened(magpie, archive, busy, on_exit):
+    """Checks that the sample is complete, and that its messages are delivered. The caller holds the lock `busy`."""
     is_isolated = isolate_thread()
     with tempfile.TemporaryDirectory(prefix="magpie-stored-") as home:
         home = Path(home)
@@ -212,9 +223,8 @@ def opened(magpie, archive, next_may_start, on_exit):
             rules = three.ctl("acl", "list")
             check("secret/#" in rules and "deny" in rules, f"the rules are {rules}")
             check("client:bad" in three.ctl("ban", "list"), "the ban is gone")
-            if is_isolated:
-                next_may_start.set()
-            told = wills.communicate(timeout=100)[0].split()
+            with released(busy) if is_isolated else contextlib.nullcontext():
+                told = wills.communicate(timeout=100)[0].split()
             check(told == ["bye"], f"the will is {told}")
             if (home / "api_key").exists():
                 stored_features.check_stored(magpie, two, home)
@@ -258,13 +268,15 @@ def main():
     # The newest samples have the most to check after their will.
     archives = sorted(STORED.glob("*.tar.xz"), reverse=True)
     check(archives, f"{STORED} is empty")
+    running, busy = threading.Semaphore(CLUSTERS_MAX), threading.Lock()
     # An interrupt stops the nodes first, which ends the threads.
-    with ThreadPoolExecutor(len(archives)) as pool, contextlib.ExitStack() as on_exit:
+    with ThreadPoolExecutor(CLUSTERS_MAX) as pool, contextlib.ExitStack() as on_exit:
         for archive in archives:
-            name, next_may_start = f"what {archive.name.removesuffix('.tar.xz')} stored is found and delivered", threading.Event()
-            step = pool.submit(suite.step, name, opened, arguments.magpie.resolve(), archive, next_may_start, on_exit)
-            step.add_done_callback(lambda _, event=next_may_start: event.set())
-            next_may_start.wait()
+            name = f"what {archive.name.removesuffix('.tar.xz')} stored is found and delivered"
+            running.acquire()
+            busy.acquire()
+            step = pool.submit(suite.step, name, opened, arguments.magpie.resolve(), archive, busy, on_exit)
+            step.add_done_callback(lambda _: (busy.release(), running.release()))
         pool.shutdown()
     return suite.end()
 
