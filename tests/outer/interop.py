@@ -39,7 +39,7 @@ def main():
     parser.add_argument("--seed", type=int)
     parser.add_argument("--transports", default=",".join(TRANSPORTS), help="default: all")
     parser.add_argument("--only", default="", help="steps whose name has this in it")
-    parser.add_argument("--long", action="store_true", help="repeat on every transport also the steps that do not depend on it")
+    parser.add_argument("--long", action="store_true", help="run every step on every transport, with more rounds")
     arguments = parser.parse_args()
     # Nodes do not outlive this process.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
@@ -50,7 +50,7 @@ def main():
         if not suite.step("magpie dev starts three nodes", lambda: dev.__enter__() and None):
             return suite.end()
         try:
-            steps(suite, dev, "", arguments.only)
+            steps(suite, dev, "", arguments.only, arguments.long)
             suite.step("magpie dev stops cleanly", lambda: f"{dev.stop():.1f} s")
         finally:
             dev.__exit__(None, None, None)
@@ -72,9 +72,13 @@ def main():
     return suite.end()
 
 
-def steps(suite, dev, over, only, is_complete=True):
+def steps(suite, dev, over, only, is_long):
     """The steps on the doors of one transport: all, or those in which the transport has a part."""
-    of_transport = (everybody_to_everybody, order_and_size, large_payload, takeover, will)
+    is_complete, rounds = is_long or not over, 300 if is_long else 45
+    of_transport = (large_payload, takeover, will)
+    # These are slow, and `wss` runs them over the same WebSocket code.
+    if over != "ws: ":
+        of_transport += (everybody_to_everybody, order_and_size)
 
     def step(name, function, *arguments):
         if only in over + name and (is_complete or function in of_transport):
@@ -91,10 +95,10 @@ def steps(suite, dev, over, only, is_complete=True):
         step("MQTT.js in Chromium: order of 1000 pipelined, and 250 kB of payload", order_and_size, True)
     step("250 kB of payload, all ordered pairs", large_payload, suite.random)
     for qos in QOS:
-        step(f"share groups, QoS {qos}: each message to one member", share_groups, qos)
+        step(f"share groups, QoS {qos}: each message to one member", share_groups, qos, rounds)
     step("a newer connection takes over from another node", takeover)
     for version in VERSIONS:
-        step(f"subscribe, then publish at once, 300 rounds, version {version}", subscribe_then_publish, version)
+        step(f"subscribe, then publish at once, {rounds} rounds, version {version}", subscribe_then_publish, version, rounds)
     step("unsubscribe ends the messages", unsubscribe)
     step("user properties, response topic, correlation data, content type", request_and_response)
     step("message expiry goes down, or the message ends", message_expiry)
@@ -250,7 +254,7 @@ def large_payload(dev, random):
         subscriber.close()
 
 
-def share_groups(dev, qos):
+def share_groups(dev, qos, count):
     """Two groups with a member on each node and one beside them; each message once per group."""
     topic = f"share/{qos}/x"
     groups = {name: [Paho(port, 5) for port in dev.mqtt] for name in ("red", "blue")}
@@ -262,17 +266,17 @@ def share_groups(dev, qos):
     time.sleep(ROUTES_KNOWN_S)
     publishers = [Paho(port, 5) for port in dev.mqtt]
     expected = set()
-    for number in range(300):
+    for number in range(count):
         payload = str(number).encode()
         expected.add(payload)
         publishers[number % 3].publish(topic, payload, qos)
-    check({m.payload for m in alone.take(300)} == expected, "the subscriber outside misses some")
+    check({m.payload for m in alone.take(count)} == expected, "the subscriber outside misses some")
     shares = {}
     for name, members in groups.items():
-        wait_until(f"{name} has all", ANSWER_S, lambda: sum(len(member.all) for member in members) >= 300)
+        wait_until(f"{name} has all", ANSWER_S, lambda: sum(len(member.all) for member in members) >= count)
         came = [[m.payload for m in member.settle(0.5)] for member in members]
         together = sorted(payload for one in came for payload in one)
-        check(together == sorted(expected), f"{name}: {len(together)} deliveries of 300 messages, {len(set(together))} different")
+        check(together == sorted(expected), f"{name}: {len(together)} deliveries of {count} messages, {len(set(together))} different")
         shares[name] = [len(one) for one in came]
     for client in (*publishers, alone, *groups["red"], *groups["blue"]):
         client.close()
@@ -300,11 +304,11 @@ def takeover(dev):
     return f"CONNACK after {1000 * max(times):.0f} ms at most"
 
 
-def subscribe_then_publish(dev, version):
+def subscribe_then_publish(dev, version, rounds):
     """Nothing that is published after the SUBACK is missed, from whichever node it comes."""
     publishers = [Paho(port, version) for port in dev.mqtt]
     subscribers = [Paho(port, version) for port in dev.mqtt]
-    for number in range(300):
+    for number in range(rounds):
         topic = f"at-once/{version}/{number}"
         subscriber, publisher = subscribers[number % 3], publishers[number // 3 % 3]
         wanted = (topic, f"at-once/{version}/{number}/#", f"at-once/{version}/+")[number % 3]
