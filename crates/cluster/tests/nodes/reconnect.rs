@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use magpie_cluster::{Error, Fetch, Submitted};
+use magpie_cluster::{Attach, Error, Fetch, Submitted};
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_state::Position;
 use tokio::time::{sleep, timeout};
@@ -48,15 +48,28 @@ async fn a_disconnect_that_takes_seconds_still_discards_the_will() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_attach_is_announced_while_its_caller_does_not_run() {
-    let nodes = nodes_with(1, |_| ()).await;
-    let (announce, announced) = tokio::sync::oneshot::channel();
-    let on_attached = Box::new(move || announce.send(()).unwrap());
-    let sessions = &nodes[0].cluster.sessions;
-    let mut attaching = sessions.attach_then(attach("phone", 3600), on_attached);
-    // One poll starts it.
-    let _ = futures::FutureExt::now_or_never(&mut attaching);
-    timeout(PATIENCE, announced).await.unwrap().unwrap();
+async fn the_next_attach_waits_until_a_slow_one_is_announced() {
+    let mut nodes = nodes_with(1, |config| config.publish_deadline = PATIENCE).await;
+    let cluster = nodes[0].cluster.clone();
+    let (begin, begun) = tokio::sync::oneshot::channel();
+    let (end, ended) = std::sync::mpsc::channel::<()>();
+    let announce = Box::new(move || {
+        begin.send(()).unwrap();
+        let _ = tokio::task::block_in_place(|| ended.recv());
+    });
+    let sessions = &cluster.sessions;
+    let mut slow = sessions.attach_then(attach("phone", 3600), announce);
+    // One poll starts it, and the announcement needs no other.
+    assert!(futures::FutureExt::now_or_never(&mut slow).is_none());
+    timeout(PATIENCE, begun).await.unwrap().unwrap();
+    sleep(Attach::GIVES_UP_AFTER).await;
+
+    let mut next = sessions.attach(attach("phone", 3600));
+    let early = timeout(Duration::from_secs(1), &mut next);
+    assert!(while_gone(&mut nodes[0], early).await.is_err());
+    drop(end);
+    let next = while_gone(&mut nodes[0], next).await.unwrap();
+    assert!(slow.await.unwrap().epoch < next.epoch);
     stop(&nodes).await;
 }
 
