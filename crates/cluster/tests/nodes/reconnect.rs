@@ -52,7 +52,7 @@ async fn the_next_attach_waits_until_a_slow_one_is_announced() {
     let mut nodes = nodes_with(1, |config| config.publish_deadline = PATIENCE).await;
     let cluster = nodes[0].cluster.clone();
     let (begin, begun) = tokio::sync::oneshot::channel();
-    let (end, ended) = std::sync::mpsc::channel::<()>();
+    let (end, ended) = std::sync::mpsc::sync_channel::<()>(0);
     let announce = Box::new(move || {
         begin.send(()).unwrap();
         let _ = tokio::task::block_in_place(|| ended.recv());
