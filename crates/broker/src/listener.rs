@@ -5,6 +5,7 @@
 mod admission;
 mod certificate;
 mod refusal;
+mod stalls;
 pub(crate) mod ticket_sharing;
 
 use std::io;
@@ -69,7 +70,8 @@ pub(crate) async fn run(listener: Listener, acceptor: Arc<Acceptor>, stop: Cance
         tokio::join!(cluster.writes_in_flight(), sessions.startups.done());
         cluster.memberships.are_used()
     });
-    let work = async { tokio::join!(renewing, accept_all(&listener, &admission, &acceptor)) };
+    let accepting = accept_all(&listener, &admission, &acceptor);
+    let work = async { tokio::join!(renewing, accepting, admission.stalls.watch()) };
     stop.run_until_cancelled(work).await;
 }
 
@@ -295,7 +297,7 @@ async fn wait_for_turn(
     {
         return Ok(None);
     }
-    let queued_at = Instant::now();
+    let (queued_at, follows_stall) = (Instant::now(), admission.stalls.is_recent());
     // A client that is admitted has at least half of its time left, so the work is not wasted.
     let Some(turn) = admission.turn(opened_at + within / 2).await else {
         let gate = &acceptor.gate;
@@ -304,7 +306,8 @@ async fn wait_for_turn(
         return Err(NoTurn::Busy);
     };
     // An earlier end of stream may be a half-close by a client that sent everything at once.
-    if queued_at.elapsed() >= Attach::GIVES_UP_AFTER && magpie_transport::has_closed(socket).await {
+    let has_waited = follows_stall || queued_at.elapsed() >= Attach::GIVES_UP_AFTER;
+    if has_waited && magpie_transport::has_closed(socket).await {
         acceptor.gate.metrics.refused_abandoned.increment(1);
         return Err(NoTurn::Ended);
     }

@@ -113,6 +113,54 @@ async fn a_device_that_comes_back_is_online_whatever_its_old_connection_says() {
     }
 }
 
+/// Sends a CONNECT without waiting for its CONNACK.
+async fn begin_connect(node: &Node, id: &'static str, clean_start: bool) -> Connection {
+    let version = ProtocolVersion::V3_1_1;
+    let address = ("127.0.0.1", node.port);
+    let mut connection = Connection::open(address, version).await.unwrap();
+    let connect = Packet::Connect(Box::new(Connect {
+        version,
+        is_bridge: false,
+        client_id: Text::from_static(id),
+        clean_start,
+        keep_alive_s: 0,
+        username: None,
+        password: None,
+        will: None,
+        properties: None,
+    }));
+    connection.send(&connect).await.unwrap();
+    connection
+}
+
+/// Reads a successful CONNACK.
+async fn is_session_present(connection: &mut Connection) -> bool {
+    match timeout(PATIENCE, connection.recv()).await.unwrap() {
+        Ok(Some(Packet::ConnAck(it))) if it.reason == ReasonCode::Success => it.session_present,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connect_that_is_abandoned_during_a_stall_has_no_effect() {
+    let node = Node::anonymous();
+    let connect = |id, clean_start| begin_connect(&node, id, clean_start);
+    assert!(!is_session_present(&mut connect("phone", false).await).await);
+
+    node.freeze();
+    sleep(Duration::from_secs(1)).await;
+    let (abandoned, mut patient) = (connect("phone", true).await, connect("tablet", true).await);
+    sleep(Duration::from_secs(1)).await;
+    drop(abandoned);
+    node.thaw();
+
+    assert!(!is_session_present(&mut patient).await);
+    let refused = r#"magpie_connections_refused_total{reason="abandoned"}"#;
+    let is_refused = async || node.http.metric(refused) == Some(1);
+    eventually(PATIENCE, "the CONNECT is refused", is_refused).await;
+    assert!(is_session_present(&mut connect("phone", false).await).await);
+}
+
 /// With several devices, some need no partition that the stalled node leads.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_stalls_briefly_delivers_the_will_before_a_qos0_message() {
@@ -183,27 +231,13 @@ async fn a_will_that_a_stalled_node_does_not_confirm_is_counted_and_logged() {
 
 /// Publishes at QoS 2 under packet id 1 on a new connection of one session, as a client that has lost its state does.
 async fn publish_after_crash(node: &Node, topic: &str, payload: &'static str, completes: bool) {
-    let version = ProtocolVersion::V3_1_1;
-    let address = ("127.0.0.1", node.port);
-    let mut connection = Connection::open(address, version).await.unwrap();
+    let mut connection = begin_connect(node, "sensor", false).await;
+    is_session_present(&mut connection).await;
     let mut exchange = async |packet| {
         connection.send(&packet).await.unwrap();
         let answer = timeout(PATIENCE, connection.recv()).await;
         answer.unwrap().unwrap().unwrap()
     };
-    let connect = Connect {
-        version,
-        is_bridge: false,
-        client_id: Text::from_static("sensor"),
-        clean_start: false,
-        keep_alive_s: 0,
-        username: None,
-        password: None,
-        will: None,
-        properties: None,
-    };
-    let connack = exchange(Packet::Connect(Box::new(connect))).await;
-    assert!(matches!(connack, Packet::ConnAck(it) if it.reason == ReasonCode::Success));
     let publish = Publish {
         dup: false,
         qos: QoS::ExactlyOnce,
