@@ -146,6 +146,7 @@ async fn lead(push: Arc<Push>, partition: PartitionId, group: Partition) {
         partition,
         group: &group,
         searched: Position::START,
+        unreadable_since: None,
         lag: LeaderGauges::new(partition, &["magpie_push_lag_seconds"]),
     };
     let mut next_round = rounds(LOOK_EVERY);
@@ -173,6 +174,8 @@ struct Leader<'a> {
     group: &'a Partition,
     /// No message between the cursor and this position matches a filter.
     searched: Position,
+    /// The first of the latest failures to read a round's messages.
+    unreadable_since: Option<Instant>,
     lag: LeaderGauges,
 }
 
@@ -198,7 +201,14 @@ impl Leader<'_> {
             self.push.config.settings.chats,
             self.push.member_filters().to_vec(),
         );
-        let upto = self.read(&mut round, &index, after, upto).await?;
+        let Some(upto) = self.read(&mut round, &index, after, upto).await else {
+            // The age of the messages is unknown, but at least this.
+            let since = *self.unreadable_since.get_or_insert_with(Instant::now);
+            let age = self.push.config.settings.push_delay + since.elapsed();
+            self.lag.set([age.as_secs()]);
+            return None;
+        };
+        self.unreadable_since = None;
         if round.is_empty() && cursor.round.is_none() {
             self.searched = upto;
             self.lag.set([0]);
