@@ -92,11 +92,8 @@ impl Directory {
 
     fn unreadable(&self, group: Group, error: io::Error) -> Error {
         // An error of the caller's own, which has passed through the replica.
-        error.downcast().unwrap_or_else(|error| Error::Replica {
-            path: self.path.clone(),
-            group,
-            error,
-        })
+        let of_replica = |error| Error::of_replica(&self.path, group, error);
+        error.downcast().unwrap_or_else(of_replica)
     }
 }
 

@@ -148,6 +148,22 @@ impl Error {
         let path = path.into();
         |error| Self::Io { path, error }
     }
+
+    /// A replica in the data directory `path` cannot be read. That counts as damage, unless a permission is missing.
+    pub(crate) fn of_replica(path: &Path, group: Group, error: io::Error) -> Self {
+        match error.get_ref().and_then(|it| it.downcast_ref()) {
+            Some(cause @ magpie_storage::Error::Io { source, .. })
+                if source.kind() == io::ErrorKind::PermissionDenied =>
+            {
+                Self::Storage(cause.clone())
+            }
+            _ => Self::Replica {
+                path: path.to_owned(),
+                group,
+                error,
+            },
+        }
+    }
 }
 
 fn history_dirs(partitions: &[u16]) -> String {
@@ -175,4 +191,26 @@ fn possible(partitions: u16) -> String {
         numbers.splice(4..numbers.len() - 1, ["...".to_owned()]);
     }
     numbers.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_permission_is_not_reported_as_damage() {
+        let message = |kind: io::ErrorKind| {
+            let cause = magpie_storage::Error::Io {
+                what: "open",
+                path: "data/payloads/file".into(),
+                source: io::Error::from(kind).into(),
+            };
+            let error = io::Error::other(cause);
+            Error::of_replica(Path::new("data"), Group::Control, error).to_string()
+        };
+        let denied = message(io::ErrorKind::PermissionDenied);
+        assert!(denied.contains("data/payloads/file"), "{denied}");
+        assert!(!denied.contains(DAMAGE_ADVICE), "{denied}");
+        assert!(message(io::ErrorKind::UnexpectedEof).contains(DAMAGE_ADVICE));
+    }
 }
