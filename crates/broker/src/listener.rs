@@ -298,6 +298,13 @@ async fn wait_for_turn(
         return Ok(None);
     }
     let (queued_at, follows_stall) = (Instant::now(), admission.stalls.is_recent());
+    if follows_stall {
+        // The runtime assumes that an accepted socket is readable, and learns of its close only when it next polls for I/O. It does so
+        // between any two rounds of timers.
+        for _ in 0..2 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
     // A client that is admitted has at least half of its time left, so the work is not wasted.
     let Some(turn) = admission.turn(opened_at + within / 2).await else {
         let gate = &acceptor.gate;
