@@ -141,10 +141,11 @@ pub async fn begun(
     config: &WebSocketConfig,
 ) -> Result<(), OpeningError> {
     match kind.transport {
-        Transport::Tcp => match socket.real() {
-            Some(socket) => socket.readable().await.map_err(|_| OpeningError::Ended),
-            None => Ok(()),
-        },
+        Transport::Tcp => {
+            // Readiness is not enough: the runtime assumes that an accepted socket is readable.
+            let waiting = waiting::wait_for::<1>(socket, |_| Ok(true));
+            waiting.await.map_err(|_| OpeningError::Ended)
+        }
         Transport::Tls | Transport::Wss => {
             let is_enough = |bytes: &[u8]| {
                 let complete = client_hello::is_complete(bytes);

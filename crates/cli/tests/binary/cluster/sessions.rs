@@ -113,13 +113,19 @@ async fn a_device_that_comes_back_is_online_whatever_its_old_connection_says() {
     }
 }
 
+async fn open(node: &Node) -> Connection {
+    let opening = Connection::open(("127.0.0.1", node.port), ProtocolVersion::V3_1_1);
+    opening.await.unwrap()
+}
+
 /// Sends a CONNECT without waiting for its CONNACK.
-async fn begin_connect(node: &Node, id: &'static str, clean_start: bool) -> Connection {
-    let version = ProtocolVersion::V3_1_1;
-    let address = ("127.0.0.1", node.port);
-    let mut connection = Connection::open(address, version).await.unwrap();
+async fn begin_connect(
+    mut connection: Connection,
+    id: &'static str,
+    clean_start: bool,
+) -> Connection {
     let connect = Packet::Connect(Box::new(Connect {
-        version,
+        version: ProtocolVersion::V3_1_1,
         is_bridge: false,
         client_id: Text::from_static(id),
         clean_start,
@@ -144,20 +150,26 @@ async fn is_session_present(connection: &mut Connection) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connect_that_is_abandoned_during_a_stall_has_no_effect() {
     let node = Node::anonymous();
-    let connect = |id, clean_start| begin_connect(&node, id, clean_start);
+    let connect = async |id, clean_start| begin_connect(open(&node).await, id, clean_start).await;
+    // A load balancer may open its connection well before it has a CONNECT to send.
+    let accepted = open(&node).await;
     assert!(!is_session_present(&mut connect("phone", false).await).await);
 
     node.freeze();
     sleep(Duration::from_secs(1)).await;
-    let (abandoned, mut patient) = (connect("phone", true).await, connect("tablet", true).await);
+    let abandoned = (
+        begin_connect(accepted, "phone", true).await,
+        connect("phone", true).await,
+    );
+    let mut patient = connect("tablet", true).await;
     sleep(Duration::from_secs(1)).await;
     drop(abandoned);
     node.thaw();
 
     assert!(!is_session_present(&mut patient).await);
     let refused = r#"magpie_connections_refused_total{reason="abandoned"}"#;
-    let is_refused = async || node.http.metric(refused) == Some(1);
-    eventually(PATIENCE, "the CONNECT is refused", is_refused).await;
+    let is_refused = async || node.http.metric(refused) == Some(2);
+    eventually(PATIENCE, "both CONNECTs are refused", is_refused).await;
     assert!(is_session_present(&mut connect("phone", false).await).await);
 }
 
@@ -231,7 +243,7 @@ async fn a_will_that_a_stalled_node_does_not_confirm_is_counted_and_logged() {
 
 /// Publishes at QoS 2 under packet id 1 on a new connection of one session, as a client that has lost its state does.
 async fn publish_after_crash(node: &Node, topic: &str, payload: &'static str, completes: bool) {
-    let mut connection = begin_connect(node, "sensor", false).await;
+    let mut connection = begin_connect(open(node).await, "sensor", false).await;
     is_session_present(&mut connection).await;
     let mut exchange = async |packet| {
         connection.send(&packet).await.unwrap();
