@@ -139,6 +139,8 @@ impl Node {
         }
         let (listeners, listening) = magpie_transport::bind(&config.listener, &config.websocket)?;
         let stop = CancellationToken::new();
+        let refuses_clients = &self.0.shared.refuses_clients;
+        refuses_clients.store(false, Ordering::Relaxed);
         for listener in listeners {
             task::spawn(listener::run(listener, Arc::clone(acceptor), stop.clone()));
         }
@@ -234,6 +236,7 @@ impl Node {
     /// Stops accepting connections and closes all clients, spread over `drain` so that they do not all reconnect at once. That takes longer if the
     /// cluster cannot commit their detaches as fast. Returns when they are closed. Dropping the future spares the remaining clients.
     pub async fn drain(&self, drain: Duration) {
+        self.0.shared.refuses_clients.store(true, Ordering::Relaxed);
         if let Some(stop) = self.0.stop_listening.lock().take() {
             stop.cancel();
         }
@@ -504,6 +507,7 @@ fn build_shared(
         dropped_publishes: DroppedPublishes::register(),
         spent_budgets: SpentBudgets::default(),
         has_ignored_retain: AtomicBool::new(false),
+        refuses_clients: AtomicBool::new(false),
         config: Arc::new(config),
         cluster,
         metrics,

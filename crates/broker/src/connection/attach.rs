@@ -4,6 +4,7 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use magpie_audit::What;
@@ -78,6 +79,10 @@ impl Driver {
             packet_bytes_max: self.session.packet_bytes_max().and_then(NonZeroU32::new),
         });
         let older = self.node.clients.registry.enter(&client, &self.handle);
+        // A drain sets the flag before it visits the registry, so it either finds this connection or is seen here.
+        if self.node.refuses_clients.load(Ordering::Relaxed) {
+            return self.session.handle_close(Eviction::ShuttingDown, now);
+        }
         let attach = Attach {
             client,
             clean_start: wanted.clean_start,

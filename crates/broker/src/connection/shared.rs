@@ -42,6 +42,8 @@ pub(crate) struct Shared {
     pub(crate) dropped_publishes: DroppedPublishes,
     pub(crate) spent_budgets: SpentBudgets,
     pub(crate) has_ignored_retain: AtomicBool,
+    /// Set from the start of a drain until the node listens again. Connections that were accepted earlier must not attach.
+    pub(crate) refuses_clients: AtomicBool,
 }
 
 impl Shared {

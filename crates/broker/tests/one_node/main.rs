@@ -314,6 +314,24 @@ async fn shutdown_tells_the_clients() {
 }
 
 #[tokio::test]
+async fn a_drained_node_refuses_a_connection_that_it_accepted_earlier() {
+    let node = TestNode::start().await;
+    let mut early = TestClient::open(node.address).await;
+    until("a half-open connection", || {
+        node.node.totals().half_open == 1
+    })
+    .await;
+    node.node.drain(Duration::ZERO).await;
+    let connack = early.say_connect("early", None).await;
+    assert_eq!(connack.reason, ReasonCode::ServerUnavailable);
+    drop(early);
+    until("an empty node", || node.node.totals().connections == 0).await;
+
+    let listening = node.node.listen().unwrap();
+    TestClient::connect(listening.mqtt.unwrap(), "early").await;
+}
+
+#[tokio::test]
 async fn the_connection_limit_holds_and_is_given_back() {
     let node = TestNode::start_with(|config| config.listener.max_connections = 1).await;
     let client = TestClient::connect(node.address, "first").await;
