@@ -225,14 +225,16 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
         }
         refusal = Some(ReasonCode::ConnectionRateExceeded);
     }
-    let turn = match wait_for_turn(acceptor, &socket, remote, kind, &admission, opened_at).await {
-        Ok(turn) => turn,
-        Err(NoTurn::Busy) if can_send_refusal(kind.transport, acceptor) => {
-            refusal.get_or_insert(ReasonCode::ServerBusy);
-            None
+    let mut turn = None;
+    if refusal.is_none() {
+        match wait_for_turn(acceptor, &socket, remote, kind, &admission, opened_at).await {
+            Ok(taken) => turn = taken,
+            Err(NoTurn::Busy) if can_send_refusal(kind.transport, acceptor) => {
+                refusal = Some(ReasonCode::ServerBusy);
+            }
+            Err(_) => return None,
         }
-        Err(_) => return None,
-    };
+    }
     let (stream, peer) = if kind.transport == Transport::Tcp {
         (Stream::Tcp(socket), Peer::tcp(remote))
     } else {
@@ -284,17 +286,14 @@ async fn wait_for_turn(
     admission: &Arc<Admission>,
     opened_at: Instant,
 ) -> Result<Option<Turn>, NoTurn> {
-    let within = acceptor.config.session.connect_timeout;
+    let deadline = opened_at + acceptor.config.session.connect_timeout;
     let begun = magpie_transport::begun(socket, kind, &acceptor.config.websocket);
     if kind.transport != Transport::Tcp {
         begun.await.map_err(|error| {
             acceptor.gate.handshake_failed(remote, &error);
             NoTurn::Ended
         })?;
-    } else if timeout_at((opened_at + within).into(), begun)
-        .await
-        .is_err()
-    {
+    } else if timeout_at(deadline.into(), begun).await.is_err() {
         return Ok(None);
     }
     let (queued_at, follows_stall) = (Instant::now(), admission.stalls.is_recent());
@@ -305,8 +304,9 @@ async fn wait_for_turn(
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
-    // A client that is admitted has at least half of its time left, so the work is not wasted.
-    let Some(turn) = admission.turn(opened_at + within / 2).await else {
+    // A client that is admitted has at least half of its remaining time left, so the work is not wasted.
+    let remaining = deadline.saturating_duration_since(queued_at);
+    let Some(turn) = admission.turn(queued_at + remaining / 2).await else {
         let gate = &acceptor.gate;
         let why = "connection refused: more clients are connecting than the node can admit";
         gate.refuse(&gate.metrics.refused_busy, remote, why);

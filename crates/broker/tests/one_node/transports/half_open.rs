@@ -116,6 +116,25 @@ async fn one_address_does_not_take_the_places_of_all() {
     TestClient::connect(node.address, "late").await;
 }
 
+#[tokio::test]
+async fn clients_that_send_connect_late_may_still_wait_for_a_turn() {
+    let timeout = Duration::from_secs(12);
+    let node = TestNode::start_with(|config| config.session.connect_timeout = timeout).await;
+    // Three times as many as the first round has turns.
+    let mut clients = Vec::new();
+    for _ in 0..12 * std::thread::available_parallelism().unwrap().get() {
+        clients.push(TestClient::open(node.address).await);
+    }
+    tokio::time::sleep(timeout / 2 + Duration::from_millis(100)).await;
+    let mut connecting = tokio::task::JoinSet::new();
+    for (number, mut client) in clients.into_iter().enumerate() {
+        connecting.spawn(async move { client.say_connect(&format!("c{number}"), None).await });
+    }
+    for connack in connecting.join_all().await {
+        assert_eq!(connack.reason, ReasonCode::Success);
+    }
+}
+
 /// What the first one is told that is not let in. A slow machine lets some in, as time goes by, but not a hundred.
 async fn refusal(node: &TestNode, greeting: Greeting) -> ReasonCode {
     for number in 0..100 {
