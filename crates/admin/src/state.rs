@@ -116,9 +116,14 @@ impl State {
             .ok_or_else(|| ApiError::unavailable(&"the node is not part of a cluster yet"))
     }
 
-    /// The current users, ACL rules and bans. A node that is not a member yet has none, and must not say so.
+    /// The current users, ACL rules and bans. A node that is still joining has none, and must not say so.
     pub(crate) fn policy(&self) -> Result<Arc<Policy>, ApiError> {
-        Ok(Arc::clone(&self.formed_cluster()?.access.policy().borrow()))
+        let access = &self.formed_cluster()?.access;
+        if !access.is_policy_known() {
+            let what = "the node is still copying the users and rules of its cluster: try again";
+            return Err(ApiError::unavailable(&what));
+        }
+        Ok(Arc::clone(&access.policy().borrow()))
     }
 
     /// Changes users, ACL rules or bans. `None`: the thing to change does not exist.

@@ -33,6 +33,8 @@ pub struct Access {
     /// The policy compiled from the locally applied tables.
     pub(crate) policy: watch::Sender<Arc<Policy>>,
     pub(crate) policy_confirmation: Arc<Confirmation>,
+    /// Whether the locally applied state contains this node, so that the policy is no older than its join.
+    pub(crate) is_policy_known: Arc<AtomicBool>,
     /// Whether the locally applied state contains this incarnation, so that the policy is no older than this start.
     pub(crate) is_policy_current: Arc<AtomicBool>,
 }
@@ -88,11 +90,11 @@ impl Access {
     pub(crate) async fn follow_policy(&self) {
         let known = Arc::clone(&self.policy.borrow());
         let here = self.node.local();
-        let (is_recorded, tables) = self.control.state(|state| {
+        let (recorded, tables) = self.control.state(|state| {
             let tables = state.access();
-            let recorded = state.members().get(&here.node);
+            let member = state.members().get(&here.node);
             (
-                recorded.is_some_and(|member| member.incarnation == here.incarnation),
+                member.map(|member| member.incarnation),
                 (tables.revision() != known.revision()).then(|| tables.snapshot()),
             )
         });
@@ -102,9 +104,17 @@ impl Access {
             let Ok(policy) = compiled.await else { return };
             self.policy.send_replace(Arc::new(policy));
         }
-        if is_recorded {
+        if recorded.is_some() {
+            self.is_policy_known.store(true, Ordering::Release);
+        }
+        if recorded == Some(here.incarnation) {
             self.is_policy_current.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Whether the policy includes everything committed before this node joined. A new node learns of its cluster before it has copied that.
+    pub fn is_policy_known(&self) -> bool {
+        self.is_policy_known.load(Ordering::Acquire)
     }
 
     /// Whether the policy includes everything committed before this start. Until then no client may connect, because a node without the ACL

@@ -120,6 +120,7 @@ impl ControlPlane {
             control: control.clone(),
             policy: watch::Sender::default(),
             policy_confirmation: Arc::default(),
+            is_policy_known: Arc::default(),
             is_policy_current: Arc::default(),
         };
         let loads = Loads {
