@@ -234,7 +234,10 @@ impl ClientSession {
             );
             self.world.acknowledged.notify_waiters();
             let message = record.message(id);
-            if self.refused_topics.contains(&message.topic) && message.copies_max > 0 {
+            // A retry that an earlier connection has stored gets its first answer.
+            let may_be_stored = message.attempts > 1 && message.copies_max == 1;
+            let is_new = message.copies_max > 0 && !may_be_stored;
+            if is_new && self.refused_topics.contains(&message.topic) {
                 record.violate("no message of a bridge overtakes a refused one", id);
             }
             return Ok(());
