@@ -10,6 +10,10 @@ class Failure(Exception):
     """What was found is not what was promised."""
 
 
+class Skipped(Exception):
+    """Ends a step that cannot run here. Its message is the reason."""
+
+
 def check(holds, message):
     """Ends the step when something does not hold."""
     if not holds:
@@ -38,6 +42,7 @@ class Suite:
         self.random = random.Random(self.seed)
         self.passed = 0
         self.failed = 0
+        self.skipped = 0
         say(f"== {name}, seed {self.seed}")
 
     def step(self, name, function, *arguments):
@@ -45,6 +50,9 @@ class Suite:
         started = time.monotonic()
         try:
             remark = function(*arguments)
+        except Skipped as reason:
+            self.skip(name, reason)
+            return False
         except Exception as error:  # noqa: BLE001 - any end of a step is a result
             self.failed += 1
             say(f"FAILED {name} ({time.monotonic() - started:.1f} s): {error}")
@@ -55,10 +63,15 @@ class Suite:
         say(f"ok     {name} ({time.monotonic() - started:.1f} s)" + (f": {remark}" if remark else ""))
         return True
 
+    def skip(self, name, reason):
+        """Reports a check that cannot run here. The summaries of run.py and .ci/run repeat this line."""
+        self.skipped += 1
+        say(f"SKIPPED {name}: {reason}")
+
     def end(self):
         """Prints the sum as the last line; answers the exit code."""
-        say(f"{self.passed} passed, {self.failed} failed")
-        return 0 if self.failed == 0 and self.passed > 0 else 1
+        say(f"{self.passed} passed, {self.failed} failed, {self.skipped} skipped")
+        return 0 if self.failed == 0 and self.passed + self.skipped > 0 else 1
 
 
 def say(text):

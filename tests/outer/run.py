@@ -54,15 +54,17 @@ def main():
     # Whoever ends this process ends the suite too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     passed = failed = 0
+    skipped = []
     for name in arguments.suites or SUITES:
         one = run(name, arguments)
         passed, failed = passed + one[0], failed + one[1]
-    print(f"{passed} passed, {failed} failed", flush=True)
+        skipped += [f"   {name} skipped {line}" for line in one[2]]
+    print(*skipped, f"{passed} passed, {failed} failed, {len(skipped)} skipped", sep="\n", flush=True)
     return 0 if failed == 0 else 1
 
 
 def run(name, arguments):
-    """How many steps passed and failed; a suite that does not end in order has failed once more."""
+    """How many steps passed and failed, and which were skipped; a suite that does not end in order has failed once more."""
     flags, limit = LONG[name] if arguments.long and name in LONG else ([], SUITES[name])
     folder = Path(__file__).with_name(name)
     script = folder if (folder / "__main__.py").exists() else folder.with_suffix(".py")
@@ -78,24 +80,27 @@ def run(name, arguments):
                                env={**os.environ, "PYTHONUNBUFFERED": "1"}, start_new_session=True)
     deadline = time_limit(limit, process)
     last = ""
+    skipped = []
     try:
         for line in process.stdout:
             print(line, end="", flush=True)
             last = line
+            if line.startswith("SKIPPED "):
+                skipped.append(line.removeprefix("SKIPPED ").rstrip())
         code = process.wait()
     finally:
         deadline.cancel()
         if process.poll() is None:
             process.send_signal(signal.SIGINT)
             process.wait(30)
-    sums = re.fullmatch(r"(\d+) passed, (\d+) failed\n", last)
+    sums = re.fullmatch(r"(\d+) passed, (\d+) failed, \d+ skipped\n", last)
     passed, failed = (int(sums[1]), int(sums[2])) if sums else (0, 0)
     took = time.monotonic() - started
     if code != 0 and failed == 0 or sums is None:
         print(f"FAILED {name} ended with {code} after {took:.0f} s (limit {limit} s)", flush=True)
         failed += 1
     print(f"   {name} took {took:.0f} s\n", flush=True)
-    return passed, failed
+    return passed, failed, skipped
 
 
 def can_isolate():
