@@ -119,8 +119,8 @@ class WebSocket:
 class Doors:
     """Nodes of which each listens on every transport, with a certificate made for them; one of the transports is looked at."""
 
-    def __init__(self, magpie, transports=TRANSPORTS[1:], count=3):
-        self.cluster = Cluster(magpie, count)
+    def __init__(self, magpie, transports=TRANSPORTS[1:], count=3, defaults=()):
+        self.cluster = Cluster(magpie, count, defaults=defaults)
         self.doors = {"tcp": [Door(node.mqtt) for node in self.cluster.nodes]}
         self.mqtt = self.doors["tcp"]
         if not transports:

@@ -18,6 +18,11 @@ from report import Failure, check, say, wait_until
 
 # A machine that is busy compiling is slow; what must be quick is measured where it matters.
 READY_WITHIN_S = 60
+# Settings for debug builds on a busy machine. An idle node spends most of its CPU time on the heartbeats of its partitions, and the other
+# timeouts follow the heartbeat interval. CALM is for clusters in which no node fails: they tolerate a stall of 7.5 s.
+CALM = {"MAGPIE_CLUSTER__HEARTBEAT": "1s", "MAGPIE_PARTITIONS": "3"}
+# For clusters with failovers: every timeout is twice its default, so a dead node is declared down after 20 s.
+STEADY = {"MAGPIE_CLUSTER__HEARTBEAT": "400ms", "MAGPIE_PARTITIONS": "3"}
 
 
 class Ports:
@@ -77,6 +82,7 @@ class Node:
         self.log = home / f"{name}.log"
         self.token = (home / "token").read_text()
         self.process = None
+        self.defaults = {}
         self.environment = {}
         self.arguments = [
             *(("ip", "netns", "exec", namespace) if namespace else ()),
@@ -107,7 +113,7 @@ class Node:
         with self.log.open("a") as log:
             self.process = subprocess.Popen(
                 self.arguments, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
-                env={**os.environ, **self.environment},
+                env={**os.environ, **self.defaults, **self.environment},
             )
 
     def readiness(self):
@@ -150,8 +156,8 @@ class Node:
 class Cluster:
     """Three nodes that know each other. As a context manager it ends what it started."""
 
-    def __init__(self, magpie, count=3, flags=(), network=None):
-        """With a network, each node is in a namespace of its own."""
+    def __init__(self, magpie, count=3, flags=(), network=None, defaults=()):
+        """With a network, each node is in a namespace of its own. `defaults` are variables that a node's `environment` overrides."""
         self.keeps_home = False
         self.home = Path(tempfile.mkdtemp(prefix="magpie-outer-"))
         for secret in ("secret", "token"):
@@ -164,6 +170,8 @@ class Cluster:
                  hosts[number], network.namespaces[number] if network else None)
             for number in range(count)
         ]
+        for node in self.nodes:
+            node.defaults = dict(defaults)
 
     def __enter__(self):
         started = time.monotonic()
@@ -218,9 +226,10 @@ class Cluster:
 
 
 class Dev:
-    """`magpie dev`, as a developer starts it."""
+    """`magpie dev`, as a developer starts it, with further variables in `defaults`."""
 
-    def __init__(self, magpie):
+    def __init__(self, magpie, defaults=()):
+        self.environment = {**os.environ, **dict(defaults)}
         base = free_ports(9)
         self.mqtt = [base, base + 1, base + 2]
         self.http = [base + 3, base + 4, base + 5]
@@ -232,7 +241,7 @@ class Dev:
     def __enter__(self):
         started = time.monotonic()
         self.process = subprocess.Popen(
-            self.command, stdin=subprocess.DEVNULL, stdout=self.log, stderr=self.log, start_new_session=True
+            self.command, stdin=subprocess.DEVNULL, stdout=self.log, stderr=self.log, start_new_session=True, env=self.environment
         )
         try:
             wait_until("magpie dev ready", READY_WITHIN_S, self.is_ready)
