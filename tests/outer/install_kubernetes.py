@@ -14,7 +14,7 @@ from pathlib import Path
 import kubernetes_validate
 import yaml
 from clients import Paho
-from compose import output
+from commands import output
 from nodes import http
 from report import check, wait_until
 

@@ -8,7 +8,7 @@ import urllib.parse
 from pathlib import Path
 
 from clients import Paho
-from compose import output
+from commands import output
 from nodes import Cluster, free_ports, http
 from report import Failure, check, wait_until
 

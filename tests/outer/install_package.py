@@ -6,7 +6,7 @@ import tempfile
 from pathlib import Path
 
 from clients import Paho
-from compose import output
+from commands import output
 from doors import make_certificate
 from report import check, wait_until
 

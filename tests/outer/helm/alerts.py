@@ -3,7 +3,7 @@
 import json
 
 from chart import check_refused, rendered, scratch
-from compose import output
+from commands import output
 from report import check
 
 MONITORED = "monitoring: {serviceMonitor: {enabled: true}, prometheusRule: {enabled: true, alerts: false}}"

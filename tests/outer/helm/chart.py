@@ -10,7 +10,7 @@ import textwrap
 from pathlib import Path
 
 import yaml
-from compose import output, output_or_none
+from commands import output, output_or_none
 from report import Failure, check
 
 ROOT = Path(__file__).resolve().parents[3]

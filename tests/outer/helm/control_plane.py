@@ -11,7 +11,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from compose import output
+from commands import output
 from doors import make_certificate
 from nodes import free_ports
 from report import Failure, check, wait_until

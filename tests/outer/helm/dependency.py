@@ -7,7 +7,7 @@ from pathlib import Path
 
 import yaml
 from chart import CHART, backup_pod, by_name, check_refused, example, first_chart, has_first_chart, node_pod, of_kind, rendered, scratch, value_sets
-from compose import output
+from commands import output
 from rendering import config_of
 from report import check
 

@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 
 from chart import ROOT, node_pod, of_kind
-from compose import output
+from commands import output
 from report import check, wait_until
 
 NODES = 3

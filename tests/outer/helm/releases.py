@@ -6,7 +6,7 @@ import json
 import re
 
 from chart import CHART, check_refused, example, first_chart, helm, kustomized, manual, scratch, value_sets
-from compose import output
+from commands import output
 from dependency import IMAGE, application
 from report import Failure, check, wait_until
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import kubernetes_validate
 import yaml
 from chart import CHART, ROOT, backup_pod, check_refused, helm, kustomized, node_pod, of_kind, rendered, value_sets
-from compose import output
+from commands import output
 from install_kubernetes import RELEASES
 from report import Failure, check
 

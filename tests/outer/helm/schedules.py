@@ -11,7 +11,7 @@ from pathlib import Path
 
 import yaml
 from chart import ROOT, backup_pod, kustomized, rendered, value_sets
-from compose import output
+from commands import output
 from nodes import Cluster
 from report import check
 

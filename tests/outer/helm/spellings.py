@@ -6,7 +6,7 @@ import tomllib
 
 import yaml
 from chart import CHART, backup_pod, node_pod, rendered, value_sets
-from compose import output
+from commands import output
 from rendering import check_config, config_of
 from report import check
 
