@@ -44,7 +44,7 @@ def main():
     suite.magpie = arguments.magpie
     rows = []
     if arguments.local or os.geteuid() != 0:
-        say("       without namespaces: the network is not cut")
+        suite.skip("network partitions", "--local is set" if arguments.local else "network namespaces need root")
         with_network(suite, arguments, None, rows)
     else:
         with Network() as network:
@@ -57,7 +57,7 @@ def with_network(suite, arguments, network, rows):
     faults = {name: fault for name, fault in durable_faults.FAULTS.items() if network or not fault[1]}
     power, why_not = durable_faults.POWER_FAULTS, disks.why_not()
     if why_not:
-        say(f"       without loss of power: {why_not}")
+        suite.skip("power loss", why_not)
         power = {}
     if arguments.only:
         wanted = arguments.only.split(";")

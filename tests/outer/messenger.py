@@ -359,7 +359,9 @@ def phases(suite, world):
     suite.step("some mark chats as read", world.mark_read)
     suite.step(f"the same while {', '.join(name for name, _ in faults)}", talk, 0, lambda: world.disturb(faults))
     suite.step("presence events came in time", checks.presence, devices, world.events, world.kills, time.monotonic())
-    outage = f"are killed (no power loss: {why_not})" if (why_not := disks.why_not()) else "lose power"
+    if not world.service.disks:
+        suite.skip("power loss", disks.why_not())
+    outage = "lose power" if world.service.disks else "are killed"
     suite.step(f"the same while a node is wiped, and then all {outage}", talk, 0, lambda: (wipe(world), lose_power(world), time.sleep(3)))
     suite.step("each device has the messages of its memberships, and no others", world.judge)
     suite.step("messages have their verified sender and one id, and come in order", checks.messages, world.said, devices)

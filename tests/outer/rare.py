@@ -21,7 +21,7 @@ import disks
 from clients import Paho, PahoClient, properties
 from failpoints import VARIABLE, leader_of, partition_of, publish
 from nodes import Cluster
-from report import Failure, Suite, check, wait_until
+from report import Failure, Skipped, Suite, check, wait_until
 from wire_client import PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, SUBACK, Lost, Wire
 
 DAY_S = 86_400
@@ -249,7 +249,7 @@ def slow_disk(suite):
 def full_disk(suite):
     """The disks of all nodes fill up: publishes are refused, what was taken stays, and when there is room it goes on."""
     if why_not := disks.why_not():
-        return f"not made: {why_not}"
+        raise Skipped(why_not)
     cluster = Cluster(suite.magpie)
     with cluster.keeping_home(), disks.Disks(cluster, image_bytes=1 << 30) as own:
         with cluster:

@@ -83,7 +83,8 @@ def main():
         receiver = Receiver()
         with webhook.receiving(receiver.take) as url, Cluster(arguments.magpie, flags=("--config", config.name)) as cluster:
             if arguments.long or not has_sinks(arguments.magpie):
-                say("       without history and a sink")
+                if not arguments.long:
+                    suite.skip("history and a sink", "this binary has no sinks")
                 receiver = None
             else:
                 ctl(arguments.magpie, cluster, "history", "set", "inbox/#", "--for", f"{HISTORY_ROUNDS * shape.round_s}s", "--bytes", "1GiB")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from disks import run, why_not
 from nodes import Cluster
-from report import Failure, check, say
+from report import Skipped, Failure, check, say
 from wire_client import PUBACK, PUBLISH, SUBACK, Lost, Wire
 
 # A node with nothing in it takes about 300 MiB, and wants 192 MiB beside that.
@@ -136,7 +136,7 @@ def fill(disks, left):
 def full_disks(magpie, left=LEFT, kinds=("ext4", "ext4", "btrfs")):
     """All nodes at once, each with another rest of room, through a checkpoint, a kill and a restart."""
     if why := why_not():
-        return f"not tried: {why}"
+        raise Skipped(why)
     if not shutil.which("mkfs.btrfs") or "btrfs" not in Path("/proc/filesystems").read_text():
         kinds = ("ext4",) * len(kinds)
     cluster = Cluster(magpie)
@@ -159,6 +159,8 @@ def full_disks(magpie, left=LEFT, kinds=("ext4", "ext4", "btrfs")):
         say(f"       all nodes ready {cluster.wait_ready():.1f} s after there was room")
         take_messages(cluster.nodes[1], WAITING)
         check_alive(cluster.nodes)
+    if "btrfs" not in kinds:
+        raise Skipped("this machine has no btrfs; the case has passed on ext4 alone")
     return f"on {', '.join(kinds)}"
 
 

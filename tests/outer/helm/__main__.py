@@ -39,6 +39,8 @@ def main():
             suite.step(name, case, arguments.magpie.resolve())
     cases = {name: case for name, case in releases.CASES.items() if arguments.long and arguments.only in name}
     if cases:
+        if not os.environ.get("OLDER_HELM"):
+            suite.skip("the releases with the previous major version of Helm", "OLDER_HELM is not set")
         with ControlPlane() as plane:
             releases.prepare(plane)
             for helm in filter(None, ("helm", os.environ.get("OLDER_HELM"))):

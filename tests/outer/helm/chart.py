@@ -11,7 +11,7 @@ from pathlib import Path
 
 import yaml
 from commands import output, output_or_none
-from report import Failure, check
+from report import Failure, Skipped, check
 
 ROOT = Path(__file__).resolve().parents[3]
 CHART = ROOT / "deploy" / "helm" / "magpie"
@@ -45,17 +45,14 @@ def scratch():
 
 @functools.cache
 def first_chart():
-    """Chart 0.4.0, from the history of the repository."""
+    """Chart 0.4.0, from the history of the repository. Skips the case in a shallow clone that lacks it."""
+    shallow = output(["git", "rev-parse", "--is-shallow-repository"], 30, cwd=ROOT).strip() == "true"
+    if shallow and output_or_none(["git", "-C", str(ROOT), "cat-file", "-e", FIRST_COMMIT]) is None:
+        raise Skipped("this shallow clone does not have chart 0.4.0")
     archive = str(scratch() / "0.4.0.tar")
     output(["git", "archive", "--output", archive, FIRST_COMMIT, "deploy/helm", "deploy/monitoring"], 60, cwd=ROOT)
     output(["tar", "--extract", "--file", archive], 60, cwd=scratch())
     return scratch() / "deploy" / "helm" / "magpie"
-
-
-def has_first_chart():
-    """A shallow clone may lack it."""
-    shallow = output(["git", "rev-parse", "--is-shallow-repository"], 30, cwd=ROOT).strip() == "true"
-    return not shallow or output_or_none(["git", "-C", str(ROOT), "cat-file", "-e", FIRST_COMMIT]) is not None
 
 
 def check_refused(expected, function, *arguments):

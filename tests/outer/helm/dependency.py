@@ -6,7 +6,7 @@ import tempfile
 from pathlib import Path
 
 import yaml
-from chart import CHART, backup_pod, by_name, check_refused, example, first_chart, has_first_chart, node_pod, of_kind, rendered, scratch, value_sets
+from chart import CHART, backup_pod, by_name, check_refused, example, first_chart, node_pod, of_kind, rendered, scratch, value_sets
 from commands import output
 from rendering import config_of
 from report import check
@@ -99,8 +99,6 @@ def as_released(_magpie):
         immutable = [stateful_set["spec"][field] for field in ("serviceName", "podManagementPolicy", "volumeClaimTemplates")]
         return {name: selectors(found) for name, found in objects.items()}, immutable, config_of(objects)
 
-    if not has_first_chart():
-        return "not run: this clone does not have chart 0.4.0 in its history"
     for name, values in value_sets().items():
         check(fixed(rendered(values)) == fixed(rendered(values, first_chart())), f"{name}: names, selectors or settings have changed")
     for values in ({"magpie": IMAGE}, {"broker": IMAGE}, {"magpie": IMAGE | {"fullnameOverride": "mqtt"}}):
@@ -110,7 +108,6 @@ def as_released(_magpie):
     reusing = shutil.copytree(CHART, scratch() / "reusing")
     shutil.copy(first_chart() / "values.yaml", reusing)
     check(rendered("{}", reusing) == rendered(), "the defaults of chart 0.4.0 render other objects")
-    return None
 
 
 CASES = {

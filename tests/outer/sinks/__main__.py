@@ -2,7 +2,7 @@
 
     python tests/outer/sinks --magpie target/release/magpie [--long] [--only TEXT]
 
-The faults are those of `durable.py`. Network partitions and power loss need root, and are left out without it.
+The faults are those of `durable.py`. Network partitions and power loss need root, and are skipped without it.
 """
 
 import argparse

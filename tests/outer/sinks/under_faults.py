@@ -18,7 +18,7 @@ from network import Network
 from nodes import Cluster, http
 from operator_commands import Operator, new_secret
 from postgres import ExampleReceiver, Postgres
-from report import Failure, check, say, wait_until
+from report import Failure, check, wait_until
 
 SINKS = ("postgres", "kafka")
 SHORT = ("kill -9 of the leader of most", "one isolated")
@@ -30,10 +30,13 @@ Delivery = namedtuple("Delivery", "mid topic qos payload dup", defaults=[False])
 def run(suite, magpie, only, is_long):
     with Network() if os.geteuid() == 0 else contextlib.nullcontext() as network:
         faults = {name: fault for name, (fault, cuts, _) in durable_faults.FAULTS.items() if (network or not cuts) and (is_long or name in SHORT)}
-        why_no_disks = disks.why_not() if is_long else "only with --long"
-        if why_no_disks:
-            say(f"       without power loss: {why_no_disks}")
-        else:
+        if not network:
+            suite.skip("faults: network partitions", "network namespaces need root")
+        has_disks = is_long
+        if has_disks and (reason := disks.why_not()):
+            suite.skip("faults: power loss", reason)
+            has_disks = False
+        if has_disks:
             faults |= {name: fault for name, (fault, _, _) in durable_faults.POWER_FAULTS.items()}
         modes = itertools.cycle((LOSES_ANSWERS, STALLED, OPEN, DOWN))
         cases = {f"faults: {name}, receivers: {mode}": (node_fault, fault, mode) for (name, fault), mode in zip(faults.items(), modes)}
@@ -44,7 +47,7 @@ def run(suite, magpie, only, is_long):
         cases = {name: case for name, case in cases.items() if only in name}
         if cases:
             with contextlib.ExitStack() as stack:
-                rig = build(stack, suite, magpie, network, has_disks=not why_no_disks)
+                rig = build(stack, suite, magpie, network, has_disks)
                 for name, case in cases.items():
                     suite.step(name, rig.trial, *case)
 
