@@ -1,4 +1,4 @@
-"""Runs programs to their end, and returns what they print."""
+"""Runs other programs, with a time limit."""
 
 import subprocess
 

@@ -17,6 +17,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 from clients import Paho, Patient
+from commands import output, output_or_none
 from doors import Door, make_certificate
 from nodes import free_ports, http
 from report import Failure, Suite, check, say, wait_until
@@ -69,21 +70,6 @@ class Compose:
     def is_ready(self, node):
         command = ["docker", "exec", self.container(node), "magpie", "health"]
         return subprocess.run(command, capture_output=True, timeout=30, check=False).returncode == 0
-
-
-def output(command, seconds, **keywords):
-    ran = subprocess.run(command, capture_output=True, text=True, timeout=seconds, stdin=subprocess.DEVNULL, check=False, **keywords)
-    if ran.returncode:
-        tail = "\n".join((ran.stdout + ran.stderr).splitlines()[-25:])
-        raise Failure(f"{' '.join(command)} ended with {ran.returncode}:\n{tail}")
-    return ran.stdout
-
-
-def output_or_none(command):
-    try:
-        return output(command, 30).strip()
-    except (Failure, OSError):
-        return None
 
 
 def main():
