@@ -15,6 +15,7 @@ sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 import alerts
 import dependency
+import publishing
 import releases
 import rendering
 import restores
@@ -34,7 +35,7 @@ def main():
     # .ci/tools installs helm and kubectl there.
     os.environ["PATH"] = f"{Path(sys.prefix) / 'bin'}:{os.environ['PATH']}"
     suite = Suite("helm", arguments.seed)
-    for name, case in (rendering.CASES | spellings.CASES | dependency.CASES | alerts.CASES | restores.CASES | schedules.CASES).items():
+    for name, case in (rendering.CASES | spellings.CASES | dependency.CASES | alerts.CASES | restores.CASES | schedules.CASES | publishing.CASES).items():
         if arguments.only in name:
             suite.step(name, case, arguments.magpie.resolve())
     cases = {name: case for name, case in releases.CASES.items() if arguments.long and arguments.only in name}
