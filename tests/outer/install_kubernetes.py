@@ -35,7 +35,7 @@ def schemas(_magpie):
         base = os.path.relpath(ROOT / "deploy" / "kubernetes", Path(directory).resolve())
         (Path(directory) / "kustomization.yaml").write_text(re.sub(r"\S+/deploy/kubernetes", base, shown))
         laid_over = manifests(Path(directory))
-    for change in ("registry.example/magpiemq:0.5.0", "LoadBalancer", "100Gi", "--incremental"):
+    for change in ("registry.example/magpiemq:0.6.0", "LoadBalancer", "100Gi", "--incremental"):
         check(change in str(laid_over), f"the overlay does not bring {change}")
     for manifest in plain + laid_over:
         for release in RELEASES:

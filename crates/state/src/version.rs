@@ -51,8 +51,11 @@ impl Version {
     /// history and the directories of history files, and records the expiry times of retries and of refused messages.
     pub const SIXTH: Self = Self(6);
 
+    /// Release 0.6.0. It enables nothing beyond the sixth yet.
+    pub const SEVENTH: Self = Self(7);
+
     /// The newest format that this release reads and writes.
-    pub const NEWEST: Self = Self::SIXTH;
+    pub const NEWEST: Self = Self::SEVENTH;
 
     /// The error with which a cluster of this format refuses a node that reads only formats up to `newest`.
     #[must_use]
