@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""The messenger of docs/tutorials/messenger.md with 200 users and 400 devices that sleep and wake, while nodes and the push webhook are killed and restarted.
+"""The messenger of docs/tutorials/messenger.md with devices that sleep and wake, while nodes and the push webhook are killed and restarted.
 
-    tests/outer/messenger.py --magpie target/release/magpie [--seed N] [--users N]
+    tests/outer/messenger.py --magpie target/release/magpie [--long] [--seed N] [--users N]
 
 Devices publish directly, and users join and leave chats all the time. messenger_members.py decides which messages each device must and must not have. The suite
 also checks senders, order, push notifications, presence events, chat lists and the history, the last two also after a node is wiped and all lose power.
-The seed chooses the writers, the changes of members, and the faults.
+The seed chooses the writers, the changes of members, and the faults. Without --long there are few users, and the only fault is one killed node.
 """
 
 import argparse
@@ -28,13 +28,14 @@ from messenger_members import ALL_WITHIN_S, Oracle, Stay, churn
 from messenger_phones import Fleet, PushService
 from messenger_service import Person, Service
 from mqtt_kit.blocking import Client
+from nodes import STEADY
 from report import Failure, Suite, check, wait_until
 
-WRITERS = 10
+WRITERS_MAX = 10
 # Threads that change members, with three users each.
-CHURNERS = 8
-# Messages per second of all writers together, about.
-RATE = 12
+CHURNERS_MAX = 8
+# Messages per second of each writer, about.
+RATE = 1.2
 
 
 class World:
@@ -64,7 +65,10 @@ class World:
             for name in names[1::3]:
                 self.mute(large, name)
             list(pool.map(self.add_device, names * 2, [True] * users + [number % 4 != 0 for number in range(users)]))
-        self.churning = self.random.sample(names[1:], 3 * CHURNERS)
+        self.writers = min(WRITERS_MAX, users // 4)
+        self.churners = min(CHURNERS_MAX, users // 5)
+        can_join = [name for name in names[1:] if any(name not in members for members in self.members.values())]
+        self.churning = self.random.sample(can_join, 3 * self.churners)
 
     def fill_long_chat(self, messages):
         self.long_chat = history.LongChat(self.service)
@@ -127,10 +131,10 @@ class World:
     def talk(self, seconds, meanwhile=lambda: None):
         """Many users write at the same time, while others join and leave: for `seconds`, and until `meanwhile` returns."""
         until, is_over = time.monotonic() + seconds, threading.Event()
-        randoms = [type(self.random)(self.random.random()) for _ in range(WRITERS + CHURNERS)]
+        randoms = [type(self.random)(self.random.random()) for _ in range(self.writers + self.churners)]
         with ThreadPoolExecutor(len(randoms)) as pool:
-            writers = [pool.submit(self.write, random, is_over) for random in randoms[:WRITERS]]
-            churners = [pool.submit(churn, self, random, self.churning[at::CHURNERS], is_over) for at, random in enumerate(randoms[WRITERS:])]
+            writers = [pool.submit(self.write, random, is_over) for random in randoms[:self.writers]]
+            churners = [pool.submit(churn, self, random, self.churning[at::self.churners], is_over) for at, random in enumerate(randoms[self.writers:])]
             try:
                 meanwhile()
                 time.sleep(max(0, until - time.monotonic()))
@@ -144,7 +148,7 @@ class World:
             chat = random.choice(list(self.members))
             self.say(chat, random.choice(self.members[chat]), random)
             written += 1
-            time.sleep(random.uniform(0, 2 * WRITERS / RATE))
+            time.sleep(random.uniform(0, 2 / RATE))
         return written
 
     def say(self, chat, sender, random, may_fail=False):
@@ -215,7 +219,7 @@ class World:
             observer.client.close()
 
 
-def faults_of(random):
+def faults_of(random, is_long):
     """A node that is away for so long that it is declared down; one that is back at once, or is stopped in order; and the push webhook."""
     long, short = random.sample(range(3), 2)
 
@@ -246,6 +250,8 @@ def faults_of(random):
         time.sleep(1)
         program.start()
 
+    if not is_long:
+        return [killed(short, 3)]
     found = [killed(long, 14), random.choice((killed(short, 1), stopped(short))), ("push.py is killed", push_killed)]
     random.shuffle(found)
     return found
@@ -317,26 +323,29 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--magpie", required=True, help="the binary")
     parser.add_argument("--seed", type=int)
-    parser.add_argument("--users", type=int, default=60, help="at least 40")
-    parser.add_argument("--long-chat", type=int, default=10_000, help="the number of messages that a new device scrolls back through")
+    parser.add_argument("--long", action="store_true", help="every fault, with the default timeouts and partitions")
+    parser.add_argument("--users", type=int, help="at least 20; by default 20, and 200 with --long")
+    parser.add_argument("--long-chat", type=int, help="the messages that a new device scrolls back through; by default 1,200, and 100,000 with --long")
     arguments = parser.parse_args()
+    users = arguments.users or (200 if arguments.long else 20)
+    long_chat = arguments.long_chat or (100_000 if arguments.long else 1200)
     suite = Suite("messenger", arguments.seed)
     suite.step("what fails at the broker can be done again", messenger_alone.try_all)
     with contextlib.ExitStack() as ends:
         push = ends.enter_context(contextlib.closing(PushService()))
         try:
-            service = ends.enter_context(Service(arguments.magpie, push.url))
+            service = ends.enter_context(Service(arguments.magpie, push.url, {} if arguments.long else STEADY))
         except Exception as error:  # noqa: BLE001 - told as a step
             suite.step("nodes and programs start", fail, error)
             return suite.end()
         suite.step("a member cannot read other chats, and publishes only text", misbehaving_member, service)
         world = ends.enter_context(contextlib.closing(World(service, push, suite.random)))
         if (
-            suite.step(f"one chat gets {arguments.long_chat} messages", world.fill_long_chat, arguments.long_chat)
-            and suite.step(f"{arguments.users} users sign up, with two devices each", world.settle_in, arguments.users)
+            suite.step(f"one chat gets {long_chat} messages", world.fill_long_chat, long_chat)
+            and suite.step(f"{users} users sign up, with two devices each", world.settle_in, users)
             and suite.step("all are there", world.observe)
         ):
-            phases(suite, world)
+            phases(suite, world, arguments.long)
     return suite.end()
 
 
@@ -344,8 +353,8 @@ def fail(error):
     raise error
 
 
-def phases(suite, world):
-    faults = faults_of(suite.random)
+def phases(suite, world, is_long):
+    faults = faults_of(suite.random, is_long)
 
     def talk(seconds, meanwhile=lambda: None):
         done = world.talk(seconds, meanwhile)
@@ -355,14 +364,15 @@ def phases(suite, world):
         return done
 
     devices = world.fleet.devices.values()
-    suite.step("they talk, join and leave", talk, 10)
+    suite.step("they talk, join and leave", talk, 10 if is_long else 5)
     suite.step("some mark chats as read", world.mark_read)
     suite.step(f"the same while {', '.join(name for name, _ in faults)}", talk, 0, lambda: world.disturb(faults))
-    suite.step("presence events came in time", checks.presence, devices, world.events, world.kills, time.monotonic())
-    if not world.service.disks:
-        suite.skip("power loss", disks.why_not())
-    outage = "lose power" if world.service.disks else "are killed"
-    suite.step(f"the same while a node is wiped, and then all {outage}", talk, 0, lambda: (wipe(world), lose_power(world), time.sleep(3)))
+    if is_long:
+        suite.step("presence events came in time", checks.presence, devices, world.events, world.kills, time.monotonic())
+        if not world.service.disks:
+            suite.skip("power loss", disks.why_not())
+        outage = "lose power" if world.service.disks else "are killed"
+        suite.step(f"the same while a node is wiped, and then all {outage}", talk, 0, lambda: (wipe(world), lose_power(world), time.sleep(3)))
     suite.step("each device has the messages of its memberships, and no others", world.judge)
     suite.step("messages have their verified sender and one id, and come in order", checks.messages, world.said, devices)
     suite.step("who reads along without a session misses nothing while there", checks.observed, world.said, world.observers)

@@ -47,8 +47,8 @@ class Program:
 class Service:
     """Three nodes, a load balancer for phones, and the programs of the example. As a context manager."""
 
-    def __init__(self, magpie, push_url):
-        self.cluster = Cluster(magpie, flags=("--config", str(EXAMPLE / "magpie.toml")))
+    def __init__(self, magpie, push_url, defaults=()):
+        self.cluster = Cluster(magpie, flags=("--config", str(EXAMPLE / "magpie.toml")), defaults=defaults)
         self.home = self.cluster.home / "messenger"
         shutil.copytree(EXAMPLE, self.home, ignore=shutil.ignore_patterns("__pycache__", "data"))
         for key in ("token", "session", "webhook", "check"):

@@ -13,19 +13,22 @@ import time
 from pathlib import Path
 
 # Name and time limit in seconds.
-SUITES = {"interop": 1500, "popular": 300, "compare": 285, "stored": 285, "recovery": 780, "messenger": 600, "page": 600, "generators": 240, "backend": 180, "push": 420, "chats": 285, "dashboard": 600, "guards": 400, "faults": 600, "durable": 600, "sinks": 600, "shares": 600, "attacks": 600, "bytefuzz": 240, "failpoints": 480, "rare": 480, "surroundings": 420, "examples": 170, "rolling": 600, "install": 330, "compose": 3000, "soak": 600, "zones": 420, "helm": 170, "backups": 1500, "availability": 420}
+SUITES = {"interop": 1500, "popular": 300, "compare": 285, "stored": 285, "recovery": 780, "messenger": 600, "page": 600, "generators": 240, "backend": 180, "push": 420, "chats": 285, "dashboard": 600, "guards": 400, "faults": 600, "durable": 600, "sinks": 600, "shares": 600, "attacks": 600, "bytefuzz": 240, "failpoints": 480, "rare": 480, "surroundings": 420, "examples": 170, "rolling": 600, "install": 600, "compose": 1200, "soak": 600, "zones": 420, "helm": 330, "backups": 600, "availability": 420}
 # The flags and the time limit of the long variants.
 LONG = {
     "availability": (["--long"], 7200),
+    "backups": (["--long"], 1500),
+    "chats": (["--long"], 285),
     "compare": (["--seconds", "600"], 1500),
-    "compose": (["--long"], 2400),
+    "compose": (["--long"], 5400),
     "durable": (["--all"], 2400),
     "bytefuzz": (["--minutes", "10", "--seeds", "10"], 1500),
     "failpoints": (["--all"], 2700),
     "helm": (["--long"], 900),
-    "install": (["--long"], 330),
+    "install": (["--long"], 600),
     "interop": (["--long"], 1500),
-    "messenger": (["--users", "200", "--long-chat", "100000"], 900),
+    "messenger": (["--long"], 900),
+    "push": (["--long"], 420),
     "recovery": (["--long"], 1800),
     "sinks": (["--long"], 2400),
     "soak": (["--long"], 8100),
@@ -45,7 +48,7 @@ ISOLATED = ["unshare", "--net", "sh", "-ec", """
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("suites", nargs="*", metavar="SUITE", help=f"of {', '.join(SUITES)}")
-    parser.add_argument("--magpie", help="the binary; compose builds its own")
+    parser.add_argument("--magpie", required=True, help="the binary")
     parser.add_argument("--seed", type=int)
     parser.add_argument("--long", action="store_true", help=f"the long variants of {', '.join(LONG)}")
     arguments = parser.parse_args()
@@ -68,9 +71,7 @@ def run(name, arguments):
     flags, limit = LONG[name] if arguments.long and name in LONG else ([], SUITES[name])
     folder = Path(__file__).with_name(name)
     script = folder if (folder / "__main__.py").exists() else folder.with_suffix(".py")
-    command = [sys.executable, "-B", str(script), *flags]
-    if name != "compose":
-        command += ["--magpie", str(Path(arguments.magpie).resolve())]
+    command = [sys.executable, "-B", str(script), *flags, "--magpie", str(Path(arguments.magpie).resolve())]
     if arguments.seed is not None:
         command += ["--seed", str(arguments.seed)]
     if name in WITH_BROWSER and can_isolate():

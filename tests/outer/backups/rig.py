@@ -17,7 +17,8 @@ from report import check
 class Operator:
     """Has the binary, the variables for S3, a scratch directory, and a pair of age keys."""
 
-    def __init__(self, magpie: Path, home: Path, environment: dict[str, str]):
+    def __init__(self, magpie: Path, home: Path, environment: dict[str, str], node_defaults: dict[str, str] | None = None):
+        self.node_defaults = node_defaults or {}
         self.magpie, self.home = magpie, home
         self.environment = {name: value for name, value in os.environ.items() if not name.upper().startswith("AWS_") and "PROXY" not in name.upper()} | environment
         self.identity, self.recipient = self.new_key("key")
@@ -42,7 +43,7 @@ class Operator:
         return summary | {"name": Path(summary["file"]).name, "notes": done.stderr}
 
     def cluster(self, count: int, **settings: str) -> Cluster:
-        cluster = Cluster(self.magpie, count)
+        cluster = Cluster(self.magpie, count, defaults=self.node_defaults)
         for node in cluster.nodes:
             node.environment = {f"MAGPIE_{name}": value for name, value in ({"PARTITIONS": "2"} | settings).items()}
         return cluster

@@ -17,9 +17,9 @@ from report import check
 
 
 @contextlib.contextmanager
-def started(magpie: Path, count: int = 3, **settings: str) -> Iterator[Cluster]:
+def started(magpie: Path, count: int = 3, defaults: dict[str, str] | None = None, **settings: str) -> Iterator[Cluster]:
     """The settings are named like their variables, without `MAGPIE_`."""
-    cluster = Cluster(magpie, count)
+    cluster = Cluster(magpie, count, defaults=defaults or {})
     (cluster.home / "jwt").write_text(SECRET)
     settings |= {"AUTH__JWT_SECRET_FILE": str(cluster.home / "jwt"), "CLUSTER__CHATS": "true"}
     for node in cluster.nodes:

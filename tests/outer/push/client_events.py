@@ -120,3 +120,4 @@ CASES = {
     "a message for a client of a dead node names it": message_after_a_crash,
     "last seen survives killed nodes": last_seen,
 }
+SHORT = (deleted_sessions, last_seen)

@@ -139,3 +139,4 @@ CASES = {
     "each message is in exactly one push event while leaders are killed": killed_leaders,
     "a large group is named once, in bounded push events": large_group,
 }
+SHORT = (content, memberships, killed_leaders)

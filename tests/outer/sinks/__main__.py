@@ -23,7 +23,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--magpie", type=Path, required=True)
     parser.add_argument("--seed", type=int)
-    parser.add_argument("--long", action="store_true", help="every fault of the durability suite, more messages, and tansu")
+    parser.add_argument("--long", action="store_true", help="every fault of the durability suite, bridges under faults, the limits of Kafka, and tansu")
     parser.add_argument("--only", metavar="TEXT", default="", help="cases whose name contains this")
     arguments = parser.parse_args()
     # Ends the nodes and servers in order.

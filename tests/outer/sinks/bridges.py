@@ -19,12 +19,13 @@ WITHIN_S = 90
 
 def run(suite, magpie, only, is_long):
     cases = {
-        "bridge: nodes on both sides are killed": (under_faults, 100_000 if is_long else 20_000),
         "bridge: two clusters that bridge to each other do not loop": (both_ways,),
         "bridge: Mosquitto with a client certificate, a login, an ACL and a size limit": (strict_mosquitto,),
-        "bridge: Mosquitto with one connection per login is named, and loses nothing": (one_connection,),
         "bridge: the messages on which Mosquitto closes an MQTT 3.1.1 connection are named and skipped": (blocking_messages,),
     }
+    if is_long:
+        cases["bridge: nodes on both sides are killed"] = (under_faults, 100_000)
+        cases["bridge: Mosquitto with one connection per login is named, and loses nothing"] = (one_connection,)
     for name, (case, *arguments) in cases.items():
         if only in name:
             suite.step(name, case, magpie, *arguments)

@@ -158,12 +158,14 @@ def skipped_messages(site):
 
 
 CASES = {
-    "receiver: Kafka with a quota gets each message once": quota,
     "receiver: a failing Kafka partition repeats nothing": failing_partition,
-    "receiver: a message above the limit of Event Hubs becomes a dead letter": event_hubs,
     "receiver: 404 raises an alarm, which ends by itself": deployment,
     "receiver: stock Express parses the events": stock_express,
     "receiver: a certificate from a plain openssl req is explained": plain_openssl_certificate,
     "receiver: QoS 0 messages are counted": skipped_messages,
 }
-LONG_CASES = {"receiver: tansu, with each compression": second_kafka_server}
+LONG_CASES = {
+    "receiver: Kafka with a quota gets each message once": quota,
+    "receiver: a message above the limit of Event Hubs becomes a dead letter": event_hubs,
+    "receiver: tansu, with each compression": second_kafka_server,
+}

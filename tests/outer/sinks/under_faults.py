@@ -15,7 +15,7 @@ from durable_rig import Rig, told
 from gate import DOWN, LOSES_ANSWERS, OPEN, STALLED, Gate
 from kafka import KafkaGate, MockCluster
 from network import Network
-from nodes import Cluster, http
+from nodes import STEADY, Cluster, http
 from operator_commands import Operator, new_secret
 from postgres import ExampleReceiver, Postgres
 from report import Failure, check, wait_until
@@ -41,19 +41,19 @@ def run(suite, magpie, only, is_long):
         modes = itertools.cycle((LOSES_ANSWERS, STALLED, OPEN, DOWN))
         cases = {f"faults: {name}, receivers: {mode}": (node_fault, fault, mode) for (name, fault), mode in zip(faults.items(), modes)}
         cases["faults: the database stops, and the receiver is killed"] = (database_fault,)
-        cases["faults: receivers return after the log was trimmed and all nodes were killed"] = (long_outage, durable_faults.kill_all)
         if is_long:
+            cases["faults: receivers return after the log was trimmed and all nodes were killed"] = (long_outage, durable_faults.kill_all)
             cases["faults: receivers return after the log was trimmed and a node was wiped"] = (long_outage, durable_faults.wipe)
         cases = {name: case for name, case in cases.items() if only in name}
         if cases:
             with contextlib.ExitStack() as stack:
-                rig = build(stack, suite, magpie, network, has_disks)
+                rig = build(stack, suite, magpie, network, has_disks, {} if is_long else STEADY)
                 for name, case in cases.items():
                     suite.step(name, rig.trial, *case)
 
 
-def build(stack, suite, magpie, network, has_disks):
-    cluster = Cluster(magpie, network=network)
+def build(stack, suite, magpie, network, has_disks, defaults):
+    cluster = Cluster(magpie, network=network, defaults=defaults)
     stack.enter_context(cluster.keeping_home())
     for node in cluster.nodes:
         node.environment = {"MAGPIE_CLUSTER__LOG_RETAIN": "1s"}
