@@ -2,7 +2,8 @@
 
 use tempfile::TempDir;
 
-const MEMORY: &str = "/dev/shm";
+use crate::platform::MEMORY_DIRECTORY;
+
 const FREE_BYTES_MIN: u64 = 6 << 30;
 
 /// A directory that is deleted with the value. It is in memory if there is plenty and `TMPDIR` is not set.
@@ -10,10 +11,10 @@ const FREE_BYTES_MIN: u64 = 6 << 30;
 /// Each node writes and syncs about 50 MiB when it starts, which stalls the other nodes on its disk. A killed process loses no written data on
 /// either kind of file system.
 pub fn scratch_dir() -> TempDir {
-    let free_bytes = rustix::fs::statvfs(MEMORY).map_or(0, |it| it.f_bavail * it.f_frsize);
     if std::env::var_os("TMPDIR").is_none()
-        && free_bytes >= FREE_BYTES_MIN
-        && let Ok(directory) = TempDir::with_prefix_in("magpie-test-", MEMORY)
+        && let Some(memory) = MEMORY_DIRECTORY
+        && rustix::fs::statvfs(memory).is_ok_and(|it| it.f_bavail * it.f_frsize >= FREE_BYTES_MIN)
+        && let Ok(directory) = TempDir::with_prefix_in("magpie-test-", memory)
     {
         return directory;
     }

@@ -112,14 +112,3 @@ impl Drop for Process {
 pub fn kill(pid: u32, signal: Signal) {
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal).unwrap();
 }
-
-/// The processes whose command line contains `text`.
-pub fn processes_with(text: &str) -> Vec<u32> {
-    let entries = std::fs::read_dir("/proc").unwrap();
-    let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    let has_text = |pid: &u32| {
-        let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        line.replace('\0', " ").contains(text)
-    };
-    pids.filter(has_text).collect()
-}

@@ -9,6 +9,8 @@ mod tidy {
     mod metrics;
     mod modules;
     mod papers;
+    mod platform;
+    mod skipped_tests;
     mod source;
     mod tree;
 }

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use magpie_platform::open_files;
 use serde::Serialize;
 
 use crate::interrupt::Interrupt;
@@ -74,7 +74,8 @@ impl BenchArgs {
     /// printed, and the exit code is that of the signal.
     pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
         crate::build_note::print();
-        raise_open_files();
+        // If the limit stays too low, connecting fails with the system's error.
+        let _ = open_files::raise_limit();
         let interrupt = Interrupt::listen(None)?;
         match self.scenario {
             Scenario::Pubsub(args) => load(args.plan(), &interrupt),
@@ -166,18 +167,6 @@ fn runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
         .enable_all()
         .build()
         .context("cannot start the load generator")
-}
-
-/// Raises the limit of open files as far as allowed. If that is too low, connecting fails with the system's error.
-fn raise_open_files() {
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    let _ = setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: maximum,
-            maximum,
-        },
-    );
 }
 
 /// A time such as `10s`, `500ms`, `2m` or `1h`; a bare number is seconds.

@@ -7,8 +7,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::bail;
 use clap::Args;
 use magpie_backup::Group;
+use magpie_platform::open_files;
 use magpie_restore::{Choice, Coverage, Plan, Restore, Restored, Sources};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::ctl::erasure_export;
 use crate::ctl::question::confirm;
@@ -56,14 +56,7 @@ impl RestoreArgs {
             let _ = Restore::refuse(&paths, &self.data_dir);
         })?;
         // A split writes a history file for each child of a partition at once. If the limit stays too low, the restore reports that.
-        let maximum = getrlimit(Resource::Nofile).maximum;
-        let _ = setrlimit(
-            Resource::Nofile,
-            Rlimit {
-                current: maximum,
-                maximum,
-            },
-        );
+        let _ = open_files::raise_limit();
         let has_directories = !sources.directories.is_empty();
         let restore = Restore::prepare(sources, &self.data_dir, self.partitions)?;
         print_plan(restore.plan(), has_directories);

@@ -49,7 +49,7 @@ pub(crate) struct StartArgs {
 
 impl StartArgs {
     pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
-        restart::restore_process_name();
+        magpie_platform::process::restore_name();
         let mut config = NodeConfig::load(&self.config.layers())?;
         config.cluster.build = String::from(env!("MAGPIE_COMMIT"));
         logging::install(config.log_format, &config.log_level)?;

@@ -181,6 +181,7 @@ impl TcpListener {
         match self {
             Self::Real(it) => {
                 let (stream, mut remote) = it.accept().await?;
+                magpie_platform::net::inherit_keepalive(it, &stream);
                 // A socket on [::] reports IPv4 clients as ::ffff:192.0.2.4.
                 remote.set_ip(remote.ip().to_canonical());
                 Ok((TcpStream::Real(stream), remote))

@@ -102,15 +102,7 @@ async fn start(id: u64, dir: &std::path::Path, directory: &Directory) -> RaftGro
 
 /// User and system time of this process so far.
 fn cpu() -> Duration {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
-    let fields: Vec<&str> = stat
-        .rsplit(')')
-        .next()
-        .unwrap()
-        .split_whitespace()
-        .collect();
-    let ticks: u64 = fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap();
-    Duration::from_millis(ticks * 10)
+    magpie_platform::usage::own().unwrap().0
 }
 
 #[tokio::main]

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use magpie_failpoint::wall_clock;
+use magpie_platform::disk::sync_on_any_volume;
 use tempfile::TempPath;
 
 use crate::Upload;
@@ -71,7 +72,7 @@ impl Write for NewFile {
 
 impl Upload for NewFile {
     fn commit(self: Box<Self>) -> io::Result<()> {
-        self.file.sync_all()?;
+        sync_on_any_volume(&self.file)?;
         match self.may_replace {
             true => self.partial.persist(&self.path)?,
             false => match self.partial.persist_noclobber(&self.path) {
@@ -81,7 +82,7 @@ impl Upload for NewFile {
                 Ok(()) => {}
             },
         }
-        File::open(directory_of(&self.path))?.sync_all()
+        sync_on_any_volume(&File::open(directory_of(&self.path))?)
     }
 }
 
@@ -90,7 +91,7 @@ impl Upload for File {
     fn commit(self: Box<Self>) -> io::Result<()> {
         // Standard output may be a file, too.
         match self.metadata()?.is_file() {
-            true => self.sync_all(),
+            true => sync_on_any_volume(&self),
             false => Ok(()),
         }
     }

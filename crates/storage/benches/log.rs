@@ -317,7 +317,5 @@ fn cpu_seconds() -> f64 {
 }
 
 fn resident_bytes() -> u64 {
-    let text = std::fs::read_to_string("/proc/self/statm").unwrap();
-    let pages: u64 = text.split(' ').nth(1).unwrap().parse().unwrap();
-    pages * 4096
+    magpie_platform::usage::own().unwrap().1
 }

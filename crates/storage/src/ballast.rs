@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::disk::Disk;
 use crate::error::Error;
 
-const PIECE_BYTES: u32 = 1 << 20;
+const PIECE_BYTES: u32 = magpie_platform::disk::bytes_per_sync(1 << 20);
 
 /// Writes a file that takes its whole length on any file system: no two pieces of it are the same, and none can be compressed. Piece by piece, since one
 /// big flush would hold up others.

@@ -17,16 +17,9 @@ pub fn spawn_background<T: Send + 'static>(
         Builder::new_current_thread()
             .thread_name("background")
             .max_blocking_threads(std::thread::available_parallelism().map_or(1, NonZeroUsize::get))
-            .on_thread_start(lower_priority)
+            .on_thread_start(magpie_platform::process::lower_thread_priority)
             .build()
             .expect("a runtime without I/O needs no resources")
     });
     THREADS.spawn_blocking(work)
-}
-
-/// Leaves the thread about a tenth of a CPU that a worker also wants. Only Linux has a priority per thread.
-fn lower_priority() {
-    // If this is not permitted, the thread merely competes as an equal.
-    #[cfg(target_os = "linux")]
-    let _ = rustix::process::nice(10);
 }

@@ -16,7 +16,6 @@ const TCP_PROBES: u32 = 5;
 const TCP_PROBE_EVERY: Duration = Duration::from_secs(60);
 
 /// A socket accepts writes while it has fewer unsent bytes than this. Bytes in flight do not count, so a fast link stays busy.
-#[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 16 * 1024;
 
 /// The addresses that a node listens on, as bound: a configured port 0 has become a real one.
@@ -126,8 +125,7 @@ fn open(address: SocketAddr, keepalive: Duration) -> io::Result<std::net::TcpLis
         socket.set_tcp_keepalive(&keepalive.with_retries(TCP_PROBES))?;
     }
     // Accepted sockets inherit this too. Without it the kernel queues megabytes for a slow link, and later packets wait behind them.
-    #[cfg(target_os = "linux")]
-    socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+    magpie_platform::net::limit_unsent_bytes(&socket, UNSENT_BYTES_MAX)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
     socket.listen(4096)?;
@@ -166,10 +164,11 @@ mod tests {
             let connecting = TcpStream::connect(listener.local_addr().unwrap());
             let (accepted, _client) = tokio::join!(listener.accept(), connecting);
             let (accepted, _) = accepted.unwrap();
-            assert_eq!(
-                SockRef::from(accepted.real().unwrap()).keepalive().unwrap(),
-                expected
-            );
+            let socket = SockRef::from(accepted.real().unwrap());
+            assert_eq!(socket.keepalive().unwrap(), expected);
+            if expected {
+                assert_eq!(socket.tcp_keepalive_time().unwrap(), keepalive);
+            }
         }
     }
 

@@ -7,14 +7,15 @@ use super::tree::{fail_on, root};
 
 /// Each crate and those of ours that it uses, lowest first. A crate may only use crates above its line.
 const ARROWS: &[(&str, &[&str])] = &[
+    ("platform", &[]),
     ("failpoint", &[]),
     ("audit", &["failpoint"]),
     ("codec", &[]),
     ("config", &[]),
-    ("dial", &[]),
+    ("dial", &["platform"]),
     ("framing", &[]),
-    ("history", &["failpoint"]),
-    ("storage", &["failpoint"]),
+    ("history", &["failpoint", "platform"]),
+    ("storage", &["failpoint", "platform"]),
     ("tls", &["config", "failpoint"]),
     ("access", &["codec"]),
     (
@@ -22,15 +23,18 @@ const ARROWS: &[(&str, &[&str])] = &[
         &["access", "codec", "config", "dial", "failpoint", "tls"],
     ),
     ("sink", &["codec", "dial", "failpoint", "tls"]),
-    ("task", &[]),
-    ("transport", &["config", "dial", "framing", "task", "tls"]),
+    ("task", &["platform"]),
+    (
+        "transport",
+        &["config", "dial", "framing", "platform", "task", "tls"],
+    ),
     ("router", &["codec"]),
     ("session", &["codec"]),
     ("client", &["codec", "framing", "tls"]),
-    ("state", &["access", "codec", "router"]),
+    ("state", &["access", "codec", "failpoint", "router"]),
     ("inbox", &["codec", "failpoint", "session", "state"]),
     ("backup", &["history", "state"]),
-    ("repository", &["backup", "failpoint", "state"]),
+    ("repository", &["backup", "failpoint", "platform", "state"]),
     ("rpc", &["dial", "state", "task", "tls"]),
     ("raft", &["failpoint", "rpc", "state", "storage", "task"]),
     (
@@ -172,6 +176,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "codec",
             "dial",
             "failpoint",
+            "platform",
             "sink",
             "state",
             "task",
@@ -205,6 +210,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "config",
             "failpoint",
             "node",
+            "platform",
             "repository",
             "restore",
             "state",
@@ -267,10 +273,13 @@ fn each_crate_uses_what_the_design_says() {
                 "{krate} does not use {used} any more: take the arrow away"
             ));
         }
-        // Tests may use what the code uses, and the kit; those of `node` also need an MQTT client, and those of `cluster` a sink's destination.
+        // Tests may use what the code uses, the kit and `platform`; those of `node` also need an MQTT client, and those of `cluster` a sink's destination.
+        // Those of `cli` read a stopped node's log.
         for used in ours(&dependencies(krate, "dev-dependencies")).difference(&expected) {
             let is_client = krate == "node" && ["client", "codec"].contains(&used.as_str());
-            if used != "tests" && !is_client && (krate, used.as_str()) != ("cluster", "sink") {
+            let is_for_all = ["tests", "platform"].contains(&used.as_str());
+            let is_listed = [("cluster", "sink"), ("cli", "storage")].contains(&(krate, used));
+            if !is_for_all && !is_client && !is_listed {
                 wrong.push(format!("the tests of {krate} must not use {used}"));
             }
         }
@@ -295,7 +304,10 @@ fn arrows_point_one_way() {
 fn every_crate_has_its_arrows() {
     let crates = fs::read_dir(root().join("crates")).expect("the crates");
     let is_npm_package = |it: &fs::DirEntry| it.path().join("package.json").exists();
-    for entry in crates.flatten().filter(|it| !is_npm_package(it)) {
+    for entry in crates
+        .flatten()
+        .filter(|it| it.path().is_dir() && !is_npm_package(it))
+    {
         let name = entry.file_name().to_string_lossy().into_owned();
         assert!(
             ARROWS.iter().any(|(krate, _)| *krate == name),

@@ -1,10 +1,11 @@
 //! The resource usage of the process, under Prometheus's standard names.
 
+use magpie_platform::usage;
 use metrics_exporter_prometheus::formatting::{
     write_help_line, write_metric_line, write_type_line,
 };
 
-/// In the text format of Prometheus; where there is no `/proc`, nothing.
+/// In the text format of Prometheus, without the values that cannot be read.
 #[expect(
     clippy::cast_precision_loss,
     reason = "a gauge needs no more than 52 bits"
@@ -16,12 +17,12 @@ pub(super) fn text() -> String {
         write_type_line(&mut text, name, kind);
         write_metric_line::<&str, f64>(&mut text, name, None, &[], None, value, None);
     };
-    if let Some((cpu_s, resident_bytes)) = read_stat() {
+    if let Some((cpu, resident_bytes)) = usage::own() {
         write(
             "process_cpu_seconds_total",
             "CPU time of the process.",
             "counter",
-            cpu_s,
+            cpu.as_secs_f64(),
         );
         write(
             "process_resident_memory_bytes",
@@ -30,42 +31,13 @@ pub(super) fn text() -> String {
             resident_bytes as f64,
         );
     }
-    if let Ok(entries) = std::fs::read_dir("/proc/self/fd") {
-        let open = u32::try_from(entries.count()).unwrap_or(u32::MAX);
+    if let Some(open) = usage::open_files() {
         write(
             "process_open_fds",
             "Open file descriptors of the process.",
             "gauge",
-            f64::from(open),
+            open as f64,
         );
     }
     text
-}
-
-/// CPU seconds and resident bytes.
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "a gauge needs no more than 52 bits"
-)]
-pub(super) fn read_stat() -> Option<(f64, u64)> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The name of the command, in parentheses, may contain spaces. After it come the fields from the third on.
-    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-    let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
-    let ticks = field(14)? + field(15)?;
-    let pages = field(24)?;
-    Some((
-        ticks as f64 / rustix::param::clock_ticks_per_second() as f64,
-        pages.saturating_mul(rustix::param::page_size() as u64),
-    ))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    #[cfg(target_os = "linux")]
-    fn the_process_is_measured() {
-        let (_, resident_bytes) = super::read_stat().expect("/proc is there");
-        assert!(resident_bytes > 100_000);
-    }
 }

@@ -1,11 +1,10 @@
 //! The CPU, memory and disk usage of this node, with the limits that its host or container sets.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Instant;
 
+use magpie_platform::usage;
 use serde::{Deserialize, Serialize};
-
-use super::process::read_stat;
 
 /// One measurement.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -42,8 +41,8 @@ impl Meter {
 
     /// Blocks for as long as the disk does.
     pub(crate) fn measure(&mut self) -> Resources {
-        let (cpu_s, memory_bytes) = read_stat().unzip();
-        let now = cpu_s.map(|cpu_s| (Instant::now(), cpu_s));
+        let (cpu, memory_bytes) = usage::own().unzip();
+        let now = cpu.map(|cpu| (Instant::now(), cpu.as_secs_f64()));
         let between = std::mem::replace(&mut self.previous, now).zip(now);
         let disk = rustix::fs::statvfs(&self.data_dir).ok();
         let disk = disk.map(|disk| {
@@ -61,34 +60,11 @@ impl Meter {
             }),
             cpu_cores: std::thread::available_parallelism().ok().map(usize::from),
             memory_bytes,
-            memory_limit_bytes: memory_limit_bytes(Path::new("/")),
+            memory_limit_bytes: usage::memory_limit_bytes(),
             disk_free_bytes,
             disk_bytes,
         }
     }
-}
-
-/// The lowest of the host's memory and the limits of the process's cgroup and its ancestors.
-fn memory_limit_bytes(root: &Path) -> Option<u64> {
-    let read = |path: PathBuf| std::fs::read_to_string(path).unwrap_or_default();
-    let host = read(root.join("proc/meminfo")).lines().find_map(|line| {
-        let kib = line.strip_prefix("MemTotal:")?.strip_suffix("kB")?;
-        kib.trim().parse::<u64>().ok()?.checked_mul(1024)
-    });
-    let mut limits = Vec::from_iter(host);
-    for line in read(root.join("proc/self/cgroup")).lines() {
-        let (mount, file, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", group] => ("sys/fs/cgroup", "memory.max", group),
-            [_, "memory", group] => ("sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
-            _ => continue,
-        };
-        // In a container, the mount may be the cgroup itself. That is the last ancestor.
-        for group in Path::new(group.trim_start_matches('/')).ancestors() {
-            let limit = read(root.join(mount).join(group).join(file));
-            limits.extend(limit.trim().parse::<u64>().ok());
-        }
-    }
-    limits.into_iter().min()
 }
 
 #[cfg(test)]
@@ -97,40 +73,12 @@ mod tests {
 
     use super::*;
 
-    fn check(cgroup: &str, limits: &[(&str, &str)], expected: u64) {
-        let root = tempfile::tempdir().unwrap();
-        let write = |path: &str, text: &str| {
-            let path = root.path().join(path);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, text).unwrap();
-        };
-        write("proc/meminfo", "MemTotal:       8 kB\nMemFree:   1 kB\n");
-        write("proc/self/cgroup", cgroup);
-        for (path, limit) in limits {
-            write(&format!("sys/fs/cgroup/{path}"), limit);
-        }
-        assert_eq!(memory_limit_bytes(root.path()), Some(expected), "{cgroup}");
-    }
-
     #[test]
-    fn the_lowest_memory_limit_applies() {
-        check("0::/\n", &[("memory.max", "max\n")], 8192);
-        check("0::/\n", &[("memory.max", "4096\n")], 4096);
-        let nested = [("a/b/memory.max", "max\n"), ("a/memory.max", "2048\n")];
-        check("0::/a/b\n", &nested, 2048);
-        let v1 = "5:cpu,cpuacct:/docker/1\n4:memory:/docker/1\n";
-        check(v1, &[("memory/memory.limit_in_bytes", "1024\n")], 1024);
-        let unlimited = [("memory/memory.limit_in_bytes", "9223372036854771712\n")];
-        check(v1, &unlimited, 8192);
-    }
-
-    #[test]
-    #[cfg(target_os = "linux")]
     fn cpu_usage_is_known_from_the_second_measurement() {
         let mut meter = Meter::new(std::env::temp_dir());
         assert_eq!(meter.measure().cpu_cores_used, None);
-        let before_s = read_stat().unwrap().0;
-        while read_stat().unwrap().0 <= before_s {}
+        let before = usage::own().unwrap().0;
+        while usage::own().unwrap().0 <= before {}
         let measured = meter.measure();
         assert!(measured.cpu_cores_used.unwrap() > 0.0);
         assert!(measured.memory_bytes.unwrap() < measured.memory_limit_bytes.unwrap());

@@ -123,6 +123,7 @@ async fn a_will_waits_for_a_session_that_is_away() {
 /// [MQTT-3.14.4-3]: also if the runtime reports the next CONNECT before the DISCONNECT. A node's thread can be preempted while it sends
 /// CONNACK, and the kernel then holds the DISCONNECT back until that call returns.
 #[tokio::test]
+#[cfg_attr(target_os = "macos", ignore = "needs loopback to deliver at once")]
 async fn a_disconnect_that_has_reached_the_kernel_discards_the_will() {
     let node = TestNode::start().await;
     let mut reader = reader(&node).await;

@@ -260,7 +260,10 @@ impl Target {
         } else {
             TcpSocket::new_v6()?
         };
-        if address.ip() == IpAddr::V4(Ipv4Addr::LOCALHOST) && number >= PORTS_PER_SOURCE {
+        if magpie_platform::net::HAS_LOOPBACK_NETWORK
+            && address.ip() == IpAddr::V4(Ipv4Addr::LOCALHOST)
+            && number >= PORTS_PER_SOURCE
+        {
             // All of 127.0.0.0/8 is this machine.
             let source = u32::from(Ipv4Addr::LOCALHOST) + number / PORTS_PER_SOURCE;
             socket.bind(SocketAddr::new(Ipv4Addr::from(source).into(), 0))?;

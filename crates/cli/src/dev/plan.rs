@@ -1,6 +1,6 @@
 //! Which nodes are started, with which flags.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -159,7 +159,7 @@ impl NodePlan {
 /// those may belong to another cluster, they use free ports, which the dashboard discovers.
 fn websocket(args: &DevArgs, for_all: &NodeSettings) -> impl Iterator<Item = String> + use<> {
     let is_set = for_all.sets("ws_listen");
-    let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
+    let is_free = |port| magpie_platform::net::check_free(("127.0.0.1", port)).is_ok();
     let is_usual = args.mqtt_port == MQTT_PORT && (WS_PORT..WS_PORT + args.nodes).all(is_free);
     let port = if is_usual { WS_PORT } else { 0 };
     let flags = ["--ws-listen".to_owned(), format!("127.0.0.1:{port}")];

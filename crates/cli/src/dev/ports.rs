@@ -1,9 +1,9 @@
 //! A port in use is one clear sentence before anything is started.
 
 use std::io::ErrorKind;
-use std::net::TcpListener;
 
 use anyhow::bail;
+use magpie_platform::net::{check_free, show_listener_command};
 
 use super::plan::Plan;
 
@@ -21,7 +21,7 @@ pub(super) fn check(plan: &Plan) -> anyhow::Result<()> {
         let listeners = node.listeners.iter();
         let listeners = listeners.map(|(flag, address)| (address, "its clients", flag.as_str()));
         for (address, purpose, flag) in uses.into_iter().chain(listeners) {
-            let Err(error) = TcpListener::bind(address) else {
+            let Err(error) = check_free(address) else {
                 continue;
             };
             let port = address.rsplit(':').next().unwrap_or_default();
@@ -29,7 +29,8 @@ pub(super) fn check(plan: &Plan) -> anyhow::Result<()> {
             match error.kind() {
                 ErrorKind::AddrInUse => bail!(
                     "port {port}, which {name} needs for {purpose}, is in use: stop the program that listens there \
-                     (ss -ltnp 'sport = :{port}' shows it), or choose another port with {flag}"
+                     ({} shows it), or choose another port with {flag}",
+                    show_listener_command(port)
                 ),
                 ErrorKind::PermissionDenied => bail!(
                     "port {port}, which {name} needs for {purpose}, may not be opened by this user: choose one above 1023 with {flag}"

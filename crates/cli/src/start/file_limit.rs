@@ -1,7 +1,7 @@
 //! The limit of open files: each connection takes one file descriptor, and the node needs some for itself.
 
 use magpie_node::config::NodeConfig;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use magpie_platform::open_files;
 use tracing::{debug, info, warn};
 
 /// Below this, clients of an ordinary installation run into the limit.
@@ -31,22 +31,15 @@ pub(super) fn apply(config: &mut NodeConfig) {
     }
 }
 
-/// Raises the soft limit to the hard limit, and divides it. `http_max` is the configured number of HTTP connections.
+/// Raises the limit, and divides it. `http_max` is the configured number of HTTP connections.
 fn raise(http_max: usize) -> Connections {
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let mut limit = current;
-    if current != maximum {
-        let raised = Rlimit {
-            current: maximum,
-            maximum,
-        };
-        match setrlimit(Resource::Nofile, raised) {
-            Ok(()) => {
-                debug!(from = current, to = maximum, "limit of open files raised");
-                limit = maximum;
-            }
-            Err(error) => warn!(%error, limit = current, "cannot raise the limit of open files"),
-        }
+    let before = open_files::limit();
+    if let Err(error) = open_files::raise_limit() {
+        warn!(%error, limit = before, "cannot raise the limit of open files");
+    }
+    let limit = open_files::limit();
+    if limit != before {
+        debug!(from = before, to = limit, "limit of open files raised");
     }
     let connections = share(limit.unwrap_or(u64::MAX), http_max);
     if limit.is_some_and(|limit| limit < LOW_LIMIT) {

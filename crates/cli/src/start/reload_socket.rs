@@ -57,8 +57,8 @@ pub(super) async fn serve(node: Handle) {
 /// No such node answers within `within`, or this user may not signal it.
 pub(crate) fn request(pid: u32, within: Duration) -> anyhow::Result<Reloaded> {
     let exchange = async {
-        let stream = address(pid).and_then(|it| net::UnixStream::connect_addr(&it));
-        let stream = stream.with_context(|| {
+        let address = address(pid).context("use the HTTP API or SIGHUP instead of --pid")?;
+        let stream = net::UnixStream::connect_addr(&address).with_context(|| {
             format!("process {pid} is not a running node of release 0.4.0 or later")
         })?;
         stream.set_nonblocking(true)?;
@@ -92,16 +92,6 @@ fn bind() -> io::Result<UnixListener> {
     UnixListener::from_std(listener)
 }
 
-#[cfg(target_os = "linux")]
 fn address(pid: u32) -> io::Result<SocketAddr> {
-    use std::os::linux::net::SocketAddrExt as _;
-    SocketAddr::from_abstract_name(format!("magpie/reload/{pid}"))
-}
-
-#[cfg(not(target_os = "linux"))]
-fn address(_pid: u32) -> io::Result<SocketAddr> {
-    Err(io::Error::new(
-        io::ErrorKind::Unsupported,
-        "--pid needs Linux",
-    ))
+    magpie_platform::net::abstract_address(&format!("magpie/reload/{pid}"))
 }

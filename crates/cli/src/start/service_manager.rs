@@ -73,10 +73,8 @@ fn connect(name: &str) -> io::Result<UnixDatagram> {
 
 /// `name` is a path or, after `@`, a name in the abstract namespace.
 fn address(name: &str) -> io::Result<SocketAddr> {
-    #[cfg(target_os = "linux")]
-    if let Some(name) = name.strip_prefix('@') {
-        use std::os::linux::net::SocketAddrExt as _;
-        return SocketAddr::from_abstract_name(name);
+    match name.strip_prefix('@') {
+        Some(name) => magpie_platform::net::abstract_address(name),
+        None => SocketAddr::from_pathname(name),
     }
-    SocketAddr::from_pathname(name)
 }

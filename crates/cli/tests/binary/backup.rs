@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use magpie_tests::{Node, Process, magpie, scratch_dir};
+use magpie_tests::{Node, Process, full_device, magpie, scratch_dir};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -19,6 +19,20 @@ fn names(directory: &Path) -> Vec<String> {
     let mut names: Vec<_> = names.collect();
     names.sort();
     names
+}
+
+#[test]
+#[cfg_attr(target_os = "macos", ignore = "needs /dev/full")]
+fn a_backup_to_a_full_device_fails_and_is_not_recorded() {
+    let node = Node::anonymous();
+    let device = full_device();
+    let (code, _, error) = node.run(&format!("ctl backup {device}"));
+    assert_eq!(code, 1, "{error}");
+    assert!(
+        error.contains(&format!("{device} cannot be written")),
+        "{error}"
+    );
+    assert_eq!(node.ctl("status")["last_backup_ms"], Value::Null);
 }
 
 #[test]
@@ -42,7 +56,6 @@ fn a_backup_is_written_verified_recorded_and_pruned() {
     ok("echo 'a secret' | magpie ctl user add ann");
 
     // A backup that was not stored does not count.
-    refused("magpie ctl backup /dev/full", "/dev/full cannot be written");
     refused("magpie ctl backup missing/a", "missing/a cannot be written");
     refused("magpie ctl backup a --keep 2", "a is not a directory");
     assert_eq!(last_ms(), Value::Null);

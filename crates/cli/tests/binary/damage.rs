@@ -1,9 +1,10 @@
 //! A data directory with a deleted or damaged file: `inspect` and `start` name it, and say what to do.
 
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use magpie_tests::{Node, magpie, output, scratch_dir, sh, wrapped};
+use magpie_tests::{Node, WITHIN_A_MINUTE, magpie, output, scratch_dir, sh, wrapped};
 
 /// Runs a command on `copy`, which is `data` after `damage`. Returns its output.
 fn after(home: &Path, damage: &str, mut command: Command, code: i32) -> String {
@@ -42,7 +43,8 @@ fn damage_is_named_with_what_to_do() {
 
     let copy = Node::at(home, "copy", &[]);
     // The timeout ends a node that starts although it should not.
-    let start = || wrapped("timeout 60 \"$@\"", &copy.configured("start"));
+    let script = format!("{WITHIN_A_MINUTE} \"$@\"");
+    let start = || wrapped(&script, &copy.configured("start"));
     for (damage, named) in [
         ("rm -r history", "the only copy of history"),
         ("rm history/*/erased-*", "erased-* is missing"),
@@ -57,7 +59,10 @@ fn damage_is_named_with_what_to_do() {
         ),
         ("rm node.json", "node.json"),
         ("rm -r node.json log", "node.json"),
-        ("truncate -s 8192 log/*.log", "the segment is truncated"),
+        (
+            "for it in log/*.log; do head -c 8192 $it >short && mv short $it; done",
+            "the segment is truncated",
+        ),
         (
             "echo overwritten >db/conf",
             "copy/db: damaged: a file of the key-value store",
@@ -99,8 +104,17 @@ fn a_queued_message_without_an_intact_copy_is_counted_as_lost() {
         output.contains("3 queued messages of partition"),
         "{output}"
     );
-    let flip = "LC_ALL=C sed -i s/second/SECOND/ payloads/*";
-    let output = after(home, flip, inspect(), 1);
+    after(home, "true", inspect(), 0);
+    for entry in fs::read_dir(home.join("copy/payloads")).unwrap() {
+        let path = entry.unwrap().path();
+        let mut bytes = fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(6).position(|it| it == b"second") {
+            bytes[at..at + 6].make_ascii_uppercase();
+            fs::write(path, bytes).unwrap();
+        }
+    }
+    let (code, output) = sh(home, "magpie inspect copy");
+    assert_eq!(code, 1, "{output}");
     assert!(
         output.contains("copy/payloads/raft-") && output.contains("checksum"),
         "{output}"

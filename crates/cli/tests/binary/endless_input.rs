@@ -2,13 +2,14 @@
 
 use std::process::Command;
 
-use magpie_tests::{Node, streams, wrapped};
+use magpie_tests::{Node, WITHIN_A_MINUTE, streams, wrapped};
 
-/// Runs a command with an endless standard input. The limit on memory ends a process that reads without a bound.
+/// Runs a command with an endless standard input. On Linux, the limit on memory ends a process that reads without a bound.
 #[track_caller]
 fn check(command: &Command, limit: &str) {
-    let script = "ulimit -d 2000000; tr '\\0' x </dev/zero | timeout 60 \"$@\"";
-    let (code, _, error) = streams(&mut wrapped(script, command));
+    let script =
+        format!("ulimit -d 2000000; LC_ALL=C tr '\\0' x </dev/zero | {WITHIN_A_MINUTE} \"$@\"");
+    let (code, _, error) = streams(&mut wrapped(&script, command));
     assert!(
         code == 1 && error.contains(limit),
         "{command:?}: {code}, {error}"

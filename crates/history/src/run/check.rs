@@ -3,6 +3,8 @@
 use std::fs::File;
 use std::sync::Arc;
 
+use magpie_platform::disk::evict;
+
 use super::{DAMAGED_BLOCK, Index, IndexPage, OpenFile, Run};
 use crate::Error;
 
@@ -62,12 +64,4 @@ impl Check {
         evict(&file.file);
         Ok((bytes, true))
     }
-}
-
-/// Drops a file from the page cache, where that is possible.
-fn evict(file: &File) {
-    #[cfg(target_os = "linux")]
-    let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
-    #[cfg(not(target_os = "linux"))]
-    let _ = file;
 }

@@ -6,12 +6,9 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustix::fs::{FallocateFlags, fallocate, statfs, statvfs};
+use rustix::fs::statvfs;
 
 use super::{Disk, DiskFile, descriptors};
-
-/// File systems that copy on write, by the number that Linux gives them: btrfs, ZFS, bcachefs, NILFS.
-const COPYING: [u32; 4] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e, 0x3434];
 
 /// The file system of the machine.
 #[derive(Debug, Clone, Copy, Default)]
@@ -79,10 +76,7 @@ impl Disk for RealDisk {
     }
 
     fn copies_on_write(&self, dir: &Path) -> io::Result<bool> {
-        // The type has another width on each architecture; the numbers have 32 bits.
-        #[expect(clippy::cast_possible_truncation, reason = "see above")]
-        let kind = statfs(dir)?.f_type as u32;
-        Ok(COPYING.contains(&kind))
+        magpie_platform::disk::copies_on_write(dir)
     }
 }
 
@@ -95,11 +89,7 @@ impl DiskFile for RealFile {
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
-        match fallocate(&self.0, FallocateFlags::empty(), 0, bytes) {
-            // Not every file system can reserve; there the zero-fill that follows finds out.
-            Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => self.0.set_len(bytes),
-            answer => Ok(answer?),
-        }
+        magpie_platform::disk::allocate(&self.0, bytes)
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {

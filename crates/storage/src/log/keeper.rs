@@ -18,7 +18,7 @@ use super::space::Space;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 
-const FILL_BYTES: usize = 256 << 10;
+const FILL_BYTES: usize = magpie_platform::disk::bytes_per_sync(256 << 10) as usize;
 /// A new segment must leave free disk space of at least its own length divided by this.
 const LEFT_FRACTION: u32 = 16;
 /// How long the keeper rests without being called: how soon it sees room on a full disk.

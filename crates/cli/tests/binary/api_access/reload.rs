@@ -47,6 +47,7 @@ fn with_auth(node: &mut Node, files: &[(&str, &str)]) {
 }
 
 #[test]
+#[cfg_attr(target_os = "macos", ignore = "reload --pid needs Linux")]
 fn a_failed_reload_is_returned_and_is_an_alarm_until_it_succeeds() {
     let mut node = guarded(&[]);
     node.set("cluster_secret_file", "secret");

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use magpie_tests::{Node, Process, Settings, magpie, output, scratch_dir, wrapped};
-use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
+use magpie_tests::{Node, Process, Settings, forbid_writes, magpie, output, scratch_dir, wrapped};
+use rustix::process::Signal;
 
 use super::lists::check;
 
@@ -49,12 +49,14 @@ fn exit_codes_of_commands_stay() {
 fn an_output_that_nobody_reads_is_no_failure_and_one_that_is_lost_is() {
     let (reader, unread) = std::io::pipe().unwrap();
     drop(reader);
-    let full = std::fs::File::create("/dev/full").unwrap();
+    let full = tempfile::tempfile().unwrap();
     for (output, expected, complaint) in [
         (Stdio::from(unread), 0, ""),
         (Stdio::from(full), 1, "magpie: the output cannot be written"),
     ] {
-        let mut command = magpie(&["config-reference"]);
+        // The limit makes each write to a file fail, and does not apply to a pipe.
+        let script = "trap '' XFSZ; ulimit -f 0; exec \"$@\"";
+        let mut command = wrapped(script, &magpie(&["config-reference"]));
         let ended = command.stdout(output).output().unwrap();
         let told = String::from_utf8(ended.stderr).unwrap();
         assert_eq!(ended.status.code(), Some(expected), "{told}");
@@ -64,6 +66,7 @@ fn an_output_that_nobody_reads_is_no_failure_and_one_that_is_lost_is() {
 }
 
 #[test]
+#[cfg_attr(target_os = "macos", ignore = "needs prlimit")]
 fn exit_codes_of_start_stay() {
     let homes = scratch_dir();
     let data = |name: &str| -> PathBuf { homes.path().join(name) };
@@ -90,16 +93,7 @@ fn exit_codes_of_start_stay() {
     let script = "trap '' XFSZ; exec \"$@\"";
     let mut node = Process::start(wrapped(script, &stored.configured("start")));
     node.wait_for("listening");
-    let nothing = Rlimit {
-        current: Some(0),
-        maximum: Some(0),
-    };
-    prlimit(
-        Pid::from_raw(node.id().cast_signed()),
-        Resource::Fsize,
-        nothing,
-    )
-    .unwrap();
+    forbid_writes(node.id());
     stored.run("ctl ban add user:x");
     tell("the disk fails", node.end());
     check("exit_codes_of_start", &found);

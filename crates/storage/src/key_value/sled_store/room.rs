@@ -14,8 +14,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use rustix::fs::{FallocateFlags, fallocate};
-use rustix::io::Errno;
+use magpie_platform::disk::{can_reserve, reserve};
 
 use crate::disk::{Disk as _, RealDisk};
 use crate::error::{Error, is_out_of_space};
@@ -52,7 +51,7 @@ impl Room {
             .copies_on_write(&path)
             .map_err(Error::io("find the file system of", &path))?;
         Ok(Self {
-            can_hold: !copies_on_write && sets_aside(&file),
+            can_hold: !copies_on_write && can_reserve(&file),
             file,
             path,
             synced_bytes: AtomicU64::new(0),
@@ -96,13 +95,11 @@ impl Room {
             if free < wanted.saturating_sub(held) + left {
                 continue;
             }
-            match fallocate(&self.file, FallocateFlags::KEEP_SIZE, bytes, wanted) {
+            match reserve(&self.file, bytes, wanted) {
                 Ok(()) => return Ok(true),
-                Err(error) if is_out_of_space(&error.into()) => {}
+                Err(error) if is_out_of_space(&error) => {}
                 Err(error) => {
-                    return Err(Error::io("reserve disk space for", &self.path)(
-                        error.into(),
-                    ));
+                    return Err(Error::io("reserve disk space for", &self.path)(error));
                 }
             }
         }
@@ -151,15 +148,6 @@ impl Room {
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
-}
-
-/// Whether the file system can set room aside behind the end of a file. One that is full can.
-fn sets_aside(file: &File) -> bool {
-    let end = file.metadata().map_or(0, |found| found.len());
-    !matches!(
-        fallocate(file, FallocateFlags::KEEP_SIZE, end, BLOCK_BYTES),
-        Err(Errno::OPNOTSUPP | Errno::NOSYS)
-    )
 }
 
 #[cfg(test)]

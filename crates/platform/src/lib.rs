@@ -1,0 +1,37 @@
+//! The calls that differ between Linux and macOS. No other crate tests for an operating system.
+//!
+//! `linux` and `macos` have the same modules with the same items. The documentation in `linux` is
+//! the contract, and that in `macos` gives the difference.
+//!
+//! Syncs of the data directory need nothing from here. On macOS, `File::sync_all` and
+//! `File::sync_data` use `F_FULLFSYNC`, also for a directory, and sled calls `File::sync_all`.
+
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg(target_os = "macos")]
+mod macos;
+pub mod open_files;
+
+use std::time::Duration;
+
+#[cfg(target_os = "linux")]
+pub use linux::{disk, net, process, usage};
+#[cfg(target_os = "macos")]
+pub use macos::{disk, net, process, usage};
+
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+compile_error!("MagpieMQ needs Linux or macOS; on Windows, use WSL or Docker");
+
+/// The resource usage of a process at one moment.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Usage {
+    /// User and system time of all its threads since it started.
+    pub cpu: Duration,
+    /// The resident set size.
+    pub resident_bytes: u64,
+    /// Written to disks since it started, in whole pages.
+    pub disk_bytes: u64,
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,6 @@
+//! The implementation for Linux.
+
+pub mod disk;
+pub mod net;
+pub mod process;
+pub mod usage;

@@ -1,0 +1,59 @@
+//! Disk space, syncs and the page cache.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statfs};
+use rustix::io::Errno;
+
+/// File systems that copy on write, by the number that Linux gives them: btrfs, ZFS, bcachefs, NILFS.
+const COPYING: [u32; 4] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e, 0x3434];
+
+/// Reserves space for a new file, and extends it to `bytes`. If the file system cannot reserve, a
+/// later write finds the disk full.
+pub fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+    match fallocate(file, FallocateFlags::empty(), 0, bytes) {
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.set_len(bytes),
+        result => Ok(result?),
+    }
+}
+
+/// Whether the file system supports [`reserve`], even if it is full now.
+#[must_use]
+pub fn can_reserve(file: &File) -> bool {
+    let end = file.metadata().map_or(0, |found| found.len());
+    !matches!(
+        fallocate(file, FallocateFlags::KEEP_SIZE, end, 512),
+        Err(Errno::OPNOTSUPP | Errno::NOSYS)
+    )
+}
+
+/// Reserves `bytes` after the file's `end`, without changing its length.
+pub fn reserve(file: &File, end: u64, bytes: u64) -> io::Result<()> {
+    Ok(fallocate(file, FallocateFlags::KEEP_SIZE, end, bytes)?)
+}
+
+/// Whether overwriting a file in this directory can need free space.
+pub fn copies_on_write(dir: &Path) -> io::Result<bool> {
+    // The type has another width on each architecture; the numbers have 32 bits.
+    #[expect(clippy::cast_possible_truncation, reason = "see above")]
+    let kind = statfs(dir)?.f_type as u32;
+    Ok(COPYING.contains(&kind))
+}
+
+/// How much a background writer should write between two syncs, so that other syncs wait little.
+#[must_use]
+pub const fn bytes_per_sync(preferred: u32) -> u32 {
+    preferred
+}
+
+/// Syncs a file or a directory that may be on a network share.
+pub fn sync_on_any_volume(file: &File) -> io::Result<()> {
+    file.sync_all()
+}
+
+/// Drops a file from the page cache, where that is possible.
+pub fn evict(file: &File) {
+    let _ = fadvise(file, 0, None, Advice::DontNeed);
+}

@@ -1,0 +1,135 @@
+//! The resource usage of processes, from `/proc`.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use rustix::param::{clock_ticks_per_second, page_size};
+
+use crate::Usage;
+
+/// The CPU time and the resident bytes of this process.
+#[must_use]
+pub fn own() -> Option<(Duration, u64)> {
+    // The simulation hides this path, because the values differ between runs.
+    parse_stat(&fs::read_to_string("/proc/self/stat").ok()?)
+}
+
+/// The usage of a process that this user may inspect.
+pub fn of(pid: u32) -> io::Result<Usage> {
+    let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}"));
+    let unexpected = || io::Error::other(format!("/proc/{pid} has an unexpected format"));
+    Ok(Usage {
+        cpu: parse_stat(&read("stat")?).ok_or_else(unexpected)?.0,
+        resident_bytes: parse_status(&read("status")?).ok_or_else(unexpected)?,
+        disk_bytes: parse_io(&read("io")?).ok_or_else(unexpected)?,
+    })
+}
+
+/// The number of this process's file descriptors.
+#[must_use]
+pub fn open_files() -> Option<usize> {
+    Some(fs::read_dir("/proc/self/fd").ok()?.count())
+}
+
+/// The lowest of the host's memory and the limits of the process's cgroup and its ancestors.
+#[must_use]
+pub fn memory_limit_bytes() -> Option<u64> {
+    memory_limit_in(Path::new("/"))
+}
+
+fn memory_limit_in(root: &Path) -> Option<u64> {
+    let read = |path: PathBuf| fs::read_to_string(path).unwrap_or_default();
+    let host = read(root.join("proc/meminfo")).lines().find_map(|line| {
+        let kib = line.strip_prefix("MemTotal:")?.strip_suffix("kB")?;
+        kib.trim().parse::<u64>().ok()?.checked_mul(1024)
+    });
+    let mut limits = Vec::from_iter(host);
+    for line in read(root.join("proc/self/cgroup")).lines() {
+        let (mount, file, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", group] => ("sys/fs/cgroup", "memory.max", group),
+            [_, "memory", group] => ("sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+            _ => continue,
+        };
+        // In a container, the mount may be the cgroup itself. That is the last ancestor.
+        for group in Path::new(group.trim_start_matches('/')).ancestors() {
+            let limit = read(root.join(mount).join(group).join(file));
+            limits.extend(limit.trim().parse::<u64>().ok());
+        }
+    }
+    limits.into_iter().min()
+}
+
+/// Returns the CPU time and the resident bytes.
+fn parse_stat(stat: &str) -> Option<(Duration, u64)> {
+    // The second field is the name, which may contain spaces and parentheses.
+    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+    let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
+    let ticks = field(14)? + field(15)?;
+    Some((
+        Duration::from_millis(ticks * 1000 / clock_ticks_per_second()),
+        field(24)?.saturating_mul(page_size() as u64),
+    ))
+}
+
+fn parse_status(status: &str) -> Option<u64> {
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let kib: u64 = line.trim().strip_suffix(" kB")?.parse().ok()?;
+    Some(kib * 1024)
+}
+
+fn parse_io(io: &str) -> Option<u64> {
+    let mut lines = io.lines();
+    lines
+        .find_map(|line| line.strip_prefix("write_bytes: "))?
+        .parse()
+        .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn a_process_with_an_odd_name_is_read() {
+        let stat = "42 (a) b (c) S 1 42 42 0 -1 4194560 100 0 0 0 150 50 7 7 20 0 4 0 100 1000 10";
+        assert_eq!(
+            parse_stat(stat),
+            Some((Duration::from_secs(2), 10 * page_size() as u64))
+        );
+        assert_eq!(parse_status("Name:\ta\nVmRSS:\t  5120 kB\n"), Some(5 << 20));
+        assert_eq!(parse_stat("42 (a) S 1"), None);
+        assert_eq!(parse_io("wchar: 1\nwrite_bytes: 8192\n"), Some(8192));
+    }
+
+    fn check(cgroup: &str, limits: &[(&str, &str)], expected: u64) {
+        let root = tempfile::tempdir().unwrap();
+        let write = |path: &str, text: &str| {
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        };
+        write("proc/meminfo", "MemTotal:       8 kB\nMemFree:   1 kB\n");
+        write("proc/self/cgroup", cgroup);
+        for (path, limit) in limits {
+            write(&format!("sys/fs/cgroup/{path}"), limit);
+        }
+        assert_eq!(memory_limit_in(root.path()), Some(expected), "{cgroup}");
+    }
+
+    #[test]
+    fn the_lowest_memory_limit_applies() {
+        check("0::/\n", &[("memory.max", "max\n")], 8192);
+        check("0::/\n", &[("memory.max", "4096\n")], 4096);
+        let nested = [("a/b/memory.max", "max\n"), ("a/memory.max", "2048\n")];
+        check("0::/a/b\n", &nested, 2048);
+        let v1 = "5:cpu,cpuacct:/docker/1\n4:memory:/docker/1\n";
+        check(v1, &[("memory/memory.limit_in_bytes", "1024\n")], 1024);
+        let unlimited = [("memory/memory.limit_in_bytes", "9223372036854771712\n")];
+        check(v1, &unlimited, 8192);
+    }
+}

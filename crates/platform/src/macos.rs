@@ -1,0 +1,9 @@
+//! The implementation for macOS. On Linux, `.ci/macos` compiles it.
+
+#![expect(unsafe_code, reason = "rustix does not wrap Apple's own functions")]
+
+pub mod disk;
+pub mod net;
+pub mod process;
+mod sysctl;
+pub mod usage;

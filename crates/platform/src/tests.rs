@@ -1,0 +1,54 @@
+//! The behaviour that both systems must have.
+
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::io::ErrorKind;
+use std::net::TcpListener;
+use std::os::unix::fs::MetadataExt as _;
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::{disk, net, usage};
+
+#[test]
+fn only_allocating_extends_a_file() {
+    let file = tempfile::tempfile().unwrap();
+    disk::allocate(&file, 1 << 20).unwrap();
+    assert_eq!(file.metadata().unwrap().len(), 1 << 20);
+    let can_reserve = disk::can_reserve(&file);
+    assert_eq!(disk::reserve(&file, 1 << 20, 1 << 20).is_ok(), can_reserve);
+    let found = file.metadata().unwrap();
+    assert_eq!(found.len(), 1 << 20);
+    if can_reserve && !disk::copies_on_write(&std::env::temp_dir()).unwrap() {
+        assert!(found.blocks() * 512 >= 2 << 20);
+    }
+}
+
+#[test]
+fn a_listener_on_all_addresses_takes_the_port_on_loopback() {
+    let listener = TcpListener::bind("0.0.0.0:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let error = net::check_free(("127.0.0.1", port)).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::AddrInUse);
+    net::check_free("127.0.0.1:0").unwrap();
+}
+
+/// Each system counts in its own unit.
+#[test]
+fn cpu_usage_agrees_with_the_clock_of_the_process() {
+    let clock = || Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap();
+    let used = Duration::from_millis(100);
+    while clock() < used {}
+    let by_pid = usage::of(std::process::id()).unwrap();
+    for cpu in [by_pid.cpu, usage::own().unwrap().0] {
+        assert!((used / 2..clock() * 2).contains(&cpu), "{cpu:?}");
+    }
+}
+
+#[test]
+fn memory_is_measured() {
+    let possible = 100_000..usage::memory_limit_bytes().unwrap();
+    assert!(possible.contains(&usage::own().unwrap().1));
+    assert!(possible.contains(&usage::of(std::process::id()).unwrap().resident_bytes));
+}
