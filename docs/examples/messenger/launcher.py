@@ -1,11 +1,9 @@
 """Sets up and starts the messenger on this machine: three nodes, service.py and push.py. It can be repeated, and Ctrl-C stops everything."""
 
 import argparse
-import base64
 import contextlib
 import errno
 import fcntl
-import json
 import os
 import shutil
 import signal
@@ -78,7 +76,7 @@ def install() -> None:
         if is_due:
             step("Creating a Python environment (Debian needs python3-venv)", sys.executable, "-m", "venv", "--clear", "venv")
             step("Installing the Python packages", "venv/bin/pip", "install", "--quiet", "--disable-pip-version-check", "-r", HERE / "requirements.txt")
-    with if_changed(LIBRARY / "package.json", LIBRARY / "node_modules/.installed") as is_due:
+    with if_changed(LIBRARY / "package-lock.json", LIBRARY / "node_modules/.installed") as is_due:
         if is_due:
             need("npm", "Node 20 or newer with npm")
             step("Installing the npm packages", "npm", "install", "--prefix", LIBRARY, "--no-audit", "--no-fund", "--loglevel=error")
@@ -86,9 +84,7 @@ def install() -> None:
     step("Bundling the page", LIBRARY / "node_modules/.bin/esbuild", HERE / "page/app.js", *bundle)
     # From here on, the files are keys, users and messages.
     os.umask(0o077)
-    for key in (Path(f"{name}.key") for name in ("token", "session", "webhook", "check")):
-        if not has_content(key):
-            key.write_bytes(base64.b64encode(os.urandom(32)))
+    step("Generating the missing keys", HERE / "provision", "keys")
     shutil.copy(HERE / "magpie.toml", ".")
 
 
@@ -104,7 +100,7 @@ def serve(magpie: Path, port: int, programs: contextlib.ExitStack) -> None:
     flags = ("--config", "magpie.toml", "--ws-listen", f"127.0.0.1:{port + WEBSOCKET}", "--log-level", "warn")
     running = [start(programs, {"MAGPIE_PUBLISH_CHECK__URL": f"{origin}/check"}, magpie, "dev", "--nodes", NODES, "--data-dir", "cluster", *ports, "--", *flags)]
     wait_until(lambda: all(map(responds, addresses("http", HTTP, "/readyz"))), running)
-    configure(magpie, port + HTTP, push)
+    step("Configuring the cluster", HERE / "provision", "cluster", magpie, f"127.0.0.1:{port + HTTP}", push)
     environment = {
         "ORIGIN": origin,
         "LISTEN": f"127.0.0.1:{port}",
@@ -118,32 +114,6 @@ def serve(magpie: Path, port: int, programs: contextlib.ExitStack) -> None:
     while True:
         check_running(running)
         time.sleep(0.5)
-
-
-def configure(magpie: Path, http_port: int, push: str) -> None:
-    def ctl(*arguments: str) -> str:
-        environment = {**os.environ, "MAGPIE_HTTP_LISTEN": f"127.0.0.1:{http_port}"}
-        done = subprocess.run([magpie, "ctl", *arguments], env=environment, capture_output=True, text=True, check=False)
-        return done.stdout if done.returncode == 0 else sys.exit(f"magpie ctl {' '.join(arguments)} has failed: {done.stderr}")
-
-    def exists(kind: str, name: str) -> bool:
-        return json.dumps(name) in ctl(kind, "list", "--json")
-
-    # Without any ACL rule, every user could read every chat.
-    if not exists("acl", "user/%u"):
-        ctl("acl", "add", "allow", "subscribe", "user/%u")
-    if not exists("history", "chat/+"):
-        ctl("history", "set", "chat/+", "--for", "365d", "--bytes", "1GiB", "--edit-within", "48h", "--announce-erasures")
-    if exists("api-key", "messenger") and not has_content(Path("api.key")):
-        ctl("api-key", "remove", "messenger")
-    if not exists("api-key", "messenger"):
-        Path("api.key").write_text(ctl("api-key", "add", "messenger", "--scope", "backend"))
-    webhook = ("--url", push, "--secret-file", "webhook.key", "--batch", "20", "--no-probe")
-    ctl("sink", *(("set", "push") if exists("sink", "push") else ("add", "push", "--filter", "$events/push/+")), *webhook)
-
-
-def has_content(file: Path) -> bool:
-    return file.exists() and file.stat().st_size > 0
 
 
 def need(program: str, what: str) -> None:
