@@ -4,11 +4,13 @@
 # Then set these in .env, and run `docker-compose up -d`:
 #   COMPOSE_FILE=docker-compose.yml:backup.yml
 #   BACKUP_API_KEY=magpie_...
+# With messenger.yml, name the image of the nodes too: NODE_IMAGE=magpiemq:messenger, unless you have your own.
 # .env.example lists the other settings. See docs/guides/backup.md#schedule-backups.
 
 services:
   backup:
-    image: magpiemq:local
+    image: ${NODE_IMAGE:-magpiemq:local}
+    pull_policy: never
     restart: unless-stopped
     depends_on: [balancer]
     # As process 1, the shell would ignore SIGTERM.

@@ -13,4 +13,6 @@ services:
   node1: *limits
   node2: *limits
   node3: *limits
+  node4: *limits
+  node5: *limits
   balancer: *limits

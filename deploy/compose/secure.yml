@@ -10,7 +10,7 @@
 #   docker-compose exec node1 magpie ctl acl add allow all 'home/#' --user anna
 # Nodes notice a renewed certificate within a minute. To reload it at once, run the line below.
 # `docker-compose kill -s HUP` would keep the containers from starting after a reboot.
-#   for node in node1 node2 node3; do docker-compose exec -T $node sh -c 'kill -HUP 1'; done
+#   for node in $(docker-compose ps --services --filter status=running | grep node); do docker-compose exec -T $node sh -c 'kill -HUP 1'; done
 
 x-secure: &secure
   volumes: ["${TLS_DIR:-./tls}:/etc/magpie/tls:ro"]
@@ -25,6 +25,8 @@ services:
   node1: *secure
   node2: *secure
   node3: *secure
+  node4: *secure
+  node5: *secure
   balancer:
     environment:
       MQTT_INSIDE: "8883"

@@ -7,16 +7,19 @@ ARG RUNTIME=debian:bookworm-slim
 # The manifests, with an empty program in place of each target. An edit of the sources leaves this result unchanged, so the layer with the
 # compiled dependencies stays cached. A cache mount would need BuildKit, which Debian 12's docker-compose does not use.
 FROM ${BUILDER} AS skeleton
+# Compose builds an image that it cannot find, and would give these sources the name of the operator's image.
+ARG NODE_IMAGE
+RUN [ -z "${NODE_IMAGE}" ] || { echo "NODE_IMAGE is ${NODE_IMAGE}: pull or load that image and leave out --build, or unset NODE_IMAGE" >&2; exit 1; }
 WORKDIR /src
 COPY . .
 RUN cargo metadata --no-deps --format-version 1 >/metadata.json \
     && find crates proto tests ! -type d ! -name Cargo.toml -delete \
     && for file in $(grep -o '"src_path":"[^"]*"' /metadata.json | cut -d'"' -f4); do echo '#![allow(warnings)] fn main() {}' >"$file"; done \
-    && rm -r deploy \
+    && rm -r deploy docs \
     && find . -type d -empty -delete
 
 FROM ${BUILDER} AS build
-# `dist` makes the smallest and fastest binary, `release` builds sooner, and `dev` is a debug build for tests.
+# `dist` makes the smallest and fastest binary, `release` builds sooner, and `dev` is a debug build for trials.
 ARG PROFILE=dist
 WORKDIR /src
 ENV CARGO_NET_RETRY=10 CARGO_INCREMENTAL=0
