@@ -1,139 +1,72 @@
-#!/usr/bin/env python3
-"""The compose file as it is: built, started, used through the balancer, deprived of a container, healed, taken down."""
+"""docker-compose.yml and its additions, in an installation that began with the files of release 0.5.0."""
 
-import argparse
 import json
 import os
 import re
 import resource
 import shutil
 import ssl
-import subprocess
-import sys
 import tempfile
 import threading
 import time
 from http.client import HTTPConnection
 from pathlib import Path
 
+import second_day
 from clients import Paho, Patient
 from commands import output, output_or_none
 from doors import Door, make_certificate
 from nodes import free_ports, http
-from report import Failure, Suite, check, say, wait_until
+from project import IMAGE, NODES, TIMING
+from report import Failure, check, say, wait_until
 
-NODES = ("node1", "node2", "node3")
-DIRECTORY = Path(__file__).resolve().parents[2] / "deploy" / "compose"
 # Not Docker's default, and within what this machine grants.
 OPEN_FILES = min(resource.getrlimit(resource.RLIMIT_NOFILE)[1], 65536) - 1
 
 
-class Compose:
-    """One project of this run, beside whatever else the machine's Docker does."""
-
-    def __init__(self, suite, profile):
-        self.project = f"magpie-outer-{os.getpid()}"
-        self.mqtt, self.http, self.ws = (base := free_ports(3)), base + 1, Door(base + 2, "ws")
-        secrets = {name: f"{suite.random.getrandbits(128):032x}" for name in ("MAGPIE_CLUSTER_SECRET", "MAGPIE_API_TOKEN")}
-        self.environment = {**os.environ, **secrets, "MQTT_PORT": str(self.mqtt), "HTTP_PORT": str(self.http),
-                            "WS_PORT": str(int(self.ws)), "PROFILE": profile, "COMPOSE_FILE": "docker-compose.yml:limits.yml",
-                            "OPEN_FILES": str(OPEN_FILES)}
-        if git := output_or_none(["git", "-C", str(DIRECTORY), "rev-parse", "--short=10", "HEAD"]):
-            self.environment["MAGPIE_COMMIT"] = git
-        plugin = subprocess.run(["docker", "compose", "version"], capture_output=True, check=False).returncode == 0
-        self.command = ["docker", "compose"] if plugin or not shutil.which("docker-compose") else ["docker-compose"]
-
-    def run(self, *arguments, seconds=120):
-        """The output of a command that must succeed."""
-        return output([*self.command, "--project-name", self.project, *arguments], seconds, cwd=DIRECTORY, env=self.environment)
-
-    def container(self, service):
-        return self.run("ps", "--quiet", service).strip()
-
-    def inspect(self, service):
-        return json.loads(output(["docker", "inspect", self.container(service)], 30))[0]
-
-    def address(self, service):
-        network = self.inspect(service)["NetworkSettings"]["Networks"][f"{self.project}_default"]
-        return network["IPAddress"], network["Gateway"]
-
-    def clients(self, service="node1"):
-        """All clients of all nodes as the API tells them."""
-        told = json.loads(self.run("exec", "-T", service, "magpie", "ctl", "--json", "clients", "--all-nodes"))
-        return told["clients"] if isinstance(told, dict) else told
-
-    def wait_ready(self, seconds=120):
-        """Until the image's own health check finds every node alive, and each says that it is ready."""
-        return wait_until("all nodes ready", seconds, lambda: all(
-            self.inspect(node)["State"].get("Health", {}).get("Status") == "healthy" and self.is_ready(node) for node in NODES), every=0.5)
-
-    def is_ready(self, node):
-        command = ["docker", "exec", self.container(node), "magpie", "health"]
-        return subprocess.run(command, capture_output=True, timeout=30, check=False).returncode == 0
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seed", type=int)
-    parser.add_argument("--profile", help="cargo profile of the image's binary: by default dev, and release with --long or --only-build")
-    parser.add_argument("--build-seconds", type=int, default=2700)
-    parser.add_argument("--only-build", metavar="BINARY", help="build the images, and copy the binary out of them to this file")
-    parser.add_argument("--long", action="store_true", help="also the restart policy")
-    arguments = parser.parse_args()
-    suite = Suite("compose", arguments.seed)
-    compose = Compose(suite, arguments.profile or ("release" if arguments.long or arguments.only_build else "dev"))
-    if arguments.only_build:
-        compose.run("build", seconds=arguments.build_seconds)
-        copy_binary(Path(arguments.only_build))
-        return 0
-    say(f"       {' '.join(compose.command)}, project {compose.project}")
-    try:
-        if suite.step("the images build", lambda: compose.run("build", seconds=arguments.build_seconds) and None) and \
-                suite.step("three nodes and a balancer start", start, compose):
-            suite.step("the image is small, and the node is not root", image, compose)
-            suite.step("messages go through the balancer", through_the_balancer, compose)
-            suite.step("the nodes know the clients' addresses", addresses, compose)
-            suite.step("the balancer has source ports and files for many clients", capacity, compose)
-            suite.step("API requests are spread, and the dashboard stays on one node", spread, compose)
-            suite.step("a client inside the network uses the plain listener", plain, compose)
-            suite.step("backup.yml continues a chain of backups with a key of the scope backup", backups, compose)
-            suite.step("node2 is killed: its clients go on elsewhere", lose, compose, "node2")
-            suite.step("node2 is started again", recover, compose)
-            suite.step("without a quorum, the dashboard and the API still answer", lose_quorum, compose)
-            if arguments.long:
-                suite.step("a node is restarted after a crash, but not after exit code 71 or 72", restart_policy, compose, "node2")
-            suite.step("node3 is made anew, with another address", renew, compose, "node3")
-            suite.step("one line makes it a cluster with users and TLS; its certificate is reloaded", secure, compose)
-        if suite.failed:
-            say(compose.run("logs", "--no-color", "--tail", "40"))
-    finally:
-        suite.step("everything is taken down", lambda: compose.run("down", "--volumes", "--remove-orphans") and None)
-    return suite.end()
-
-
-def copy_binary(to):
-    to.parent.mkdir(parents=True, exist_ok=True)
-    container = output(["docker", "create", "magpiemq:local"], 30).strip()
-    try:
-        output(["docker", "cp", f"{container}:/usr/local/bin/magpie", str(to)], 60)
-    finally:
-        output(["docker", "rm", container], 30)
+def run(suite, compose, is_long):
+    secrets = {name: f"{suite.random.getrandbits(128):032x}" for name in ("MAGPIE_CLUSTER_SECRET", "MAGPIE_API_TOKEN")}
+    compose.set(**secrets, COMPOSE_FILE="docker-compose.yml:limits.yml", OPEN_FILES=OPEN_FILES, JWT_AUDIENCE="mine")
+    if not is_long:
+        compose.set(**TIMING)
+    suite.step("an installation of 0.5.0 is upgraded with its .env and its volumes", second_day.upgrade, compose)
+    if not suite.step("three nodes and a load balancer run", start, compose):
+        return
+    suite.step("the node is not root", user, compose)
+    suite.step("messages go through the load balancer", through_the_balancer, compose)
+    suite.step("the nodes know the clients' addresses", addresses, compose)
+    suite.step("the load balancer has source ports and files for many clients", capacity, compose)
+    suite.step("API requests are spread, and the dashboard stays on one node", spread, compose)
+    suite.step("a client inside the network uses the plain listener", plain, compose)
+    suite.step(".env overrides a file, and a file overrides the defaults", second_day.settings, compose)
+    suite.step("an operator's mistakes are refused before a node stops", second_day.mistakes, compose)
+    suite.step("backup.yml continues a chain of backups with a key of the scope backup", backups, compose)
+    if is_long:
+        suite.step("the optimized binary is small", size, compose)
+        suite.step("node2 is killed: its clients continue elsewhere", lose, compose, "node2")
+        suite.step("node2 is started again", recover, compose)
+        suite.step("a node is restarted after a crash, but not after exit code 71 or 72", restart_policy, compose, "node2")
+    suite.step("without a quorum, the dashboard and the API still answer", lose_quorum, compose)
+    suite.step("node3 is recreated with another address", renew, compose, "node3")
+    suite.step("one line makes it a cluster with users and TLS; its certificate is reloaded", secure, compose)
 
 
 def start(compose):
-    compose.run("up", "--detach", "--no-build")
-    ready = compose.wait_ready()
-    wait_until("the balancer has a ready node", 30, lambda: http(compose.http, "/readyz")[0] == 200)
-    return f"ready after {ready:.1f} s"
+    compose.set(NODE_IMAGE=IMAGE)
+    compose.run("up", "--detach", seconds=600)
+    compose.wait_ready()
+    wait_until("the load balancer has a ready node", 30, lambda: http(compose.http, "/readyz")[0] == 200)
 
 
-def image(compose):
-    size = json.loads(output(["docker", "image", "inspect", "magpiemq:local"], 30))[0]["Size"]
-    user = compose.run("exec", "-T", "node1", "id", "--user").strip()
-    check(user == "10001", f"the user is {user}")
-    binary = int(compose.run("exec", "-T", "node1", "stat", "--format", "%s", "/usr/local/bin/magpie"))
-    check(binary < 40 << 20 or compose.environment["PROFILE"] == "dev", f"the binary has {binary >> 20} MiB")
-    return f"binary {binary / (1 << 20):.1f} MiB, image {size >> 20} MiB"
+def user(compose):
+    uid = compose.inside("node1", "id", "--user").strip()
+    check(uid == "10001", f"the user is {uid}")
+
+
+def size(compose):
+    binary = int(compose.inside("node1", "stat", "--format", "%s", "/usr/local/bin/magpie"))
+    check(binary < 40 << 20, f"the binary has {binary >> 20} MiB")
+    return f"{binary / (1 << 20):.1f} MiB"
 
 
 def through_the_balancer(compose):
@@ -179,17 +112,17 @@ def addresses(compose):
 
 def capacity(compose):
     def open_files(service):
-        return compose.run("exec", "-T", service, "sh", "-c", "ulimit -Hn").strip()
+        return compose.inside(service, "sh", "-c", "ulimit -Hn").strip()
 
     check({open_files(service) for service in (*NODES, "balancer")} == {str(OPEN_FILES)}, "limits.yml has no effect")
-    first, last = map(int, compose.run("exec", "-T", "balancer", "cat", "/proc/sys/net/ipv4/ip_local_port_range").split())
-    per_address = max(map(int, re.findall(r"default-server maxconn (\d+)", (DIRECTORY / "haproxy.cfg").read_text())))
+    first, last = map(int, compose.inside("balancer", "cat", "/proc/sys/net/ipv4/ip_local_port_range").split())
+    per_address = max(map(int, re.findall(r"default-server maxconn (\d+)", (compose.directory / "haproxy.cfg").read_text())))
     check(per_address < last - first, f"{per_address} connections do not fit into the ports {first} to {last}")
     own = {network["IPAddress"] for network in compose.inspect("balancer")["NetworkSettings"]["Networks"].values()}
     clients = [Paho(compose.mqtt, 5, f"source{number}") for number in range(36)]
     try:
         for node in NODES:
-            sockets = [line.split() for line in compose.run("exec", "-T", node, "cat", "/proc/net/tcp").splitlines()[1:]]
+            sockets = [line.split() for line in compose.inside(node, "cat", "/proc/net/tcp").splitlines()[1:]]
             remotes = [remote for _, local, remote, state, *_ in sockets if local.endswith(f":{1883:04X}") and state == "01"]
             sources = {".".join(map(str, bytes.fromhex(remote[:8])[::-1])) for remote in remotes}
             check(sources == own and len(own) == 4, f"{node} is reached from {sources}, and the balancer has {own}")
@@ -205,7 +138,7 @@ def api(compose, path, count=1, headers=()):
     answers = []
     try:
         for _ in range(count):
-            connection.request("GET", path, headers={"Authorization": f"Bearer {compose.environment['MAGPIE_API_TOKEN']}", **dict(headers)})
+            connection.request("GET", path, headers={"Authorization": f"Bearer {compose.settings['MAGPIE_API_TOKEN']}", **dict(headers)})
             answer = connection.getresponse()
             body = answer.read().decode()
             check(answer.status == 200, f"{path}: {answer.status} {body}")
@@ -224,11 +157,11 @@ def spread(compose):
 
 
 def backups(compose):
-    key = compose.run("exec", "-T", "node1", "magpie", "ctl", "api-key", "add", "backup", "--scope", "backup").strip()
+    key = compose.inside("node1", "magpie", "ctl", "api-key", "add", "backup", "--scope", "backup").strip()
     before = compose.environment
     with tempfile.TemporaryDirectory(prefix="magpie-outer-") as directory:
         os.chown(directory, 10001, 10001)
-        compose.environment = before | {"COMPOSE_FILE": f"{before['COMPOSE_FILE']}:backup.yml", "BACKUP_API_KEY": key, "BACKUP_DIR": directory}
+        compose.environment = before | {"COMPOSE_FILE": f"{compose.settings['COMPOSE_FILE']}:backup.yml", "BACKUP_API_KEY": key, "BACKUP_DIR": directory}
         try:
             # The service takes a backup at each start. Of three full ones, it would keep only two.
             for count in (1, 2, 3):
@@ -298,7 +231,7 @@ def restart_policy(compose, node):
 def plain(compose):
     client = Paho(compose.mqtt, 5)
     client.subscribe(("inside", 1))
-    compose.run("exec", "-T", "node2", "magpie", "pub", "-h", "node1", "-p", "1884", "-t", "inside", "-m", "hello", "-q", "1")
+    compose.inside("node2", "magpie", "pub", "-h", "node1", "-p", "1884", "-t", "inside", "-m", "hello", "-q", "1")
     check([m.payload for m in client.take(1)] == [b"hello"], "the message did not come")
     client.close()
 
@@ -363,7 +296,7 @@ def renew(compose, node):
     # Takes the address that is free now, so that the container cannot get it again.
     compose.run("rm", "--stop", "--force", node)
     squatter = output(["docker", "run", "--detach", "--rm", "--network", f"{compose.project}_default", "--entrypoint", "sleep",
-                       "magpiemq:local", "600"], 30).strip()
+                       IMAGE, "600"], 30).strip()
     try:
         compose.run("up", "--detach", "--no-build")
         ready = compose.wait_ready()
@@ -394,9 +327,8 @@ def secure(compose):
         ready = compose.wait_ready()
         wait_until("the balancer has a ready node", 30, lambda: http(compose.http, "/readyz")[0] == 200)
         refused(door)
-        ctl = lambda text: compose.run("exec", "-T", "node1", "sh", "-c", text)
-        ctl("echo secret of anna | magpie ctl user add anna")
-        ctl("magpie ctl acl add allow all 'home/#' --user anna")
+        compose.inside("node1", "sh", "-c", "echo secret of anna | magpie ctl user add anna")
+        compose.inside("node1", "sh", "-c", "magpie ctl acl add allow all 'home/#' --user anna")
         refused(door)
         refused(door, ("anna", "another"))
         refused(Door(compose.mqtt))
@@ -421,11 +353,11 @@ def reload_certificate(compose, home, tls):
     make_certificate(home)
     for source, target in (("server.pem", "tls.crt"), ("server.key", "tls.key")):
         shutil.copyfile(home / source, tls / target)
-    (printed,) = re.findall(r"^#   (.*HUP.*)$", (DIRECTORY / "secure.yml").read_text(), re.MULTILINE)
+    (printed,) = re.findall(r"^#   (.*HUP.*)$", (compose.directory / "secure.yml").read_text(), re.MULTILINE)
     # Docker counts every signal that it sends itself as a manual stop, and then does not start the container after a reboot.
     check("docker-compose exec" in printed and "docker-compose kill" not in printed, printed)
-    command = printed.replace("docker-compose", " ".join([*compose.command, "--project-name", compose.project]))
-    output(["sh", "-ec", command], 120, cwd=DIRECTORY, env=compose.environment)
+    command = printed.replace("docker-compose", " ".join(compose.command))
+    output(["sh", "-ec", command], 120, cwd=compose.directory, env=compose.environment)
     renewed = (tls / "tls.crt").read_text()
     port = int(compose.environment["MQTTS_PORT"])
     # So many connections reach every node.

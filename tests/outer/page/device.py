@@ -15,8 +15,8 @@ def becomes(what, read, expected, seconds=30):
 
 
 class Device(Page):
-    def __init__(self, url):
-        super().__init__(url, "body")
+    def __init__(self, url, before=()):
+        super().__init__(url, "body", before=before)
         self.intercept()
 
     def log_in(self, name, button="Log in"):
