@@ -158,15 +158,10 @@ impl Guard {
     }
 
     fn admit(&self, request: &Request<()>, member: bool) -> Result<Peer, Status> {
-        let outcome = self.check(request, member);
-        if let Err((caller, refusal)) = &outcome {
-            self.log_once(caller, refusal);
-        }
-        outcome.map_err(|(_, refusal)| refusal)
-    }
-
-    fn check(&self, request: &Request<()>, member: bool) -> Result<Peer, (String, Status)> {
-        let refuse = |caller: &dyn ToString, status: Status| Err((caller.to_string(), status));
+        let refuse = |caller: &dyn ToString, status: Status| {
+            self.log_once(&caller.to_string(), &status);
+            Err(status)
+        };
         let identity = &self.inner.identity;
         let header = request.metadata().get(PEER);
         let peer = header.and_then(|value| parse(value.to_str().ok()?));
@@ -191,10 +186,13 @@ impl Guard {
             return Ok(peer);
         }
         let Some(cluster) = identity.cluster() else {
-            return refuse(
-                &peer.node,
-                Status::failed_precondition("this node belongs to no cluster yet"),
-            );
+            let status = Status::failed_precondition("this node belongs to no cluster yet");
+            // Members call a founding or joining node before it has stored the cluster id, and retry.
+            // A node that has lost its data has a new id, so the calls for its old one are logged.
+            if peer.target == Some(identity.node) {
+                return Err(status);
+            }
+            return refuse(&peer.node, status);
         };
         if peer.cluster != Some(cluster) {
             return refuse(
@@ -373,6 +371,22 @@ mod tests {
             // The stranger interceptor needs only the secret, unless the call targets another node.
             let is_welcome = secret == b"secret" && target != Some(3);
             assert_eq!(stranger.is_ok(), is_welcome);
+        }
+    }
+
+    #[test]
+    fn only_an_early_call_to_a_joining_node_is_refused_without_a_warning() {
+        for (own_cluster, secret, target, warnings) in [
+            (None, b"secret", 2, 0),
+            (None, b"secret", 3, 1),
+            (None, b"secrex", 2, 1),
+            (Some(8), b"secret", 2, 1),
+        ] {
+            let guard = Guard::new(identity(2, own_cluster, b"secret"));
+            let mut caller = Credentials::new(identity(1, Some(7), secret), Some(NodeId(target)));
+            let request = caller.call(Request::new(())).unwrap();
+            assert!(guard.members().call(request).is_err());
+            assert_eq!(guard.inner.logged.lock().len(), warnings);
         }
     }
 

@@ -77,6 +77,7 @@ fn one_command_gives_a_cluster_that_carries_messages_and_survives_a_node() {
     let mut subscriber = Process::start(typed(&format!("{subscribe} -C 2")));
     let log = dev.process.log();
     assert_eq!(log.contains("not optimized"), cfg!(debug_assertions));
+    assert!(!log.contains("rejected a call"), "{log}");
     until("the client has subscribed", || {
         Http::at(dev.http).get("/clients")["clients"][0]["subscriptions"] == 1
     });
