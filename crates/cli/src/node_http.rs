@@ -80,7 +80,8 @@ impl HttpArgs {
                 .map(Some)?,
             None => std::env::var("MAGPIE_API_TOKEN").ok(),
         };
-        let token = text.map(|text| magpie_config::trim_secret(&text).to_owned());
+        // A node trims its own token in the same way.
+        let token = text.map(|text| magpie_config::trim_secret(&text).trim_ascii().to_owned());
         let token = token.filter(|token| !token.is_empty());
         if let Some(what) = token.as_deref().and_then(unfit) {
             bail!("the API token may only contain printable ASCII characters; {what}");
@@ -555,6 +556,23 @@ mod tests {
         assert_eq!(unfit("c2VjcmV0/+="), None);
         assert!(unfit("a\u{a0}b").is_some_and(|what| what.contains("non-breaking space")));
         assert!(unfit("clé").is_some_and(|what| what.contains("U+00E9")));
+    }
+
+    #[test]
+    fn blank_lines_around_a_token_are_ignored() -> anyhow::Result<()> {
+        let file = tempfile::NamedTempFile::new()?;
+        let arguments = HttpArgs {
+            http: "127.0.0.1:9883".to_owned(),
+            token_file: Some(file.path().to_owned()),
+            cafile: None,
+        };
+        for text in ["a b\n   \n", "\u{feff}\r\na b \r\n\t"] {
+            std::fs::write(&file, text)?;
+            assert_eq!(arguments.node()?.token.as_deref(), Some("a b"));
+        }
+        std::fs::write(&file, "a\nb\n")?;
+        assert!(arguments.node().is_err());
+        Ok(())
     }
 
     #[test]

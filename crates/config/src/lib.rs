@@ -12,6 +12,6 @@ mod text_file;
 
 pub use list::list;
 pub use problem::Problem;
-pub use secret::{padded_secret, read_second_secret, read_secret, short_secret};
+pub use secret::{padded_secret, read_second_secret, read_secret, short_secret, trim_blank_lines};
 pub use sharing::Sharing;
 pub use text_file::{read_bounded, read_file, read_text, text, trim_secret, unmarked};

@@ -65,6 +65,14 @@ pub fn padded_secret(secret: &str) -> Option<String> {
     ))
 }
 
+/// Strips the blank lines at the end of a secret. Spaces at the end of its last line stay.
+#[must_use]
+pub fn trim_blank_lines(secret: &str) -> &str {
+    let visible = secret.trim_ascii_end().len();
+    let line_end = secret[visible..].find(['\r', '\n']);
+    line_end.map_or(secret, |at| &secret[..visible + at])
+}
+
 fn read(path: &Path) -> io::Result<Option<String>> {
     let text = read_text(path)?;
     let secret = trim_secret(&text);
@@ -96,6 +104,14 @@ mod tests {
         }
         for secret in ["", "two words", "two\nlines"] {
             assert_eq!(padded_secret(secret), None);
+        }
+    }
+
+    #[test]
+    fn only_final_blank_lines_are_trimmed() {
+        assert_eq!(trim_blank_lines("é \r\n \t\r\n  "), "é ");
+        for secret in ["", " a ", "a\n \nb"] {
+            assert_eq!(trim_blank_lines(secret), secret);
         }
     }
 

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use magpie_config::{Problem, padded_secret};
+use magpie_config::{Problem, padded_secret, trim_blank_lines};
 
 use super::key::{Key, Published};
 use crate::{AuthConfig, Error};
@@ -32,7 +32,7 @@ pub(crate) fn read_secrets(config: &AuthConfig) -> Result<Secrets, Error> {
         match read(key, path) {
             // An absent or empty file means that there is none, so that a reload can add and remove it.
             Err(Error::File { error, .. }) if error.kind() == io::ErrorKind::NotFound => {}
-            Ok(file) if text(&file).is_some_and(|text| text.is_empty()) => {}
+            Ok(file) if text(&file).is_some_and(|text| is_blank(&text)) => {}
             file => secrets.add(key, &file?)?,
         }
     }
@@ -41,11 +41,16 @@ pub(crate) fn read_secrets(config: &AuthConfig) -> Result<Secrets, Error> {
 
 impl Secrets {
     /// Adds the secrets that a file may stand for, if long enough: its bytes without a final line feed, as other programs read them, and its text
-    /// without the byte order mark and line ends that an editor adds.
+    /// without the byte order mark and line ends that an editor adds, with and without final lines of spaces.
     fn add(&mut self, key: &'static str, file: &[u8]) -> Result<(), Error> {
         let (bytes, text) = (file.strip_suffix(b"\n").unwrap_or(file), text(file));
-        let other = text.as_deref().map(str::as_bytes).filter(|it| *it != bytes);
-        let mut secrets: Vec<_> = std::iter::once(bytes).chain(other).collect();
+        let text = text.as_deref();
+        let trimmed = text
+            .map(trim_blank_lines)
+            .filter(|it| it.len() >= SECRET_BYTES_MIN);
+        let mut secrets = vec![bytes];
+        secrets.extend(text.into_iter().chain(trimmed).map(str::as_bytes));
+        secrets.dedup();
         secrets.retain(|secret| secret.len() >= SECRET_BYTES_MIN);
         if secrets.is_empty() {
             let what = format!("the secret must have at least {SECRET_BYTES_MIN} bytes");
@@ -53,7 +58,7 @@ impl Secrets {
         }
         let keys = secrets.into_iter().filter_map(Key::from_secret);
         self.keys.extend(keys.map(Arc::new));
-        if let Some(what) = text.as_deref().and_then(padded_secret) {
+        if let Some(what) = trimmed.or(text).and_then(padded_secret) {
             let warning = Problem::new(format!("auth.{key}"), format!("the secret {what}"));
             self.warnings.push(warning);
         }
@@ -98,6 +103,11 @@ pub(crate) fn read_key_set(config: &AuthConfig) -> Result<Published, Error> {
 fn text(file: &[u8]) -> Option<String> {
     let text = magpie_config::text(file.to_vec()).ok()?;
     Some(text.trim_end_matches(['\r', '\n']).to_owned())
+}
+
+/// Whether the text has only whitespace, and too little of it to be a secret.
+fn is_blank(text: &str) -> bool {
+    text.trim_ascii().is_empty() && text.len() < SECRET_BYTES_MIN
 }
 
 fn read(key: &'static str, path: &Path) -> Result<Vec<u8>, Error> {

@@ -70,10 +70,25 @@ async fn the_secret_is_rotated_through_a_second_file() {
     for (content, expected) in [
         (format!("\u{feff}{OLD}\r\n"), [true, true]),
         ("\n".to_owned(), [false, true]),
+        (format!("{OLD}\n  \n"), [true, true]),
+        ("  \n".to_owned(), [false, true]),
     ] {
         fs::write(&second, content).unwrap();
         assert_eq!(node.reload(AuthFile::JwtSecrets).unwrap(), []);
         assert_eq!(accepted().await, expected);
+    }
+}
+
+#[tokio::test]
+async fn a_secret_is_accepted_with_and_without_a_final_line_of_spaces() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = AuthConfig {
+        jwt_secret_file: Some(file(&dir, format!("{OLD}\r\n  \r\n").as_bytes())),
+        ..AuthConfig::default()
+    };
+    let node = Authenticator::new(&config).unwrap();
+    for end in ["", "\r\n  ", "\r\n  \r"] {
+        with_hs256(&node, &format!("{OLD}{end}")).await.unwrap();
     }
 }
 

@@ -114,14 +114,14 @@ impl Options {
             "tls": self.tls.then_some(true),
             "sasl_mechanism": self.sasl,
             "sasl_username": self.sasl_user,
-            "sasl_password": self.sasl_password_file.as_deref().map(|it| read_password(it, "SASL password")).transpose()?,
+            "sasl_password": self.sasl_password_file.as_deref().map(read_sasl_password).transpose()?,
             "client_certificate": self.client_cert.as_deref().map(read_chain).transpose()?,
             "client_key": self.client_key.as_deref().map(read_text).transpose()?,
             "content_type": self.content_type,
             "compression": self.compression,
             "topic_prefix": self.topic_prefix,
             "username": self.username,
-            "password": self.password_file.as_deref().map(|it| read_password(it, "password")).transpose()?,
+            "password": self.password_file.as_deref().map(read_mqtt_password).transpose()?,
             "mqtt_version": self.mqtt_version,
         });
         let fields = body.as_object_mut().expect("an object");
@@ -161,12 +161,21 @@ fn read_secret(path: &Path) -> anyhow::Result<String> {
     Ok(secret)
 }
 
-fn read_password(path: &Path, name: &str) -> anyhow::Result<String> {
-    let password = read_secret(path)?;
-    if let Some(what) = magpie_config::padded_secret(&password) {
+/// Unlike an MQTT password, it cannot have line breaks, so final blank lines are not part of it.
+fn read_sasl_password(path: &Path) -> anyhow::Result<String> {
+    let password = magpie_config::trim_blank_lines(&read_secret(path)?).to_owned();
+    warn_if_padded(&password, "SASL password");
+    Ok(password)
+}
+
+fn read_mqtt_password(path: &Path) -> anyhow::Result<String> {
+    read_secret(path).inspect(|password| warn_if_padded(password, "password"))
+}
+
+fn warn_if_padded(password: &str, name: &str) {
+    if let Some(what) = magpie_config::padded_secret(password) {
         eprintln!("magpie: warning: the {name} {what}");
     }
-    Ok(password)
 }
 
 /// The lines that are not blank, trimmed and with their numbers.
@@ -219,4 +228,18 @@ fn read_pem(path: &Path) -> anyhow::Result<String> {
         );
     }
     Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_final_line_of_spaces_is_only_part_of_an_mqtt_password() -> anyhow::Result<()> {
+        let file = tempfile::NamedTempFile::new()?;
+        std::fs::write(&file, "pencil \n  \n")?;
+        assert_eq!(read_sasl_password(file.path())?, "pencil ");
+        assert_eq!(read_mqtt_password(file.path())?, "pencil \n  ");
+        Ok(())
+    }
 }
