@@ -1,4 +1,4 @@
-//! The simulation's side of `magpie_failpoint`: tiny sizes, and deaths at fail points.
+//! The simulation's side of `magpie_failpoint`: tiny sizes, counted cases, and deaths at fail points.
 
 use std::sync::Mutex;
 
@@ -26,7 +26,7 @@ pub(crate) const SIZES: [&str; 14] = [
 ];
 
 /// The fail points of a node.
-pub(crate) const POINTS: [&str; 21] = [
+pub(crate) const POINTS: [&str; 23] = [
     "answer.attached",
     "answer.published",
     "answer.released",
@@ -43,10 +43,12 @@ pub(crate) const POINTS: [&str; 21] = [
     "payloads.written",
     "progress.composed",
     "progress.reported",
+    "push.composed",
     "read",
     "send",
     "send.publish",
     "snapshot.installed",
+    "snapshot.sent",
     "stream.batched",
 ];
 
@@ -65,6 +67,10 @@ impl Simulation for Hooks {
     fn is_tiny(&self, group: &str) -> bool {
         assert!(SIZES.contains(&group), "add {group:?} to `SIZES`");
         self.tiny.iter().any(|it| it == group)
+    }
+
+    fn count_case(&self, name: &str) {
+        count(format_args!("case: {name}"));
     }
 
     fn reach(&self, point: &str) {

@@ -118,8 +118,13 @@ impl State {
 
     /// The current users, ACL rules and bans. A node that is still joining has none, and must not say so.
     pub(crate) fn policy(&self) -> Result<Arc<Policy>, ApiError> {
+        magpie_failpoint::case!(
+            "rules are requested before the join",
+            self.cluster().is_ok() && self.node().is_err()
+        );
         let access = &self.formed_cluster()?.access;
         if !access.is_policy_known() {
+            magpie_failpoint::case!("rules are requested before they are copied");
             let what = "the node is still copying the users and rules of its cluster: try again";
             return Err(ApiError::unavailable(&what));
         }

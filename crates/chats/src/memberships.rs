@@ -190,6 +190,7 @@ impl TopicMemberships {
             if !self.control.allows(Version::SIXTH) {
                 return Ok(());
             }
+            magpie_failpoint::case!("a connect registers its session");
             let record = DirectoryRecord::AddSessions {
                 user: UserDigest::of(user),
                 partition: self.partitions.of_client(client),

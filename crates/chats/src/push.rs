@@ -309,6 +309,7 @@ impl Leader<'_> {
                     }),
                 },
             };
+            magpie_failpoint::fail_point!("push.composed", &events.payloads);
             let (group, next) = (self.group.clone(), to.clone());
             uncancelled(async move {
                 let count = events.payloads.len() as u64;

@@ -246,7 +246,11 @@ impl Calls for FormationService {
         };
         match self.control.propose(join).await {
             // Down: the reply to its first request was lost, so it is a member. Its announcement then makes it restart.
-            Ok((index, ControlAnswer::Done | ControlAnswer::Down)) => {
+            Ok((index, answer @ (ControlAnswer::Done | ControlAnswer::Down))) => {
+                magpie_failpoint::case!(
+                    "a node that is down repeats its join",
+                    matches!(answer, ControlAnswer::Down)
+                );
                 self.control.wait_applied(index).await;
                 let addresses = self.members.addresses().into_iter();
                 Ok(Response::new(proto::JoinReply {

@@ -1,5 +1,5 @@
 //! Fail points: named places between two steps where a debug build dies at once, as by kill -9, panics, or is slow; a wall clock that may be wrong; and
-//! [sizes](Size) that the simulation may make tiny.
+//! [sizes](Size) that the simulation may make tiny, and [cases](case) that it counts.
 //!
 //! In a release a fail point is no code at all, and the clock is the system's. In a debug build, a process that has `FAILPOINTS_FILE` in its
 //! environment watches the file of that name. Each line of the file arms one point:
@@ -47,6 +47,31 @@ macro_rules! fail_point {
             let _ = $about;
         }
     };
+}
+
+/// Marks a rare case, which the simulation counts if the condition holds. A stored plan names the
+/// cases that it must reach. Only the simulation evaluates the condition.
+#[macro_export]
+macro_rules! case {
+    ($name:literal) => {
+        $crate::case!($name, true)
+    };
+    ($name:literal, $condition:expr) => {
+        $crate::count_case($name, || $condition)
+    };
+}
+
+/// The implementation of [`case!`]. It is empty in a release.
+#[inline]
+pub fn count_case(name: &str, condition: impl FnOnce() -> bool) {
+    #[cfg(debug_assertions)]
+    if let Some(simulation) = simulated::installed()
+        && condition()
+    {
+        simulation.count_case(name);
+    }
+    #[cfg(not(debug_assertions))]
+    let _ = (name, condition);
 }
 
 /// Whether a test has what is computed at this point be wrong. Never in a release.

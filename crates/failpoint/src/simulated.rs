@@ -1,4 +1,4 @@
-//! The hook through which the simulation chooses sizes and stops nodes at fail points. Only in debug builds.
+//! The hook through which the simulation chooses sizes, counts cases and stops nodes at fail points. Only in debug builds.
 
 use std::sync::OnceLock;
 
@@ -11,6 +11,9 @@ pub trait Simulation: Sync {
 
     /// The calling thread has reached a fail point. This does not return if its node dies there.
     fn reach(&self, point: &str);
+
+    /// A node has reached a [case](crate::case).
+    fn count_case(&self, name: &str);
 }
 
 /// Sets the simulation for the rest of the process. Only the first call has an effect.

@@ -122,6 +122,10 @@ impl Lanes {
             // A message from before the start of the subscriptions is not done, so only a cursor's floor counts.
             let is_done = |it: &Cursor| it.partition == partition && position <= it.floor;
             if !cursors.clone().any(is_done) {
+                magpie_failpoint::case!(
+                    "a message in flight precedes its lane",
+                    position <= lane.handed
+                );
                 lane.hold(position);
             }
         }

@@ -82,6 +82,10 @@ impl Inbox {
                     retained_open += usize::from(stage.is_some());
                 }
             }
+            magpie_failpoint::case!(
+                "a session resumes with the packet id of a direct message",
+                origin == Origin::Nowhere && stage.is_some()
+            );
             restored.extend(stage.map(|stage| Restored {
                 packet_id: inflight.packet_id,
                 token: Token {

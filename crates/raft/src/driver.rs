@@ -266,6 +266,10 @@ impl<M: StateMachine> AppliedState<M> {
         let records = self.records();
         self.with_state(|state| {
             let is_deleted = |position| !state.holds_record(position);
+            magpie_failpoint::case!(
+                "a damaged record is deleted",
+                !records.damaged(1, is_deleted).is_empty()
+            );
             state.wants_checkpoint() || !records.damaged(1, is_deleted).is_empty()
         })
     }

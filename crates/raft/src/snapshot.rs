@@ -142,6 +142,7 @@ async fn feed(
             send(Part::Rows(rows)).await?;
         }
     }
+    magpie_failpoint::fail_point!("snapshot.sent", [count.to_le_bytes()]);
     send(Part::Tail(SnapshotTail {
         rows: count,
         crc: crc.finalize(),

@@ -41,6 +41,7 @@ async fn step<M: StateMachine>(shared: &AppliedState<M>) -> io::Result<bool> {
         && *is_used
         && let Ok(checkpoint) = Arc::clone(&checkpoint).try_read_owned()
     {
+        magpie_failpoint::case!("an abandoned snapshot is cleared");
         blocking(move || checkpoint.drop_replaced().map(|()| *is_used = false)).await?;
     }
     let mut records = shared.records();
@@ -88,7 +89,12 @@ impl<M: StateMachine> RaftGroup<M> {
         bytes_max: usize,
     ) -> Option<(Position, usize)> {
         let mut records = self.inner.shared.records();
-        let reading = magpie_task::spawn_blocking(move || records.read_from(from, bytes_max));
+        let reading = magpie_task::spawn_blocking(move || {
+            let (_, damaged) = records.usage();
+            let read = records.read_from(from, bytes_max);
+            magpie_failpoint::case!("verification finds damage", records.usage().1 > damaged);
+            read
+        });
         reading.await.ok()?
     }
 

@@ -238,7 +238,13 @@ impl BackupFile {
                     self.file.clone_from(&self.links[self.reading].name);
                     self.reader = read(&*self.repository, &self.file)?;
                 }
-                piece => return Ok(piece),
+                piece => {
+                    magpie_failpoint::case!(
+                        "history is restored from an earlier backup",
+                        piece.is_some() && self.reading > 0
+                    );
+                    return Ok(piece);
+                }
             }
         }
     }

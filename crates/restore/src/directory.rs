@@ -315,7 +315,12 @@ impl Replica<'_> {
 pub(crate) fn filtered(files: StoreFiles, state: &PartitionState, recorded: DigestFilter) -> Store {
     let is_pending = erasure_filter(state);
     let is_erased = move |entry: &Entry<'_>| {
-        is_pending(entry) || recorded.hides(&archived_of(entry), Position(entry.position))
+        let is_recorded = || recorded.hides(&archived_of(entry), Position(entry.position));
+        magpie_failpoint::case!(
+            "a restore omits an erased message",
+            !is_pending(entry) && is_recorded()
+        );
+        is_pending(entry) || is_recorded()
     };
     let store = files.filtered_by(move || is_erased.clone());
     // A restored cluster has the newest data format.

@@ -140,6 +140,7 @@ impl Link {
         let text = defect.text;
         let is_early = case.is_early() && !self.precedents.has_rejected(defect);
         let counts = !case.needs_witness() || self.send_witness(case, backlog).await;
+        magpie_failpoint::case!("a suspect message has no witness", !counts && !is_early);
         match self.attempt(&[suspect]).await {
             Err(failure) if failure.kind == FailureKind::Closed && is_early => {
                 return Err(FailureKind::Temporary.because(format!(

@@ -22,6 +22,10 @@ impl ExpiryClock {
             *trusted = std::mem::replace(recent, (wall_ms, now));
         }
         let passed_ms = u64::try_from((now - trusted.1).as_millis()).unwrap_or(u64::MAX);
+        magpie_failpoint::case!(
+            "expiry meets a clock that was set back",
+            wall_ms + SLACK_MS < trusted.0 + passed_ms
+        );
         (wall_ms.abs_diff(trusted.0.saturating_add(passed_ms)) <= SLACK_MS).then_some(wall_ms)
     }
 }

@@ -262,6 +262,7 @@ impl Driver {
         if !is_permitted {
             order.deny();
         } else if let Some(ticket) = outgoing.ticket.filter(|_| order.is_refusing()) {
+            magpie_failpoint::case!("an allowed message follows a refused one");
             self.session.handle_answer(ticket, HELD_BACK.answer(), now);
             return false;
         }

@@ -138,6 +138,10 @@ impl Driver {
         };
         let is_held_back =
             outgoing.ticket.is_some() && order.as_ref().is_some_and(|it| it.is_held_back());
+        magpie_failpoint::case!(
+            "an allowed message follows a refused one",
+            is_held_back && matches!(checked, None | Some(Checked::Allowed { .. }))
+        );
         let answer = match checked {
             Some(Checked::Repeated(partition, position)) => {
                 publisher.note_repeated(outgoing.packet_id, partition);

@@ -191,6 +191,10 @@ impl Driver {
             return false;
         };
         let Some(running) = &mut history.running else {
+            magpie_failpoint::case!(
+                "only a marker holds back a request",
+                !history.marks.has_done(first.marks) && self.session.has_acknowledged(first.after)
+            );
             // A client that does not read its answers gets no further ones.
             let may_start = history.marks.has_done(first.marks)
                 && self.session.has_acknowledged(first.after)

@@ -224,6 +224,10 @@ impl SubscribeContext<'_> {
             .subscribers
             .positions
             .begun(&subscription.filter, &passed);
+        magpie_failpoint::case!(
+            "a subscription begins after entries that were never offered",
+            begun != self.subscribers.positions.begun(&subscription.filter, &[])
+        );
         let inserted = self.insert(subscription, Ok(begun)).ok()?;
         let new = to_stored(subscription, &inserted, Basis::Own);
         inbox.handle_subscribed(&*self.handle.mailbox, &new, inserted.replaced);

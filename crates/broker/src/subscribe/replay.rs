@@ -161,6 +161,7 @@ async fn inherit_gaps(
             continue;
         };
         if has_gap {
+            magpie_failpoint::case!("a replay inherits a gap");
             *oldest = ReplayOldest::INITIAL;
         } else if !replaced.filter.is_exact() {
             // Expired messages show only when a read passes them, and that read has not reached the later topics.
@@ -168,6 +169,10 @@ async fn inherit_gaps(
                 .terms
                 .oldest
                 .map_or(replaced.from_ms, |it| it.from_ms);
+            magpie_failpoint::case!(
+                "a replay inherits an earlier start",
+                from_ms < oldest.from_ms
+            );
             oldest.from_ms = oldest.from_ms.min(from_ms);
         }
     }

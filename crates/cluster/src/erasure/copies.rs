@@ -91,6 +91,10 @@ impl Eraser {
                 .read(self.partitions.of_topic(topic), &versions);
             let page = pages.await?.pop().unwrap_or_default();
             if !page.messages.is_empty() || page.next.is_none() {
+                magpie_failpoint::case!(
+                    "a version is found beyond the first page",
+                    !page.messages.is_empty() && versions[0].after.is_some()
+                );
                 return Ok(page.messages);
             }
             versions[0].after = page.next;

@@ -65,6 +65,10 @@ impl Eraser {
             let notice = self.notice(erasure, topic, (partition, positions[&partition]));
             notices.entry(partition).or_default().extend(notice);
         }
+        magpie_failpoint::case!(
+            "the erasure of a user is announced",
+            matches!(erasure, Erasure::Sender(_)) && !notices.is_empty()
+        );
         let publish = async |(partition, notices): (_, Vec<_>)| {
             for some in notices.chunks(NOTICES_MAX) {
                 let failed = "the messages are erased, but a notice to devices is not published; repeat the request";

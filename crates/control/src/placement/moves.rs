@@ -26,6 +26,13 @@ impl Members {
                 let wanted = BTreeSet::from_iter(replicas.iter().copied());
                 let report = self.peers.report_of(group_of(*partition));
                 let now = report.filter(|it| it.asked.elapsed() <= age)?.members;
+                magpie_failpoint::case!(
+                    "a move waits for a removed node",
+                    wanted.iter().any(|it| state_of(it).is_none())
+                        && wanted
+                            .symmetric_difference(&now.voters)
+                            .any(|it| state_of(it).is_some())
+                );
                 // A group may wait for a former member until the partition is placed again.
                 if (!now.is_joint && now.voters == wanted)
                     || wanted.iter().any(|it| state_of(it).is_none())

@@ -188,6 +188,10 @@ async fn serve(
             && let Some(needed) = needed.as_mut().filter(|it| **it > pushed)
             && let Some(awaited) = group.with_state(|it| it.replays_await_above(partition, &topic))
         {
+            magpie_failpoint::case!(
+                "a trim keeps a replayed message for push",
+                awaited < *needed
+            );
             *needed = awaited.clamp(pushed, *needed);
         }
         above.push(needed.map_or(NOBODY, |above| above.0));

@@ -132,6 +132,10 @@ impl Step {
     /// Removes the unsent notice of a replay's end from `batch`. Returns its weight.
     fn withdraw_live_notice(&mut self, batch: &mut VecDeque<Delivery>, replay: &Replay) -> Weight {
         let notice = find_live_notice(batch, replay).and_then(|at| batch.remove(at));
+        magpie_failpoint::case!(
+            "the notice of a replay's end is withdrawn",
+            notice.is_some()
+        );
         notice.map_or_else(Weight::default, |it| self.release(&it))
     }
 

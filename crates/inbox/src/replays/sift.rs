@@ -203,6 +203,10 @@ impl Replays {
             let now_ms = if is_unread { pass.now_ms } else { 0 };
             let mut rules = kept.iter().filter(|it| it.filter.matches(topic));
             if !rules.any(|it| it.reaches(position, published_ms, now_ms)) {
+                magpie_failpoint::case!(
+                    "a replay keeps a queued message that history lacks",
+                    kept.iter().any(|it| it.filter.matches(topic))
+                );
                 continue;
             }
             // The oldest messages of history are the next to be dropped. If their page is about to be read, it decides on them.

@@ -77,12 +77,13 @@ impl Archive {
         blocking(move || {
             let mut open = filling.open.take().expect("a piece is open");
             for entry in entries(&page.entries)? {
-                if open.fill.span().contains(entry.position)
-                    && !filling
-                        .record
-                        .0
-                        .hides(&archived_of(&entry), Position(entry.position))
-                {
+                if !open.fill.span().contains(entry.position) {
+                    continue;
+                }
+                let record = &filling.record.0;
+                if record.hides(&archived_of(&entry), Position(entry.position)) {
+                    magpie_failpoint::case!("a fill omits an erased message");
+                } else {
                     open.fill.push_entry(&entry)?;
                 }
             }

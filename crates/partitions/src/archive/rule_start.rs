@@ -25,6 +25,7 @@ impl Archive {
             };
             known.insert(it.rule.id, missed_ms);
             if missed_ms >= it.rule.created_ms {
+                magpie_failpoint::case!("a new rule has missed a message");
                 // The time of creation itself would mean that nothing is missing.
                 it.extent.floor.time_ms = missed_ms.max(it.rule.created_ms + 1);
             }

@@ -103,7 +103,9 @@ fn collect(
                     record.map(|record| command.slice_ref(record))
                 }
                 // The log was purged: if the message is still needed, the checkpoint has it.
-                None => stored.record(found.position)?,
+                None => stored.record(found.position).inspect_err(|_| {
+                    magpie_failpoint::case!("a queued message is unreadable");
+                })?,
             };
             match record {
                 Some(record) if erasures.hides_record(&record, found.position) => {

@@ -64,6 +64,10 @@ impl Checkpoint {
     }
 
     pub(crate) fn scrub(&mut self, step: &ScrubStep) -> io::Result<()> {
+        magpie_failpoint::case!(
+            "a payload file is scrubbed",
+            matches!(step, ScrubStep::File(_))
+        );
         self.exclusively(|this| match step {
             ScrubStep::File(file) => this.payloads.clear_file(*file),
             ScrubStep::Pages(pages) => this.commit_update(this.payloads.clear_pages(pages)?),

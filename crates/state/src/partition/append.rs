@@ -191,6 +191,14 @@ impl PartitionState {
                 };
                 match self.sessions.attach(&new, &self.limits, changed) {
                     Ok(attaching) => {
+                        magpie_failpoint::case!(
+                            "a connect follows an unfinished takeover",
+                            self.predecessors
+                                .of(&client)
+                                .iter()
+                                .any(|it| Some(it.holder)
+                                    != attaching.superseded.map(|old| old.holder))
+                        );
                         outcome.attached.push(Attached {
                             ordinal,
                             epoch,

@@ -191,6 +191,7 @@ impl PartitionState {
                 None
             }
             Some(Condition::Scheduled(row)) => {
+                magpie_failpoint::case!("a due message is no longer scheduled");
                 if self.newest_erasure() > row {
                     self.scrub_again(at, publish.published_ms);
                 }
@@ -231,6 +232,10 @@ impl PartitionState {
             topic.as_str().as_bytes(),
             user.map_or(&[], |it| it.as_bytes()),
             original,
+        );
+        magpie_failpoint::case!(
+            "an edit commits after its delete",
+            is_erased && amendment.kind == AmendmentKind::Edit
         );
         let rejection = match amendment.kind {
             AmendmentKind::Delete if is_erased => return Err(Dropped::Needless),

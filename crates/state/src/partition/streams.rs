@@ -54,6 +54,14 @@ impl Streams {
                     return Sequence::Ended;
                 }
                 if seq <= known.last {
+                    magpie_failpoint::case!(
+                        "a node repeats its last batch",
+                        seq == known.last && !stream.is_outbox()
+                    );
+                    magpie_failpoint::case!(
+                        "an outbox repeats its last batch",
+                        seq == known.last && stream.is_outbox()
+                    );
                     let outcome = known.outcomes.iter().find(|(of, _)| *of == seq);
                     let outcome = outcome.map(|(_, outcome)| outcome.clone());
                     return Sequence::Repeat {

@@ -344,6 +344,7 @@ impl Reader {
                 selection.upto = selection.upto.min(page.upto);
                 if let Some((position, time_ms)) = page.quiet {
                     (row.upto, row.quiet_ms) = (Position(position.0 - 1), time_ms);
+                    magpie_failpoint::case!("a listed chat ends with an edit", page.has_edits);
                 }
                 row.upto = row.upto.min(page.upto);
                 row.chat.upto = page.floor.map(|_| self.id(partition, row.upto));

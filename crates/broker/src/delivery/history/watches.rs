@@ -95,6 +95,7 @@ impl Watches {
 
     /// Makes up for lost notices.
     pub(crate) fn read_all(self: &Arc<Self>) {
+        magpie_failpoint::case!("notices of a watched chat are lost", !self.all().is_empty());
         self.all().into_iter().for_each(|it| self.read_soon(it));
     }
 

@@ -27,7 +27,9 @@ impl Covers {
         if self.by_prefix.is_empty() || !is_plain(filter) {
             return None;
         }
-        prefixes(filter.as_str()).find_map(|it| self.by_prefix.get(it))
+        let cover = prefixes(filter.as_str()).find_map(|it| self.by_prefix.get(it));
+        magpie_failpoint::case!("a filter uses a covering route", cover.is_some());
+        cover
     }
 
     /// Takes note of a membership's filter.

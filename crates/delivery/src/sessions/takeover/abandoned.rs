@@ -29,6 +29,7 @@ pub(super) async fn lead(takeover: Takeover, _: PartitionId, group: Partition) {
         let current = group.with_state(unfinished);
         let lasting: Vec<_> = current.intersection(&earlier).cloned().collect();
         let requests = futures::stream::iter(lasting).map(|(client, epoch, holder, fenced)| {
+            magpie_failpoint::case!("a leader finishes an abandoned fence", fenced);
             let takeover = takeover.clone();
             async move {
                 takeover

@@ -64,6 +64,10 @@ impl PartitionState {
                 || is_addressed(session, subscription, partition, position)
                     && self.awaits_replay(session, filter, &newest.topic, (partition, position))
             {
+                magpie_failpoint::case!(
+                    "push names a session only for its replay",
+                    !sessions.is_unacknowledged(session, subscription, partition, position)
+                );
                 let (_, subscriptions) = found.entry(client).or_insert((session, Vec::new()));
                 subscriptions.push(subscription);
                 if found.len() > limit {

@@ -49,6 +49,10 @@ impl Sessions {
                 changed.insert(key(&session.client));
             }
             let known = session.subscription(filter.as_str());
+            magpie_failpoint::case!(
+                "a join reaches an offline session",
+                session.attachment.is_none() && known.is_none() && change.options.is_some()
+            );
             match change.options.map(|options| options.qos) {
                 // Repeating a join also reactivates a subscription that was suspended.
                 Some(qos) if known.is_some_and(|it| it.is_active_membership(qos)) => {}

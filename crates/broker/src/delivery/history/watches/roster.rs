@@ -159,6 +159,10 @@ impl Roster {
                 read: membership.marker.read,
                 online: known.map_or_else(|| *online.get(&user)?, |it| it.online),
             };
+            magpie_failpoint::case!(
+                "a watch has missed a marker",
+                known.is_some_and(|it| it.read < member.read)
+            );
             match known.filter(|it| it.joined == member.joined) {
                 None => changes.push(("member_joined", user.clone(), self.describe(&member))),
                 Some(known) if known.read >= member.read => member.read = known.read,
