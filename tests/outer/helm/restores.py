@@ -107,7 +107,7 @@ def runbook(magpie):
         check(contents(kubelet, "data-magpie-0", "magpie-backups") == before, "the restore has changed the old claims")
         kubelet.apply(rendered(json.dumps(values)))
         kubelet.start()
-        check(retained(kubelet, kubelet.address(2)) == ["full", "incremental"], "the restored cluster has other messages")
+        check_retained(kubelet, kubelet.address(2), ["full", "incremental"])
         check(len(json.loads(kubelet.execute("ctl", "--json", "status"))["groups"]) == 5, "extraArgs have no effect")
         check_fails("still being restored", kubelet.execute, "ctl", "history", "show", "kept/full")
         kubelet.run(restore_pod(rendered(json.dumps(values | {"restore": {"history": True, "identity": key}}))))
@@ -122,7 +122,7 @@ def runbook(magpie):
         dual.apply(rendered(json.dumps(values)))
         dual.start(1)
         for family in dual.families:
-            check(retained(dual, dual.address(0, family)) == ["full", "incremental", "lost"], f"{family}: the survivors' messages are missing")
+            check_retained(dual, dual.address(0, family), ["full", "incremental", "lost"])
 
 
 def restore(kubelet, values, **more):
@@ -131,9 +131,11 @@ def restore(kubelet, values, **more):
     return re.search(r"--cluster-id (\w+)$", kubelet.run(restore_pod(kubelet.objects)), re.MULTILINE)[1]
 
 
-def retained(kubelet, address):
-    """The payloads of the retained messages, from the node with this address."""
-    return sorted(kubelet.client("sub", "-h", address, "-q", "1", "-t", "kept/#", "-W", "1").split())
+def check_retained(kubelet, address, expected):
+    """The node with this address delivers these retained messages, and the cluster has no others."""
+    payloads = kubelet.client("sub", "-h", address, "-q", "1", "-t", "kept/#", "-C", str(len(expected)), "-W", "40").split()
+    listed = re.findall(r'"kept/(\w+)"', kubelet.execute("ctl", "--json", "retained", "list"))
+    check(sorted(payloads) == sorted(listed) == expected, f"{address} delivers {payloads} and lists {listed}, instead of {expected}")
 
 
 def contents(kubelet, *claims):
