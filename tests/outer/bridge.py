@@ -19,15 +19,13 @@ from collections import Counter
 from pathlib import Path
 
 from clients import ANSWER_S, Paho
-from nodes import Cluster, free_ports
+from nodes import CALM, Cluster, free_ports
 from report import Suite, check, wait_until
 
 MOSQUITTO = shutil.which("mosquitto") or "/usr/sbin/mosquitto"
 QOS = (0, 1, 2)
 # Until a subscription of QoS 0 is known on the other nodes, also of a machine that is busy.
 ROUTES_KNOWN_S = 3.0
-# Nodes do not let their clients go for a machine that stands still for a moment.
-PATIENT = {"MAGPIE_CLUSTER__QUORUM_LOST_AFTER": "10s", "MAGPIE_CLUSTER__DOWN_AFTER": "60s"}
 # What is added to the file that the manual shows. Mosquitto waits 5 to 30 s by default before it connects again.
 ADDED = """
 restart_timeout 1
@@ -69,9 +67,7 @@ class Bridged:
     """Three nodes, and an edge of each version: on the first node and on the second."""
 
     def __init__(self, magpie):
-        self.cluster = Cluster(magpie)
-        for node in self.cluster.nodes:
-            node.environment = PATIENT
+        self.cluster = Cluster(magpie, defaults=CALM)
         self.home = Path(tempfile.mkdtemp(prefix="magpie-bridge-"))
         # Mosquitto gives up being root.
         self.home.chmod(0o755)

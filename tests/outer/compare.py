@@ -26,7 +26,7 @@ from compare_known import known
 from compare_play import Broker
 from compare_steps import Conversation, legal, parse_all
 from compare_table import Difference, Table
-from nodes import Cluster
+from nodes import CALM, Cluster
 from report import Failure, Suite, say
 
 # More than enough; a machine that stands still has no more.
@@ -120,10 +120,8 @@ def main() -> int:
     keep_data_in_memory()
     with contextlib.ExitStack() as stack:
         port = stack.enter_context(mosquitto())
-        # A few partitions show what eight do, and cost less.
-        flags = ("--partitions", "3")
         names = {1: "one node", 3: "three nodes"}
-        clusters = {names[count]: Cluster(arguments.magpie, count, flags) for count in arguments.nodes}
+        clusters = {names[count]: Cluster(arguments.magpie, count, defaults=CALM) for count in arguments.nodes}
         for cluster in clusters.values():
             stack.enter_context(cluster)
         ours = [Broker(name, [node.mqtt for node in cluster.nodes]) for name, cluster in clusters.items()]

@@ -19,7 +19,7 @@ from browser import Page
 from clients import MosquittoSub, mosquitto_pub
 from dashboard_pages import MARKUP, QOS, ctl
 from doors import Doors
-from nodes import free_ports, http
+from nodes import STEADY, free_ports, http
 from report import Failure, Suite, check, wait_until
 
 PHONES = 60
@@ -327,7 +327,7 @@ def main():
     parser.add_argument("--seed", type=int)
     arguments = parser.parse_args()
     suite = Suite("dashboard", arguments.seed)
-    doors = Doors(arguments.magpie.resolve(), ("ws", "wss"))
+    doors = Doors(arguments.magpie.resolve(), ("ws", "wss"), defaults=STEADY)
     nodes = doors.cluster.nodes
     for number, node in enumerate(nodes, 1):
         node.arguments += ["--zone", f"zone-{number}"]

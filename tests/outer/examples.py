@@ -20,6 +20,7 @@ from types import SimpleNamespace
 
 from balancer import balancer
 from doors import Doors
+from nodes import STEADY
 from paho.mqtt import publish
 from report import Failure, Suite, check, wait_until
 
@@ -222,7 +223,7 @@ def main():
     parser.add_argument("--seed", type=int)
     arguments = parser.parse_args()
     suite = Suite("examples", arguments.seed)
-    with Doors(arguments.magpie.resolve(), ("tls", "ws")) as doors:
+    with Doors(arguments.magpie.resolve(), ("tls", "ws"), defaults=STEADY) as doors:
         for name, step in (("a chat in Python, Node and a browser while each node dies once", chat),
                            ("of two members with one name, the older one ends", only_one_of_a_name),
                            ("the program for beginners", for_beginners)):

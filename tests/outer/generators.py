@@ -12,7 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from nodes import Dev, http
+from nodes import CALM, Dev, http
 from report import Suite, check
 
 TYPESCRIPT = """
@@ -77,7 +77,7 @@ def main():
     parser.add_argument("--seed", type=int)
     arguments = parser.parse_args()
     suite = Suite("generators", arguments.seed)
-    with Dev(arguments.magpie) as dev, tempfile.TemporaryDirectory(prefix="magpie-outer-") as directory:
+    with Dev(arguments.magpie, CALM) as dev, tempfile.TemporaryDirectory(prefix="magpie-outer-") as directory:
         home, url = Path(directory), f"http://127.0.0.1:{dev.http[0]}/api/v1"
         (home / "node_modules").symlink_to(os.environ["NODE_PATH"])
         (home / "openapi.json").write_text(http(dev.http[0], "/api/v1/openapi.json", seconds=30)[1])

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from clients import Paho
 from commands import output
-from nodes import Cluster, free_ports, http
+from nodes import CALM, Cluster, free_ports, http
 from report import Failure, check, wait_until
 
 HERE = Path(__file__).resolve().parent
@@ -27,7 +27,7 @@ def dashboard(magpie):
     panels = json.loads((MONITORING / "dashboard.json").read_text())["panels"]
     queries = [(panel["title"], target["expr"]) for panel in panels for target in panel.get("targets", ())]
     check(len(queries) > 20, f"only {len(queries)} queries")
-    with Cluster(magpie) as cluster, prometheus(cluster) as port:
+    with Cluster(magpie, defaults=CALM) as cluster, prometheus(cluster) as port:
         clients = [Paho(node.mqtt, 5, f"watched{number}", clean=False) for number, node in enumerate(cluster.nodes)]
         for client in clients:
             client.subscribe(("watched", 1))

@@ -19,7 +19,7 @@ from paho.mqtt.subscribeoptions import SubscribeOptions
 import bridge
 from clients import ANSWER_S, MosquittoSub, MqttJs, Paho, mosquitto_pub, properties
 from doors import TRANSPORTS, Door, Doors
-from nodes import Dev
+from nodes import CALM, Dev
 from report import Failure, Suite, check, wait_until
 
 QOS = (0, 1, 2)
@@ -28,9 +28,6 @@ VERSIONS = (4, 5)
 # with the SUBACK, whichever is first; so does every suite that publishes QoS 0 on one node and expects it on another. A node that
 # stands still knows it later.
 ROUTES_KNOWN_S = 3.0
-# Clients here do not come back by themselves: nodes do not let them go for a machine that stands still for a moment. Those of `dev` take
-# no settings from outside.
-PATIENT = {"MAGPIE_CLUSTER__QUORUM_LOST_AFTER": "10s", "MAGPIE_CLUSTER__DOWN_AFTER": "60s"}
 
 
 def main():
@@ -46,7 +43,7 @@ def main():
     transports = arguments.transports.split(",")
     suite = Suite("interop", arguments.seed)
     if "tcp" in transports:
-        dev = Dev(arguments.magpie)
+        dev = Dev(arguments.magpie, {} if arguments.long else CALM)
         if not suite.step("magpie dev starts three nodes", lambda: dev.__enter__() and None):
             return suite.end()
         try:
@@ -57,9 +54,7 @@ def main():
         bridge.steps(suite, arguments.magpie, arguments.only)
     others = [transport for transport in transports if transport != "tcp"]
     if others:
-        doors = Doors(arguments.magpie, others)
-        for node in doors.cluster.nodes:
-            node.environment = PATIENT
+        doors = Doors(arguments.magpie, others, defaults=CALM)
         if not suite.step(f"three nodes start, with {', '.join(others)}", lambda: doors.__enter__() and None):
             return suite.end()
         try:
@@ -76,9 +71,8 @@ def steps(suite, dev, over, only, is_long):
     """The steps on the doors of one transport: all, or those in which the transport has a part."""
     is_complete, rounds = is_long or not over, 300 if is_long else 45
     of_transport = (large_payload, takeover, will)
-    # These are slow, and `wss` runs them over the same WebSocket code.
-    if over != "ws: ":
-        of_transport += (everybody_to_everybody, order_and_size)
+    # These are slow, and `wss` runs them over the same TLS and WebSocket code. Mosquitto's clients have no WebSocket, so `tls` keeps their step.
+    of_transport += {"tls: ": (everybody_to_everybody,), "wss: ": (everybody_to_everybody, order_and_size)}.get(over, ())
 
     def step(name, function, *arguments):
         if only in over + name and (is_complete or function in of_transport):

@@ -20,7 +20,7 @@ import paho.mqtt.client as paho
 import disks
 from clients import Paho, PahoClient, properties
 from failpoints import VARIABLE, leader_of, partition_of, publish
-from nodes import Cluster
+from nodes import CALM, Cluster
 from report import Failure, Skipped, Suite, check, wait_until
 from wire_client import PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, SUBACK, Lost, Wire
 
@@ -284,7 +284,7 @@ def full_disk(suite):
 
 def racing_connects(suite):
     """One client connects on all nodes at once, again and again: one connection is left, and its session knows no double."""
-    with cluster_of(suite) as cluster:
+    with cluster_of(suite, CALM) as cluster:
         client, topic = "racing", "racing/inbox"
         first = Wire(cluster.nodes[0], client)
         first.subscribe(topic, 2)
@@ -356,7 +356,7 @@ def receive(wire, seen, open_ids, packet):
 def racing_retained(suite):
     """A retained message is set over and over; who subscribes meanwhile gets the one that is kept, unless the next one has taken its place
     already, and then every later one, none twice."""
-    with cluster_of(suite) as cluster:
+    with cluster_of(suite, CALM) as cluster:
         stopping, error = threading.Event(), []
 
         def write():

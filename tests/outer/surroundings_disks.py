@@ -10,7 +10,7 @@ from pathlib import Path
 
 from disks import run, why_not
 from nodes import Cluster
-from report import Skipped, Failure, check, say
+from report import Failure, Skipped, check, say
 from wire_client import PUBACK, PUBLISH, SUBACK, Lost, Wire
 
 # A node with nothing in it takes about 300 MiB, and wants 192 MiB beside that.

@@ -4,6 +4,7 @@ import itertools
 import json
 import os
 import re
+import shlex
 import signal
 import socket
 import subprocess
@@ -11,7 +12,7 @@ import urllib.request
 from pathlib import Path
 
 from messenger_service import EXAMPLE
-from nodes import free_ports, http
+from nodes import STEADY, free_ports, http
 from report import check, wait_until
 
 PORTS = 43
@@ -25,7 +26,12 @@ def listens(port):
 class Messenger:
     def __init__(self, magpie, home, push_url):
         self.home, self.push_url = home, push_url
-        self.command = [EXAMPLE / "run", "--magpie", magpie, "--data-dir", home]
+        # The launcher passes no variables on to its nodes.
+        wrapper = home / "magpie"
+        command = shlex.join(["env", *(f"{name}={value}" for name, value in STEADY.items()), str(magpie)])
+        wrapper.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
+        wrapper.chmod(0o755)
+        self.command = [EXAMPLE / "run", "--magpie", wrapper, "--data-dir", home]
         self.process = None
         self.port = free_ports(PORTS)
         self.url = f"http://127.0.0.1:{self.port}"

@@ -17,7 +17,7 @@ import nginx
 import overlap
 import slow_link
 from compare_brokers import mosquitto
-from nodes import Cluster
+from nodes import CALM, Cluster
 from report import Suite
 
 Cases = Mapping[str, Callable[..., str | None]]
@@ -52,7 +52,7 @@ def main() -> int:
         return suite.end()
     magpie = arguments.magpie.resolve()
     if selected(PORTABLE | MAGPIE_ONLY):
-        with Cluster(magpie) as cluster:
+        with Cluster(magpie, defaults=CALM) as cluster:
             run(PORTABLE, [node.mqtt for node in cluster.nodes])
             run(MAGPIE_ONLY, cluster)
     if selected(nginx.CASES):

@@ -20,7 +20,7 @@ import paho.mqtt.client as paho
 from clients import ANSWER_S
 from doors import Door, make_certificate
 from logs import lines_with
-from nodes import Cluster, free_ports, is_free
+from nodes import CALM, Cluster, free_ports, is_free
 from programs import Program
 from report import check, wait_until
 
@@ -130,7 +130,7 @@ def snippet(language: str, replacements: Mapping[str, object]) -> str:
 
 @contextlib.contextmanager
 def site(magpie: Path) -> Iterator[Site]:
-    cluster, port = Cluster(magpie), free_ports(4)
+    cluster, port = Cluster(magpie, defaults=CALM), free_ports(4)
     home, node_ports = cluster.home, [port + 1, port + 2, port + 3]
     make_certificate(home)
     authenticator = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Authenticator)
