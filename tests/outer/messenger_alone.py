@@ -92,6 +92,7 @@ def try_all():
         one_to_one(broker, anna, ben)
         devices(service, anna, ben)
         anna("POST", "/check", 401, qos=1, retain=False, payload="hello")
+        lose_the_database(Path(home), broker, service, chat)
 
 
 def sign_up(service, name):
@@ -160,6 +161,16 @@ def devices(service: ModuleType, anna: Ask, ben: Ask) -> None:
     check(phones() == [("phone", "ben")], f"the phones are {phones()}")
     ben("POST", "/api/logout", 200, address="phone")
     check(not phones(), "a phone is notified after its logout")
+
+
+def lose_the_database(home: Path, broker: Broker, service: ModuleType, chat: str) -> None:
+    """The broker still has the users' chats."""
+    for file in home.glob("alone.db*"):
+        file.unlink()
+    stranger = sign_up(service, "stranger")
+    check(stranger("POST", "/api/chats", 200, name="chat")["id"] != chat, "a new group has the topic of an old one")
+    broker.failures = [("GET", "/users/anna/memberships", 200, {"memberships": [{"filter": f"chat/{chat}"}], "next": None})]
+    stranger("POST", "/api/users", 409, name="anna", password=PASSWORD)
 
 
 if __name__ == "__main__":

@@ -122,6 +122,9 @@ def sign_up() -> Json:
         abort(400, "a name has small letters, digits, - and _")
     if len(password) < 8:
         abort(400, "a password has at least 8 characters")
+    # After a restore, the broker may know users that the database lacks. A stranger must not inherit their chats.
+    if broker.call("GET", f"/users/{name}/memberships?limit=1")["memberships"]:
+        abort(409, f"somebody else is {name}")
     try:
         with db():
             db().execute("INSERT INTO users VALUES (?, ?)", [name, generate_password_hash(password)])
@@ -182,8 +185,10 @@ def begin_chat() -> Json:
         users = sorted([*users, name[1:]])
         chat = ":".join(users)
     else:
+        # A counter would repeat after a restore of the database, and lead into an existing group.
+        chat = str(secrets.randbits(53))
         with db():
-            chat = str(db().execute("INSERT INTO groups (name) VALUES (?)", [name]).lastrowid)
+            db().execute("INSERT INTO groups VALUES (?, ?)", [chat, name])
     join(chat, users)
     return {"id": chat}
 
