@@ -37,5 +37,7 @@ services:
       AWS_REGION:
       AWS_ENDPOINT_URL:
       AWS_ALLOW_HTTP:
+    # The image declares a volume here, which would be left behind.
+    tmpfs: [/var/lib/magpie]
     # Not a named volume, which `docker-compose down --volumes` would delete along with the nodes' data.
     volumes: ["${BACKUP_DIR:-/var/backups/magpie}:/backups"]

@@ -73,6 +73,8 @@ services:
     init: true
     healthcheck: {disable: true}
     depends_on: [node1, node2, node3, balancer]
+    # The image declares a volume here, which would be left behind.
+    tmpfs: [/var/lib/magpie]
     entrypoint: [/provision]
     command: [cluster, magpie, "balancer:9883", "http://push:8001/"]
     working_dir: /keys

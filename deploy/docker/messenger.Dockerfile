@@ -10,8 +10,9 @@ RUN node_modules/.bin/esbuild /page/app.js --bundle --minify --format=esm --alia
 
 FROM python:3.11-slim-bookworm
 COPY docs/examples/messenger/requirements.txt /messenger/
-RUN pip install --no-cache-dir --disable-pip-version-check --root-user-action=ignore -r /messenger/requirements.txt \
-    && install -d -o 10001 -g 10001 -m 0700 /keys /database
+RUN pip install --no-cache-dir --disable-pip-version-check --root-user-action=ignore -r /messenger/requirements.txt
+# While a volume is empty, each new container changes its owner.
+RUN install -d -o 10001 -g 10001 -m 0700 /keys /database && touch /keys/.keep
 COPY --chown=10001:10001 docs/examples/messenger /messenger
 COPY --from=page /app.js /messenger/
 # The uid of the nodes, which read the same keys.

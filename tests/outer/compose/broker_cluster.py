@@ -215,7 +215,7 @@ def restart_policy(compose, node):
         path = f"/var/lib/magpie/{file}"
         inside(f"cp {path} /tmp/intact && echo {text} >{path}")
         restarts = crash()
-        wait_until("the log names the exit code", 60, lambda: f"code {code} and is not restarted" in logs(), every=0.5)
+        wait_until("the log names the exit code", 60, lambda code=code: f"code {code} and is not restarted" in logs(), every=0.5)
         time.sleep(2)
         state = compose.inspect(node)
         check(state["State"]["Running"] and state["RestartCount"] == restarts, f"the container is in a restart loop: {state['State']}")
@@ -371,7 +371,3 @@ def refused(door, user=None):
     except (Failure, OSError):
         return
     raise Failure(f"{user or 'a client without credentials'} was let in on port {int(door)}")
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -2,6 +2,7 @@
 
 import contextlib
 import shutil
+import socket
 import tomllib
 
 from clients import Paho
@@ -73,6 +74,10 @@ def mistakes(compose):
         compose.refuses("./cluster restart", "expected true or false", "MAGPIE_CLUSTER_CHATS in .env has no effect")
     with changed(compose, MAGPIE_CLUSTER_SECRET=""):
         compose.refuses("./cluster restart", "secrets are generated only for a new cluster")
+    with changed(compose, MAGPIE_API_TOKEN=""):
+        compose.refuses(f"{' '.join(compose.command)} run --rm -T node1 check-config", "MAGPIE_API_TOKEN is no longer set")
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        compose.refuses(f"ln -s $PWD/cluster ../link && MQTT_PORT={taken.getsockname()[1]} ../link restart", "is not free")
     with changed(compose, MAGPIE_ALLOW_ANONYMOUS="false"):
         compose.refuses("./cluster grow", "would differ", "allow_anonymous")
     with changed(compose, NODE_IMAGE="magpiemq:mistyped", BUILDER="debian:bookworm-slim"):

@@ -5,6 +5,7 @@ import json
 import re
 import subprocess
 import time
+import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
@@ -34,16 +35,21 @@ def run(suite, compose, is_long):
             ("after `down` and `up`, the secrets and all messages are kept", tutorial.resume),
             ("the backend gets push events", tutorial.push),
             ("the last command removes everything", tutorial.remove),
+            ("the guide's commands restore the messages from a backup", tutorial.restore),
         )
         # Each step continues where the previous one has ended.
         all(suite.step(name, step) for name, step in steps)
+
+
+def blocks_of(page):
+    return re.findall(r"```sh\n(.*?)```", (ROOT / "docs" / page).read_text(), re.DOTALL)
 
 
 class Tutorial:
     def __init__(self, compose, ends):
         self.compose = compose
         self.ends = ends
-        self.blocks = iter(re.findall(r"```sh\n(.*?)```", (ROOT / "docs/tutorials/compose.md").read_text(), re.DOTALL))
+        self.blocks = iter(blocks_of("tutorials/compose.md"))
         self.sent = []
 
     def start(self):
@@ -52,6 +58,7 @@ class Tutorial:
         self.token = self.compose.shell(next(self.blocks)).strip()
         check(re.fullmatch("[0-9a-f]{64}", self.token), f"the token is {self.token}")
         refused(self.compose.mqtt)
+        self.compose.refuses(f"NODE_IMAGE={IMAGE} docker compose run --rm node1 check-config", "anonymous clients would be accepted")
 
     def meet(self):
         self.anna, self.ben = self.browsers(2)
@@ -104,6 +111,9 @@ class Tutorial:
         self.exchange()
         self.has_members(NODES)
         check(not self.compose.owned("container", "service=node4"), "a removed node is back")
+        return self.has_all_messages()
+
+    def has_all_messages(self):
         stored = [message["payload"] for message in reversed(self.api("/messages/chat%2Fanna:ben?limit=1000")["messages"])]
         check(stored == self.sent, f"{len(self.sent)} messages were sent, and the history has {stored}")
         return f"{len(stored)} messages, each once and in order"
@@ -111,15 +121,26 @@ class Tutorial:
     def push(self):
         self.ben.evaluate("""fetch('/api/push', {method: 'PUT', headers: {'Content-Type': 'application/json'}, body: '{"address": "phone"}'})""")
         self.ben.close()
-        self.anna.write("are you there?")
+        self.sent.append("are you there?")
+        self.anna.write(self.sent[-1])
         logs = f"docker logs {self.compose.container('push')}"
         wait_until("the phone is notified", 120, lambda: "anna: are you there?" in self.compose.shell(logs), every=1)
 
     def remove(self):
+        self.anna.close()
+        self.compose.inside("node1", "sh", "-c", "mkdir /tmp/backups && magpie ctl backup /tmp/backups")
+        self.compose.shell("docker compose cp node1:/tmp/backups . && chown -R 10001 backups")
         (last,) = self.blocks
         self.compose.shell(last)
         left = [name for kind in ("container", "network", "volume") for name in self.compose.owned(kind)]
         check(not left, f"{left} are left")
+
+    def restore(self):
+        (block,) = [block for block in blocks_of("guides/compose.md") if " restore " in block]
+        self.compose.shell(f"BACKUP_DIR=$PWD/backups\n{block}")
+        self.compose.wait_ready()
+        self.token = self.compose.shell("./cluster token").strip()
+        return self.has_all_messages()
 
     def chat_during_next_block(self):
         with ThreadPoolExecutor(1) as pool:
@@ -156,8 +177,15 @@ class Tutorial:
 
     def api(self, path):
         request = urllib.request.Request(f"http://127.0.0.1:{self.compose.http}/api/v1{path}", headers={"Authorization": f"Bearer {self.token}"})
-        with urllib.request.urlopen(request, timeout=60) as answer:
-            return json.load(answer)
+        deadline = time.monotonic() + 60
+        while True:
+            try:
+                with urllib.request.urlopen(request, timeout=60) as answer:
+                    return json.load(answer)
+            except urllib.error.HTTPError as error:
+                # Leaders and replicas still move after a start.
+                check(error.code == 503 and time.monotonic() < deadline, f"{path}: {error.code} {error.read()}")
+                time.sleep(1)
 
     def browsers(self, count):
         """Chromium aborts its requests when a container starts. So it gets its own network namespace, and relays to the published ports."""
