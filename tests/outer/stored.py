@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
 """Opens what released versions have stored, and finds and delivers everything.
 
-`stored/VERSION.tar.xz` has the data directories of three nodes, and from format 4 on backups. They were made by
+`stored/VERSION.tar.xz` has the data directories of three nodes, and from format 4 on backups. From format 6 on, `awaiting` is a
+restored node that still waits for its history. They were made by
 `stored.py --make VERSION --magpie BINARY`, with the binary of that release, and are never made again: what a release wrote is what it wrote.
 
-Each sample waits for a delayed will, and all have the same ports. With root, another one is checked meanwhile in its own network namespace.
-Only one is busy at a time: on two cores, several busy clusters of a debug build miss heartbeats and lose their leaders.
+Each sample waits for a delayed will, and all have the same ports. With root, several are checked at once, each in its own network
+namespace.
 """
 
 import argparse
@@ -26,7 +27,7 @@ from pathlib import Path
 import packets
 import stored_features
 from mqtt_kit.blocking import Client
-from nodes import Node, free_ports
+from nodes import CALM, Node, free_ports
 from report import Suite, check, wait_until
 
 STORED = Path(__file__).with_name("stored")
@@ -34,7 +35,8 @@ STORED = Path(__file__).with_name("stored")
 CLUSTER_PORTS = (19881, 19882, 19883)
 CLONE_NEWNET = 0x4000_0000
 WILL_DELAY_S = 30
-CLUSTERS_MAX = 2
+CLUSTERS_MAX = 3
+SETTINGS = {**CALM, "MAGPIE_PARTITIONS": "8", "MAGPIE_CLUSTER__EVENTS": "true", **stored_features.SETTINGS}
 UNRELEASED_ID = 7
 CHAT = [f"message {number}" for number in range(20)]
 JOBS = [f"job {number}" for number in range(12)]
@@ -45,35 +47,37 @@ ANN = ("-u", "ann", "-P", "correct horse")
 class Three:
     """Three nodes on the directories in `home`."""
 
-    def __init__(self, magpie, home):
+    def __init__(self, magpie, home, settings):
         for secret in ("secret", "token"):
             (home / secret).write_text("0123456789abcdef0123456789abcdef")
         base = free_ports(6)
         seeds = ",".join(f"127.0.0.1:{port}" for port in CLUSTER_PORTS)
         self.magpie = magpie
+        self.settings = settings
         self.nodes = [Node(f"node{number + 1}", magpie, home, base + number, base + 3 + number, port, seeds, ())
                       for number, port in enumerate(CLUSTER_PORTS)]
 
     def __enter__(self):
         for node in self.nodes:
-            node.environment = {"MAGPIE_CLUSTER__EVENTS": "true", **stored_features.SETTINGS}
+            node.environment = self.settings
             node.start()
         try:
-            wait_until("all nodes ready", 120, lambda: all(node.is_ready() for node in self.nodes))
+            wait_until("all nodes ready", 120, lambda: all(node.is_ready() for node in self.nodes), every=0.25)
         except BaseException:
             self.__exit__(None, None, None)
             raise
         return self
 
     def __exit__(self, *_):
-        started = [node for node in self.nodes if node.process]
-        for node in started:
-            node.process.terminate()
-        for node in started:
-            try:
-                node.process.wait(40)
-            except subprocess.TimeoutExpired:
+        for node in self.nodes:
+            if node.process:
                 node.kill()
+
+    def stop(self):
+        for node in self.nodes:
+            node.process.terminate()
+        for node in self.nodes:
+            node.process.wait(40)
 
     def ctl(self, *arguments, told=None):
         return stored_features.ctl(self.magpie, self.nodes[0], *arguments, stdin=told)
@@ -114,7 +118,7 @@ def make(magpie, version):
     STORED.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="magpie-stored-") as home:
         home = Path(home)
-        with Three(magpie, home) as three:
+        with Three(magpie, home, SETTINGS | stored_features.MAKING) as three:
             one, two, three_ = three.nodes
             three.ctl("user", "add", "ann", told="correct horse\n")
             three.ctl("acl", "add", "allow", "all", "#")
@@ -160,11 +164,34 @@ def make(magpie, version):
             wisher.wait()
             time.sleep(2)
             three.ctl("backup", str(home / "magpie.backup"))
-            three.ctl("backup", str(home / "chain"), "--incremental")
+            three.ctl("backup", str(home / "chain"), "--incremental", "--per-partition")
+            three.stop()
+        check(all(map(stored_features.is_deferred_on_disk, three.nodes)), "the deferred erasure is already complete")
+        subprocess.run([magpie, "restore", home / "chain", "--state-only", "--yes", "--data-dir", home / "awaiting"], timeout=120, check=True)
         with tarfile.open(STORED / f"{version}.tar.xz", "w:xz", preset=9) as archive:
-            for name in ("node1", "node2", "node3", "packet_id", "id", "calls", "api_key", "magpie.backup", "chain", stored_features.FORMAT_5):
+            for name in ("node1", "node2", "node3", "packet_id", "id", "calls", "api_key", "magpie.backup", "chain", "awaiting",
+                         stored_features.FORMAT_5, stored_features.FORMAT_6):
                 # Without what only keeps room on the disk.
-                archive.add(home / name, name, filter=lambda entry: None if entry.name.endswith("/reserve") else entry)
+                archive.add(home / name, name, filter=lambda entry: None if entry.name.endswith("reserve") else entry)
+
+
+def unpack(archive, home):
+    """Leaves holes for the zeros in preallocated files, which are hundreds of megabytes."""
+    zeros = bytes(1 << 16)
+    with tarfile.open(archive) as stored:
+        for entry in stored:
+            path = home / entry.name
+            if entry.isdir():
+                path.mkdir()
+            else:
+                with stored.extractfile(entry) as source, path.open("wb") as file:
+                    while block := source.read(len(zeros)):
+                        if block == zeros:
+                            file.seek(source.tell())
+                        else:
+                            file.write(block)
+                    file.truncate()
+            path.chmod(entry.mode)
 
 
 def isolate_thread():
@@ -175,26 +202,15 @@ def isolate_thread():
     return is_isolated
 
 
-@contextlib.contextmanager
-def released(lock):
-    lock.release()
-    try:
-        yield
-    finally:
-        lock.acquire()
-
-
-def opened(magpie, archive, busy, on_exit):
-    """Checks that the sample is complete, and that its messages are delivered. The caller holds the lock `busy`."""
-    is_isolated = isolate_thread()
+def opened(magpie, archive, on_exit):
+    """Checks that the sample is complete, and that its messages are delivered."""
+    isolate_thread()
     with tempfile.TemporaryDirectory(prefix="magpie-stored-") as home:
         home = Path(home)
-        with tarfile.open(archive) as stored:
-            # Without a filter: the Python of Debian 12 has none, and the archive is ours.
-            stored.extractall(home)
-        with on_exit.push(Three(magpie, home)) as three, contextlib.ExitStack() as ends:
+        unpack(archive, home)
+        with on_exit.push(Three(magpie, home, SETTINGS)) as three, contextlib.ExitStack() as ends:
             one, two, three_ = three.nodes
-            wills = subprocess.Popen(["mosquitto_sub", "-p", str(two.mqtt), "-q", "1", "-t", "gone/#", "-C", "1", "-W", "90"],
+            wills = subprocess.Popen(["mosquitto_sub", "-p", str(one.mqtt), "-q", "1", "-t", "gone/#", "-C", "1", "-W", "90"],
                                      stdout=subprocess.PIPE, text=True)
             ends.callback(wills.kill)
             # The sender repeats what it does not know to have arrived.
@@ -223,13 +239,12 @@ def opened(magpie, archive, busy, on_exit):
             rules = three.ctl("acl", "list")
             check("secret/#" in rules and "deny" in rules, f"the rules are {rules}")
             check("client:bad" in three.ctl("ban", "list"), "the ban is gone")
-            with released(busy) if is_isolated else contextlib.nullcontext():
-                told = wills.communicate(timeout=100)[0].split()
-            check(told == ["bye"], f"the will is {told}")
             if (home / "api_key").exists():
                 stored_features.check_stored(magpie, two, home)
                 check_upgrade(three, home)
                 stored_features.check_delivered(magpie, two, home)
+            told = wills.communicate(timeout=100)[0].split()
+            check(told == ["bye"], f"the will is {told}")
 
 
 def check_upgrade(three, home):
@@ -237,10 +252,11 @@ def check_upgrade(three, home):
     three.ctl("upgrade")
     three.ctl("erasure", "topic", "long/none")
     three.ctl("erasure", "flush")
+    check(not any(map(stored_features.is_deferred_on_disk, three.nodes)), "the deferred erasure has left its message on a disk")
     node = three.nodes[1]
     node.stop()
     node.start()
-    wait_until("the node is ready again", 120, node.is_ready)
+    wait_until("the node is ready again", 120, node.is_ready, every=0.25)
     stored_features.check_stored(three.magpie, node, home)
     stored_features.check_marker(node)
 
@@ -265,18 +281,17 @@ def main():
     if arguments.make:
         return make(arguments.magpie.resolve(), arguments.make)
     suite = Suite("stored", arguments.seed)
-    # The newest samples have the most to check after their will.
+    # The newest samples have the most to check.
     archives = sorted(STORED.glob("*.tar.xz"), reverse=True)
     check(archives, f"{STORED} is empty")
-    running, busy = threading.Semaphore(CLUSTERS_MAX), threading.Lock()
+    running = threading.Semaphore(CLUSTERS_MAX if isolate_thread() else 1)
     # An interrupt stops the nodes first, which ends the threads.
     with ThreadPoolExecutor(CLUSTERS_MAX) as pool, contextlib.ExitStack() as on_exit:
         for archive in archives:
             name = f"what {archive.name.removesuffix('.tar.xz')} stored is found and delivered"
             running.acquire()
-            busy.acquire()
-            step = pool.submit(suite.step, name, opened, arguments.magpie.resolve(), archive, busy, on_exit)
-            step.add_done_callback(lambda _: (busy.release(), running.release()))
+            step = pool.submit(suite.step, name, opened, arguments.magpie.resolve(), archive, on_exit)
+            step.add_done_callback(lambda _: running.release())
         pool.shutdown()
     return suite.end()
 

@@ -3,10 +3,13 @@
 Data format 4: history, an erasure, a membership, a sink's backlog, an API key and a very long topic.
 Data format 5: a chat with a marker, a mute and receipts; an edit and a delete; expiring and scheduled messages; payload files; ACL rules for prefixes; the
 record of erasures; a bridge's backlog; client ids in a sink's backlog; and an incremental backup with its API key.
+Data format 6: pages of memberships and their directory; the `sync` of a chat list; the notice of an erasure; a deferred erasure; the directory of
+history files; the id of a scheduled message that is published; and a sink's rate.
 """
 
 import contextlib
 import json
+import random
 import subprocess
 import time
 import urllib.parse
@@ -35,7 +38,19 @@ CHAT, LATER = "groups/chat", "groups/later"
 CEM = {"username": "cem", "password": "tr0ub4dor and 3"}
 MUTED_UNTIL_MS = 4_000_000_000_000
 # The ids and times that the release has assigned.
-FORMAT_5 = "format-5.json"
+FORMAT_5, FORMAT_6 = "format-5.json", "format-6.json"
+# More memberships than fit into one page, and members in every partition.
+ROOMS = [f"rooms/{number:03}/{'r' * 50}" for number in range(80)]
+CROWD = [f"user{number:02}" for number in range(24)]
+ANNOUNCED, DELAYED = "news/announced", "news/delayed"
+AGED = "aged"
+# Each has its own history file: the 8 newest files get no directory, and a directory needs 8.
+AGED_TEXTS = [f"aged {number} {random.Random(0).randbytes(1500).hex()}" for number in range(17)]
+# Erased with its sender, but still in an old history file.
+DEFERRED = "deferred erasure"
+SINK_RATE = 500
+# With these, history is old after 2 s.
+MAKING = {"MAGPIE_CLUSTER__ERASE_WITHIN": "2s", "MAGPIE_HISTORY__ERASE_OLD_WITHIN": "366d"}
 
 
 def ctl(magpie, node, *arguments, stdin=None):
@@ -56,7 +71,7 @@ def api(node, method, path, body=None):
 @contextlib.contextmanager
 def other_broker(magpie):
     """Yields the URL for a bridge, and the list of the messages that arrive there."""
-    with Cluster(magpie, 1) as other, contextlib.closing(Recorder("reader", other.nodes[0], is_persistent=True)) as reader:
+    with Cluster(magpie, 1, defaults={"MAGPIE_PARTITIONS": "1"}) as other, contextlib.closing(Recorder("reader", other.nodes[0], is_persistent=True)) as reader:
         reader.subscribe(["#"])
         yield f"mqtt://127.0.0.1:{other.nodes[0].mqtt}", reader.got
 
@@ -90,18 +105,21 @@ def make(magpie, node, home):
         ctl(magpie, node, "sink", "add", "archive", "--filter", TOPIC, "--url", url, "--content-type", "json")
         ctl(magpie, node, "sink", "pause", "archive")
     with other_broker(magpie) as (url, _):
-        ctl(magpie, node, "sink", "add", "bridge", "--filter", TOPIC, "--url", url, "--topic-prefix", "site")
+        ctl(magpie, node, "sink", "add", "bridge", "--filter", TOPIC, "--url", url, "--topic-prefix", "site", "--rate", str(SINK_RATE))
         ctl(magpie, node, "sink", "pause", "bridge")
     ids = make_chat(magpie, node)
+    make_aged(magpie, node)
+    (home / FORMAT_6).write_text(json.dumps(make_news(magpie, node)))
     mosquitto("mosquitto_pub", node, "-r", "-t", LONG_TOPIC, "-m", LONG_PAYLOAD)
     for text in FLUSHED:
         mosquitto("mosquitto_pub", node, "-i", "author", "-t", TOPIC, "-m", text)
     # The full backup still has the message that is erased next.
     (home / "chain").mkdir()
-    ctl(magpie, node, "backup", home / "chain")
+    ctl(magpie, node, "backup", home / "chain", "--per-partition")
     (erased,) = [message["id"] for message in history(node, node.token) if message["payload"] == ERASED]
     ctl(magpie, node, "erasure", "message", TOPIC, erased)
     ctl(magpie, node, "erasure", "flush")
+    defer_erasure(node)
     for text in LOGGED:
         mosquitto("mosquitto_pub", node, "-i", "author", "-t", TOPIC, "-m", text)
     check(any(FLUSHED[0].encode() in file.read_bytes() for file in node.directory.glob("payloads/*")), "no payload file has the queued messages")
@@ -132,7 +150,40 @@ def make_chat(magpie, node):
     return ids
 
 
-def check_stored(magpie, node, home):
+def make_aged(magpie, node):
+    """The rule's size is too small for its files to be merged."""
+    ctl(magpie, node, "history", "set", AGED, "--for", "3650d", "--bytes", "1MiB")
+    api(node, "POST", "/publish", {"topic": AGED, "payload": DEFERRED, "sender": "eve"})
+    for text in AGED_TEXTS:
+        api(node, "POST", "/publish", {"topic": AGED, "payload": text})
+        ctl(magpie, node, "erasure", "flush")
+    wait_until("history has a directory", 60, lambda: any(node.directory.rglob("*.directory")))
+
+
+def defer_erasure(node):
+    api(node, "DELETE", "/users/eve/data?messages=true")
+    wait_until("the erasure is deferred", 60, lambda: {it["only_old_history"] for it in api(node, "GET", "/erasures")["partitions"]} == {True}, every=0.5)
+
+
+def is_deferred_on_disk(node):
+    return any(DEFERRED.encode() in file.read_bytes() for file in node.directory.glob("history/**/*.run"))
+
+
+def make_news(magpie, node):
+    """Returns the ids and the `sync` that the release has assigned."""
+    ctl(magpie, node, "history", "set", "news/#", "--for", "3650d", "--edit-within", "3650d", "--announce-erasures")
+    memberships = [*(("dan", it) for it in (*ROOMS, ANNOUNCED)), *((it, ROOMS[0]) for it in CROWD)]
+    api(node, "POST", "/memberships", {"add": [{"user": user, "filter": topic} for user, topic in memberships]})
+    sync = api(node, "GET", "/users/dan/chats")["sync"]
+    api(node, "PUT", f"/users/dan/chats/{urllib.parse.quote(ROOMS[-1], safe='')}", {"muted_until_ms": MUTED_UNTIL_MS})
+    announced = api(node, "POST", "/publish", {"topic": ANNOUNCED, "payload": "withdrawn"})["id"]
+    ctl(magpie, node, "erasure", "message", ANNOUNCED, announced)
+    scheduled = api(node, "POST", "/publish", {"topic": DELAYED, "payload": "due", "sender": "dan", "delay_s": 1})["id"]
+    wait_until("the scheduled message is published", 60, lambda: history(node, node.token, DELAYED), every=0.5)
+    return {"sync": sync, "announced": announced, "scheduled": scheduled}
+
+
+def check_stored(magpie, node, home, is_restored=False):
     """Checks what can be read any number of times."""
     payloads = [message["payload"] for message in history(node, (home / "api_key").read_text())]
     check(payloads == KEPT, f"the history is {payloads}")
@@ -145,6 +196,40 @@ def check_stored(magpie, node, home):
         check_schedule(node, assigned["due_ms"])
         erased = {it.get("id") for it in json.loads(ctl(magpie, node, "erasure", "export"))["erasures"]}
         check({assigned["ids"]["erased"], assigned["ids"]["deleted"]} <= erased, f"the record of erasures has {erased}")
+    if (home / FORMAT_6).exists():
+        assigned = json.loads((home / FORMAT_6).read_text())
+        check_memberships(node, assigned["sync"], is_restored)
+        check_erasures(node, assigned["announced"])
+        rates = {it["name"]: it["rate"] for it in api(node, "GET", "/sinks")["sinks"]}
+        check(rates == {"archive": None, "bridge": SINK_RATE}, f"the rates of the sinks are {rates}")
+
+
+def check_memberships(node, sync, is_restored):
+    members = [it["user"] for it in api(node, "GET", f"/memberships?filter={ROOMS[0]}")["memberships"]]
+    check(sorted(members) == ["dan", *CROWD], f"the members are {members}")
+    chats = sorted(it["topic"] for it in api(node, "GET", "/users/dan/chats")["chats"])
+    check(chats == [ANNOUNCED, *ROOMS], f"the chats are {chats}")
+    page = api(node, "GET", f"/users/dan/chats?since={urllib.parse.quote(sync)}")
+    changes = page.get("reset", False), sorted(it["topic"] for it in page["chats"])
+    check(changes == (is_restored, chats if is_restored else [ANNOUNCED, ROOMS[-1]]), f"the reset and the changed chats are {changes}")
+
+
+def check_erasures(node, announced):
+    rules = [it["filter"] for it in api(node, "GET", "/history-rules")["rules"] if it["announce_erasures"]]
+    check(rules == ["news/#"], f"these rules announce erasures: {rules}")
+    notices = history(node, node.token, ANNOUNCED)
+    check(len(notices) == 1 and f"message:{announced}" in json.dumps(notices), f"the notices are {notices}")
+    aged = [it["payload"] for it in history(node, node.token, AGED)]
+    check(aged == AGED_TEXTS, f"the old history is {[it[:8] for it in aged]}")
+
+
+def check_delete_of_scheduled(node, home):
+    """A published message still has the id under which it was scheduled."""
+    [published] = history(node, node.token, DELAYED)
+    scheduled = json.loads((home / FORMAT_6).read_text())["scheduled"]
+    api(node, "POST", "/publish", {"topic": DELAYED, "payload": "", "sender": "dan", "deletes": scheduled})
+    left = history(node, node.token, DELAYED)
+    check([it.get("deletes") for it in left] == [published["id"]], f"the delete of a scheduled message leaves {left}")
 
 
 def check_chat(node, ids):
@@ -191,7 +276,9 @@ def check_marker(node):
 
 
 def check_delivered(magpie, node, home):
-    """Takes the member's queued messages and the backlogs of the sinks."""
+    """Takes the member's queued messages and the backlogs of the sinks, and deletes a message."""
+    if (home / FORMAT_6).exists():
+        check_delete_of_scheduled(node, home)
     queued = mosquitto("mosquitto_sub", node, "-i", "member", "-c", *BEN, "-t", "none", "-C", str(len(KEPT)), "-W", "60")
     check(queued == KEPT, f"the member received {queued}")
     bodies = []

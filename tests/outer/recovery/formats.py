@@ -1,25 +1,43 @@
 """The data directories and backups that earlier formats have stored (see `stored.py`) are restored with everything in them."""
 
+import contextlib
 import functools
-import tarfile
 import tempfile
 from pathlib import Path
 
 import stored_features
+from nodes import Cluster, http
 from operating import ctl_of, restored, run
 from report import check
-from stored import ANN, CHAT, JOBS, LOG, STORED, publish_once, tool
+from stored import ANN, CHAT, JOBS, LOG, STORED, publish_once, tool, unpack
 
 
-def restores(archive, backup, options):
+@contextlib.contextmanager
+def completed(magpie, home):
+    """Starts the node that the release has restored without history, and sends it the history."""
+    cluster = Cluster(magpie, 1, defaults=stored_features.SETTINGS)
+    (node,) = cluster.nodes
+    (home / "awaiting").rename(node.directory)
+    with cluster:
+        status, text = http(node.http, f"/api/v1/messages/{stored_features.AGED}", token=node.token, seconds=30)
+        check(status == 503, f"a page of awaited history is {status} {text[:200]}")
+        run(magpie, *ctl_of(node), "restore-history", home / "chain", "--nodes", 1)
+        yield cluster
+
+
+def cluster_from(magpie, home, source):
+    if source == "awaiting":
+        return completed(magpie, home)
+    sources = (home / source,) if source else ("--from-data-dir", home / "node1", home / "node3")
+    return restored(magpie, *sources, "--yes", count=1, environment=stored_features.SETTINGS)
+
+
+def restores(archive, source, options):
     magpie = options.magpie
     with tempfile.TemporaryDirectory(prefix="magpie-stored-") as home:
         home = Path(home)
-        with tarfile.open(archive) as stored:
-            # Without a filter: the Python of Debian 12 has none, and the archive is ours.
-            stored.extractall(home)
-        sources = (home / backup,) if backup else ("--from-data-dir", home / "node1", home / "node3")
-        with restored(magpie, *sources, "--yes", count=1, environment=stored_features.SETTINGS) as cluster:
+        unpack(archive, home)
+        with cluster_from(magpie, home, source) as cluster:
             (node,) = cluster.nodes
 
             def queued(client, count, *flags):
@@ -41,7 +59,7 @@ def restores(archive, backup, options):
                 check(queued("phone", 1, *ANN) == ["ring"], "the backend's subscription is missing")
                 check(queued("scribe", len(LOG)) == LOG, "the ordered share group's messages are missing or out of order")
             if (home / "api_key").exists():
-                stored_features.check_stored(magpie, node, home)
+                stored_features.check_stored(magpie, node, home, is_restored=True)
                 stored_features.check_delivered(magpie, node, home)
             if options.long:
                 check(tool("mosquitto_sub", node, "-q", "1", "-t", "gone/#", "-C", "1", "-W", "80") == ["bye"], "the delayed will is missing")
@@ -51,3 +69,6 @@ CASES = {f"stored: directories of {path.name.removesuffix('.tar.xz')}": functool
 CASES["stored: backup of format-4"] = functools.partial(restores, STORED / "format-4.tar.xz", "magpie.backup")
 CASES["stored: backup of format-5"] = functools.partial(restores, STORED / "format-5.tar.xz", "magpie.backup")
 CASES["stored: incremental backup of format-5"] = functools.partial(restores, STORED / "format-5.tar.xz", "chain")
+CASES["stored: backup of format-6"] = functools.partial(restores, STORED / "format-6.tar.xz", "magpie.backup")
+CASES["stored: incremental backup by partition of format-6"] = functools.partial(restores, STORED / "format-6.tar.xz", "chain")
+CASES["stored: awaited history of format-6"] = functools.partial(restores, STORED / "format-6.tar.xz", "awaiting")
