@@ -18,7 +18,7 @@ from report import Failure, say
 
 ROOT = Path(__file__).parents[2]
 CACHE = Path(os.environ.get("CI_CACHE") or Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "magpie-ci"))
-NAME, COMMIT = "0.4.0", "42aecb3bda5b7de6660151e7cf2770d33903c4b2"
+NAME, COMMIT = "0.5.0", "c9471d7abcc1b81c2da365c2662258e603c0458d"
 BINARY = CACHE / "released" / f"{NAME}-{COMMIT[:10]}" / "magpie"
 
 

@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
-"""Upgrades a cluster under load, node by node: from the last release to this version, back, and on to the next one. Nothing acknowledged is missing,
+"""Upgrades a cluster under load, node by node: from the last release to this version, back, and forth again. Nothing acknowledged is missing,
 doubled or out of order. History, chats, edits, scheduled messages, a sink and a bridge are in use throughout. Leaderships are transferred from the
 release to this version, and the other way.
 
     tests/outer/released.py                                       # builds the release, once
-    tests/outer/rolling.py --magpie target/debug/magpie [--seed N]
+    tests/outer/rolling.py --magpie target/debug/magpie [--seed N] [--long]
 
-The binary is a debug build, which has fail points. It also plays the next release, which knows one data format more: so the cluster can raise its format
-even if this version brings no new one.
+The binary is a debug build, so it can also play the next release, which knows one data format more. The cluster is upgraded to that too with --long,
+or if this version brings no new format.
 """
 
 import argparse
@@ -21,9 +21,9 @@ from pathlib import Path
 
 import released
 from durable import show, trial
-from durable_faults import kill, kill_one
+from durable_faults import hold, kill, kill_one
 from durable_rig import Rig
-from nodes import Cluster
+from nodes import STEADY, Cluster
 from report import Suite, check, say, wait_until
 from rolling_backlog import Backlog
 from rolling_features import Chat
@@ -98,15 +98,18 @@ class Formats:
         told = subprocess.run([self.magpie, "--version"], capture_output=True, text=True, timeout=60, check=True).stdout
         return int(re.search(r"data format (\d+)", told)[1])
 
-    def upgrade(self):
+    def has_newer(self):
+        return self.newest() > max(self.written())
+
+    def upgrade(self, node=None):
         """`magpie ctl upgrade`: what it tells, or None and why it refuses."""
-        node = self.cluster.nodes[0]
+        node = node or self.cluster.nodes[0]
         command = [self.magpie, "ctl", "--http", f"{node.host}:{node.http}", "--token-file", self.cluster.home / "token", "--json", "upgrade"]
         done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60, check=False)
         return (json.loads(done.stdout), "") if done.returncode == 0 else (None, done.stderr.strip())
 
-    def check_refused(self, why):
-        told, refused = self.upgrade()
+    def check_refused(self, why, node=None):
+        told, refused = self.upgrade(node)
         check(told is None and why in refused, f"ctl upgrade was not refused for \"{why}\": {told or refused}")
 
     def raise_to(self, wanted):
@@ -132,7 +135,7 @@ def begin(first, this):
     return fault
 
 
-def finish(others, before, this, backlog):
+def finish(others, before, this, formats, backlog):
     """The others follow, then one goes back and comes again."""
     def fault(rig):
         began = time.monotonic()
@@ -141,21 +144,35 @@ def finish(others, before, this, backlog):
         back = rig.random.choice(rig.cluster.nodes)
         exchange_alone(rig.cluster, back, before)
         backlog.drain(back, "early")
+        if formats.has_newer():
+            formats.check_refused(back.name, rig.cluster.others(back)[0])
         exchange(rig.cluster, [back], this)
         return measured(rig, began, f"{back.name} went back and was handed a leadership")
 
     return fault
 
 
-def switch_on(formats, backlog):
-    """The cluster writes the data format that this version brings, if it brings one, and a node is killed."""
+def check_no_start(node, older):
+    for version in older:
+        version.start_on(node)
+        code = node.process.wait(30)
+        check(code == NEWER_DATA, f"{version} ended with {code} on newer data:\n{node.log_tail()}")
+
+
+def switch_on(before, this, formats, backlog):
+    """The cluster writes the data format of this version, and a node is killed. The release does not start on its data, and harms nothing."""
     def fault(rig):
-        written, = formats.written()
-        if formats.newest() > written:
-            formats.raise_to(formats.newest())
+        formats.raise_to(formats.newest())
+        formats.check_refused("no node knows a newer one")
         backlog.add()
-        figures = kill_one(rig)
-        return {**figures, "told": f"format {formats.newest()}, {figures['told']} killed"}
+        node = rig.random.choice(rig.cluster.nodes)
+        at = time.monotonic()
+        kill(node)
+        check_no_start(node, [before])
+        hold(rig, 5, 7)
+        figures = measured(rig, at, f"format {formats.newest()}; {node.name} was killed, and {before} did not start on it")
+        this.start_on(node)
+        return {**figures, "resumed": rig.resumed_after(node, at)}
 
     return fault
 
@@ -174,10 +191,7 @@ def go_on(older, following, formats):
         figures = measured(rig, began, None)
         node = rig.random.choice(rig.cluster.nodes)
         kill(node)
-        for version in older:
-            version.start_on(node)
-            code = node.process.wait(30)
-            check(code == NEWER_DATA, f"{version} ended with {code} on newer data:\n{node.log_tail()}")
+        check_no_start(node, older)
         following.start_on(node)
         return {**figures, "told": f"format {current + 1}; {node.name} was killed, and no older version started on it"}
 
@@ -194,6 +208,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--magpie", required=True, help="a build with fail points")
     parser.add_argument("--seed", type=int)
+    parser.add_argument("--long", action="store_true", help="default timeouts and partitions, more load, and a second upgrade")
     arguments = parser.parse_args()
     # Nodes do not outlive this process.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
@@ -202,12 +217,13 @@ def main():
         before = Version(released.NAME, released.BINARY)
         this = Version("this version", arguments.magpie)
         following = Version("the next version", arguments.magpie, formats_ahead=1)
-        scenario(suite, before, this, following)
+        scenario(suite, (before, this, following), arguments.long)
     return suite.end()
 
 
-def scenario(suite, before, this, following):
-    cluster = Cluster(before.magpie)
+def scenario(suite, versions, is_long):
+    before = versions[0]
+    cluster = Cluster(before.magpie, defaults={} if is_long else STEADY)
     for node in cluster.nodes:
         node.environment = before.environment
 
@@ -222,22 +238,28 @@ def scenario(suite, before, this, following):
 
     with cluster.keeping_home():
         if logged_step(f"three nodes of {before} start", lambda: cluster.__enter__() and None):
-            upgrade(suite, logged_step, cluster, before, this, following)
+            upgrade(suite, logged_step, cluster, versions, is_long)
 
 
-def upgrade(suite, logged_step, cluster, before, this, following):
+def upgrade(suite, logged_step, cluster, versions, is_long):
+    before, this, following = versions
     rig = Rig(cluster, None, suite.random, suite.seed)
-    chat = Chat(cluster, before.magpie)
+    slowdown = 1 if is_long else 4
+    for publisher in rig.publishers:
+        publisher.pause *= slowdown
+    chat = Chat(cluster, before.magpie, slowdown)
     backlog = Backlog(cluster)
     rows = []
     first, *others = suite.random.sample(cluster.nodes, 3)
     formats = Formats(cluster, this.magpie)
     steps = {
         f"one node goes to {this}, one is killed": begin(first, this),
-        f"all go to {this}, one back to {before} and forth again": finish(others, before, this, backlog),
-        f"the cluster writes the data format of {this}": switch_on(formats, backlog),
-        f"all go to {following}, and write its data format": go_on([before, this], following, formats),
+        f"all go to {this}, one back to {before} and forth again": finish(others, before, this, formats, backlog),
     }
+    if formats.has_newer():
+        steps[f"the cluster writes the data format of {this}"] = switch_on(before, this, formats, backlog)
+    if is_long or not formats.has_newer():
+        steps[f"all go to {following}, and write its data format"] = go_on([before, this], following, formats)
     try:
         setup = {"a chat gets history, a member, a sink and a bridge": chat.start, "sessions get a backlog": backlog.start, "clients start and subscribe": rig.start}
         if all(logged_step(*it) for it in setup.items()):

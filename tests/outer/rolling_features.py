@@ -1,23 +1,30 @@
 """A chat that goes on during a rolling upgrade. Each acknowledged message must reach its history, a replay, a member's devices, a sink and a
-bridge, in order. Meanwhile the member's read marker moves, and the messages of a second topic are edited, deleted and scheduled."""
+bridge, in order. Meanwhile the member's read marker moves, and the messages of a second topic are edited, deleted and scheduled.
+After each step, the nodes must agree on the changed chats, serve watches, announce an erasure, and write a backup by partition."""
 
 import contextlib
 import itertools
+import json
 import re
+import tempfile
 import threading
 import time
 import urllib.parse
 import urllib.request
 from http.client import HTTPException
 
+import packets
 import webhook
 from mqtt_kit.background import Recorder
+from mqtt_kit.blocking import Client
 from report import Failure, check, wait_until
 from stored_features import BEN, api, ctl, history, other_broker
 
 TOPIC = "chat/42"
 QUOTED = urllib.parse.quote(TOPIC, safe="")
 AMENDED = "chat/amended"
+WATCHED = "chat/watched"
+PASSWORD = "correct horse"
 WITHIN_S = 60
 
 
@@ -25,11 +32,19 @@ def texts_of(messages):
     return [message.payload.decode() for message in messages]
 
 
-class Chat:
-    """Sets the chat up with `magpie`, the binary of the running release."""
+def next_of_chats(client):
+    """The next answer or notice. A member also receives the messages of its chats."""
+    while not (packet := client.receive(packets.PUBLISH)).topic.startswith("$chats/"):
+        pass
+    return json.loads(packet.payload)
 
-    def __init__(self, cluster, magpie):
+
+class Chat:
+    """Sets the chat up with `magpie`, the binary of the running release. `slowdown` multiplies the pauses between actions."""
+
+    def __init__(self, cluster, magpie, slowdown):
         self.nodes, self.magpie = cluster.nodes, magpie
+        self.slowdown = slowdown
         self.ids, self.texts, self.at_sink = [], [], []
         self.at_offline_device, self.amended, self.scheduled = [], [], []
         self.read = 0
@@ -40,12 +55,15 @@ class Chat:
         url = self.ends.enter_context(webhook.receiving(self._take))
         # The rule and the sink cover the other clients' load too.
         for topics in ("chat/#", "t/#"):
-            ctl(self.magpie, node, "history", "set", topics, "--for", "1d", "--edit-within", "1h")
+            ctl(self.magpie, node, "history", "set", topics, "--for", "1d", "--edit-within", "1h", "--announce-erasures")
         ctl(self.magpie, node, "sink", "add", "archive", "--filter", "chat/#", "--filter", "t/#", "--url", url)
         url, self.beyond_bridge = self.ends.enter_context(other_broker(self.magpie))
-        ctl(self.magpie, node, "sink", "add", "bridge", "--filter", TOPIC, "--url", url)
+        ctl(self.magpie, node, "sink", "add", "bridge", "--filter", TOPIC, "--url", url, "--rate", "1000")
         ctl(self.magpie, node, "user", "add", "ben", stdin=BEN[3])
         ctl(self.magpie, node, "membership", "add", "ben", TOPIC)
+        ctl(self.magpie, node, "user", "add", "dan", stdin=PASSWORD)
+        api(node, "POST", "/memberships", {"add": [{"user": user, "filter": WATCHED, "receipts": True} for user in ("dan", "eve")]})
+        self.sync = api(node, "GET", "/users/ben/chats")["sync"]
         self.stays = self.ends.enter_context(self._device("online", 0))
         with self._device("offline", 1) as device:
             self._publish()
@@ -61,7 +79,7 @@ class Chat:
 
         def repeat(action, pause_s):
             try:
-                while not done.wait(pause_s):
+                while not done.wait(pause_s * self.slowdown):
                     action()
             except Failure as failure:
                 failures.append(failure)
@@ -83,6 +101,11 @@ class Chat:
             check(self._history(node) == self.ids[1:], f"the history on {node.name} differs from the {len(self.ids)} acknowledged messages")
             self._verify_marker(node)
             self._verify_amendments(node)
+        self._verify_changes()
+        self._verify_watches()
+        self._verify_erasure_notice()
+        with tempfile.TemporaryDirectory(prefix="magpie-outer-") as backups:
+            ctl(self.magpie, self.nodes[0], "backup", backups, "--per-partition")
         self._check_arrival("the online device", lambda: texts_of(self.stays.got), self.texts)
         with self._device("offline", 1) as device:
             self._check_arrival("the offline device", lambda: texts_of(self.at_offline_device + device.got), self.texts)
@@ -101,8 +124,34 @@ class Chat:
         expected = self.ids[self.read - 1], min(len(self.ids) - self.read, 1000), self.ids[-1]
         check((row["read"], row["unread"], row["newest"]["id"]) == expected, f"{self.read} of {len(self.ids)} are read, but {node.name} has {row}")
 
+    def _verify_changes(self):
+        """The chat has changed since the `sync` of the previous step, and not since that of another node."""
+        for node, expected in zip(self.nodes, ([TOPIC], [], []), strict=True):
+            page = api(node, "GET", f"/users/ben/chats?since={urllib.parse.quote(self.sync)}")
+            check([row["topic"] for row in page["chats"]] == expected and not page.get("reset"), f"the changes on {node.name} are {page}")
+            self.sync = page["sync"]
+
+    def _verify_watches(self):
+        """A watch on each node sees a marker that is moved through the next node."""
+        for node, other in itertools.pairwise([*self.nodes, self.nodes[0]]):
+            read = api(other, "POST", "/publish", {"topic": WATCHED, "payload": "seen"})["id"]
+            with contextlib.closing(Client(node.mqtt, f"watcher-{node.name}", username="dan", password=PASSWORD)) as client:
+                client.send(packets.publish(f"$chats/{WATCHED}", b'{"watch": true}'))
+                answer = next_of_chats(client)
+                check([it["user"] for it in answer.get("members", [])] == ["dan", "eve"], f"a watch on {node.name} begins with {answer}")
+                api(other, "PUT", f"/users/eve/chats/{urllib.parse.quote(WATCHED, safe='')}", {"read": read})
+                notice = next_of_chats(client)
+                check(notice == {"event": "member_read", "topic": WATCHED, "user": "eve", "read": read}, f"a watch on {node.name} got {notice}")
+
+    def _verify_erasure_notice(self):
+        erased = self._send(WATCHED, f"erased {len(self.ids)}")
+        ctl(self.magpie, self.nodes[0], "erasure", "message", WATCHED, erased)
+        for node in self.nodes:
+            *_, previous, notice = history(node, node.token, WATCHED)
+            check(previous["id"] != erased and f"message:{erased}" in json.dumps(notice), f"after an erasure, {node.name} has {previous} and {notice}")
+
     def _verify_amendments(self, node):
-        wait_until("the scheduled messages are published", WITHIN_S, lambda: not api(node, "GET", "/delayed")["messages"], every=0.2)
+        wait_until("the scheduled messages are published or cancelled", WITHIN_S, lambda: not api(node, "GET", "/delayed")["messages"], every=0.2)
         messages = history(node, node.token, AMENDED)
         due = [it["payload"] for it in messages if it["payload"] in self.scheduled]
         check(sorted(due) == sorted(self.scheduled), f"{node.name} has {due} of {len(self.scheduled)} scheduled messages")
@@ -147,6 +196,7 @@ class Chat:
         self.amended += [(kept, None, None), (edit, kept, None), (delete, None, deleted)]
         self.scheduled.append(f"scheduled {number}")
         self._send(AMENDED, self.scheduled[-1], delay_s=2)
+        self._send(AMENDED, f"cancel {number}", deletes=self._send(AMENDED, f"cancelled {number}", delay_s=3600))
 
     def _join_and_leave(self):
         self._request("POST", "/memberships", {"add": [{"user": "cem", "filter": TOPIC}]})
