@@ -7,14 +7,17 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use anyhow::Context as _;
+use rustix::process::{Resource, Rlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 
 use crate::plan::Plan;
 use crate::record::Violation;
 use crate::{os, story, world};
 
-/// The real time after which a run counts as stuck in a loop.
-const STUCK_AFTER: Duration = Duration::from_secs(600);
+/// The CPU time after which a run counts as stuck in a loop.
+const CPU_MAX_S: u64 = 600;
+/// The real time after which a run counts as deadlocked. A busy machine may starve one for minutes.
+const STUCK_AFTER: Duration = Duration::from_secs(45 * 60);
 const PREFIX: &str = "magpie-simulation-";
 /// The variable that chooses one of the faults in `planted.patch`.
 const PLANTED: &str = "PLANTED";
@@ -91,6 +94,12 @@ pub(crate) fn clean_up() {
 /// The child's side of [`run`].
 pub(crate) fn serve(log: &str) -> anyhow::Result<()> {
     let plan: Plan = serde_json::from_slice(&fs::read("plan")?)?;
+    let limit = Rlimit {
+        current: Some(CPU_MAX_S),
+        maximum: Some(CPU_MAX_S),
+    };
+    // This fails only if the limit is lower already.
+    let _ = setrlimit(Resource::Cpu, limit);
     story::collect_logs(log);
     // The metrics recorder's clock calibrates itself against real time when it is first read.
     quanta::Instant::now();

@@ -2,6 +2,12 @@
 //!
 //! `docs/developers/simulation.md` tells how to run and extend it. It replaces functions of glibc, and needs the network hook of debug builds.
 
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu", debug_assertions)),
+    expect(dead_code, reason = "no test runs on this platform")
+)]
+mod libtest;
+
 #[cfg(all(target_os = "linux", target_env = "gnu", debug_assertions))]
 #[path = "."]
 mod supported {
@@ -16,7 +22,9 @@ mod supported {
     pub(crate) mod record;
     pub(crate) mod runner;
     pub(crate) mod scenario;
+    pub(crate) mod self_test;
     pub(crate) mod shrink;
+    pub(crate) mod stored;
     pub(crate) mod story;
     pub(crate) mod workload;
     pub(crate) mod world;
@@ -26,6 +34,18 @@ mod supported {
 use supported::{runner::main, *};
 
 #[cfg(not(all(target_os = "linux", target_env = "gnu", debug_assertions)))]
-fn main() {
-    println!("the simulation is skipped: it needs Linux with glibc, and debug assertions");
+fn main() -> std::process::ExitCode {
+    let options: libtest::Options = clap::Parser::parse();
+    if options.list {
+        return std::process::ExitCode::SUCCESS;
+    }
+    let name = libtest::full_name("all");
+    let mut summary = libtest::Summary::default();
+    if options.selects(&name) {
+        println!("test {name} ... ignored, needs Linux with glibc, and debug assertions");
+        summary.ignored = 1;
+    } else {
+        summary.filtered_out = 1;
+    }
+    summary.report()
 }

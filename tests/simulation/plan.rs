@@ -5,6 +5,7 @@
 mod generate;
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +32,9 @@ pub(crate) const QUEUE_LIMIT: &str = "cluster.session_bytes_max";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Plan {
+    /// The [counts](crate::story::count) that a run must reach, each with its minimum.
+    #[serde(default)]
+    pub(crate) reaches: BTreeMap<String, NonZeroU64>,
     /// Decides what the plan leaves open: latencies, the order of threads, torn writes.
     pub(crate) seed: u64,
     /// The nodes that form the cluster. There is one more machine.
@@ -356,6 +360,8 @@ pub(crate) enum Call {
         back: usize,
     },
     FlushErasures,
+    /// Polls this node for the ACL rules until it lists them, for a few seconds. Only in stored plans.
+    AwaitRules(usize),
 }
 
 /// These run one at a time, and are repeated until they succeed.

@@ -7,15 +7,16 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use anyhow::Context as _;
+use anyhow::{bail, ensure};
 use clap::Parser;
 
 use crate::child::{self, Outcome};
-use crate::coverage;
+use crate::libtest::{self, Summary, full_name};
 use crate::os::{children_cpu_time, lock, pin_to_core};
 use crate::plan::Plan;
 use crate::record::Violation;
 use crate::shrink::shrink;
+use crate::{coverage, self_test, stored};
 
 /// Without options, runs two fixed seeds and the plans in `regressions/`.
 #[derive(Parser)]
@@ -27,7 +28,7 @@ struct Args {
     #[arg(long)]
     seeds: Option<u64>,
     /// Start no further seed after this many seconds
-    #[arg(long)]
+    #[arg(long, conflicts_with = "list")]
     seconds: Option<u64>,
     /// Exit at the first failure
     #[arg(long)]
@@ -38,9 +39,12 @@ struct Args {
     /// Fail unless the runs reach all that `coverage.txt` lists
     #[arg(long)]
     coverage: bool,
-    /// Run this stored plan instead of seeds
+    /// Run this plan instead of generated ones. With --seed, --seeds or --seconds, run it once with each seed
     #[arg(long)]
     plan: Option<PathBuf>,
+    /// How many seeds a stored plan may try to reach its cases, starting with its own
+    #[arg(long, default_value_t = 16, conflicts_with_all = ["seed", "seeds", "seconds"])]
+    attempts: u64,
     /// Run each plan twice, and compare the traces
     #[arg(long)]
     twice: bool,
@@ -55,67 +59,86 @@ struct Args {
     log: String,
     #[arg(long, hide = true)]
     child: bool,
+    #[command(flatten)]
+    libtest: libtest::Options,
+}
+
+enum Test {
+    /// The plan that this seed generates, or that of `--plan` with this seed.
+    Seed(u64),
+    Plan(PathBuf),
+    Regression(PathBuf),
+    Runner,
+}
+
+impl Test {
+    fn name(&self) -> String {
+        match self {
+            Self::Seed(seed) => format!("seed-{seed}"),
+            Self::Plan(file) | Self::Regression(file) => {
+                file.file_stem().unwrap_or_default().display().to_string()
+            }
+            Self::Runner => "runner".into(),
+        }
+    }
 }
 
 #[derive(Default)]
 struct Totals {
-    passed: u64,
-    failed: u64,
+    summary: Summary,
     simulated: Duration,
     counts: BTreeMap<String, u64>,
 }
 
 pub(crate) fn main() -> anyhow::Result<ExitCode> {
-    let args = match Args::try_parse() {
-        Ok(args) => args,
-        // `cargo test --workspace` passes a filter, or an option of libtest, to every test binary.
-        Err(error) if error.kind() == clap::error::ErrorKind::UnknownArgument => {
-            println!(
-                "the simulation is skipped: {}",
-                error.to_string().lines().next().unwrap_or_default()
-            );
-            return Ok(ExitCode::SUCCESS);
-        }
-        Err(error) => error.exit(),
-    };
+    let args = Args::parse();
     if args.child {
         return child::serve(&args.log).map(|()| ExitCode::FAILURE);
     }
-    child::clean_up();
     let (began, totals) = (Instant::now(), Mutex::new(Totals::default()));
     let goes_on = |_: &_| args.seconds.is_none_or(|it| began.elapsed().as_secs() < it);
-    let plans = Mutex::new(plans(&args)?.take_while(goes_on));
+    let tests = tests(&args)?.take_while(goes_on).filter(|test| {
+        let is_selected = args.libtest.selects(&full_name(&test.name()));
+        lock(&totals).summary.filtered_out += u64::from(!is_selected);
+        is_selected
+    });
+    if args.libtest.list {
+        tests.for_each(|it| println!("{}: test", full_name(&it.name())));
+        return Ok(ExitCode::SUCCESS);
+    }
+    child::clean_up();
+    let tests = Mutex::new(tests);
     let work = |core| {
         pin_to_core(core);
-        while let Some((name, plan)) = { || lock(&plans).next() }() {
-            let outcome = run(&args, &name, plan)?;
-            let mut totals = lock(&totals);
-            match outcome.violations.is_empty() {
-                true => totals.passed += 1,
-                // The other runs end with this process. One of them may be stuck in a loop.
-                false if args.fail_fast => std::process::exit(1),
-                false => totals.failed += 1,
-            }
-            totals.simulated += outcome.simulated;
-            for (what, count) in outcome.counts {
-                *totals.counts.entry(what).or_default() += count;
+        while let Some(test) = { || lock(&tests).next() }() {
+            let name = full_name(&test.name());
+            if let Err(error) = run_test(&args, &test, &totals) {
+                println!("test {name} ... FAILED\n  {error:#}");
+                lock(&totals).summary.failed += 1;
+                if args.fail_fast {
+                    // The other runs end with this process. One of them may be stuck in a loop.
+                    std::process::exit(1);
+                }
+            } else {
+                if !args.libtest.is_terse() {
+                    println!("test {name} ... ok");
+                }
+                lock(&totals).summary.passed += 1;
             }
         }
-        anyhow::Ok(())
     };
+    let cores = thread::available_parallelism()?;
+    let workers = args.libtest.test_threads.unwrap_or(cores).min(cores);
     thread::scope(|scope| {
-        let cores = thread::available_parallelism()?.get();
-        let workers: Vec<_> = (0..cores).map(|it| scope.spawn(move || work(it))).collect();
-        workers
-            .into_iter()
-            .try_for_each(|it| it.join().expect("no panic"))
-    })?;
+        for core in 0..workers.get() {
+            scope.spawn(move || work(core));
+        }
+    });
     let Totals {
-        passed,
-        failed,
+        summary,
         simulated,
         counts,
-    } = &*lock(&totals);
+    } = &mut *lock(&totals);
     for (what, count) in counts.iter().filter(|_| args.counts) {
         println!("{count:8} {what}");
     }
@@ -130,38 +153,64 @@ pub(crate) fn main() -> anyhow::Result<ExitCode> {
     missing
         .iter()
         .for_each(|it| println!("no run has reached: {it}"));
-    let failed = failed + u64::from(!missing.is_empty());
-    let result = if failed == 0 { "ok" } else { "FAILED" };
-    println!("test result: {result}. {passed} passed; {failed} failed;");
-    Ok(ExitCode::from(u8::from(failed > 0)))
+    summary.failed += u64::from(!missing.is_empty());
+    Ok(summary.report())
 }
 
-fn plans(args: &Args) -> anyhow::Result<impl Iterator<Item = (String, Plan)> + Send> {
-    let mut files: Vec<_> = args.plan.iter().cloned().collect();
-    let seeds = match (args.seeds, args.seconds, args.seed) {
-        _ if args.plan.is_some() => 0,
+fn tests(args: &Args) -> anyhow::Result<impl Iterator<Item = Test> + Send> {
+    let mut tests = Vec::new();
+    let seeds = match (args.seeds, args.seconds, args.seed, &args.plan) {
         (Some(seeds), ..) => seeds,
-        (_, Some(_), _) => u64::MAX,
-        (.., Some(_)) => 1,
+        (_, Some(_), ..) => u64::MAX,
+        (.., Some(_), _) => 1,
+        (.., Some(file)) => {
+            tests.push(Test::Plan(file.clone()));
+            0
+        }
         _ => {
-            let stored = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions"));
-            files.extend(stored.into_iter().flatten().flatten().map(|it| it.path()));
+            tests.push(Test::Runner);
+            tests.extend(stored::regressions()?.into_iter().map(Test::Regression));
             2
         }
     };
-    let mut stored = Vec::new();
-    for file in files {
-        let name = file.file_stem().unwrap_or_default().display().to_string();
-        let read = || anyhow::Ok(serde_json::from_slice(&fs::read(&file)?)?);
-        stored.push((
-            name,
-            read().with_context(|| format!("cannot read the plan {}", file.display()))?,
-        ));
-    }
     let first = args.seed.unwrap_or(1);
-    let generated = (first..first.saturating_add(seeds))
-        .map(|seed| (format!("seed-{seed}"), Plan::generate(seed)));
-    Ok(stored.into_iter().chain(generated))
+    let seeds = (first..first.saturating_add(seeds)).map(Test::Seed);
+    Ok(tests.into_iter().chain(seeds))
+}
+
+/// Any change of the code can shift a run's timing, so a stored plan that misses its cases tries the
+/// next seed. A violation is never retried.
+fn run_test(args: &Args, test: &Test, totals: &Mutex<Totals>) -> anyhow::Result<()> {
+    let (mut plan, attempts) = match (test, &args.plan) {
+        (Test::Runner, _) => return self_test::run(),
+        (Test::Regression(file), _) => (stored::read_regression(file)?, args.attempts),
+        (Test::Plan(file), _) => (stored::read(file)?, args.attempts),
+        (&Test::Seed(seed), None) => (Plan::generate(seed), 1),
+        (&Test::Seed(seed), Some(file)) => (
+            Plan {
+                seed,
+                ..stored::read(file)?
+            },
+            1,
+        ),
+    };
+    let name = test.name();
+    for _ in 0..attempts {
+        let outcome = run(args, &name, plan.clone())?;
+        let missed = stored::missed_cases(&plan, &outcome.counts);
+        let mut totals = lock(totals);
+        totals.simulated += outcome.simulated;
+        for (what, count) in outcome.counts {
+            *totals.counts.entry(what).or_default() += count;
+        }
+        ensure!(outcome.violations.is_empty(), "a guarantee is violated");
+        if missed.is_empty() {
+            return Ok(());
+        }
+        println!("{name}: seed {} misses {}", plan.seed, missed.join(", "));
+        plan.seed = plan.seed.wrapping_add(1);
+    }
+    bail!("no seed reaches its cases ({attempts} tried); see docs/developers/simulation.md")
 }
 
 fn run(args: &Args, name: &str, mut plan: Plan) -> anyhow::Result<Outcome> {
@@ -179,7 +228,7 @@ fn run(args: &Args, name: &str, mut plan: Plan) -> anyhow::Result<Outcome> {
     let Some(Violation { guarantee, detail }) = outcome.violations.first() else {
         if args.keep {
             println!(
-                "{name}: passed; see {}.txt",
+                "{name}: no violation; see {}.txt",
                 save(name, &plan, &outcome)?.display()
             );
         }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Found;
 use crate::plan::{Role, ShareGroup};
 use crate::record::{MessageId, Record, Session};
+use crate::story::count;
 
 pub(super) fn per_publisher(record: &Record, session: &Session, found: &mut Found) {
     let (mut seen, mut newest) = (BTreeSet::new(), BTreeMap::new());
@@ -30,8 +31,14 @@ pub(super) fn is_the_same_for_all(record: &Record, found: &mut Found) {
     let mut sequences = vec![("the sink".to_owned(), record.sunk.clone())];
     for (session, qos) in record.sessions.iter().flat_map(|it| [(it, 1), (it, 2)]) {
         // A redelivery has another QoS than the first delivery if the subscription has changed in between.
-        let mut seen = BTreeSet::new();
-        let first = session.in_sequence().filter(|it| seen.insert(it.message));
+        let mut seen = BTreeMap::new();
+        let first = session.in_sequence().filter(|it| {
+            let earlier = seen.insert(it.message, it.qos);
+            if earlier.is_some_and(|earlier| earlier < it.qos) {
+                count("delivery: repeated at a higher QoS");
+            }
+            earlier.is_none()
+        });
         let deliveries = first.filter(|it| it.qos == qos);
         sequences.push((
             format!("device{}", session.device),

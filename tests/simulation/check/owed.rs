@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::Found;
 use crate::plan::{GROUPS, Right, Rule};
 use crate::record::{At, Kind, Message, MessageId, Record, Session, Source, Span, Subscription};
+use crate::story::count;
 
 /// A changed subscription keeps its queued messages for this many changes.
 const CHANGES_MAX: usize = 8;
@@ -17,7 +18,11 @@ pub(super) fn are_delivered(record: &Record, session: &Session, found: &mut Foun
             match published.answered < it.span.sent {
                 true => in_history.push((id, it.filter.as_str())),
                 // As for any subscription, Session Present 0 reports what a restore has taken from the queue.
-                false if record.may_be_undone(published) => {}
+                false if record.may_be_undone(published) => {
+                    if !session.received.contains(&id) {
+                        count("restore: a replayed subscription loses a queued message");
+                    }
+                }
                 false => in_queue.push((id, it.filter.as_str())),
             }
         }

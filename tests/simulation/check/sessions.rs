@@ -3,7 +3,8 @@
 use super::Found;
 use super::facts::SLACK_S;
 use crate::plan::{Leave, Profile};
-use crate::record::{Connection, Record, Trouble};
+use crate::record::{Connection, Record, Span, Trouble};
+use crate::story::count;
 
 pub(super) fn are_present(record: &Record, found: &mut Found) {
     for it in record.connections.iter().filter(|it| it.span.is_answered()) {
@@ -52,6 +53,13 @@ fn expected(record: &Record, this: &Connection) -> Option<bool> {
 }
 
 pub(super) fn a_minority_answers_nothing(record: &Record, found: &mut Found) {
+    let is_isolated = |node, request: Span| {
+        let mut isolations = record
+            .faults
+            .iter()
+            .filter(|it| it.0 == Trouble::Isolated(node));
+        isolations.any(|(_, it)| it.sent < request.sent && request.answered < it.answered)
+    };
     let connects = record.connections.iter().map(|it| (it.node, it.span));
     let replicated = record
         .messages
@@ -63,14 +71,13 @@ pub(super) fn a_minority_answers_nothing(record: &Record, found: &mut Found) {
         let connections = record.connections[..=last].iter();
         let mut own = connections.filter(|it| it.device == device);
         let used = own.rfind(|it| it.span.answered < message.span.answered)?;
+        if is_isolated(record.connections[last].node, message.span) {
+            count("publish: a retry on a node that was isolated at the receipt");
+        }
         Some((used.node, message.span))
     });
     for (node, request) in connects.chain(publishes) {
-        let mut isolations = record
-            .faults
-            .iter()
-            .filter(|it| it.0 == Trouble::Isolated(node));
-        if isolations.any(|(_, it)| it.sent < request.sent && request.answered < it.answered) {
+        if is_isolated(node, request) {
             let detail = format_args!("node{} did at {:?}", node + 1, request.answered.time);
             found.add("a node without a quorum acknowledges nothing", detail);
         }

@@ -230,6 +230,7 @@ impl Generator {
             ShareGroup::Ordered,
         ];
         let plan = Plan {
+            reaches: Default::default(),
             seed,
             devices: devices.collect(),
             nodes: pick(&mut rng, &[3, 3, 3, 4]),

@@ -35,6 +35,7 @@ pub(crate) async fn call(world: Rc<World>, call: Call) {
             });
             publish(&world, id).await;
         }
+        Call::AwaitRules(node) => super::changes::await_rules(&world, node).await,
         Call::Cancel => cancel(&world).await,
         Call::DeleteScheduled => {
             let added = world

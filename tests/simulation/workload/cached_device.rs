@@ -286,6 +286,10 @@ impl<'a> Visit<'a> {
         let list = self.send("$chats/", json!({}), QoS::AtMostOnce).await?;
         let [marked, lower, list] = self.answers([marker, lower, list]).await?;
         chats::end(&mut record.borrow_mut(), index, &marked);
+        // At QoS 1, the list would also wait for the acknowledgement of the lower marker.
+        if qos == QoS::AtMostOnce && marked["read"].as_str() > row["read"].as_str() {
+            count("cache: a list right behind a new marker");
+        }
         for later in [&lower, &list["chats"][0]] {
             if let (None, Some(read)) = (marked.get("error"), later["read"].as_str()) {
                 count("cache: a request behind a marker at QoS 0");

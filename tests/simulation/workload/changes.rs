@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -62,12 +63,7 @@ pub(crate) async fn make(world: Rc<World>, change: Change) {
         Change::ToggleDeny { user, topic, right } => {
             let source = Source::Rule(user, topic.clone(), right);
             let listed = Request::new("GET", "acl").insist(&world).await;
-            if listed["total"] == 0 {
-                world
-                    .record
-                    .borrow_mut()
-                    .violate("every node lists the ACL rules", listed);
-            }
+            check_rules(&world, &listed);
             if let Some(id) = denials.remove(&source) {
                 change_access(
                     &world,
@@ -230,4 +226,23 @@ async fn erase_user(world: &World, user: usize) {
     };
     backend::announced(world, true, erasing).await;
     each_membership(&|it, _| it.end());
+}
+
+/// Asks often enough to see each phase of a node's join.
+pub(super) async fn await_rules(world: &World, node: usize) {
+    for _ in 0..500 {
+        if let Some(listed) = Request::new("GET", "acl").ask(node).await {
+            return check_rules(world, &listed);
+        }
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+fn check_rules(world: &World, listed: &Value) {
+    if world.plan.has_access && listed["total"] == 0 {
+        world
+            .record
+            .borrow_mut()
+            .violate("every node lists the ACL rules", listed);
+    }
 }

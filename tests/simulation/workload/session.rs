@@ -221,6 +221,10 @@ impl ClientSession {
             let is_forgotten =
                 !continues || record.restores.iter().any(|it| it.span.overlaps(in_flight));
             let message = &mut record.messages[id.0];
+            if continues && is_forgotten && message.schedule.is_some() && message.span.is_answered()
+            {
+                count("restore: a scheduled message is retried after its delivery");
+            }
             message.attempts += 1;
             message.copies_max +=
                 usize::from(message.qos == 1 || is_forgotten || !message.is_replicated());

@@ -236,8 +236,10 @@ impl ClientSession {
             let message = record.message(id);
             // A retry that an earlier connection has stored gets its first answer.
             let may_be_stored = message.attempts > 1 && message.copies_max == 1;
-            let is_new = message.copies_max > 0 && !may_be_stored;
-            if is_new && self.refused_topics.contains(&message.topic) {
+            let follows_refusal = self.refused_topics.contains(&message.topic);
+            if follows_refusal && may_be_stored {
+                count("bridge: a stored retry follows a refusal");
+            } else if follows_refusal && message.copies_max > 0 {
                 record.violate("no message of a bridge overtakes a refused one", id);
             }
             return Ok(());
