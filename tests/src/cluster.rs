@@ -21,7 +21,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Settings for tests in which no node fails. An idle cluster spends most of its CPU on heartbeats.
+    /// Settings for tests that wait for no failure timeout. An idle cluster spends most of its CPU on heartbeats.
     pub const CALM: Settings<'static> = &[("cluster.heartbeat", "1s")];
 
     /// Stopped nodes that have each other as seeds.
@@ -40,7 +40,12 @@ impl Cluster {
 
     /// A ready cluster with the settings [`CALM`](Self::CALM).
     pub fn calm() -> Self {
-        Self::new(Self::CALM).started()
+        Self::calm_with(&[])
+    }
+
+    /// A [calm](Self::calm) cluster with further settings.
+    pub fn calm_with(settings: Settings<'_>) -> Self {
+        Self::new(&[Self::CALM, settings].concat()).started()
     }
 
     /// A calm cluster for tests that use their own topics and client ids, and change nothing else. It stops when no test holds it.

@@ -1,6 +1,6 @@
 //! How clients prove who they are, where it takes time or several steps.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD as BASE64, URL_SAFE_NO_PAD};
@@ -301,7 +301,8 @@ async fn a_slow_service_holds_up_nobody_else() {
     let url = format!("http://{}/", silent.local_addr().unwrap());
     let node = TestNode::start_with(|config| {
         config.auth.http_url = Some(url);
-        config.auth.http_timeout = Duration::from_secs(5);
+        config.auth.http_timeout = Duration::from_secs(3600);
+        config.session.connect_timeout = Duration::from_secs(3600);
         config.auth.http_concurrency = 8;
     })
     .await;
@@ -318,21 +319,17 @@ async fn a_slow_service_holds_up_nobody_else() {
             })
         })
         .collect();
-    // All of them have been asked about.
+    let request = silent.accept().await.unwrap();
+    // Time for the other requests to queue up.
     tokio::time::sleep(Duration::from_millis(1500)).await;
     for number in 0..20 {
-        let began = Instant::now();
         let id = format!("friend-{number}");
         TestClient::greet(address, &id, Greeting::user("ann", "ann")).await;
         before.send(&Packet::PingReq).await;
         assert_eq!(before.receive().await, Packet::PingResp);
-        // Who is held up waits until the strangers are given up: at first for 3.5 s.
-        assert!(
-            began.elapsed() < Duration::from_secs(3),
-            "{:?}",
-            began.elapsed()
-        );
     }
+    assert!(strangers.iter().all(|it| !it.is_finished()));
+    drop((silent, request));
     for stranger in strangers {
         let reason = stranger.await.unwrap();
         assert_eq!(reason, ReasonCode::ServerUnavailable, "it fails closed");

@@ -204,7 +204,8 @@ impl TestClient {
             is_bridge: false,
             client_id: Text::try_from(id).unwrap(),
             clean_start: true,
-            keep_alive_s: 30,
+            // The client sends no PINGREQ, and a test may take minutes on a busy machine.
+            keep_alive_s: 3600,
             username: None,
             password: None,
             will,

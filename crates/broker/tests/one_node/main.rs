@@ -289,7 +289,7 @@ async fn the_operator_sees_and_closes_clients() {
     let [info] = &clients[..] else {
         panic!("not one client: {clients:?}");
     };
-    assert_eq!((info.keep_alive_s, info.subscriptions), (30, 1));
+    assert_eq!((info.keep_alive_s, info.subscriptions), (3600, 1));
     assert_eq!((info.messages_received, info.bytes_received), (1, 5));
     assert_eq!((info.messages_sent, info.bytes_sent), (1, 5));
     let id = |text: &str| ClientId(Text::try_from(text).unwrap());

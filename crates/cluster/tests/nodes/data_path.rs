@@ -11,8 +11,8 @@ use tokio::time::timeout;
 
 use crate::node::sessions::{key_led_by, separate_nodes, stop, submit};
 use crate::node::{
-    Node, PATIENCE, assert_committed, client, delivered, head, message, nodes, nodes_with, publish,
-    restart, subscribe,
+    Node, PATIENCE, assert_committed, calm, client, delivered, head, message, nodes, nodes_with,
+    publish, restart, subscribe,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -80,7 +80,11 @@ async fn what_commits_above_a_barrier_is_offered_however_late_the_leader_knows_t
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn direct_messages_reach_the_nodes_that_have_subscribers() {
-    let mut nodes = nodes(3, &["telemetry/#"]).await;
+    let mut nodes = nodes_with(3, |config| {
+        calm(config);
+        config.direct_filters = vec!["telemetry/#".to_owned()];
+    })
+    .await;
     assert!(
         nodes[0]
             .cluster

@@ -11,7 +11,7 @@ use crate::node::sessions::{
     attach, detach, detached, separate_nodes, stop, submit, while_gone, with_will,
 };
 use crate::node::{
-    Node, PATIENCE, assert_committed, client, delivered, head, nodes, nodes_with, restart,
+    Node, PATIENCE, assert_committed, calm, client, delivered, head, nodes, nodes_with, restart,
     subscribe,
 };
 
@@ -27,7 +27,7 @@ async fn arrivals(node: &mut Node, count: usize) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_will_is_published_once_by_takeover_or_when_its_delay_is_over() {
-    let mut nodes = nodes(3, &[]).await;
+    let mut nodes = nodes_with(3, calm).await;
     subscribe(&nodes[2], "will/#").await;
 
     // Taken over: of a connection that ended without DISCONNECT.
@@ -199,7 +199,11 @@ async fn sessions_and_retained_messages_are_read_from_nodes_without_a_replica() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_has_no_more_sessions_than_one_may_have_on_all_nodes() {
-    let nodes = nodes_with(2, |config| config.settings.user_sessions_max = 4).await;
+    let nodes = nodes_with(2, |config| {
+        calm(config);
+        config.settings.user_sessions_max = 4;
+    })
+    .await;
     let of = |owner: &str, number: usize, session_expiry_s| Attach {
         owner: Some(Text::try_from(owner.to_owned()).unwrap()),
         ..attach(&format!("{owner}-{number}"), session_expiry_s)

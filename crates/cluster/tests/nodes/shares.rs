@@ -9,7 +9,7 @@ use magpie_codec::{QoS, TopicFilter};
 use magpie_state::{Epoch, PartitionId, Record, ShareSession};
 use tokio::time::timeout;
 
-use crate::node::{Node, PATIENCE, assert_committed, client, nodes, nodes_with, publish};
+use crate::node::{Node, PATIENCE, assert_committed, calm, client, nodes, nodes_with, publish};
 
 const JOBS: &str = "$share/workers/jobs/+";
 
@@ -121,6 +121,7 @@ async fn each_message_is_dealt_to_one_member_and_again_when_that_one_goes() {
 async fn messages_wait_for_a_session_and_its_window_bounds_what_it_has() {
     // One without a replica of each partition.
     let mut nodes = nodes_with(4, |config| {
+        calm(config);
         config.settings.share_window = 5;
         config.settings.log_retain = Duration::from_secs(1);
         config.settings.log_retain_bytes.0 = 1;

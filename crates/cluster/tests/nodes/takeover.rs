@@ -16,8 +16,8 @@ use crate::node::sessions::{
     while_gone, while_left, with_will,
 };
 use crate::node::{
-    Node, PATIENCE, assert_committed, client, delivered, head, message, nodes, nodes_with, publish,
-    restart, subscribe,
+    Node, PATIENCE, assert_committed, calm, client, delivered, head, message, nodes, nodes_with,
+    publish, restart, subscribe,
 };
 
 /// How long an attach waits for the previous node.
@@ -25,7 +25,7 @@ const CONFIRM_WITHIN: Duration = Duration::from_millis(500);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_takeover_waits_for_the_previous_node_or_fences_it() {
-    let mut nodes = nodes(3, &[]).await;
+    let mut nodes = nodes_with(3, calm).await;
     let attach = || Attach {
         clean_start: true,
         ..attach("phone", 0)
@@ -252,7 +252,7 @@ async fn a_session_survives_its_leader_and_is_handed_over() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_connection_left_is_there_whether_its_detach_is_committed_or_not() {
-    let mut nodes = nodes(3, &[]).await;
+    let mut nodes = nodes_with(3, calm).await;
     let mut known = 0;
     for round in 0..20u16 {
         let (from, to) = (usize::from(round % 3), usize::from((round + 1) % 3));
@@ -558,7 +558,7 @@ async fn a_client_does_not_wait_for_a_partition_that_cannot_take_its_will_but_it
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_says_goodbye_and_comes_back_at_once_has_no_last_words() {
-    let mut nodes = nodes(3, &[]).await;
+    let mut nodes = nodes_with(3, calm).await;
     subscribe(&nodes[2], "will/#").await;
     let phone = client("phone");
     for round in 0..24 {
@@ -585,7 +585,7 @@ async fn who_says_goodbye_and_comes_back_at_once_has_no_last_words() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_ends_the_session_and_comes_back_at_once_begins_anew() {
-    let mut nodes = nodes(3, &[]).await;
+    let mut nodes = nodes_with(3, calm).await;
     let phone = client("phone");
     for round in 0..24 {
         let held = nodes[0]

@@ -13,7 +13,7 @@ use magpie_state::{
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::node::{Node, PATIENCE, nodes_without_tails as nodes, restart};
+use crate::node::{Node, PATIENCE, calm, nodes_without_tails as nodes, restart};
 
 /// Publishes messages to one topic each, in batches, and waits until they are committed.
 async fn publish(node: &Node, messages: &[(String, String)]) {
@@ -112,7 +112,7 @@ fn of_topic(messages: &[(String, String)], topic: &str) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_reads_what_waits_whether_or_not_it_has_a_replica() {
     // Four nodes, three replicas: each partition is missing on one.
-    let nodes = nodes(4, |_| {}).await;
+    let nodes = nodes(4, calm).await;
     let messages = numbered(3000, 17);
     publish(&nodes[0], &messages).await;
     let mut all: Vec<String> = messages

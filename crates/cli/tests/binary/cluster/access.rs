@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 #[test]
 fn users_rules_and_bans_of_one_node_are_those_of_all() {
-    let mut cluster = Cluster::new(&[]).started();
+    let mut cluster = Cluster::calm();
     let [one, two, three] = &cluster.nodes;
 
     // Users: the password comes from a pipe or a file and is never shown, nor is its hash.

@@ -65,7 +65,7 @@ async fn ended(client: &mut Client, since: Instant) -> (ReasonCode, Duration) {
 /// Three nodes that know `anna`, who may do everything below `a/`, and `root`, who may do everything. Both are set on the first node, the rule
 /// on the second.
 fn with_users() -> (Cluster, String) {
-    let cluster = Cluster::new(&[]).started();
+    let cluster = Cluster::calm();
     let nodes = &cluster.nodes;
     nodes[0].add_user("anna", "secret of anna");
     nodes[0].add_user("root --superuser", "secret of root");

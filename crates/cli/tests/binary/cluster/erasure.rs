@@ -19,7 +19,12 @@ const SECRET: &str = "secret-";
 
 /// Whether a file below `dir` contains the text.
 fn has(dir: &Path, text: &str) -> bool {
-    let found = Command::new("grep").args(["-rlF", text]).arg(dir).output();
+    // The files are not valid text in other locales.
+    let found = Command::new("grep")
+        .env("LC_ALL", "C")
+        .args(["-rlF", text])
+        .arg(dir)
+        .output();
     !found.unwrap().stdout.is_empty()
 }
 
@@ -225,7 +230,7 @@ async fn erased_messages_reach_no_client_and_leave_every_disk() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flush_removes_a_copy_that_was_acknowledged_just_before() {
-    let cluster = Cluster::new(&[("partitions", "1")]).started();
+    let cluster = Cluster::calm_with(&[("partitions", "1")]);
     let (ann, mut ben) = add_users(&cluster).await;
     let one = &cluster.nodes[0];
     ben.subscribe("#", QOS1).await.unwrap();

@@ -25,7 +25,7 @@ async fn request(client: &mut Client, topic: &str, request: &'static str) -> Val
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_acknowledged_message_is_in_the_next_page_of_every_node() {
-    let mut cluster = Cluster::new(&[("partitions", "4")]).started();
+    let mut cluster = Cluster::calm_with(&[("partitions", "4")]);
     let nodes = &cluster.nodes;
     assert_eq!(get(&nodes[0], "chat%2Fa").0, 404);
     nodes[0].ctl("history set chat/# --for 1h");

@@ -8,13 +8,11 @@ const HASTY: Settings<'_> = &[
     ("cluster.log_retain", "1500ms"),
     ("cluster.message_hold_age", "1s"),
     ("cluster.outbox_bytes_max", "64KiB"),
-    ("cluster.quorum_lost_after", "6s"),
-    ("cluster.down_after", "30s"),
 ];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_loss_that_the_outbox_has_no_room_for_is_counted_as_untold() {
-    let cluster = Cluster::new(HASTY).started();
+    let cluster = Cluster::calm_with(HASTY);
     let mut options = cluster.nodes[0].options(ProtocolVersion::V5);
     options.client_id = Text::from_static("phone");
     options.clean_start = false;

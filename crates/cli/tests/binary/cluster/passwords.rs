@@ -19,7 +19,7 @@ async fn login(node: &Node, password: &'static str) -> Option<Client> {
 }
 
 fn with_anna(settings: Settings<'_>) -> Cluster {
-    let cluster = Cluster::new(settings).started();
+    let cluster = Cluster::calm_with(settings);
     cluster.nodes[0].add_user("anna", "secret");
     for node in &cluster.nodes {
         let has_anna = || node.http.get("/users").to_string().contains("anna");

@@ -150,8 +150,7 @@ async fn rights_are_heeded_on_every_node_and_taken_back_within_a_second() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_has_so_many_sessions_whichever_nodes_they_begin_on() {
-    let cluster =
-        Cluster::new(&[("cluster.user_sessions_max", "4"), ("partitions", "8")]).started();
+    let cluster = Cluster::calm_with(&[("cluster.user_sessions_max", "4"), ("partitions", "8")]);
     for name in ["ann", "bob"] {
         cluster.nodes[0].add_user(name, name);
     }

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_tells_of_all_nodes() {
-    let cluster = Cluster::new(&[("sys_topics.interval", "1s")]).started();
+    let cluster = Cluster::calm_with(&[("sys_topics.interval", "1s")]);
     let mut clients = Vec::new();
     for node in &cluster.nodes {
         clients.push(node.client(ProtocolVersion::V5).await);

@@ -93,6 +93,12 @@ pub(crate) async fn nodes(count: usize, direct_filters: &[&str]) -> Vec<Node> {
     .await
 }
 
+/// Timeouts for tests without faults, so that a busy machine causes no election.
+pub(crate) fn calm(config: &mut Config) {
+    config.settings.heartbeat = Some(Duration::from_secs(1));
+    config.derive_timeouts();
+}
+
 /// Nodes with other settings than the tests' usual ones.
 pub(crate) async fn nodes_with(count: usize, change: impl Fn(&mut Config)) -> Vec<Node> {
     form(count, change, true).await
@@ -128,6 +134,9 @@ async fn form(count: usize, change: impl Fn(&mut Config), takes_tails: bool) -> 
             ..Config::default()
         };
         config.settings.route_linger = Duration::from_millis(200);
+        if count == 1 {
+            calm(&mut config);
+        }
         change(&mut config);
         start(Arc::new(dir), config, takes_tails)
     });
