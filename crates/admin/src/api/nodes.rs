@@ -184,8 +184,8 @@ async fn remove(
     let member = find(cluster, &id)?;
     if member.state != "down" {
         let what = format!(
-            "node {} is {}: only a node that is down can be removed. Stop it, and wait 10 seconds. If it is still shown like this after that, the cluster has no \
-             quorum to declare it down: start it again",
+            "node {} is {}: only a node that is down can be removed. Stop it, and wait for cluster.down_after (10 seconds by default). \
+             If it is still shown like this after that, the cluster has no quorum to declare it down: start it again",
             member.name, member.state
         );
         return Err(ApiError::new(StatusCode::CONFLICT, what));
