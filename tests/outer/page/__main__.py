@@ -188,7 +188,8 @@ class People:
         messenger.publish(self.group, ["👍"] * 60, user_properties={"reacts-to": ids[-1], "magpie-quiet": "1"})
         messenger.call("PUT", f"/users/ben/chats/{self.group.replace('/', '%2F')}", {"read": ids[179]})
         laptop.network(True)
-        laptop.has_row(MARKUP, "cat: 259", "80")
+        for device in (laptop, self.phone):
+            device.has_row(MARKUP, "cat: 259", "80")
         laptop.enter(MARKUP)
         laptop.ends_with("258", "259")
 
