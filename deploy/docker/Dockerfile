@@ -32,7 +32,9 @@ COPY crates crates
 # For `magpie --version`, since the context has no git: --build-arg MAGPIE_COMMIT="$(git rev-parse --short=10 HEAD)"
 # A new value repeats every RUN below it.
 ARG MAGPIE_COMMIT
-RUN cargo build --locked --profile "${PROFILE}" --package magpie-cli --bin magpie \
+# Merged identical functions and packed relocations make the binary a tenth smaller. They need LLD, which Rust uses on x86-64.
+RUN if [ "$(uname -m)" = x86_64 ]; then set -- -Clink-arg=-Wl,--icf=all,-z,pack-relative-relocs; fi \
+    && cargo rustc --locked --profile "${PROFILE}" --package magpie-cli --bin magpie -- "$@" \
     && strip -o /magpie target/*/magpie \
     && rm -rf target
 
