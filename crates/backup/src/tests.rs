@@ -21,7 +21,7 @@ const PROGRESS: Progress = Progress {
 fn header(partitions: u16) -> Header {
     Header {
         release: "0.3.0".to_owned(),
-        data_format: Version::FOURTH,
+        data_format: Version(4),
         cluster: ClusterId(u128::MAX - 1),
         partitions,
         started_ms: 1_790_000_000_000,

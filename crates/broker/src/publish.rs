@@ -305,13 +305,13 @@ impl Publisher {
     pub(crate) fn publish(&mut self, cluster: &Cluster, mut outgoing: Outgoing) {
         if self.published_ms == 0 {
             self.published_ms = clock::wall_ms();
-            self.allows_keys = cluster.allows(Version::SECOND);
-            self.allows_senders = cluster.allows(Version::FOURTH);
+            self.allows_keys = cluster.allows(Version::IDEMPOTENCY_KEYS);
+            self.allows_senders = cluster.allows(Version::SENDERS);
         }
         if self.allows_senders && self.user.is_some() {
             Arc::make_mut(&mut outgoing.message).sender = self.user.clone();
         }
-        if outgoing.original.is_some() && !cluster.allows(Version::FIFTH) {
+        if outgoing.original.is_some() && !cluster.allows(Version::REPLACED_PAYLOADS) {
             outgoing.original = None;
         }
         if !outgoing.is_direct(cluster) {

@@ -187,7 +187,7 @@ impl TopicMemberships {
         epoch: Epoch,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            if !self.control.allows(Version::SIXTH) {
+            if !self.control.allows(Version::MEMBERSHIP_DIRECTORY) {
                 return Ok(());
             }
             magpie_failpoint::case!("a connect registers its session");
@@ -249,7 +249,7 @@ impl TopicMemberships {
             .keys()
             .map(|it| self.partitions.read_index(*it));
         let read_indexes = try_join_all(Vec::from_iter(read_indexes)).await?;
-        let registers = self.control.allows(Version::SIXTH);
+        let registers = self.control.allows(Version::MEMBERSHIP_DIRECTORY);
         let since = self.start_positions(changes, registers).await?;
         let changing =
             by_partition
@@ -463,7 +463,7 @@ impl TopicMemberships {
         limit: u32,
     ) -> BoxFuture<'a, Result<(Position, Vec<TopicMembership>), Error>> {
         Box::pin(async move {
-            if !self.control.allows(Version::FOURTH) {
+            if !self.control.allows(Version::MEMBERSHIPS) {
                 return Ok(Default::default());
             }
             let request = proto::TopicMembershipsRequest {
@@ -510,7 +510,7 @@ impl TopicMemberships {
         limit: u32,
     ) -> BoxFuture<'a, Result<Vec<TopicMembership>, Error>> {
         Box::pin(async move {
-            if !self.control.allows(Version::FOURTH) {
+            if !self.control.allows(Version::MEMBERSHIPS) {
                 return Ok(Vec::new());
             }
             let request = proto::TopicMembershipsRequest {
@@ -528,7 +528,7 @@ impl TopicMemberships {
             };
             let (mut all, mut unread) = (Vec::new(), Vec::from_iter(self.partitions.all()));
             // The partition of a chat knows where it has members. A local replica of it spares a round trip, if it is current.
-            if filter.is_exact() && self.control.allows(Version::SIXTH) {
+            if filter.is_exact() && self.control.allows(Version::MEMBERSHIP_DIRECTORY) {
                 let own = partition_of(filter.as_str(), self.partitions.count());
                 let local = self.partitions.groups.partition(own);
                 let local = local
@@ -625,7 +625,7 @@ async fn serve(
             .filter(|_| request.wants_erased_chats);
         let erased = erased.and_then(|it| Text::try_from(it).ok());
         proto::TopicMembershipsReply {
-            changes_upto: if state.version() >= Version::SIXTH {
+            changes_upto: if state.version() >= Version::LIVE_CHATS {
                 request.at_least
             } else {
                 0

@@ -104,12 +104,12 @@ struct Push {
 
 impl Push {
     fn is_allowed(&self) -> bool {
-        self.control.allows(Version::FOURTH)
+        self.control.allows(Version::PUSH_EVENTS)
     }
 
     /// Before data format 5, their topics have events by session.
     fn member_filters(&self) -> &[TopicFilter] {
-        match self.control.allows(Version::FIFTH) {
+        match self.control.allows(Version::PUSH_BY_MEMBERSHIP) {
             true => &self.member_filters,
             false => &[],
         }

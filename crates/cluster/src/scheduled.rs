@@ -150,7 +150,7 @@ impl Scheduler {
 
     /// Records where a message has waited, so that both its ids can delete it, and a restore does not publish it again after that.
     fn with_origin(&self, mut message: Arc<Message>, at: Position) -> Arc<Message> {
-        if self.control.allows(Version::SIXTH) {
+        if self.control.allows(Version::SCHEDULED_DELETES) {
             Arc::make_mut(&mut message)
                 .properties
                 .get_or_insert_default()

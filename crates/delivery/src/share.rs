@@ -86,7 +86,7 @@ impl Shares {
                 member: member.0,
                 qos,
                 session,
-                in_order: in_order && self.control.allows(Version::THIRD),
+                in_order: in_order && self.control.allows(Version::ORDERED_SHARES),
             }];
             let partitions = self.partitions.of_filter(filter).into_iter();
             let joined =

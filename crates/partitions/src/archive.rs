@@ -176,7 +176,7 @@ impl Archive {
         loop {
             let guard = Arc::clone(&self.following).lock_owned().await;
             let guard = self.discard_if_stale(guard).await?;
-            if self.group.with_state(PartitionState::version) >= Version::FIFTH {
+            if self.group.with_state(PartitionState::version) >= Version::HISTORY_FILE_SUMMARIES {
                 self.store.use_fifth_format(expiry_of);
             }
             let rules = self.all();

@@ -178,7 +178,7 @@ impl Checkpoint {
 
     fn take_records(&mut self, rows: &mut Vec<Row>, read_back: ReadBack<'_>) -> io::Result<Update> {
         self.payloads
-            .take(rows, self.format >= Version::FIFTH, read_back)
+            .take(rows, self.format >= Version::PAYLOAD_FILES, read_back)
     }
 
     /// Makes a change, unless the slot has another owner by now.
@@ -345,12 +345,12 @@ impl Checkpoint {
     }
 
     fn must_shorten(&self, key: &[u8]) -> bool {
-        long_keys::is_long(key) && self.format >= Version::FIFTH
+        long_keys::is_long(key) && self.format >= Version::SHORTENED_KEYS
     }
 
     /// Replaces the changes of rows with long keys by those of their stored form, and adds some rows that an earlier format has left.
     fn shorten_keys(&self, rows: Vec<Row>, read_back: ReadBack<'_>) -> io::Result<Vec<Row>> {
-        if self.format < Version::FIFTH {
+        if self.format < Version::SHORTENED_KEYS {
             return Ok(rows);
         }
         let (long, mut rows): (Vec<_>, Vec<_>) = rows

@@ -73,7 +73,7 @@ impl Directory {
             per_partition: false,
             part: None,
             release: String::new(),
-            data_format: Version::FIFTH,
+            data_format: Version(5),
             cluster,
             partitions: 1,
             started_ms,

@@ -336,7 +336,7 @@ impl ControlState {
         if newest < self.version {
             return ControlAnswer::Refused(self.version.refuses(newest));
         }
-        if self.version >= Version::FOURTH
+        if self.version >= Version::JOIN_CHECKS
             && let Some(why) = self.join_refusal(&member, replaces)
         {
             return ControlAnswer::Refused(why);

@@ -609,7 +609,7 @@ impl PartitionState {
     /// Whether answers include the positions of messages. If so, positions are also stored, so that a duplicate gets the original's
     /// position.
     fn reports_positions(&self) -> bool {
-        self.version >= Version::SECOND
+        self.version >= Version::MESSAGE_IDS
     }
 
     /// Raises the partition's data format to `to`; never lowers it.

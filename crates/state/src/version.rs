@@ -1,5 +1,7 @@
 //! Data formats. One version number covers everything that nodes store or replicate: commands, records, rows and small files.
 
+mod features;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -12,7 +14,8 @@ use serde::{Deserialize, Serialize};
 ///
 /// # Adding a record, a command or a field
 ///
-/// 1. If the newest format is released, add a constant below and make it [`NEWEST`](Self::NEWEST).
+/// 1. If the newest format is released, increment [`NEWEST`](Self::NEWEST). Name the feature in
+///    `version/features.rs` with that number, and use only this name in its gates.
 /// 2. Add the variant or field, with its encoding. Decode and apply it in every format.
 /// 3. Give it its format in `record/version.rs`, `partition/command/version.rs` or `control/command/version.rs`. The crate does not compile
 ///    until you do, because their patterns name every variant and field: never shorten one with `_ =>` or `..`. If you extend a struct that
@@ -32,30 +35,8 @@ impl Version {
     /// Release 0.1.0. A node or a file that names no format has this one.
     pub const FIRST: Self = Self(1);
 
-    /// Release 0.2.0: message ids, [idempotency keys](crate::PublishKey), session events, and the owners of retained messages.
-    pub const SECOND: Self = Self(2);
-
-    /// Release 0.2.0: ordered share groups, server-side subscriptions, limits per user, imported password hashes, and replica comparison.
-    pub const THIRD: Self = Self(3);
-
-    /// Release 0.3.0: history, replays, sinks, erasure, topic memberships, senders, API keys, zones, push events and restores.
-    /// `docs/guides/upgrade.md`, "Data formats", also lists the defects that it fixes.
-    pub const FOURTH: Self = Self(4);
-
-    /// Release 0.4.0: ACL rules for prefixes, gaps in history, the terms of replays, conditional attaches, shortened keys in the store,
-    /// bridges, client ids in the backlogs of sinks, read markers, replaced payloads, topic filters and expiry times in history files, edits,
-    /// deletes, and scheduled messages.
-    pub const FIFTH: Self = Self(5);
-
-    /// Release 0.5.0. It adds the rate limit of a sink, pages of memberships and their directory, deferred erasures, awaited
-    /// history and the directories of history files, and records the expiry times of retries and of refused messages.
-    pub const SIXTH: Self = Self(6);
-
-    /// Release 0.6.0. It enables nothing beyond the sixth yet.
-    pub const SEVENTH: Self = Self(7);
-
     /// The newest format that this release reads and writes.
-    pub const NEWEST: Self = Self::SEVENTH;
+    pub const NEWEST: Self = Self(7);
 
     /// The error with which a cluster of this format refuses a node that reads only formats up to `newest`.
     #[must_use]

@@ -172,7 +172,7 @@ async fn change_all(
 ) -> Result<(Extension<Details>, Json<ChangeReport>), ApiError> {
     let cluster = state.formed_cluster()?;
     let change = query.change()?;
-    if !cluster.allows(Version::THIRD) {
+    if !cluster.allows(Version::SERVER_SUBSCRIPTIONS) {
         return Err(ApiError::from(magpie_cluster::Error::Refused(
             "this needs data format 3: see magpie ctl upgrade".to_owned(),
         )));

@@ -54,7 +54,7 @@ fn report_backups(cluster: &Cluster) {
     gauge!("magpie_backup_pinned_checkpoints").set(backups.pinned as f64);
     gauge!("magpie_backup_spool_bytes").set(backups.spool_bytes as f64);
     // An older data format cannot record backups, and 0 would claim that there are none.
-    if cluster.allows(magpie_state::Version::FOURTH) {
+    if cluster.allows(magpie_state::Version::BACKUP_TIME) {
         let last_s = backups.last_ms.unwrap_or(0) / 1000;
         gauge!("magpie_backup_last_timestamp_seconds").set(last_s as f64);
     }

@@ -144,7 +144,7 @@ impl History {
         request: HistoryFillRequest,
     ) -> Result<HistoryFillReply, Error> {
         // Only a restore by this release leaves history behind, and older nodes lack the call.
-        if !self.control.allows(Version::SIXTH) {
+        if !self.control.allows(Version::AWAITED_HISTORY) {
             return Ok(HistoryFillReply::default());
         }
         let reply = self.partitions.ask_leader(partition, request).await;

@@ -140,7 +140,7 @@ impl HistoryTasks {
         if is_known {
             return Some(());
         }
-        let command = match self.control.allows(Version::FIFTH) {
+        let command = match self.control.allows(Version::HISTORY_GAPS) {
             true => HistoryCommand::Drop {
                 rule,
                 floor,

@@ -108,7 +108,7 @@ impl HistoryTasks {
             }
             let may_list = archive
                 .group
-                .with_state(|state| state.version() >= Version::SIXTH)
+                .with_state(|state| state.version() >= Version::HISTORY_DIRECTORIES)
                 && archive.store.free_bytes() >= FREE_BYTES_MIN;
             while may_list && it.series.can_update_directory() {
                 let series = Arc::clone(&it.series);

@@ -92,7 +92,8 @@ impl HistoryTasks {
 
     /// A sink's destination cannot be notified; the alarm reports its loss.
     fn needs_gap(&self, of: &AnySeries) -> bool {
-        SinkProgress::sink_of_series(of.spec.id).is_none() && self.control.allows(Version::FIFTH)
+        SinkProgress::sink_of_series(of.spec.id).is_none()
+            && self.control.allows(Version::HISTORY_GAPS)
     }
 
     /// Commits the gap of a lost hole, if this node leads. Returns whether readers know of the loss.

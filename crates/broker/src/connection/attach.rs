@@ -156,10 +156,10 @@ impl Driver {
             publisher.strict_order = Some(Arc::default());
         }
         self.append = Some(self.handle.mailbox.begin_append());
-        if self.node.cluster.allows(Version::SECOND) {
+        if self.node.cluster.allows(Version::MESSAGE_IDS) {
             self.session.offer_ids(self.node.cluster.mark());
         }
-        if self.node.cluster.allows(Version::FOURTH) {
+        if self.node.cluster.allows(Version::SENDERS) {
             self.session.offer_senders();
         }
         self.session.begin_with(self.first_subscriptions());

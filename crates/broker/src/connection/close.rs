@@ -224,7 +224,7 @@ async fn leave(sessions: &Sessions, handle: &Arc<Handle>, end: End, last: Option
     };
     poll_fn(|cx| handle.mailbox.poll_appended(cx)).await;
     if let Some(epoch) = handle.epoch() {
-        let stores_last_seen = sessions.cluster.allows(Version::FOURTH);
+        let stores_last_seen = sessions.cluster.allows(Version::LAST_SEEN);
         if !stores_last_seen {
             sessions.last_seen.note(handle);
         }

@@ -99,7 +99,7 @@ impl Driver {
     }
 
     fn can_record_copies(&self) -> bool {
-        self.persistent.is_none() || self.node.cluster.allows(Version::FOURTH)
+        self.persistent.is_none() || self.node.cluster.allows(Version::DELIVERY_COPIES)
     }
 
     /// Whether the client gets one copy per Subscription Identifier.
@@ -123,7 +123,7 @@ impl Driver {
         let Some(max) = self.session.packet_bytes_max() else {
             return false;
         };
-        let declines = delivery.exceeds(max) && self.node.cluster.allows(Version::FOURTH);
+        let declines = delivery.exceeds(max) && self.node.cluster.allows(Version::SHARE_DECLINES);
         if declines {
             self.handle
                 .mailbox

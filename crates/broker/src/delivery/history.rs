@@ -127,7 +127,7 @@ impl Reader {
             return Err(Failure::new(Code::NotAuthorized, error));
         }
         // No rule can cover `$share/`, and a replica would take such a topic for a shared subscription to another one.
-        if !self.cluster.allows(Version::FOURTH) || topic.as_str().starts_with("$share/") {
+        if !self.cluster.allows(Version::HISTORY) || topic.as_str().starts_with("$share/") {
             return Err(Failure::no_history());
         }
         Ok(HistorySelection {

@@ -114,7 +114,7 @@ async fn report(
             let places = (0u16..).map(PartitionId).zip(floors.iter().copied());
             reported.unsent = records(places.collect(), changes.laggards, changes.joined);
             reported.floors = floors.to_vec();
-        } else if reported.at.elapsed() >= ALIVE_EVERY && cluster.allows(Version::FOURTH) {
+        } else if reported.at.elapsed() >= ALIVE_EVERY && cluster.allows(Version::LAST_SEEN) {
             reported.unsent = records(Vec::new(), Vec::new(), Vec::new());
         } else {
             return;

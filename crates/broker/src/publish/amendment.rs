@@ -132,7 +132,7 @@ impl Claim {
             original, edits, ..
         } = match page.messages.pop() {
             None if is_edit => return Err(Rejection::OriginalErased.into()),
-            None if cluster.allows(Version::SIXTH) => {
+            None if cluster.allows(Version::SCHEDULED_DELETES) => {
                 cancel_or_find(cluster, message, named, editor).await?
             }
             original => Copies {

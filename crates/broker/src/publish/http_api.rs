@@ -102,7 +102,7 @@ pub(crate) async fn publish(
     messages: Vec<NewMessage>,
 ) -> Vec<Result<Option<MessageId>, NotPublished>> {
     let cluster = &checker.cluster;
-    let allows_keys = cluster.allows(Version::SECOND);
+    let allows_keys = cluster.allows(Version::IDEMPOTENCY_KEYS);
     let peer = Peer::tcp(([0, 0, 0, 0], 0).into());
     let handle = Handle::new(
         clients.registry.next_number(),
@@ -188,10 +188,10 @@ async fn prepare(
     if outgoing.key.is_some() && (new.qos == QoS::AtMostOnce || outgoing.is_direct(cluster)) {
         return Err(NotPublished::KeyUnknown);
     }
-    if outgoing.key.is_some() && !cluster.allows(Version::SECOND) {
+    if outgoing.key.is_some() && !cluster.allows(Version::IDEMPOTENCY_KEYS) {
         return Err(NotPublished::TooEarly);
     }
-    if outgoing.message.sender.is_some() && !cluster.allows(Version::FOURTH) {
+    if outgoing.message.sender.is_some() && !cluster.allows(Version::SENDERS) {
         return Err(NotPublished::SenderTooEarly);
     }
     let Some(claim) = Claim::of(cluster, &outgoing).transpose()? else {

@@ -70,7 +70,7 @@ pub(crate) fn check(cluster: &Cluster, seconds: u64) -> Result<u32, Refusal> {
             Cause::Unavailable.because("the clock of this node is wrong: retry on another node")
         );
     }
-    match cluster.allows(Version::FIFTH) {
+    match cluster.allows(Version::SCHEDULED_MESSAGES) {
 true => Ok(seconds),
 false => Err(Cause::NotEnabled.because("scheduled messages need data format 5: run `magpie ctl upgrade` once all nodes have this release")),
 }

@@ -128,7 +128,7 @@ async fn count_queued(
     session: &StoredSession,
     denied: &[StoredSubscription],
 ) -> u64 {
-    if denied.is_empty() || !cluster.allows(Version::FOURTH) {
+    if denied.is_empty() || !cluster.allows(Version::LOSS_COUNTS) {
         return 0;
     }
     let given_up = StoredSession {

@@ -193,7 +193,7 @@ pub(super) fn record_of(
     epoch: Epoch,
     mut change: ReplayChange,
 ) -> Record {
-    let stores_terms = cluster.allows(Version::FIFTH);
+    let stores_terms = cluster.allows(Version::REPLAY_TERMS);
     let reduce = |cursor: &mut ReplayCursor| {
         if !stores_terms {
             cursor.terms = ReplayTerms::default();

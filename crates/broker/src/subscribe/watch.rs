@@ -103,7 +103,7 @@ pub(super) async fn watch_some(
         let joining = some.iter().map(async |(filter, options)| {
             let indexes = watched(filter).map_err(|error| refusal(&error))?;
             if filter.is_shared() {
-                if options.in_order && !cluster.allows(Version::THIRD) {
+                if options.in_order && !cluster.allows(Version::ORDERED_SHARES) {
                     return Err(ReasonCode::ImplementationSpecificError);
                 }
                 let joined = shares.join(handle, filter, *options).await;

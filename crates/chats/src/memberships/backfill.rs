@@ -34,7 +34,7 @@ impl TopicMemberships {
             .subscribe()
             .wait_for(|it| *it)
             .await;
-        while !self.control.allows(Version::SIXTH) {
+        while !self.control.allows(Version::MEMBERSHIP_DIRECTORY) {
             magpie_task::tick(FORMAT_LOOK_EVERY).await;
         }
         loop {

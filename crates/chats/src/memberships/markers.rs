@@ -121,7 +121,7 @@ impl TopicMemberships {
 
     /// Watchers also get a marker that has not moved: the attempt that moved it may have failed before its notice.
     fn notify(&self, mark: &Mark, membership: &TopicMembership, is_changed: bool) {
-        let is_shown = membership.options.receipts && self.control.allows(Version::SIXTH);
+        let is_shown = membership.options.receipts && self.control.allows(Version::LIVE_CHATS);
         let receipt = mark
             .read
             .filter(|_| is_shown)

@@ -383,7 +383,7 @@ fn parse_keep(text: &str) -> Result<NonZeroUsize, &'static str> {
 fn why_refused(base: &Sidecar, stored: &Stored) -> &'static str {
     if base.cluster_id != stored.header.cluster.to_string() {
         "the newest one is of another cluster, or from before a restore"
-    } else if stored.header.data_format < magpie_state::Version::FIFTH {
+    } else if stored.header.data_format < magpie_state::Version::INCREMENTAL_BACKUPS {
         "incremental backups need data format 5: run `magpie ctl upgrade` once all nodes have this release"
     } else {
         "the record of erasures does not reach back to the last one. If this repeats, raise cluster.erasure_record_bytes or cluster.erasure_record_age"
@@ -406,7 +406,7 @@ mod tests {
             per_partition: false,
             part: None,
             release: String::new(),
-            data_format: magpie_state::Version::FIFTH,
+            data_format: magpie_state::Version::INCREMENTAL_BACKUPS,
             cluster: ClusterId(1),
             partitions: 0,
             started_ms: 0,

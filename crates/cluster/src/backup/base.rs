@@ -23,7 +23,7 @@ impl BackupBase {
     /// The base for the header, if a restore could use the chain. Call it when the checkpoints are pinned, so that it also holds for them.
     pub(super) async fn if_usable(&self, backups: &Backups) -> Result<Option<Base>, BackupError> {
         let partitions = usize::from(backups.partitions.count());
-        if !backups.control.allows(Version::FIFTH)
+        if !backups.control.allows(Version::INCREMENTAL_BACKUPS)
             || backups.control.state(|state| state.cluster()) != Some(self.cluster)
             || [&self.indexes, &self.full_indexes]
                 .iter()
@@ -35,7 +35,7 @@ impl BackupBase {
         let unrecorded = unrecorded.map_err(|error| BackupError::Unavailable(error.to_string()))?;
         // Otherwise the chain may have erased messages that nothing identifies any more. From data format 6 on, a restore takes the earlier
         // erasures from the earlier backups.
-        let known = if backups.control.allows(Version::SIXTH) {
+        let known = if backups.control.allows(Version::CHAINED_ERASURE_RECORDS) {
             &self.indexes
         } else {
             &self.full_indexes

@@ -45,7 +45,7 @@ impl Export {
             series: Vec::new(),
             backups,
         };
-        if !this.backups.control.allows(Version::FOURTH) {
+        if !this.backups.control.allows(Version::HISTORY) {
             return Ok(this);
         }
         for (partition, span) in spans {

@@ -68,7 +68,7 @@ impl Backups {
     pub(super) fn check_parts(&self) -> Result<(), BackupError> {
         let why = "a backup by partition needs data format 6: run `magpie ctl upgrade` once all nodes have this release";
         self.control
-            .allows(Version::SIXTH)
+            .allows(Version::PARTITION_BACKUPS)
             .then_some(())
             .ok_or(BackupError::Refused(why))
     }

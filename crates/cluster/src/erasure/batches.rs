@@ -43,7 +43,7 @@ impl Eraser {
             };
             let until_ms = config.expiry_period_at(now_ms);
             if until_ms == done_ms
-                || !self.control.allows(Version::FIFTH)
+                || !self.control.allows(Version::EXPIRY_ERASURE)
                 || *readiness.borrow() != Readiness::Ready
             {
                 continue;

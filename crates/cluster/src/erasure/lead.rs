@@ -143,7 +143,7 @@ impl Eraser {
             return None;
         }
         let now_ms = wall_ms();
-        let command = match self.control.allows(Version::FIFTH) {
+        let command = match self.control.allows(Version::ERASURE_RECORD) {
             true if cleared < upto => PartitionCommand::DeferErasures {
                 upto,
                 cleared,

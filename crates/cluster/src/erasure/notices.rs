@@ -42,7 +42,7 @@ impl Eraser {
     pub(super) async fn topics_of(&self, erasure: &Erasure) -> Result<Vec<TopicName>, Error> {
         Ok(match erasure {
             Erasure::Message(topic, _) | Erasure::Topic(topic) => vec![topic.clone()],
-            Erasure::Sender(user) if self.control.allows(Version::SIXTH) => {
+            Erasure::Sender(user) if self.control.allows(Version::ERASURE_NOTICES) => {
                 self.memberships.erased_chats(user).await?
             }
             _ => Vec::new(),

@@ -35,7 +35,7 @@ impl Eraser {
     /// [`Error::Refused`] before data format 5; [`Error::NotProposed`] if a partition does not respond.
     pub fn record(&self, mut cursor: RecordCursor) -> BoxFuture<'_, Result<RecordPage, Error>> {
         Box::pin(async move {
-            if !self.control.allows(Version::FIFTH) {
+            if !self.control.allows(Version::ERASURE_RECORD) {
                 let why = "the record of erasures needs data format 5: run `magpie ctl upgrade` once all nodes have this release";
                 return Err(Error::Refused(why.to_owned()));
             }

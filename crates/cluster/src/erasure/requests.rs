@@ -56,7 +56,7 @@ impl Eraser {
             self.check_format()?;
             if let Erasure::Message(topic, position) = &mut erasure
                 && self.partitions.config.settings.delayed
-                && self.control.allows(Version::SIXTH)
+                && self.control.allows(Version::SCHEDULED_DELETES)
             {
                 *position = match self.resolve_scheduled(topic, *position).await {
                     // An erasure must not wait for a restore.
@@ -122,7 +122,7 @@ impl Eraser {
                 Vec::from_iter(self.partitions.all()),
                 Erasure::Leftovers { is_urgent: true },
             );
-            if self.control.allows(Version::FIFTH)
+            if self.control.allows(Version::EXPIRY_ERASURE)
                 && let Some(until_ms) = self.checked_wall_ms().await
             {
                 self.commit_erasure(&partitions, &Erasure::Expired { until_ms }, until_ms)
@@ -154,7 +154,7 @@ impl Eraser {
     /// [`Error::NotProposed`] if a partition does not respond.
     pub fn pending(&self) -> BoxFuture<'_, Result<Vec<PendingErasures>, Error>> {
         Box::pin(async move {
-            match self.control.allows(Version::FOURTH) {
+            match self.control.allows(Version::ERASURE) {
                 true => Ok(self.pending_of(self.erasure_reports(false).await?)),
                 false => Ok(Vec::new()),
             }
@@ -182,7 +182,7 @@ impl Eraser {
     /// The same for the old history of erased topics and users.
     #[must_use]
     pub fn erase_old_within(&self) -> Duration {
-        match self.control.allows(Version::SIXTH) {
+        match self.control.allows(Version::DEFERRED_ERASURES) {
             true => self.partitions.config.old_erasure_deadline(),
             false => self.erase_within(),
         }
@@ -232,7 +232,7 @@ impl Eraser {
     /// [`Error::Refused`] before data format 4.
     pub fn check_format(&self) -> Result<(), Error> {
         let why = "erasing messages needs data format 4: run `magpie ctl upgrade` once all nodes have this version";
-        let is_allowed = self.control.allows(Version::FOURTH);
+        let is_allowed = self.control.allows(Version::ERASURE);
         is_allowed
             .then_some(())
             .ok_or_else(|| Error::Refused(why.to_owned()))

@@ -91,7 +91,7 @@ impl Scheduler {
 
     /// No partition has a schedule before data format 5.
     fn scheduling_partitions(&self) -> Vec<PartitionId> {
-        if self.control.allows(Version::FIFTH) {
+        if self.control.allows(Version::SCHEDULED_MESSAGES) {
             Vec::from_iter(self.partitions.all())
         } else {
             Vec::new()

@@ -36,7 +36,7 @@ async fn log_of(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn control_commands_that_are_too_new_are_refused() {
-    let nodes = nodes_with(1, |config| config.newest = Version::FOURTH).await;
+    let nodes = nodes_with(1, |config| config.newest = Version(4)).await;
     let control = &nodes[0].cluster.control;
     let add = |who| {
         let (effect, action, pattern) = (Effect::Allow, Action::History, "a".try_into().unwrap());
@@ -64,15 +64,15 @@ async fn control_commands_that_are_too_new_are_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partition_commands_and_records_that_are_too_new_are_refused() {
-    let nodes = nodes_with(1, |config| config.newest = Version::THIRD).await;
+    let nodes = nodes_with(1, |config| config.newest = Version(3)).await;
     let cluster = &nodes[0].cluster;
     let stream = cluster.partitions.stream(PartitionId(0));
     let group = cluster.partitions.groups.partition(PartitionId(0)).unwrap();
     let raise = |to| PartitionCommand::RaiseVersion { to }.encode();
     let expire = PartitionCommand::ExpireRetained { now_ms: 1 }.encode();
-    for command in [expire, raise(Version::FOURTH)] {
+    for command in [expire, raise(Version(4))] {
         let refusal = group.propose(command).await.unwrap_err();
-        assert!(matches!(refusal, ProposeError::TooNew(Version::FOURTH)));
+        assert!(matches!(refusal, ProposeError::TooNew(Version(4))));
     }
     let alive = stream.commit(&[Record::NodeAlive { at_ms: 1 }]).await;
     assert_eq!(alive, Ok(Done::NotProposed));
@@ -84,12 +84,12 @@ async fn partition_commands_and_records_that_are_too_new_are_refused() {
         assert_eq!(done == Ok(Done::NotProposed), sender.is_some());
     }
     let mut records = Vec::new();
-    for entry in log_of(&cluster.partitions.groups, &group, raise(Version::THIRD)).await {
+    for entry in log_of(&cluster.partitions.groups, &group, raise(Version(3))).await {
         match PartitionCommand::decode(&entry).unwrap() {
             PartitionCommand::Append(batch) => {
                 records.extend(batch.records().map(|it| it.version()))
             }
-            command => assert!(command.version() <= Version::THIRD, "{command:?}"),
+            command => assert!(command.version() <= Version(3), "{command:?}"),
         }
     }
     assert_eq!(records, [Version::FIRST]);
@@ -98,7 +98,7 @@ async fn partition_commands_and_records_that_are_too_new_are_refused() {
     let format = cluster.control.format();
     while format.get() != Version::FIRST {
         format.set(Version::FIRST);
-        group.propose(raise(Version::THIRD)).await.unwrap();
+        group.propose(raise(Version(3))).await.unwrap();
     }
 }
 
@@ -120,7 +120,7 @@ async fn a_follower_without_a_subscriber_waits_for_a_commit_only_before_the_sixt
         count: records.count(),
         records: records.into_bytes(),
     });
-    for (format, is_awaited) in [(Version::FIFTH, true), (Version::SIXTH, false)] {
+    for (format, is_awaited) in [(Version(5), true), (Version(6), false)] {
         let nodes = nodes_with(1, |config| config.newest = format).await;
         let feed = Feeds::default().restart(PartitionId(0), &nodes[0].cluster.partitions.groups);
         assert_eq!(feed.is_awaited_on(NodeId(2), &append.encode()), is_awaited);

@@ -211,7 +211,7 @@ async fn a_backup_starts_again_when_a_source_dies() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_older_data_format_is_backed_up_but_records_no_time() {
-    let nodes = nodes_with(1, |config| config.newest = magpie_state::Version::THIRD).await;
+    let nodes = nodes_with(1, |config| config.newest = magpie_state::Version(3)).await;
     fill(&nodes[0], "a").await;
     assert_holds(&Running::start(&nodes[0]).await.finish().await.unwrap(), 12);
     let refusal = nodes[0].cluster.backups.record(1).await.unwrap_err();

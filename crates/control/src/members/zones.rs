@@ -17,7 +17,7 @@ impl Members {
     /// On the control group's leader: commits the zones that have changed. Returns false while a member that is up may be in another zone
     /// than the recorded one, because replicas would then move twice.
     pub(crate) async fn record_zones(&self) -> bool {
-        if !self.control.allows(Version::FOURTH) {
+        if !self.control.allows(Version::ZONES) {
             return true;
         }
         let (recorded, up) = self.control.state(|state| {
@@ -74,7 +74,7 @@ impl Members {
             let members = state.members().keys().copied().collect();
             (members, state.settings().partitions)
         });
-        let affects_placement = self.control.allows(Version::FOURTH);
+        let affects_placement = self.control.allows(Version::ZONES);
         let empty = |name: &str| ZoneStatus {
             name: name.to_owned(),
             affects_placement,

@@ -91,7 +91,7 @@ pub(crate) struct ConsistencyChecker {
 impl ConsistencyChecker {
     /// Proposes a check if one is due and the pass is incomplete or the log has advanced.
     pub(crate) async fn compare(&self, group: &RaftGroup<PartitionState>, last: &mut Option<Last>) {
-        if !self.control.allows(Version::THIRD) || group.members().voters.len() < 2 {
+        if !self.control.allows(Version::REPLICA_COMPARISON) || group.members().voters.len() < 2 {
             return;
         }
         let is_due = last.as_ref().is_none_or(|last| {

@@ -112,7 +112,7 @@ impl PartitionLeader {
             return;
         };
         let mut limits = self.node.config.limits(partitions);
-        if !self.control.allows(Version::SECOND) {
+        if !self.control.allows(Version::IDEMPOTENCY_KEYS) {
             limits.keys_max = u64::MAX;
         }
         if group.with_state(PartitionState::limits) != limits {
@@ -124,7 +124,8 @@ impl PartitionLeader {
 
     /// Switches session events on or off as this node is configured, and publishes the pending ones in one batch per round.
     async fn publish_events(&self, group: &Partition) {
-        let is_on = self.node.config.settings.events && self.control.allows(Version::SECOND);
+        let is_on =
+            self.node.config.settings.events && self.control.allows(Version::SESSION_EVENTS);
         let (is_so, has_untold) =
             group.with_state(|state| (state.emits_events() == is_on, state.has_pending_events()));
         let command = match (is_so, has_untold) {

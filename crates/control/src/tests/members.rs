@@ -63,7 +63,7 @@ fn a_fourth_node_joins_and_gets_replicas() {
 #[test]
 fn zones_move_replicas_only_after_the_upgrade_to_format_4() {
     let mut nodes = Nodes::new(&[1, 2, 3, 4]);
-    nodes.newest = Version::THIRD;
+    nodes.newest = Version(3);
     for (number, zone) in [(1, "a"), (2, "a"), (3, "b"), (4, "c")] {
         nodes.zone = Some(zone);
         nodes.start(number);
@@ -94,7 +94,7 @@ fn zones_move_replicas_only_after_the_upgrade_to_format_4() {
         || asked.plane.formats.upgrade_status(),
         || {
             let _ = asked.block_on(asked.plane.formats.upgrade());
-            asked.plane.control.allows(Version::FOURTH).then_some(())
+            asked.plane.control.allows(Version(4)).then_some(())
         },
     );
     reach(&nodes, [2, 2, 4, 4], 0);

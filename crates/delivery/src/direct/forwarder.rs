@@ -156,7 +156,7 @@ impl Forwarder {
     ///
     /// The caller passes the result to [`forward`](Self::forward). Returns `None` if no node is left to try, or before data format 4.
     pub fn redirect_share(&self, share: &ShareTarget, topic: &TopicName) -> Option<ShareTarget> {
-        if !self.control.allows(Version::FOURTH) {
+        if !self.control.allows(Version::SHARE_REDIRECTS) {
             return None;
         }
         let mut chosen = None;

@@ -24,7 +24,7 @@ pub(crate) async fn lead(
         // the readiness check has time to notice a jump.
         let now_ms = wall_ms();
         magpie_task::tick(LOOK_EVERY).await;
-        while control.allows(Version::FOURTH)
+        while control.allows(Version::RETAINED_EXPIRY)
             && *readiness.borrow() == Readiness::Ready
             && group
                 .with_state(PartitionState::next_retained_expiry_ms)

@@ -106,7 +106,7 @@ impl Retained {
         owner: &'a Text,
     ) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move {
-            if !self.control.allows(Version::FOURTH) {
+            if !self.control.allows(Version::ERASURE) {
                 return self.clear(topic).await.map(|()| true);
             }
             let record = Record::EraseRetained {

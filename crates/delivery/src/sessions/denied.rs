@@ -35,7 +35,7 @@ pub(crate) async fn lead(
                 denied_names(&policy).next().is_some(),
             );
         }
-        if has_named.1 && control.allows(Version::THIRD) {
+        if has_named.1 && control.allows(Version::SERVER_SUBSCRIPTIONS) {
             for record in suspensions(&group, &policy) {
                 // The record is refused if the client has connected meanwhile, which checks the ACL itself. The next round retries a failure.
                 let _ = stream.commit(&[record]).await;

@@ -115,7 +115,7 @@ impl Observer<PartitionState> for Feed {
 
     /// Releases before data format 6 count queued messages without a read index, so they need every commit at once.
     fn is_awaited_on(&self, follower: NodeId, command: &Bytes) -> bool {
-        let is_new = |state: &ControlState| state.version() >= Version::SIXTH;
+        let is_new = |state: &ControlState| state.version() >= Version::LAZY_COMMITS;
         let control = self.control.get().filter(|it| it.with_state(is_new));
         control.is_none_or(|control| {
             entry::is_awaited(command, |topic| {

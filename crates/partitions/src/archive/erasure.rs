@@ -52,7 +52,7 @@ impl Archive {
             let requested_ms = deferred
                 .map(|(_, it)| it.at_ms)
                 .min()
-                .filter(|_| state.version() >= Version::SIXTH);
+                .filter(|_| state.version() >= Version::DEFERRED_ERASURES);
             (
                 state.erasures_between(Position(before.recent), upto),
                 requested_ms,

@@ -341,18 +341,18 @@ fn unsynced_files_of_checkpoint(format: Version) -> usize {
 /// This shows that the rows of the next two tests are large enough.
 #[test]
 fn long_keys_of_format_4_leave_files_that_sled_does_not_sync() {
-    assert_ne!(unsynced_files_of_checkpoint(Version::FOURTH), 0);
+    assert_ne!(unsynced_files_of_checkpoint(Version(4)), 0);
 }
 
 #[test]
 fn long_keys_leave_no_file_that_sled_does_not_sync() {
-    assert_eq!(unsynced_files_of_checkpoint(Version::FIFTH), 0);
+    assert_eq!(unsynced_files_of_checkpoint(Version(5)), 0);
 }
 
 #[test]
 fn long_keys_of_a_snapshot_leave_no_file_that_sled_does_not_sync() {
     let installed = unsynced_files(|checkpoint, all| {
-        let mut staging = checkpoint.stage(Version::FIFTH).unwrap();
+        let mut staging = checkpoint.stage(Version(5)).unwrap();
         let rows = all.iter().map(|(k, v)| (k.clone(), v.clone().into()));
         staging.put(rows.collect()).unwrap();
         staging.finish(meta(1)).unwrap();
@@ -376,12 +376,12 @@ fn long_keys_of_an_earlier_format_are_shortened_by_the_next_checkpoint() {
     let key = |n| long_key(n, 3000);
     let mut all: Content = (0..9).map(|n| (key(n), vec![1; 70_000])).collect();
     let mut checkpoint = open(store.clone()).unwrap();
-    checkpoint.raise_format(Version::FOURTH);
+    checkpoint.raise_format(Version(4));
     write(&mut checkpoint, &all, 1).unwrap();
     assert!(longest_key() > 3000, "release 0.3.0 must still read it");
 
     let mut checkpoint = open(store.clone()).unwrap();
-    checkpoint.raise_format(Version::FIFTH);
+    checkpoint.raise_format(Version(5));
     // The first deletion meets a key in full, and the second a shortened one.
     for n in [0, 1] {
         all.remove(&key(n));
@@ -406,7 +406,7 @@ fn long_keys_of_an_earlier_format_are_shortened_by_the_next_checkpoint() {
 #[test]
 fn the_checkpoint_that_shortens_keys_is_atomic() {
     let upgrade = |checkpoint: &mut Checkpoint| {
-        checkpoint.raise_format(Version::FIFTH);
+        checkpoint.raise_format(Version(5));
         write(checkpoint, &many(2), 20)
     };
     check_atomic(upgrade, &many(2));

@@ -36,7 +36,7 @@ fn record(number: u64) -> Bytes {
 fn open(rows: impl KeyValue, payloads: PayloadDir) -> io::Result<Checkpoint> {
     let rows = Arc::new(rows);
     let mut checkpoint = Checkpoint::open(&Stores { rows, payloads }, GROUP, Some(TABLE))?;
-    checkpoint.raise_format(Version::FIFTH);
+    checkpoint.raise_format(Version(5));
     Ok(checkpoint)
 }
 
@@ -164,7 +164,7 @@ impl Node {
 fn records_of_an_earlier_format_stay_in_the_store_until_they_are_deleted() {
     let node = Node::new();
     let mut checkpoint = Checkpoint::open(&node.stores(), GROUP, Some(TABLE)).unwrap();
-    checkpoint.raise_format(Version::FOURTH);
+    checkpoint.raise_format(Version(4));
     change(&mut checkpoint, (0..600).step_by(2), 0..0).unwrap();
     assert!(node.files().is_empty(), "release 0.3.0 must still read it");
 
@@ -183,7 +183,7 @@ fn a_restore_may_deliver_records_in_any_order_and_twice() {
     let node = Node::new();
     let mut checkpoint = node.start();
     change(&mut checkpoint, 5000..5010, 0..0).unwrap();
-    let mut staging = checkpoint.stage(Version::FIFTH).unwrap();
+    let mut staging = checkpoint.stage(Version(5)).unwrap();
     for batch in 0..40 {
         let shuffled = (0..50).map(|it| (batch * 50 + it) * 677 % 1500);
         let rows = shuffled.map(|it| (TABLE.key(Position(it)), record(it)));
@@ -202,8 +202,8 @@ fn a_restore_may_deliver_records_in_any_order_and_twice() {
 #[test]
 fn a_transfer_that_was_abandoned_cannot_write_into_the_next() {
     let checkpoint = Node::new().start();
-    let mut abandoned = checkpoint.stage(Version::FIFTH).unwrap();
-    let _next = checkpoint.stage(Version::FIFTH).unwrap();
+    let mut abandoned = checkpoint.stage(Version(5)).unwrap();
+    let _next = checkpoint.stage(Version(5)).unwrap();
     assert!(
         abandoned
             .put(vec![(TABLE.key(Position(1)), record(1))])

@@ -11,7 +11,7 @@ impl ControlState {
     }
 
     pub(super) fn record_backup(&mut self, started_ms: u64) -> ControlAnswer {
-        if self.version < Version::FOURTH {
+        if self.version < Version::BACKUP_TIME {
             return refused("recording the time of a backup needs data format 4");
         }
         self.last_backup_ms = self.last_backup_ms.max(Some(started_ms));
@@ -37,7 +37,7 @@ mod tests {
             state.apply(1, &record(5)),
             ControlAnswer::Refused(_)
         ));
-        state.version = Version::FOURTH;
+        state.version = Version::BACKUP_TIME;
         for ms in [7, 9, 8] {
             assert_eq!(state.apply(2, &record(ms)), ControlAnswer::Done);
         }

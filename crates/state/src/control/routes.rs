@@ -24,7 +24,10 @@ impl ControlState {
     ) -> ControlAnswer {
         let is_allowed = match self.members.get(&node) {
             Some(member) if member.state == MemberState::Up => member.incarnation == incarnation,
-            _ => self.version >= Version::FIFTH && changes.iter().all(|it| it.members == 0),
+            _ => {
+                self.version >= Version::DEFERRED_ROUTE_REMOVAL
+                    && changes.iter().all(|it| it.members == 0)
+            }
         };
         if !is_allowed {
             return refused("the routes belong to an incarnation that has ended");
@@ -49,7 +52,7 @@ impl ControlState {
         let shares = self.routes.shares();
         let shares = shares.filter(|route| route.members().any(|(of, _)| of == node));
         let mut gone: Vec<_> = shares.map(|it| it.shared_filter().clone()).collect();
-        if self.version < Version::FIFTH {
+        if self.version < Version::DEFERRED_ROUTE_REMOVAL {
             let plain = self
                 .routes
                 .iter()

@@ -340,7 +340,7 @@ fn successor_of_third(state: &mut ControlState) -> Member {
 #[test]
 fn a_member_that_is_back_at_another_address_is_not_replaced() {
     // Logs of older versions must apply as they always did.
-    for (version, stays) in [(Version::THIRD, false), (Version::FOURTH, true)] {
+    for (version, stays) in [(Version(3), false), (Version(4), true)] {
         let mut state = formed(3);
         state.version = version;
         let newcomer = successor_of_third(&mut state);
@@ -358,7 +358,7 @@ fn a_member_that_is_back_at_another_address_is_not_replaced() {
 #[test]
 fn a_full_cluster_takes_replacements_and_no_further_node() {
     let mut state = formed(63);
-    state.version = Version::FOURTH;
+    state.version = Version(4);
     for _retry in 0..2 {
         assert_eq!(join(&mut state, member(64, 1), None), ControlAnswer::Done);
     }
@@ -501,7 +501,7 @@ fn a_route_that_does_not_fit_is_refused_alone() {
 #[test]
 fn plain_routes_of_a_dead_node_are_withdrawn_by_later_commands() {
     let mut state = formed(3);
-    state.version = Version::FIFTH;
+    state.version = Version(5);
     let changes = [route("a", 1), route("b", 1), route("$share/g/a", 2)];
     routes(&mut state, 1, 1, &changes);
     routes(&mut state, 2, 1, &[route("a", 1)]);

@@ -89,7 +89,7 @@ impl ControlState {
     }
 
     pub(super) fn set_zone(&mut self, node: NodeId, zone: Option<String>) -> ControlAnswer {
-        if self.version < Version::FOURTH {
+        if self.version < Version::ZONES {
             return refused("zones need data format 4");
         }
         if !self.members.contains_key(&node) {

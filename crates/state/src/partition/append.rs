@@ -208,7 +208,7 @@ impl PartitionState {
                             owned: attaching.owned,
                         });
                         if let Some(old) = attaching.superseded
-                            && self.version >= Version::FIFTH
+                            && self.version >= Version::PREDECESSORS
                         {
                             self.predecessors.insert(&client, old, changed);
                         }

@@ -32,7 +32,7 @@ impl PartitionState {
         let mut sum = 0u64;
         let is_in_part = |checksum| checksum % parts == part;
         // The rows of a user are in the part of its name, so that few are visited. Release 0.4.0 selects them like all others.
-        let by_user = self.version >= Version::SIXTH;
+        let by_user = self.version >= Version::MEMBERSHIP_PAGES;
         let of_users = self
             .topic_memberships
             .user_keys(|it| !by_user || is_in_part(it));

@@ -185,7 +185,9 @@ impl ErasureRecord {
             let Summary {
                 completed_ms, last, ..
             } = self.summaries.remove(&number).expect("a listed page");
-            if version >= Version::SIXTH && completed_ms >= limits.from_ms.max(self.overflowed_ms) {
+            if version >= Version::ERASURE_RECORD_OVERFLOW
+                && completed_ms >= limits.from_ms.max(self.overflowed_ms)
+            {
                 self.overflowed_ms = completed_ms;
                 changed.insert(vec![table::ERASURE_RECORD]);
             }

@@ -132,7 +132,7 @@ impl PartitionState {
             deferrable_bytes,
             ..
         } = self.erasures;
-        if self.version >= Version::SIXTH {
+        if self.version >= Version::DEFERRED_ERASURES {
             bytes - deferrable_bytes
         } else {
             bytes
@@ -234,7 +234,7 @@ impl Pending {
                 forgotten.push((at, pending));
             }
         }
-        if version < Version::FIFTH {
+        if version < Version::ERASURE_RECORD {
             self.progress.last_forgotten = upto;
         }
         forgotten

@@ -98,7 +98,7 @@ impl PartitionState {
     fn cancel(&mut self, at: Position, position: Position, outcome: &mut Outcome) {
         if !self.scheduled.remove(position, &mut self.changed) {
             outcome.refused.push(at.ordinal());
-        } else if self.version >= Version::SIXTH {
+        } else if self.version >= Version::SCHEDULED_DELETES {
             self.keys.spoil(position, &mut self.changed);
         }
     }
@@ -113,7 +113,7 @@ impl PartitionState {
         effect: impl FnOnce(&mut Self) -> Result<(), Dropped>,
     ) {
         // A retry has a later time than its original, so the erasure of that one does not cover it.
-        self.note_expiry(publish, Version::SIXTH);
+        self.note_expiry(publish, Version::RETRY_EXPIRY);
         let ordinal = at.ordinal();
         if is_awaited && self.fences.refuses(&publish.client, publish.epoch) {
             return outcome.refused.push(ordinal);
@@ -133,7 +133,9 @@ impl PartitionState {
                 PacketIdCheck::Ended => return outcome.refused.push(ordinal),
             }
         }
-        let stored_key = match self.version >= Version::FOURTH && publish.original.is_none() {
+        let stored_key = match self.version >= Version::KEYS_IGNORE_EXPIRY
+            && publish.original.is_none()
+        {
             true => (publish.key).map(|key| key.without_expiry(publish.retain, &publish.message)),
             false => publish.key,
         };
@@ -183,7 +185,7 @@ impl PartitionState {
         is_awaited: bool,
         publish: &Publish,
     ) -> Result<(), Dropped> {
-        self.note_expiry(publish, Version::FIFTH);
+        self.note_expiry(publish, Version::EXPIRY_ERASURE);
         let erasure = match publish.condition {
             None => None,
             Some(Condition::Verified(upto)) => self.check_amendment(at, upto, publish)?,

@@ -238,9 +238,9 @@ impl Identifiers {
 
 impl Layout {
     fn of_version(version: Version) -> Self {
-        if version >= Version::FOURTH {
+        if version >= Version::QOS2_DIGESTS {
             Self::Digests
-        } else if version >= Version::SECOND {
+        } else if version >= Version::MESSAGE_IDS {
             Self::Places
         } else {
             Self::Numbers

@@ -236,7 +236,7 @@ impl SinkProgress {
             floor: self.cursor.done.max(self.start),
             filters: self.filters.clone(),
             gaps: self.gaps.clone(),
-            has_clients: format >= Version::FIFTH,
+            has_clients: format >= Version::SINK_CLIENT_IDS,
         }
     }
 

@@ -241,7 +241,7 @@ impl PartitionState {
                 .remove(user, filter, &mut self.changed)),
         };
         let mut needs_confirmation = result.is_ok();
-        if self.version >= Version::SIXTH {
+        if self.version >= Version::MEMBERSHIP_DIRECTORY {
             match (change.options, &result) {
                 (Some(_), Ok(_)) if registered.is_some_and(|it| self.is_still_registered(it)) => {}
                 (Some(_), Ok(_)) => self.send_member(filter),
@@ -303,7 +303,7 @@ impl PartitionState {
     }
 
     fn put_membership(&mut self, at: Position, user: &str, filter: &str, mut terms: Terms) {
-        let is_paged = self.version >= Version::SIXTH;
+        let is_paged = self.version >= Version::MEMBERSHIP_PAGES;
         terms.marker.changed_at = if is_paged { at.index() } else { 0 };
         let users = &mut self.topic_memberships.users;
         users.put(user, filter, &terms, is_paged, Some(&mut self.changed));

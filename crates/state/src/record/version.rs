@@ -16,15 +16,15 @@ impl Record {
     pub fn version(&self) -> Version {
         match self {
             Self::Publish(publish) => publish.head().version(&publish.message),
-            Self::Attach { client: _, clean_start: _, session_expiry_s: _, will: _, owner: _, replaces } => Version::FIFTH.when(replaces.is_some()),
+            Self::Attach { client: _, clean_start: _, session_expiry_s: _, will: _, owner: _, replaces } => Version::CONDITIONAL_ATTACH.when(replaces.is_some()),
             Self::Detach { client: _, epoch: _, close_kind: CloseKind::Unclean | CloseKind::Clean | CloseKind::Unused, session_expiry_s: _, last } => {
                 Version::newest_of(last, |last| of_progress(last))
             }
             Self::Subscribe { client: _, epoch: _, subscriptions } => Version::newest_of(subscriptions, of_subscription),
-            Self::SubscribeOffline { client: _, session: _, subscriptions, ended: _ } => Version::newest_of(subscriptions, of_subscription).max(Version::THIRD),
+            Self::SubscribeOffline { client: _, session: _, subscriptions, ended: _ } => Version::newest_of(subscriptions, of_subscription).max(Version::SERVER_SUBSCRIPTIONS),
             Self::Unsubscribe { client: _, epoch: _, filters: _, inflight } => Version::newest_of(inflight, of_inflight),
             Self::Bind { client: _, epoch: _, bindings } => Version::newest_of(bindings, of_binding),
-            Self::JoinShare { filter: _, member: _, qos: _, session: _, in_order } => Version::THIRD.when(*in_order),
+            Self::JoinShare { filter: _, member: _, qos: _, session: _, in_order } => Version::ORDERED_SHARES.when(*in_order),
             Self::Received { client: _, epoch: _, packet_ids: _ }
             | Self::Progress { floors: _, laggards: _, joined: _ }
             | Self::Release { client: _, session: _, packet_id: _ }
@@ -36,39 +36,39 @@ impl Record {
             | Self::LeaveShare { filter: _, member: _, session: _, sent: _ }
             | Self::DetachShare { member: _, sent: _ }
             | Self::ShareDone { done: _ } => Version::FIRST,
-            Self::SetExpiry { client: _, epoch: _, session_expiry_s: _ }
-            | Self::ClientSeen { client: _, at_ms: _ }
-            | Self::NodeAlive { at_ms: _ }
-            | Self::MarkDeleted { client: _ }
-            | Self::ShareTooLarge { member: _, join_id: _, position: _, packet_bytes_max: _ }
-            | Self::PauseShare { member: _, sent: _ }
-            | Self::ResumeShare { member: _ }
-            | Self::EraseRetained { topic: _, owner: _ }
-            | Self::Erase { erasure: Erasure::Message(_, _) | Erasure::Topic(_) | Erasure::Sender(_) | Erasure::Leftovers { is_urgent: _ }, at_ms: _ }
-            | Self::CountLost { client: _, epoch: _, messages: _ } => Version::FOURTH,
-            Self::Erase { erasure: Erasure::Expired { until_ms: _ }, at_ms: _ } => Version::FIFTH,
+            Self::SetExpiry { client: _, epoch: _, session_expiry_s: _ } => Version::EXPIRY_UPDATES,
+            Self::ClientSeen { client: _, at_ms: _ }
+            | Self::NodeAlive { at_ms: _ } => Version::LAST_SEEN,
+            Self::MarkDeleted { client: _ } => Version::SESSION_DELETION_MARKS,
+            Self::ShareTooLarge { member: _, join_id: _, position: _, packet_bytes_max: _ } => Version::SHARE_DECLINES,
+            Self::PauseShare { member: _, sent: _ }
+            | Self::ResumeShare { member: _ } => Version::SHARE_PAUSES,
+            Self::EraseRetained { topic: _, owner: _ }
+            | Self::Erase { erasure: Erasure::Message(_, _) | Erasure::Topic(_) | Erasure::Sender(_) | Erasure::Leftovers { is_urgent: _ }, at_ms: _ } => Version::ERASURE,
+            Self::CountLost { client: _, epoch: _, messages: _ } => Version::LOSS_COUNTS,
+            Self::Erase { erasure: Erasure::Expired { until_ms: _ }, at_ms: _ } => Version::EXPIRY_ERASURE,
             Self::Schedule(record) => match &**record {
-                ScheduleRecord::Add { due_ms: _, permit: _, limits: _, publish } => publish.head().version(&publish.message).max(Version::FIFTH),
-                ScheduleRecord::Cancel(_) | ScheduleRecord::CancelUser(_) => Version::FIFTH,
-                ScheduleRecord::Erase { topic: _, position: _, user: _, at_ms: _ } => Version::SIXTH,
+                ScheduleRecord::Add { due_ms: _, permit: _, limits: _, publish } => publish.head().version(&publish.message).max(Version::SCHEDULED_MESSAGES),
+                ScheduleRecord::Cancel(_) | ScheduleRecord::CancelUser(_) => Version::SCHEDULED_MESSAGES,
+                ScheduleRecord::Erase { topic: _, position: _, user: _, at_ms: _ } => Version::SCHEDULED_DELETES,
             },
             Self::TopicMembership(record) => match &**record {
-                Membership::Change { change: _, start: _, based_on: _, limits: _, registered: Some(_) } => Version::SIXTH,
+                Membership::Change { change: _, start: _, based_on: _, limits: _, registered: Some(_) } => Version::MEMBERSHIP_DIRECTORY,
                 Membership::Directory(
                     DirectoryRecord::AddMembers(_)
                     | DirectoryRecord::RemoveMembers(_, _)
                     | DirectoryRecord::AddSessions { user: _, partition: _, at: _ }
                     | DirectoryRecord::RemoveSessions { user: _, partition: _, at: _ },
-                ) => Version::SIXTH,
+                ) => Version::MEMBERSHIP_DIRECTORY,
                 Membership::Change { change, start: _, based_on: _, limits: _, registered: None } | Membership::Changed { change, start: _, revision: _ } => {
-                    Version::newest_of(change.options, of_options).max(Version::FOURTH)
+                    Version::newest_of(change.options, of_options).max(Version::MEMBERSHIPS)
                 }
-                Membership::ErasedChats { user: _, chats: _, is_pending: _ } => Version::SIXTH,
-                Membership::Mark { user: _, chat: _, read: _, muted_until_ms: _ } => Version::FIFTH,
-                Membership::Synchronize { client: _, epoch: _, revision: _, memberships: _, covered: _, since: _ } => Version::FOURTH,
-                Membership::Started { client: _, epoch: _, revision: _, subscriptions } => Version::newest_of(subscriptions, of_subscription).max(Version::FOURTH),
+                Membership::ErasedChats { user: _, chats: _, is_pending: _ } => Version::ERASURE_NOTICES,
+                Membership::Mark { user: _, chat: _, read: _, muted_until_ms: _ } => Version::CHATS,
+                Membership::Synchronize { client: _, epoch: _, revision: _, memberships: _, covered: _, since: _ } => Version::MEMBERSHIPS,
+                Membership::Started { client: _, epoch: _, revision: _, subscriptions } => Version::newest_of(subscriptions, of_subscription).max(Version::MEMBERSHIPS),
             },
-            Self::Replay(record) => of_replay(record).max(Version::FOURTH),
+            Self::Replay(record) => of_replay(record).max(Version::REPLAYS),
         }
     }
 }
@@ -78,8 +78,13 @@ impl PublishHead<'_> {
     pub(super) fn version(&self, message: &Message) -> Version {
         let Self { client: _, epoch: _, qos: _, retain: _, retain_only: _, published_ms: _, dedup: _, key, owner, original, condition } = self;
         let Message { topic: _, payload: _, properties: _, stamp: _, sender } = message;
-        let fifth = Version::FIFTH.when(original.is_some() || condition.is_some() || message.amendment().is_some());
-        Version::FOURTH.when(sender.is_some()).max(Version::SECOND.when(key.is_some() || owner.is_some())).max(fifth).max(Version::SIXTH.when(message.scheduled().is_some()))
+        Version::IDEMPOTENCY_KEYS.when(key.is_some())
+            .max(Version::RETAINED_OWNERS.when(owner.is_some()))
+            .max(Version::SENDERS.when(sender.is_some()))
+            .max(Version::REPLACED_PAYLOADS.when(original.is_some()))
+            .max(Version::CONDITIONAL_PUBLISH.when(condition.is_some()))
+            .max(Version::EDITS.when(message.amendment().is_some()))
+            .max(Version::SCHEDULED_DELETES.when(message.scheduled().is_some()))
     }
 }
 
@@ -87,13 +92,13 @@ fn of_subscription(StoredSubscription { filter: _, options, id: _, since: _, bas
     let SubscriptionOptions { qos: _, no_local: _, retain_as_published: _, retain_handling: _, in_order } = options;
     let basis = match basis {
         Basis::Own => Version::FIRST,
-        Basis::Covered | Basis::Membership(_) => Version::FOURTH,
+        Basis::Covered | Basis::Membership(_) => Version::MEMBERSHIPS,
     };
-    basis.max(Version::THIRD.when(*in_order))
+    basis.max(Version::ORDERED_SHARES.when(*in_order))
 }
 
 fn of_options(MembershipOptions { qos: _, may_publish: _, history: _, receipts }: MembershipOptions) -> Version {
-    Version::FIFTH.when(receipts)
+    Version::CHATS.when(receipts)
 }
 
 fn of_progress(SessionProgress { cursors: _, inflight }: &SessionProgress) -> Version {
@@ -101,20 +106,20 @@ fn of_progress(SessionProgress { cursors: _, inflight }: &SessionProgress) -> Ve
 }
 
 fn of_inflight(Inflight { packet_id: _, partition: _, position: _, qos: _, stage: _, share: _, copy }: &Inflight) -> Version {
-    Version::FOURTH.when(*copy != 0)
+    Version::DELIVERY_COPIES.when(*copy != 0)
 }
 
 fn of_binding(Binding { packet_id: _, partition: _, position: _, share: _, copy }: &Binding) -> Version {
-    Version::FOURTH.when(*copy != 0)
+    Version::DELIVERY_COPIES.when(*copy != 0)
 }
 
 fn of_replay(ReplayRecord { client: _, epoch: _, change }: &ReplayRecord) -> Version {
     let of_cursor = |ReplayCursor { partition: _, above: _, upto: _, after: _, is_last: _, open: _, terms }: &ReplayCursor| {
-        Version::FIFTH.when(*terms != ReplayTerms::default())
+        Version::REPLAY_TERMS.when(*terms != ReplayTerms::default())
     };
     match change {
         ReplayChange::Begin(replays) => Version::newest_of(replays.iter().flat_map(|it| &it.cursors), of_cursor),
         ReplayChange::Step { parity: _, cursors } => Version::newest_of(cursors, |(_, cursor)| of_cursor(cursor)),
-        ReplayChange::End(_) => Version::FIFTH,
+        ReplayChange::End(_) => Version::REPLAY_TERMS,
     }
 }

@@ -184,7 +184,7 @@ impl Reader {
             .await?;
         list.chats = rows.into_iter().map(|it| it.chat).collect();
         // The cursor of an older release has no point to continue from.
-        if self.cluster.allows(Version::SIXTH)
+        if self.cluster.allows(Version::LIVE_CHATS)
             && cursor.as_ref().is_none_or(|it| it.first.is_some())
         {
             let mut point =

@@ -136,7 +136,7 @@ pub(super) async fn watch(
                 .entry(handle.number)
                 .or_insert_with(|| Detector::new(now));
             if detector.handle_sample(Sample::of(&handle), now)
-                && shares.cluster.allows(Version::FOURTH)
+                && shares.cluster.allows(Version::SHARE_PAUSES)
             {
                 // A closed connection has already returned its messages.
                 handle.notify(MailboxEvent::Stalled);

@@ -32,7 +32,7 @@ impl Takeover {
         let (mut index, mut conflicts) = (0, 0);
         loop {
             let known = self.wait_for_closing(client, began, index).await?;
-            let is_conditional = parts.control.allows(Version::FIFTH)
+            let is_conditional = parts.control.allows(Version::CONDITIONAL_ATTACH)
                 && (conflicts < CONFLICTS_MAX || began.elapsed() >= Attach::GIVES_UP_AFTER);
             let attaching = self.inner.pending.begin(client, began);
             let replaces = is_conditional.then_some(known);

@@ -22,31 +22,31 @@ pub struct Requirement {
 
 impl Requirement {
     /// The requirement of any change to the sinks.
-    pub const SINKS: Self = Self::new(Version::FOURTH, None, "sinks need data format {}: run `magpie ctl upgrade` once all nodes have this version");
+    pub const SINKS: Self = Self::new(Version::SINKS, None, "sinks need data format {}: run `magpie ctl upgrade` once all nodes have this version");
     /// The requirement of the destinations that release 0.3.0 cannot use. This crate does not read destinations, so the proposer checks it.
-    pub const BRIDGES: Self = Self::new(Version::FIFTH, None, "bridges, and a sink's client certificate, content type and compression, need data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    pub const BRIDGES: Self = Self::new(Version::BRIDGES, None, "bridges, and a sink's client certificate, content type and compression, need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of a sink's rate limit.
-    pub const SINK_RATE: Self = Self::new(Version::SIXTH, Some("rate"), "a sink's rate needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    pub const SINK_RATE: Self = Self::new(Version::SINK_RATE, Some("rate"), "a sink's rate needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of read markers, receipts and chat lists.
-    pub const CHATS: Self = Self::new(Version::FIFTH, None, "chats and receipts need data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    pub const CHATS: Self = Self::new(Version::CHATS, None, "chats and receipts need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of the requests `since`, `watch` and `typing`.
-    pub const LIVE_CHATS: Self = Self::new(Version::SIXTH, None, "since, watch and typing need data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    pub const LIVE_CHATS: Self = Self::new(Version::LIVE_CHATS, None, "since, watch and typing need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const ERASURE_NOTICES: Self =
-        Self::new(Version::SIXTH, Some("announce_erasures"), "notices of erasures need data format {}: run `magpie ctl upgrade` once all nodes have this release");
-    const ZONES: Self = Self::new(Version::FOURTH, None, "zones need data format {}");
-    const HISTORY: Self = Self::new(Version::FOURTH, None, "history needs data format {}: run `magpie ctl upgrade` once all nodes have this version");
-    const EDITS: Self = Self::new(Version::FIFTH, Some("edit_within_s"), "edits need data format {}: run `magpie ctl upgrade` once all nodes have this release");
-    const MEMBERSHIPS: Self = Self::new(Version::FOURTH, None, "memberships need data format {}: run `magpie ctl upgrade` once all nodes have this release");
-    const BACKUP_TIME: Self = Self::new(Version::FOURTH, None, "recording the time of a backup needs data format {}; run `magpie ctl upgrade`");
-    const API_KEYS: Self = Self::new(Version::FOURTH, None, "API keys need data format {}: upgrade all nodes, then run `magpie ctl upgrade`");
-    const BACKUP_SCOPE: Self = Self::new(Version::FIFTH, Some("scope"), "the scope backup needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
-    const USER_LIMITS: Self = Self::new(Version::THIRD, None, "limits of a user need data format {}: see magpie ctl upgrade");
-    const REHASH: Self = Self::new(Version::THIRD, None, "replacing an imported hash needs data format {}");
-    const RULE_LISTS: Self = Self::new(Version::THIRD, None, "several rules at once need data format {}: run magpie ctl upgrade, and add them again");
+        Self::new(Version::ERASURE_NOTICES, Some("announce_erasures"), "notices of erasures need data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    const ZONES: Self = Self::new(Version::ZONES, None, "zones need data format {}");
+    const HISTORY: Self = Self::new(Version::HISTORY, None, "history needs data format {}: run `magpie ctl upgrade` once all nodes have this version");
+    const EDITS: Self = Self::new(Version::EDITS, Some("edit_within_s"), "edits need data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    const MEMBERSHIPS: Self = Self::new(Version::MEMBERSHIPS, None, "memberships need data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    const BACKUP_TIME: Self = Self::new(Version::BACKUP_TIME, None, "recording the time of a backup needs data format {}; run `magpie ctl upgrade`");
+    const API_KEYS: Self = Self::new(Version::API_KEYS, None, "API keys need data format {}: upgrade all nodes, then run `magpie ctl upgrade`");
+    const BACKUP_SCOPE: Self = Self::new(Version::BACKUP_SCOPE, Some("scope"), "the scope backup needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    const USER_LIMITS: Self = Self::new(Version::USER_LIMITS, None, "limits of a user need data format {}: see magpie ctl upgrade");
+    const REHASH: Self = Self::new(Version::REHASH, None, "replacing an imported hash needs data format {}");
+    const RULE_LISTS: Self = Self::new(Version::ACL_RULE_LISTS, None, "several rules at once need data format {}: run magpie ctl upgrade, and add them again");
     const HISTORY_ACTION: Self =
-        Self::new(Version::FOURTH, Some("action"), "the action history needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+        Self::new(Version::HISTORY, Some("action"), "the action history needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const PREFIX_RULES: Self =
-        Self::new(Version::FIFTH, Some("prefix"), "a rule for a prefix needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+        Self::new(Version::ACL_PREFIXES, Some("prefix"), "a rule for a prefix needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
 
     const fn new(version: Version, field: Option<&'static str>, text: &'static str) -> Self {
         Self { version, field, text }

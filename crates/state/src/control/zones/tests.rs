@@ -94,7 +94,7 @@ fn formed(layout: &Layout) -> ControlState {
             ..Settings::default()
         },
         members: (0..layout.zones.len() as u64).map(member).collect(),
-        version: Version::FOURTH,
+        version: Version(4),
     };
     apply(&mut state, &form);
     state
@@ -263,7 +263,7 @@ fn a_new_node_takes_replicas_from_its_own_zone_only() {
     let join = ControlCommand::Join {
         member: member(3),
         replaces: None,
-        newest: Version::FOURTH,
+        newest: Version(4),
     };
     apply(&mut state, &join);
     apply(&mut state, &set_zone(3, 'b'));
@@ -331,7 +331,7 @@ fn zones_are_stored_from_version_4_on() {
     }
     assert_eq!(loaded.zones, state.zones);
 
-    state.version = Version::THIRD;
+    state.version = Version(3);
     assert!(matches!(
         state.apply(0, &command),
         ControlAnswer::Refused(_)

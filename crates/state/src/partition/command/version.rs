@@ -15,7 +15,7 @@ impl PartitionCommand {
         match self {
             Self::RaiseVersion { to } => *to,
             Self::SetLimits(PartitionLimits { sessions_max: _, retained_max: _, retained_bytes_max: _, outbox_bytes_max: _, keys_max }) => {
-                Version::SECOND.when(*keys_max < u64::MAX)
+                Version::IDEMPOTENCY_KEYS.when(*keys_max < u64::MAX)
             }
             // The records of a batch have their own formats.
             Self::Append(_)
@@ -31,25 +31,27 @@ impl PartitionCommand {
             | Self::ForgetKept { positions: _ }
             | Self::Assign { assignments: _ }
             | Self::DropMembers { join_ids: _ } => Version::FIRST,
-            Self::SetEvents { is_on: _ } | Self::AnnounceQueued { partition: _, late: _, messages: _ } | Self::EmitEvents => Version::SECOND,
-            Self::AssignInOrder { assignments: _ } | Self::ComputeDigest { part: _, parts: _ } => Version::THIRD,
+            Self::SetEvents { is_on: _ } | Self::AnnounceQueued { partition: _, late: _, messages: _ } | Self::EmitEvents => Version::SESSION_EVENTS,
+            Self::AssignInOrder { assignments: _ } => Version::ORDERED_SHARES,
+            Self::ComputeDigest { part: _, parts: _ } => Version::REPLICA_COMPARISON,
             Self::ReleaseErasures { upto: _ }
-            | Self::ForgetErasures { upto: _ }
-            | Self::Push(_)
-            | Self::ExpireRetained { now_ms: _ }
-            | Self::ConfirmMemberships { upto: _ } => Version::FOURTH,
-            Self::CompleteErasures { upto: _, now_ms: _ } | Self::TrimErasureRecord(RecordLimits { from_ms: _, bytes_max: _ }) => Version::FIFTH,
-            Self::Backfill(_) | Self::DeferErasures { upto: _, cleared: _, now_ms: _ } => Version::SIXTH,
+            | Self::ForgetErasures { upto: _ } => Version::ERASURE,
+            Self::Push(_) => Version::PUSH_EVENTS,
+            Self::ExpireRetained { now_ms: _ } => Version::RETAINED_EXPIRY,
+            Self::ConfirmMemberships { upto: _ } => Version::MEMBERSHIPS,
+            Self::CompleteErasures { upto: _, now_ms: _ } | Self::TrimErasureRecord(RecordLimits { from_ms: _, bytes_max: _ }) => Version::ERASURE_RECORD,
+            Self::Backfill(_) => Version::MEMBERSHIP_DIRECTORY,
+            Self::DeferErasures { upto: _, cleared: _, now_ms: _ } => Version::DEFERRED_ERASURES,
             Self::Sinks(command) => match **command {
-                SinkCommand::Rules(_) | SinkCommand::Step(_) => Version::FOURTH,
+                SinkCommand::Rules(_) | SinkCommand::Step(_) => Version::SINKS,
             },
             Self::History(command) => match command {
                 HistoryCommand::Rules(it) => {
-                    Version::newest_of(&it.rules, |rule| Version::FIFTH.when(rule.edit_within_s > 0).max(Version::SIXTH.when(rule.announces_erasures))).max(Version::FOURTH)
+                    Version::newest_of(&it.rules, |rule| Version::EDITS.when(rule.edit_within_s > 0).max(Version::ERASURE_NOTICES.when(rule.announces_erasures))).max(Version::HISTORY)
                 }
-                HistoryCommand::Floor { rule: _, floor: _ } => Version::FOURTH,
-                HistoryCommand::Drop { rule: _, floor: _, last_missing: _ } | HistoryCommand::Gap { rule: _, gap: _ } => Version::FIFTH,
-                HistoryCommand::EndWait => Version::SIXTH,
+                HistoryCommand::Floor { rule: _, floor: _ } => Version::HISTORY,
+                HistoryCommand::Drop { rule: _, floor: _, last_missing: _ } | HistoryCommand::Gap { rule: _, gap: _ } => Version::HISTORY_GAPS,
+                HistoryCommand::EndWait => Version::AWAITED_HISTORY,
             },
         }
     }

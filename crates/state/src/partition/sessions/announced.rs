@@ -58,7 +58,7 @@ impl Sessions {
             let cooldown = self.cooldowns.get(&session.client);
             cooldown.is_some_and(|it| late || it.has_more)
         };
-        session.is_announced && (self.version < Version::FOURTH || is_covered())
+        session.is_announced && (self.version < Version::WAITING_COOLDOWN || is_covered())
     }
 
     /// Resets the announcement after a disconnect, so that the next queued message names the client again. Names it at once if it has
@@ -124,7 +124,7 @@ impl Sessions {
         let session = self.table.at_mut(number);
         session.is_announced = true;
         changed.insert(key(&session.client));
-        if self.version >= Version::FOURTH {
+        if self.version >= Version::WAITING_COOLDOWN {
             let ends_at = self.timers.after_s(COOLDOWN_S);
             self.cooldowns.start(&session.client, ends_at, changed);
         }

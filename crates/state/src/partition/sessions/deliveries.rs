@@ -63,7 +63,7 @@ impl Sessions {
             if it.share.is_some() {
                 // Its share group may not have recorded that yet.
                 it.stage = Stage::Done;
-            } else if it.partition == NOWHERE && self.version >= Version::FIFTH {
+            } else if it.partition == NOWHERE && self.version >= Version::UNLOGGED_DELIVERIES {
                 // Its position is used again, and no log has it.
             } else if !has_open_copy.contains(&(it.partition, it.position)) {
                 done.push(Cursor {

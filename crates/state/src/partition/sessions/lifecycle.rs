@@ -92,7 +92,7 @@ impl Sessions {
             interval_s: previous.map_or(0, |it| it.expiry_s),
             ends_at: previous.map_or(NEVER, |it| it.ends_at),
         };
-        let previous = (self.version >= Version::FOURTH).then_some(previous);
+        let previous = (self.version >= Version::EXPIRY_RESTORATION).then_some(previous);
         let mut displaced = None;
         let number = match (resumed, known) {
             (Some(number), _) => {
@@ -243,7 +243,7 @@ impl Sessions {
 
     /// The most connections that one command detaches. All replicas must use the same value.
     fn ended_at_once_max(&self) -> usize {
-        match self.version >= Version::FIFTH {
+        match self.version >= Version::SMALL_DETACH_BATCHES {
             true => 512,
             false => 4096,
         }
@@ -456,7 +456,7 @@ fn truncate_inflight(inflight: &mut Vec<Inflight>) -> u64 {
 /// Encodes a Will Message as a publish record.
 fn encode_will(new: &NewConnection<'_>, stored: &StoredWill, version: Version) -> Will {
     let will = &stored.will;
-    let sender = new.will_owner.filter(|_| version >= Version::FOURTH);
+    let sender = new.will_owner.filter(|_| version >= Version::SENDERS);
     let publish = Publish {
         client: new.client.clone(),
         epoch: new.epoch,

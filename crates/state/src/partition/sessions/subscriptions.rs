@@ -68,7 +68,7 @@ impl Sessions {
             return;
         }
         changed.insert(key(&session.client));
-        let mut room = match self.version >= Version::FOURTH {
+        let mut room = match self.version >= Version::EARLIER_SUBSCRIPTIONS {
             true => session.room_for_earlier(),
             false => 0,
         };

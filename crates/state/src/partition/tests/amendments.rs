@@ -28,7 +28,7 @@ fn by_ann(kind: AmendmentKind) -> Record {
 
 #[test]
 fn a_delete_erases_the_original_and_its_edits_and_wins_every_race() {
-    let mut replica = Replica::of_version(Version::FIFTH);
+    let mut replica = Replica::of_version(Version(5));
     let retained_edit = Record::Publish(Publish {
         retain: true,
         ..amending(Edit, ORIGINAL, "ann")
@@ -69,7 +69,7 @@ fn a_delete_erases_the_original_and_its_edits_and_wins_every_race() {
 
 #[test]
 fn a_verification_from_before_a_forgotten_erasure_does_not_count() {
-    let mut replica = Replica::of_version(Version::FIFTH);
+    let mut replica = Replica::of_version(Version(5));
     replica.send(A1, &[by_ann(Delete)]);
     let upto = Position::at(replica.index, 0);
     replica.apply(&PartitionCommand::Trim {
@@ -92,7 +92,7 @@ fn a_verification_from_before_a_forgotten_erasure_does_not_count() {
 
 #[test]
 fn users_leave_capacity_for_each_other_and_for_the_operator() {
-    let mut replica = Replica::of_version(Version::FIFTH);
+    let mut replica = Replica::of_version(Version(5));
     let (long, mut originals) = (TopicName::try_from("x".repeat(60_000)).unwrap(), 0..);
     let mut accepted = |user: &str, id: &'static str| {
         let deletes = originals.by_ref().take(20).map(|ordinal| {

@@ -60,7 +60,7 @@ fn a_message_is_done_when_the_identifiers_of_all_its_copies_are_reused() {
         cursors.iter().any(|it| it.is_done(at(10)))
     };
     replica.send(A1, &[copies, bind(epoch, &[(1, 11)])]);
-    assert_eq!(replica.state.version(), Version::FOURTH);
+    assert_eq!(replica.state.version(), Version(4));
     assert_eq!(replica.session("phone").unwrap().inflight[0].copy, 18);
     assert!(!is_done(&replica));
     replica.send(A1, &[bind(epoch, &[(2, 12)])]);

@@ -31,7 +31,7 @@ fn each_row_is_in_one_part() {
 #[test]
 fn a_comparison_records_its_log_index_and_changes_no_row() {
     let mut replica = with_sessions(b"a");
-    replica.apply(&PartitionCommand::RaiseVersion { to: Version::THIRD });
+    replica.apply(&PartitionCommand::RaiseVersion { to: Version(3) });
     let before = (replica.checkpoint.clone(), replica.state.digest_of(1, 2));
     replica.apply(&PartitionCommand::ComputeDigest { part: 1, parts: 2 });
     let digest = replica.state.digest().unwrap();

@@ -43,7 +43,7 @@ impl World {
             }))
         };
         for replica in &mut self.0 {
-            replica.apply(&PartitionCommand::RaiseVersion { to: Version::SIXTH });
+            replica.apply(&PartitionCommand::RaiseVersion { to: Version(6) });
             let (users, _) = replica.state.unconverted_users(0, usize::MAX);
             let (owners, _) = replica.state.session_owners(0, usize::MAX);
             replica.apply(&step(Backfill::Sending, users, owners));
@@ -159,7 +159,7 @@ impl World {
 
 #[test]
 fn the_backfill_converts_older_rows_and_enters_them_and_the_sessions() {
-    let mut world = World::new(Version::FIFTH);
+    let mut world = World::new(Version(5));
     world.connect(1, "ann");
     for (user, chat) in [("ann", "a"), ("ann", "b/#"), ("bob", "a"), ("dan", "b")] {
         world.change(user, chat, true, None);
@@ -214,7 +214,7 @@ fn the_backfill_converts_older_rows_and_enters_them_and_the_sessions() {
 
 #[test]
 fn a_change_goes_only_to_the_partitions_with_sessions_and_a_late_removal_spares_a_newer_one() {
-    let mut world = World::new(Version::SIXTH);
+    let mut world = World::new(Version(6));
     world.backfill();
     let targets = |world: &mut World, chat| {
         let Join(user, chat, registered) = world.begin_join("ann", chat);
@@ -243,7 +243,7 @@ fn a_change_goes_only_to_the_partitions_with_sessions_and_a_late_removal_spares_
 fn chats_with_one_hash_keep_their_members_apart_and_share_an_entry() {
     let [one, other] = ["plumless", "buckeroo"];
     assert_eq!(FilterHash::of(one), FilterHash::of(other));
-    let mut world = World::new(Version::SIXTH);
+    let mut world = World::new(Version(6));
     world.backfill();
     world.change("ann", one, true, None);
     world.change("ann", other, true, None);
@@ -258,7 +258,7 @@ fn chats_with_one_hash_keep_their_members_apart_and_share_an_entry() {
 
 #[test]
 fn the_memberships_of_one_user_fill_several_pages_and_leave_none() {
-    let mut world = World::new(Version::SIXTH);
+    let mut world = World::new(Version(6));
     let chats = Vec::from_iter((0..24).map(|it| format!("{:02}{}", it * 7 % 24, "x".repeat(600))));
     let pages = |world: &World| {
         world.0[home("ann")]
@@ -299,7 +299,7 @@ proptest! {
     #[test]
     fn a_confirmed_member_is_always_in_the_set_and_the_set_ends_up_empty(steps in prop::collection::vec((0..5_u8, 0..4_usize), 0..30)) {
         const USERS: [&str; 4] = ["ann", "bob", "cy", "dan"];
-        let (mut world, mut begun) = (World::new(Version::SIXTH), Vec::new());
+        let (mut world, mut begun) = (World::new(Version(6)), Vec::new());
         world.backfill();
         for (step, pick) in steps {
             match step {

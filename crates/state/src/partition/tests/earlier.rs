@@ -56,7 +56,7 @@ fn needed_above(replica: &Replica) -> Option<Position> {
 
 #[test]
 fn earlier_options_are_stored_until_their_messages_are_acknowledged() {
-    let mut replica = lowered(Version::FOURTH);
+    let mut replica = lowered(Version(4));
     let session = replica.session("phone").unwrap();
     assert_eq!(session.earlier, [at_qos(QoS::AtLeastOnce, 20)]);
     assert_eq!(StoredSession::decode(session.encode()), Ok(session));
@@ -68,7 +68,7 @@ fn earlier_options_are_stored_until_their_messages_are_acknowledged() {
 
 #[test]
 fn raising_the_qos_again_keeps_the_queued_messages() {
-    let mut replica = lowered(Version::FOURTH);
+    let mut replica = lowered(Version(4));
     visit(&mut replica, vec![at_qos(QoS::ExactlyOnce, 30)], 15);
     let earlier = [at_qos(QoS::AtLeastOnce, 20), at_qos(QoS::AtMostOnce, 30)];
     assert_eq!(replica.session("phone").unwrap().earlier, earlier);
@@ -77,7 +77,7 @@ fn raising_the_qos_again_keeps_the_queued_messages() {
 
 #[test]
 fn a_suspended_subscription_keeps_nothing() {
-    let mut replica = lowered(Version::FOURTH);
+    let mut replica = lowered(Version(4));
     let mut suspended = at_qos(QoS::AtLeastOnce, 30);
     suspended.suspend();
     visit(&mut replica, vec![suspended], 15);
@@ -86,7 +86,7 @@ fn a_suspended_subscription_keeps_nothing() {
 
 #[test]
 fn earlier_options_are_bounded() {
-    let mut replica = lowered(Version::FOURTH);
+    let mut replica = lowered(Version(4));
     let changes = (1..20_000).map(|id| StoredSubscription {
         id: Some(id),
         ..at_qos(QoS::AtLeastOnce, 30)
@@ -97,7 +97,7 @@ fn earlier_options_are_bounded() {
 
 #[test]
 fn version_3_stores_none() {
-    let replica = lowered(Version::THIRD);
+    let replica = lowered(Version(3));
     assert_eq!(replica.session("phone").unwrap().earlier, []);
     assert_eq!(needed_above(&replica), None);
 }

@@ -39,7 +39,7 @@ fn single(index: u64) -> Erasure {
 
 #[test]
 fn a_completed_erasure_is_stored_with_a_digest_and_leaves_the_memory() {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     let forgotten = complete(&mut replica, Erasure::Topic(topic("old")), None);
     assert_eq!(replica.state.unrecorded_erasure(), forgotten);
     let at = complete(&mut replica, Erasure::Topic(topic("abc")), Some(9));
@@ -71,7 +71,7 @@ fn a_completed_erasure_is_stored_with_a_digest_and_leaves_the_memory() {
 
 #[test]
 fn the_oldest_of_the_most_numerous_kind_go_first() {
-    let mut replica = Replica::of_version(Version::FIFTH);
+    let mut replica = Replica::of_version(Version(5));
     let user = complete(
         &mut replica,
         Erasure::Sender(Text::from_static("ann")),
@@ -101,7 +101,7 @@ fn the_oldest_of_the_most_numerous_kind_go_first() {
 
 #[test]
 fn later_erasures_remove_retained_messages_and_sessions_from_an_older_state() {
-    let mut replica = Replica::of_version(Version::FIFTH);
+    let mut replica = Replica::of_version(Version(5));
     for (id, user) in [("phone", "ann"), ("tablet", "ben")] {
         let (will, owner) = (None, Some(Text::from_static(user)));
         replica.send(
@@ -155,7 +155,7 @@ fn later_erasures_remove_retained_messages_and_sessions_from_an_older_state() {
 
 #[test]
 fn the_record_is_not_trimmed_while_history_is_awaited() {
-    let mut replica = Replica::of_version(Version::SIXTH);
+    let mut replica = Replica::of_version(Version(6));
     let at = complete(&mut replica, single(1), Some(9));
     let (cluster, unrecorded) = (crate::ClusterId(u128::MAX - 1), Position::START);
     let awaited = AwaitedHistory {
@@ -182,9 +182,9 @@ fn the_record_is_not_trimmed_while_history_is_awaited() {
 #[test]
 fn an_overflow_is_remembered_and_old_age_is_none() {
     for (version, from_ms, has_overflowed) in [
-        (Version::SIXTH, 0, true),
-        (Version::SIXTH, 10, false),
-        (Version::FIFTH, 0, false),
+        (Version(6), 0, true),
+        (Version(6), 10, false),
+        (Version(5), 0, false),
     ] {
         let mut replica = Replica::of_version(version);
         complete(&mut replica, single(1), Some(9));

@@ -38,7 +38,7 @@ fn retained_topics(replica: &Replica) -> Vec<String> {
 
 #[test]
 fn an_erasure_hides_only_the_earlier_messages_that_it_names() {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     let (old, other, future) = (Position::at(1, 0), Position::at(1, 1), Position::at(50, 0));
     erase(&mut replica, Erasure::Leftovers { is_urgent: true });
     erase(&mut replica, sender(""));
@@ -72,7 +72,7 @@ fn an_erasure_hides_only_the_earlier_messages_that_it_names() {
 
 #[test]
 fn an_erasure_removes_the_retained_messages_that_it_names() {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     replica.send(A1, &[retained("a", None)]);
     let replaced = Position::at(replica.index, 0);
     let all = [
@@ -96,7 +96,7 @@ fn an_erasure_removes_the_retained_messages_that_it_names() {
 
 #[test]
 fn an_erasure_is_forgotten_only_after_the_trim_and_its_release() {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     let old = Position::at(1, 0);
     let upto = erase(&mut replica, Erasure::Topic(topic("a")));
     let newest = erase(&mut replica, Erasure::Topic(topic("b")));
@@ -153,7 +153,7 @@ fn a_full_list_refuses_erasures_but_not_a_flush() {
 
 #[test]
 fn a_batch_that_names_no_message_leaves_older_copies_usable() {
-    for version in [Version::FOURTH, Version::FIFTH] {
+    for version in [Version(4), Version(5)] {
         let mut replica = Replica::of_version(version);
         let named = erase(&mut replica, sender("ann"));
         for _ in 0..2 {
@@ -165,11 +165,7 @@ fn a_batch_that_names_no_message_leaves_older_copies_usable() {
             replica.apply(&PartitionCommand::ReleaseErasures { upto });
             replica.apply(&PartitionCommand::ForgetErasures { upto });
             let progress = replica.reloaded().erasure_progress();
-            let expected = if version == Version::FIFTH {
-                named
-            } else {
-                upto
-            };
+            let expected = if version == Version(5) { named } else { upto };
             assert_eq!(
                 (progress.forgotten, progress.last_forgotten),
                 (upto, expected)
@@ -195,7 +191,7 @@ fn a_reader_keeps_its_erasures_while_many_are_added() {
 
 #[test]
 fn the_times_of_expiry_are_kept_until_an_erasure_covers_them() {
-    let mut replica = Replica::of_version(Version::FIFTH);
+    let mut replica = Replica::of_version(Version(5));
     let expiring = |seconds| {
         let mut publish = message("a", "phone", Epoch(1));
         Arc::make_mut(&mut publish.message)
@@ -240,7 +236,7 @@ fn the_times_of_expiry_are_kept_until_an_erasure_covers_them() {
 
 #[test]
 fn the_expiry_of_a_retry_is_recorded_too() {
-    for (version, expected) in [(Version::FIFTH, None), (Version::SIXTH, Some(70_000))] {
+    for (version, expected) in [(Version(5), None), (Version(6), Some(70_000))] {
         let mut replica = Replica::of_version(version);
         let attempt = |published_ms| {
             let mut publish = message("a", "phone", Epoch(1));
@@ -265,7 +261,7 @@ fn the_expiry_of_a_retry_is_recorded_too() {
 
 #[test]
 fn topics_and_users_stay_pending_until_old_history_is_clear() {
-    let mut replica = Replica::of_version(Version::SIXTH);
+    let mut replica = Replica::of_version(Version(6));
     let old = Position::at(1, 0);
     let user = erase(&mut replica, sender("ann"));
     let delete = erase(&mut replica, Erasure::Message(topic("a"), old));

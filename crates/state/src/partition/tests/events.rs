@@ -5,9 +5,7 @@ use crate::Version;
 
 fn replica() -> Replica {
     let mut replica = Replica::configured();
-    replica.apply(&PartitionCommand::RaiseVersion {
-        to: Version::SECOND,
-    });
+    replica.apply(&PartitionCommand::RaiseVersion { to: Version(2) });
     replica.apply(&PartitionCommand::SetEvents { is_on: true });
     replica
 }
@@ -277,9 +275,7 @@ fn a_client_that_disconnects_with_unacknowledged_messages_is_named_again() {
 #[test]
 fn a_woken_client_whose_connect_is_not_accepted_is_woken_again() {
     let mut replica = replica();
-    replica.apply(&PartitionCommand::RaiseVersion {
-        to: Version::FOURTH,
-    });
+    replica.apply(&PartitionCommand::RaiseVersion { to: Version(4) });
     let epoch = replica.connect(A1, "phone", false, 60, None).epoch;
     let chat = subscription("chat/#", QoS::AtLeastOnce, &[(THERE, Position(10))]);
     replica.send(
@@ -300,9 +296,7 @@ fn a_woken_client_whose_connect_is_not_accepted_is_woken_again() {
 /// A phone that is offline, and that an event has just named.
 fn with_a_woken_phone() -> Replica {
     let mut replica = replica();
-    replica.apply(&PartitionCommand::RaiseVersion {
-        to: Version::FOURTH,
-    });
+    replica.apply(&PartitionCommand::RaiseVersion { to: Version(4) });
     // Its session never expires, so only the cooldown needs the clock.
     let epoch = replica.connect(A1, "phone", false, u32::MAX, None).epoch;
     for filter in ["chat/#", "chat/+"] {
@@ -367,7 +361,7 @@ fn a_session_that_is_deleted_or_replaced_by_a_refused_connect_has_ended() {
         client: client("phone"),
     };
     let with_a_session = || {
-        let mut replica = Replica::of_version(Version::FOURTH);
+        let mut replica = Replica::of_version(Version(4));
         replica.connect(A1, "phone", false, 60, None);
         replica.apply(&PartitionCommand::SetEvents { is_on: true });
         replica

@@ -7,9 +7,7 @@ const TEN_MINUTES_S: u32 = 600;
 
 fn replica() -> Replica {
     let mut replica = Replica::configured();
-    replica.apply(&PartitionCommand::RaiseVersion {
-        to: Version::SECOND,
-    });
+    replica.apply(&PartitionCommand::RaiseVersion { to: Version(2) });
     replica
 }
 
@@ -70,9 +68,7 @@ fn a_retry_may_have_counted_its_expiry_down_from_format_4_on() {
     let mut replica = replica();
     let outcome = replica.send(A1, &[expiring("old", b"x", 60), expiring("old", b"x", 50)]);
     assert_eq!(outcome.conflicting, [1], "as replicas of 0.2.0 decide");
-    replica.apply(&PartitionCommand::RaiseVersion {
-        to: Version::FOURTH,
-    });
+    replica.apply(&PartitionCommand::RaiseVersion { to: Version(4) });
     let records = [
         expiring("old", b"x", 60),
         expiring("new", b"x", 60),
@@ -234,9 +230,7 @@ fn rows_of_both_data_formats_coexist() {
         })
     };
     replica.send(A1, &[with_id(1)]);
-    replica.apply(&PartitionCommand::RaiseVersion {
-        to: Version::SECOND,
-    });
+    replica.apply(&PartitionCommand::RaiseVersion { to: Version(2) });
     replica.send(A1, &[with_id(2)]);
     let second = Position::at(replica.index, 0);
     let outcome = replica.send(B1, &[with_id(1), with_id(2)]);

@@ -29,7 +29,7 @@ fn last_seen_ms(replica: &Replica) -> Option<u64> {
 
 #[test]
 fn a_detach_stores_the_last_packet_and_a_dead_node_its_last_report() {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     let epoch = replica.connect(A1, "phone", false, 60, None).epoch;
     assert_eq!(last_seen_ms(&replica), None);
     replica.send(A1, &[seen(100)]);
@@ -47,7 +47,7 @@ fn a_detach_stores_the_last_packet_and_a_dead_node_its_last_report() {
 
 #[test]
 fn neither_a_refused_attach_nor_a_slow_clock_changes_it() {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     replica.try_connect_as(A1, "phone", false, 60, None, Some("ann"));
     replica.send(A1, &[seen(100), seen(50)]);
     let foreign = replica.try_connect_as(B1, "phone", false, 60, None, Some("ben"));

@@ -501,7 +501,7 @@ fn many(count: usize) -> (PartitionState, u64) {
 #[test]
 fn the_steps_are_smaller_since_the_fifth_format_and_take_the_oldest_sessions() {
     let (mut state, index) = many(1000);
-    state.raise(Version::FIFTH);
+    state.raise(Version(5));
     let end = PartitionCommand::EndStream { stream: A1 }.encode();
     state.apply(index + 1, &end);
     assert_eq!(state.attachment_count(), 1000 - 512);

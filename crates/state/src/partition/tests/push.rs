@@ -70,7 +70,7 @@ fn a_step_takes_effect_once() {
 
 #[test]
 fn only_sessions_that_lack_the_message_are_named() {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     let epoch = subscribed(&mut replica, "offline", chat());
     replica.send(A1, &[detach("offline", epoch, true)]);
     subscribed(&mut replica, "unresponsive", chat());
@@ -116,7 +116,7 @@ fn only_sessions_that_lack_the_message_are_named() {
 
 #[test]
 fn recipients_are_paged_by_client_id_and_named_once() {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     for id in ["d", "b", "a", "c"] {
         let epoch = subscribed(&mut replica, id, chat());
         let wide = subscription("chat/#", QoS::AtLeastOnce, &[]);
@@ -130,7 +130,7 @@ fn recipients_are_paged_by_client_id_and_named_once() {
 
 #[test]
 fn no_local_counts_only_the_messages_of_others() {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     let mut no_local = chat();
     no_local.options.no_local = true;
     subscribed(&mut replica, "writer", no_local);
@@ -144,7 +144,7 @@ fn no_local_counts_only_the_messages_of_others() {
 
 #[test]
 fn a_connected_client_is_undecided_until_its_node_reports_or_dies() {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     let awaits = |replica: &Replica, position| {
         let state = &replica.state;
         state.awaits_progress(THERE, &topic("chat/42"), Position(position))

@@ -138,7 +138,7 @@ fn saying(to: &'static str, payload: &'static [u8]) -> Record {
 
 #[test]
 fn another_message_under_an_unreleased_identifier_is_new() {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     for (to, payload) in [("a", b"1"), ("a", b"2"), ("b", b"2"), ("a", b"1")] {
         assert!(replica.send(A1, &[saying(to, payload)]).is_empty());
         let first = Position::at(replica.index, 0);
@@ -155,13 +155,11 @@ fn another_message_under_an_unreleased_identifier_is_new() {
 
 #[test]
 fn an_identifier_stored_by_an_older_version_stands_for_any_message() {
-    for older in [Version::FIRST, Version::THIRD] {
+    for older in [Version::FIRST, Version(3)] {
         let mut replica = Replica::of_version(older);
         replica.send(A1, &[saying("a", b"1")]);
         assert_eq!(replica.send(A1, &[saying("a", b"2")]).duplicates, [0]);
-        replica.apply(&PartitionCommand::RaiseVersion {
-            to: Version::FOURTH,
-        });
+        replica.apply(&PartitionCommand::RaiseVersion { to: Version(4) });
         // This moves the row to the newest table.
         replica.send(A1, &[exactly_once(Epoch(5), SESSION, 2)]);
         assert_eq!(replica.send(A1, &[saying("a", b"3")]).duplicates, [0]);

@@ -28,7 +28,7 @@ fn expiry_s(replica: &Replica) -> Option<u32> {
 #[test]
 fn the_session_and_its_expiry_are_unchanged() {
     for asked_s in [0, 3, 10, 600] {
-        let mut replica = replica(Version::FOURTH);
+        let mut replica = replica(Version(4));
         replica.pass_s(5);
         let attached = replica.connect(B1, "phone", false, asked_s, None);
         replica.send(B1, &[unused(attached.epoch)]);
@@ -42,7 +42,7 @@ fn the_session_and_its_expiry_are_unchanged() {
 /// Without a quorum, the attaches of several attempts pile up before the first detach.
 #[test]
 fn the_next_attempt_finds_the_session_before_the_detach() {
-    let mut replica = replica(Version::FOURTH);
+    let mut replica = replica(Version(4));
     let attempts = [A1, B1, A1].map(|node| replica.connect(node, "phone", false, 0, None));
     assert!(attempts.iter().all(|it| it.session_present));
     replica.send(A1, &attempts.map(|it| unused(it.epoch)));
@@ -51,7 +51,7 @@ fn the_next_attempt_finds_the_session_before_the_detach() {
 
 #[test]
 fn an_accepted_connection_lowers_the_expiry() {
-    let mut replica = replica(Version::FOURTH);
+    let mut replica = replica(Version(4));
     let [older, newer] = [A1, A1].map(|node| replica.connect(node, "phone", false, 0, None));
     let accept = |epoch| Record::SetExpiry {
         client: client("phone"),
@@ -67,7 +67,7 @@ fn an_accepted_connection_lowers_the_expiry() {
 /// Session Present 1 would tell the client that it need not subscribe.
 #[test]
 fn no_session_is_left_where_there_was_none() {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     let attached = replica.connect(A1, "phone", false, 10, None);
     replica.send(A1, &[unused(attached.epoch)]);
     assert_eq!(replica.state.stored_session_count(), 0);
@@ -80,7 +80,7 @@ fn no_session_is_left_where_there_was_none() {
 
 #[test]
 fn a_log_of_version_3_is_applied_as_it_was() {
-    let mut replica = replica(Version::THIRD);
+    let mut replica = replica(Version(3));
     let attached = replica.connect(B1, "phone", false, 0, None);
     replica.send(B1, &[unused(attached.epoch)]);
     assert_eq!(expiry_s(&replica), None);

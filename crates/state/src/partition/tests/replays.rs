@@ -5,7 +5,7 @@ use crate::{Binding, REPLAYED, Replay, ReplayChange, ReplayCursor, ReplayRecord}
 
 #[test]
 fn a_step_clears_the_previous_one_and_a_replay_ends_with_its_subscription() {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     let epoch = replica.connect(A1, "phone", false, 60, None).epoch;
     let change = |change| {
         Record::Replay(Box::new(ReplayRecord {

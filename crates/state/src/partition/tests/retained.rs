@@ -162,7 +162,7 @@ fn expiring(to: &str, seconds: u32) -> Record {
 
 #[test]
 fn expired_messages_leave_state_rows_and_counts() {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     replica.send(A1, &[Record::Publish(retain("stays", b"x"))]);
     let bytes = replica.state.retained_bytes();
     replica.send(A1, &["a", "b", "c", "d"].map(|to| expiring(to, 2)));
@@ -189,7 +189,7 @@ fn expired_messages_leave_state_rows_and_counts() {
 
 #[test]
 fn many_expired_messages_are_removed_in_steps() {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     let all = (0..5000).map(|number| expiring(&format!("t/{number}"), 1));
     replica.send(A1, &all.collect::<Vec<_>>());
     for left in [5000 - 4096, 0] {
@@ -200,7 +200,7 @@ fn many_expired_messages_are_removed_in_steps() {
 
 #[test]
 fn erasing_spares_the_newer_message_of_another_user() {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     let of = |to, owner: Option<&'static str>| {
         Record::Publish(Publish {
             owner: owner.map(Text::from_static),

@@ -42,7 +42,7 @@ pub(super) fn waiting(replica: &Replica) -> Vec<u64> {
 
 #[test]
 fn a_message_is_published_or_cancelled_once() {
-    let mut replica = Replica::of_version(Version::FIFTH);
+    let mut replica = Replica::of_version(Version(5));
     replica.send(
         A1,
         &[
@@ -83,7 +83,7 @@ fn a_message_is_published_or_cancelled_once() {
 #[test]
 fn limits_count_what_is_waiting() {
     use Rejection::{ScheduleFull, UserScheduleFull};
-    let mut replica = Replica::of_version(Version::FIFTH);
+    let mut replica = Replica::of_version(Version(5));
     let (ann, ben) = (Some("ann"), Some("ben"));
     let records = [
         (ann, 1),
@@ -119,7 +119,7 @@ fn limits_count_what_is_waiting() {
 
 #[test]
 fn erasures_remove_the_messages_that_they_name() {
-    let mut replica = Replica::of_version(Version::FIFTH);
+    let mut replica = Replica::of_version(Version(5));
     replica.send(
         A1,
         &[

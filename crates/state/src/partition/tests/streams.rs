@@ -326,7 +326,7 @@ fn a_fence_against_an_ended_incarnation_is_not_stored() {
 
 #[test]
 fn an_attach_learns_of_superseded_connections_until_they_detach_or_their_node_ends() {
-    let mut replica = Replica::of_version(Version::FIFTH);
+    let mut replica = Replica::of_version(Version(5));
     let connect = |replica: &mut Replica, stream| replica.connect(stream, "phone", true, 0, None);
     let first = connect(&mut replica, A1).epoch;
     let second = connect(&mut replica, B1);

@@ -24,8 +24,8 @@ struct World {
 impl World {
     fn new() -> Self {
         Self {
-            users: Replica::of_version(Version::FOURTH),
-            sessions: Replica::of_version(Version::FOURTH),
+            users: Replica::of_version(Version(4)),
+            sessions: Replica::of_version(Version(4)),
             in_transit: VecDeque::new(),
             limits: MembershipLimits {
                 user_max: 100,

@@ -283,7 +283,7 @@ fn an_attach_that_expects_another_connection_changes_nothing() {
             (vec![0], Vec::new())
         );
     }
-    assert_eq!(replica.state.version(), Version::FIFTH);
+    assert_eq!(replica.state.version(), Version(5));
     assert_eq!(
         replica.state.attachment(&client("phone")),
         Some((first.epoch, A1))

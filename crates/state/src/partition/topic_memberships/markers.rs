@@ -75,7 +75,7 @@ impl PartitionState {
         let mut terms = self.topic_memberships.users.get(user)?.get(chat)?.terms();
         let (before, marker) = (terms.marker, &mut terms.marker);
         // A position before the join changes no unread count, but it is a receipt.
-        let known = if self.version >= Version::SIXTH {
+        let known = if self.version >= Version::RECEIPTS_BEFORE_JOIN {
             marker.read
         } else {
             marker.read_since(&terms.start)

@@ -14,6 +14,6 @@ fn a_conditional_attach_keeps_its_encoding() {
     };
     let mut bytes = of_record(&record);
     assert_eq!(bytes[1 + 2 + 5..], [8, 60, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0]);
-    assert_eq!(record.version(), Version::FIFTH);
+    assert_eq!(record.version(), Version(5));
     assert_eq!(Record::decode(&mut bytes), Ok(record));
 }

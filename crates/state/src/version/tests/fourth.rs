@@ -109,10 +109,7 @@ fn state() -> PartitionState {
     let mut state = PartitionState::default();
     state.apply(
         1,
-        &PartitionCommand::RaiseVersion {
-            to: Version::FOURTH,
-        }
-        .encode(),
+        &PartitionCommand::RaiseVersion { to: Version(4) }.encode(),
     );
     let subscribe = |qos, since| Record::Subscribe {
         client: phone(),
@@ -238,6 +235,6 @@ fn each_of_them_brings_a_state_to_version_4() {
     for command in commands() {
         let mut state = PartitionState::default();
         state.apply(1, &command.encode());
-        assert_eq!(state.version(), Version::FOURTH, "{command:?}");
+        assert_eq!(state.version(), Version(4), "{command:?}");
     }
 }

@@ -38,7 +38,7 @@ fn history_bytes_do_not_change_and_raise_a_state_to_version_4() {
     for (index, command) in (8..).zip(commands.map(PartitionCommand::History)) {
         let (bytes, mut fresh) = (command.encode(), PartitionState::default());
         fresh.apply(1, &bytes);
-        assert_eq!(fresh.version(), Version::FOURTH, "{command:?}");
+        assert_eq!(fresh.version(), Version(4), "{command:?}");
         assert_eq!(PartitionCommand::decode(&bytes), Ok(command));
         partition.apply(index, &bytes);
         lines.push(hex("partition", &bytes));
@@ -88,7 +88,7 @@ fn gap_bytes_do_not_change_and_raise_a_state_to_version_5() {
     ];
     for (index, command) in (10..).zip(commands.map(PartitionCommand::History)) {
         let bytes = command.encode();
-        assert_eq!(command.version(), Version::FIFTH);
+        assert_eq!(command.version(), Version(5));
         assert_eq!(PartitionCommand::decode(&bytes), Ok(command));
         partition.apply(index, &bytes);
         lines.push(hex("partition", &bytes));

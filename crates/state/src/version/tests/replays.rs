@@ -60,7 +60,7 @@ fn their_bytes_do_not_change() {
         let mut bytes = BytesMut::new();
         record.encode(&mut bytes);
         assert_eq!(super::hex("record", &bytes), format!("record {golden}"));
-        assert_eq!(record.version(), Version::FOURTH);
+        assert_eq!(record.version(), Version(4));
         assert_eq!(Record::decode(&mut bytes.freeze()), Ok(record));
     }
 }
@@ -104,7 +104,7 @@ fn terms_and_ends_are_of_version_5() {
         record.encode(&mut bytes);
         let expected = format!("record 460100630100000000000000{golden}");
         assert_eq!(super::hex("record", &bytes), expected);
-        assert_eq!(record.version(), Version::FIFTH);
+        assert_eq!(record.version(), Version(5));
         assert_eq!(Record::decode(&mut bytes.freeze()), Ok(record));
     }
 }

@@ -60,6 +60,6 @@ fn each_of_them_brings_a_state_to_version_2() {
     for command in commands() {
         let mut state = PartitionState::default();
         state.apply(1, &command.encode());
-        assert_eq!(state.version(), Version::SECOND, "{command:?}");
+        assert_eq!(state.version(), Version(2), "{command:?}");
     }
 }

@@ -52,7 +52,7 @@ fn the_bytes_of_sinks_do_not_change() {
         let command = PartitionCommand::Sinks(Box::new(command));
         let bytes = command.encode();
         partition.apply(1, &bytes);
-        assert_eq!(partition.version(), Version::FOURTH);
+        assert_eq!(partition.version(), Version(4));
         assert_eq!(PartitionCommand::decode(&bytes), Ok(command));
         lines.push(hex("partition", &bytes));
     }

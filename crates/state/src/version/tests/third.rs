@@ -49,6 +49,6 @@ fn each_of_them_brings_a_state_to_version_3() {
     for command in commands() {
         let mut state = PartitionState::default();
         state.apply(1, &command.encode());
-        assert_eq!(state.version(), Version::THIRD, "{command:?}");
+        assert_eq!(state.version(), Version(3), "{command:?}");
     }
 }

@@ -130,7 +130,7 @@ fn markers_receipts_and_replaced_payloads_are_of_version_5() {
     for record in records.into_iter().chain([replaced]) {
         let mut bytes = BytesMut::new();
         record.encode(&mut bytes);
-        assert_eq!(record.version(), Version::FIFTH);
+        assert_eq!(record.version(), Version(5));
         assert_eq!(Record::decode(&mut bytes.freeze()), Ok(record));
     }
 }
@@ -142,7 +142,7 @@ fn their_bytes_do_not_change_and_raise_a_state_to_version_4() {
     for command in commands() {
         let (bytes, mut state) = (command.encode(), PartitionState::default());
         state.apply(1, &bytes);
-        assert_eq!(state.version(), Version::FOURTH, "{command:?}");
+        assert_eq!(state.version(), Version(4), "{command:?}");
         assert_eq!(PartitionCommand::decode(&bytes), Ok(command));
         lines.push(hex("partition", &bytes));
         for table in *b"MU" {

@@ -27,7 +27,7 @@ fn is_paused(replica: &Replica) -> bool {
 #[test]
 fn a_pause_returns_unsent_messages_and_lasts_until_a_resume_or_a_new_connection() {
     let worker = |member| join(member, QoS::ExactlyOnce, Some(session("worker", 1, member)));
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     replica.send(A1, &[worker(1)]);
     let messages = [replica.publish(), replica.publish()];
     replica.assign(&messages.map(|it| (it, replica.join_id(0), QoS::ExactlyOnce)));
@@ -46,7 +46,7 @@ fn a_pause_returns_unsent_messages_and_lasts_until_a_resume_or_a_new_connection(
 
 #[test]
 fn a_paused_member_holds_a_topic_until_its_sent_messages_are_done() {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     replica.send(A1, &[join_in_order(1, QoS::AtLeastOnce, None)]);
     let member = replica.join_id(0);
     let messages = [replica.publish(), replica.publish(), replica.publish()];

@@ -4,7 +4,7 @@ use super::*;
 
 /// Creates members on one node, with connection numbers from 0. The only message is assigned to the first.
 fn group_of(joins: &[Record]) -> (Replica, Position) {
-    let mut replica = Replica::of_version(Version::FOURTH);
+    let mut replica = Replica::of_version(Version(4));
     replica.send(A1, joins);
     let position = replica.publish();
     replica.assign(&[(position, replica.join_id(0), QoS::ExactlyOnce)]);

@@ -1,0 +1,169 @@
+//! The data format that introduced each feature. A released number never changes.
+
+use super::Version;
+
+/// The features of data format 2, from release 0.2.0.
+impl Version {
+    /// Publishes carry [idempotency keys](crate::PublishKey), and partitions limit their number.
+    pub const IDEMPOTENCY_KEYS: Self = Self(2);
+    /// Partitions store and report the positions of messages, from which their ids are made.
+    pub const MESSAGE_IDS: Self = Self(2);
+    /// A retained message names the user who published it.
+    pub const RETAINED_OWNERS: Self = Self(2);
+    /// Partitions publish session events to `$events`.
+    pub const SESSION_EVENTS: Self = Self(2);
+}
+
+/// The features of data format 3, from release 0.2.0.
+impl Version {
+    /// Several ACL rules are added atomically.
+    pub const ACL_RULE_LISTS: Self = Self(3);
+    /// Share groups can deliver in order.
+    pub const ORDERED_SHARES: Self = Self(3);
+    /// An imported password hash can be replaced by a native one.
+    pub const REHASH: Self = Self(3);
+    /// Replicas compute digests of their state for comparison.
+    pub const REPLICA_COMPARISON: Self = Self(3);
+    /// The server changes the subscriptions of offline sessions.
+    pub const SERVER_SUBSCRIPTIONS: Self = Self(3);
+    /// A user can have individual limits.
+    pub const USER_LIMITS: Self = Self(3);
+}
+
+/// The features of data format 4, from release 0.3.0.
+impl Version {
+    /// The control group stores API keys.
+    pub const API_KEYS: Self = Self(4);
+    /// The control group records when the last backup began.
+    pub const BACKUP_TIME: Self = Self(4);
+    /// A persistent session records one copy of a message per Subscription Identifier.
+    pub const DELIVERY_COPIES: Self = Self(4);
+    /// A replaced subscription keeps its earlier options for the messages that are queued.
+    pub const EARLIER_SUBSCRIPTIONS: Self = Self(4);
+    /// Messages can be erased by id, topic or sender.
+    pub const ERASURE: Self = Self(4);
+    /// A CONNECT that is not accepted leaves the session's expiry as it was.
+    pub const EXPIRY_RESTORATION: Self = Self(4);
+    /// The expiry interval of a connected session can be changed.
+    pub const EXPIRY_UPDATES: Self = Self(4);
+    /// Topics can have a history, and ACL rules the action `history`.
+    pub const HISTORY: Self = Self(4);
+    /// The control state itself validates a node's request to join.
+    pub const JOIN_CHECKS: Self = Self(4);
+    /// A retry matches its idempotency key even if its Message Expiry Interval differs.
+    pub const KEYS_IGNORE_EXPIRY: Self = Self(4);
+    /// Partitions record when clients and nodes were last seen.
+    pub const LAST_SEEN: Self = Self(4);
+    /// A connection adds the messages that it gives up to its session's count of lost ones.
+    pub const LOSS_COUNTS: Self = Self(4);
+    /// Users can be members of topics.
+    pub const MEMBERSHIPS: Self = Self(4);
+    /// Partitions publish push events.
+    pub const PUSH_EVENTS: Self = Self(4);
+    /// A received QoS 2 Packet Identifier is stored with a digest of its message.
+    pub const QOS2_DIGESTS: Self = Self(4);
+    /// A subscription can begin with a replay of history.
+    pub const REPLAYS: Self = Self(4);
+    /// The leader removes expired retained messages.
+    pub const RETAINED_EXPIRY: Self = Self(4);
+    /// Messages carry their verified sender.
+    pub const SENDERS: Self = Self(4);
+    /// A session is marked before it is deleted.
+    pub const SESSION_DELETION_MARKS: Self = Self(4);
+    /// A member returns a message that is too large for it to its share group.
+    pub const SHARE_DECLINES: Self = Self(4);
+    /// A share group pauses a stalled member.
+    pub const SHARE_PAUSES: Self = Self(4);
+    /// A node passes on a direct message that its members of a share group cannot take.
+    pub const SHARE_REDIRECTS: Self = Self(4);
+    /// Sinks export messages.
+    pub const SINKS: Self = Self(4);
+    /// A `waiting` event can name a client again after a cooldown.
+    pub const WAITING_COOLDOWN: Self = Self(4);
+    /// The control group records the zones of nodes, and places replicas by them.
+    pub const ZONES: Self = Self(4);
+}
+
+/// The features of data format 5, from release 0.4.0.
+impl Version {
+    /// An ACL rule can apply to a prefix of user names or client ids.
+    pub const ACL_PREFIXES: Self = Self(5);
+    /// API keys can have the scope `backup`.
+    pub const BACKUP_SCOPE: Self = Self(5);
+    /// Sinks can be bridges, and have client certificates, content types and compression.
+    pub const BRIDGES: Self = Self(5);
+    /// Members have read markers, receipts and chat lists.
+    pub const CHATS: Self = Self(5);
+    /// An attach names the connection that it expects to replace.
+    pub const CONDITIONAL_ATTACH: Self = Self(5);
+    /// A publish can have a condition, which the partition checks.
+    pub const CONDITIONAL_PUBLISH: Self = Self(5);
+    /// The routes of a node that is down are removed by later commands, not all at once.
+    pub const DEFERRED_ROUTE_REMOVAL: Self = Self(5);
+    /// Messages can be edited and deleted.
+    pub const EDITS: Self = Self(5);
+    /// Partitions keep a record of completed erasures.
+    pub const ERASURE_RECORD: Self = Self(5);
+    /// Expired messages are removed from the disks.
+    pub const EXPIRY_ERASURE: Self = Self(5);
+    /// History files have topic filters and expiry times.
+    pub const HISTORY_FILE_SUMMARIES: Self = Self(5);
+    /// Partitions record which ranges of history are dropped or lost.
+    pub const HISTORY_GAPS: Self = Self(5);
+    /// A backup can continue an earlier one.
+    pub const INCREMENTAL_BACKUPS: Self = Self(5);
+    /// Checkpoints write queued messages to payload files.
+    pub const PAYLOAD_FILES: Self = Self(5);
+    /// A partition remembers the connections that a takeover has superseded.
+    pub const PREDECESSORS: Self = Self(5);
+    /// Push events can be addressed by membership instead of by session.
+    pub const PUSH_BY_MEMBERSHIP: Self = Self(5);
+    /// A publish whose payload was replaced identifies the original.
+    pub const REPLACED_PAYLOADS: Self = Self(5);
+    /// A persistent session stores the terms of a replay, and that a member has ended it.
+    pub const REPLAY_TERMS: Self = Self(5);
+    /// Messages can be scheduled and cancelled.
+    pub const SCHEDULED_MESSAGES: Self = Self(5);
+    /// Checkpoints shorten long keys in the store.
+    pub const SHORTENED_KEYS: Self = Self(5);
+    /// The backlog of a sink includes the client ids of publishers.
+    pub const SINK_CLIENT_IDS: Self = Self(5);
+    /// One command detaches fewer connections of a stream that has ended.
+    pub const SMALL_DETACH_BATCHES: Self = Self(5);
+    /// A completed delivery of a message that is in no log leaves no cursor.
+    pub const UNLOGGED_DELIVERIES: Self = Self(5);
+}
+
+/// The features of data format 6, from release 0.5.0.
+impl Version {
+    /// A restored cluster can start before its history has arrived.
+    pub const AWAITED_HISTORY: Self = Self(6);
+    /// A restore takes earlier erasures from the earlier backups of a chain.
+    pub const CHAINED_ERASURE_RECORDS: Self = Self(6);
+    /// The erasure of a topic or a user from old history has a later deadline.
+    pub const DEFERRED_ERASURES: Self = Self(6);
+    /// Erasures can be announced in the topics that they affect.
+    pub const ERASURE_NOTICES: Self = Self(6);
+    /// The record of erasures notes when its size limit has removed entries.
+    pub const ERASURE_RECORD_OVERFLOW: Self = Self(6);
+    /// A series of history files has a directory.
+    pub const HISTORY_DIRECTORIES: Self = Self(6);
+    /// A follower learns of a commit at once only if it waits for the entry.
+    pub const LAZY_COMMITS: Self = Self(6);
+    /// Chats have the requests `since`, `watch` and `typing`.
+    pub const LIVE_CHATS: Self = Self(6);
+    /// A directory lists the partitions that have a chat's members or a user's sessions.
+    pub const MEMBERSHIP_DIRECTORY: Self = Self(6);
+    /// A user's memberships are stored in pages, which digests select by user.
+    pub const MEMBERSHIP_PAGES: Self = Self(6);
+    /// A backup can be taken one partition at a time.
+    pub const PARTITION_BACKUPS: Self = Self(6);
+    /// A read marker can be set to a position from before the member joined.
+    pub const RECEIPTS_BEFORE_JOIN: Self = Self(6);
+    /// The expiry times of retries and of refused messages are recorded.
+    pub const RETRY_EXPIRY: Self = Self(6);
+    /// Deletes and erasures reach a scheduled message, before and after it is published.
+    pub const SCHEDULED_DELETES: Self = Self(6);
+    /// A sink can have a rate limit.
+    pub const SINK_RATE: Self = Self(6);
+}
