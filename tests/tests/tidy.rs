@@ -3,6 +3,7 @@
 //! What a compiler lint can say is in `[workspace.lints]` and `clippy.toml`; here is the rest.
 
 mod tidy {
+    mod alerts;
     mod arrows;
     mod changelog;
     mod conformance;
