@@ -12,10 +12,10 @@ use magpie_state::ClientId;
 use tokio::sync::oneshot;
 use tracing::info;
 
+use crate::chats::request::notices_of;
+use crate::chats::watches::Watches;
 use crate::delivery::clients::Clients;
 use crate::delivery::fan_out::{Deliverer, Published};
-use crate::delivery::history::request::chats::notices_of;
-use crate::delivery::history::watches::Watches;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
 use crate::operator::clients::is_online;

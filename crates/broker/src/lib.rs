@@ -5,8 +5,10 @@
 //!
 //! A message's path is `listener` → `connection` → `publish` → (cluster) → `delivery` → `mailbox` → `connection`. `publish` decides when the
 //! publisher gets its PUBACK. `auth` and `limits` guard the path, `sessions` and `subscribe` set it up, and `operator` inspects it.
+//! [`chats`] serves chat lists, read markers and watches.
 
 mod auth;
+pub mod chats;
 mod clock;
 mod cluster_events;
 mod config;

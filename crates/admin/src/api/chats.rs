@@ -4,8 +4,9 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use magpie_access::Scope::Backend;
-pub use magpie_broker::history::Chat;
-use magpie_broker::history::{ChatQuery, Code, MarkRequest};
+pub use magpie_broker::chats::Chat;
+use magpie_broker::chats::{ChatQuery, MarkRequest};
+use magpie_broker::history::Code;
 use magpie_codec::{Text, TopicName};
 use magpie_state::ClientId;
 use serde::{Deserialize, Deserializer};
@@ -127,7 +128,7 @@ fn user(name: String) -> Result<Text, ApiError> {
 
 #[expect(
     dead_code,
-    reason = "the schemas of the types in `magpie_broker::history`"
+    reason = "the schemas of the types in `magpie_broker::chats`"
 )]
 mod schema {
     use crate::api::messages::schema::HistoryMessage;

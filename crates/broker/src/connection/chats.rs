@@ -16,9 +16,10 @@ use tokio::sync::{oneshot, watch};
 
 use super::Driver;
 use crate::auth::memberships::UserMemberships;
+use crate::chats::request::{ChatRequest, plain_notice};
+use crate::chats::{MarkRequest, Marked};
 use crate::delivery::history::request::Reply;
-use crate::delivery::history::request::chats::{ChatRequest, plain_notice};
-use crate::delivery::history::{Code, Failure, MarkRequest, Marked};
+use crate::delivery::history::{Code, Failure};
 use crate::limits::token_bucket::TokenBucket;
 use crate::task;
 

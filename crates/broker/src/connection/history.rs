@@ -21,7 +21,7 @@ use magpie_session::{Answer, Barrier, chat_topic, history_topic};
 use super::Driver;
 use super::chats::Marks;
 use super::watches::Watch;
-use crate::delivery::history::request::chats::ChatRequest;
+use crate::chats::request::ChatRequest;
 use crate::delivery::history::request::{Answered, Envelope, Reply, Request, id_of};
 use crate::delivery::history::{Code, Failure, count_request};
 use crate::limits::token_bucket::TokenBucket;

@@ -12,7 +12,7 @@ use magpie_state::{Position, Record, StoredSubscription, TopicMembershipRecord};
 
 use super::Driver;
 use crate::auth::memberships::UserMemberships;
-use crate::delivery::history::request::chats::plain_notice;
+use crate::chats::request::plain_notice;
 use crate::mailbox::{MailboxEvent, MembershipUpdate};
 use crate::sessions::memberships::start_allowed;
 use crate::task;

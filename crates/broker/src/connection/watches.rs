@@ -8,10 +8,10 @@ use magpie_codec::{QoS, TopicName};
 
 use super::Driver;
 use super::chats::denied;
-use crate::delivery::history::markers::require_receipts;
+use crate::chats::markers::require_receipts;
+use crate::chats::request::plain_notice;
+use crate::chats::watches::{Batch, Notices};
 use crate::delivery::history::request::Live;
-use crate::delivery::history::request::chats::plain_notice;
-use crate::delivery::history::watches::{Batch, Notices};
 use crate::delivery::history::{Code, Failure};
 
 /// The most watches of one connection.

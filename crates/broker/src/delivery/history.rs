@@ -4,21 +4,15 @@
 //! |---|---|
 //! | `page` | reads one page of a topic |
 //! | `list` | reads the newest message and a count for many topics |
-//! | `chats` | lists a user's chats |
-//! | `markers` | sets and reads markers |
-//! | `watches` | follows the members of open chats |
 //! | `message` | a message as JSON |
-//! | `request` | parses a request to `$history/` or `$chats/`, and fits its answer into a packet |
+//! | `request` | parses a request to `$history/`, and fits its answer into a packet |
 //!
 //! `connection::history` queues and authorizes the requests of a connection.
 
-mod chats;
 mod list;
-pub(crate) mod markers;
 mod message;
 mod page;
 pub(crate) mod request;
-pub(crate) mod watches;
 
 use std::time::Duration;
 
@@ -29,14 +23,12 @@ use metrics::{Gauge, gauge};
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
-use self::watches::Watches;
 use crate::auth::reserved_topics;
+use crate::chats::watches::Watches;
 use crate::limits::startups::Startups;
 use magpie_cluster::Error;
 use std::sync::Arc;
 
-pub use chats::{Chat, ChatList, ChatQuery};
-pub use markers::{MarkRequest, Marked};
 pub use message::PageMessage;
 pub use page::{LIMIT_DEFAULT, LIMIT_MAX, Page, PageQuery};
 
@@ -45,12 +37,12 @@ const SLOT_WITHIN: Duration = Duration::from_secs(5);
 
 /// Reads history, with a limit on the concurrent reads of a node.
 pub struct Reader {
-    cluster: Cluster,
+    pub(crate) cluster: Cluster,
     slots: Semaphore,
     /// The reads that hold a slot or wait for one.
     reads: Gauge,
     /// Chat lists count as the work of new connections.
-    startups: Arc<Startups>,
+    pub(crate) startups: Arc<Startups>,
     pub(crate) watches: Arc<Watches>,
 }
 
@@ -116,7 +108,7 @@ impl Reader {
     }
 
     /// Selects everything of a topic that is in `windows`.
-    fn select(
+    pub(crate) fn select(
         &self,
         topic: &TopicName,
         windows: Vec<HistoryWindow>,
@@ -137,7 +129,7 @@ impl Reader {
     }
 
     /// An index for [`read_upto`](Self::read_upto) that includes every message that was acknowledged before this call.
-    async fn index(&self, partition: PartitionId) -> Result<u64, Failure> {
+    pub(crate) async fn index(&self, partition: PartitionId) -> Result<u64, Failure> {
         self.cluster
             .history
             .index(partition)
@@ -154,7 +146,7 @@ impl Reader {
             .await
     }
 
-    async fn read_upto(
+    pub(crate) async fn read_upto(
         &self,
         partition: PartitionId,
         index: u64,
@@ -174,7 +166,7 @@ impl Reader {
     }
 
     /// The position of the id in a request's `field`.
-    fn position(
+    pub(crate) fn position(
         &self,
         id: &str,
         partition: PartitionId,
@@ -187,12 +179,12 @@ impl Reader {
         Ok(position)
     }
 
-    fn id(&self, partition: PartitionId, position: Position) -> String {
+    pub(crate) fn id(&self, partition: PartitionId, position: Position) -> String {
         MessageId::new(partition.0, position.0, self.cluster.mark()).to_string()
     }
 }
 
-fn unavailable(error: Error) -> Failure {
+pub(crate) fn unavailable(error: Error) -> Failure {
     Failure::new(Code::Unavailable, error.to_string())
 }
 
@@ -220,7 +212,7 @@ impl Failure {
         }
     }
 
-    fn invalid(field: &'static str, error: impl Into<String>) -> Self {
+    pub(crate) fn invalid(field: &'static str, error: impl Into<String>) -> Self {
         Self {
             field: Some(field),
             ..Self::new(Code::BadRequest, error)

@@ -17,7 +17,7 @@ const NEWEST_BYTES_MAX: usize = 16 << 10;
 
 /// One topic of a request.
 #[derive(Debug)]
-pub(super) struct Listed {
+pub(crate) struct Listed {
     pub(super) topic: TopicName,
     /// The id after which messages are counted; `None` counts all.
     pub(super) after: Option<String>,
@@ -64,7 +64,7 @@ impl Reader {
         results
     }
 
-    pub(super) fn preview(&self, partition: PartitionId, stored: &LogMessage) -> PageMessage {
+    pub(crate) fn preview(&self, partition: PartitionId, stored: &LogMessage) -> PageMessage {
         let mut message = PageMessage::new(self.id(partition, stored.position), stored);
         if stored.message.bytes() > NEWEST_BYTES_MAX {
             message.omit_payload();

@@ -93,7 +93,7 @@ impl PageMessage {
     }
 
     /// Drops the payload and the properties.
-    pub(super) fn omit_payload(&mut self) {
+    pub(crate) fn omit_payload(&mut self) {
         *self = Self {
             id: std::mem::take(&mut self.id),
             published_ms: self.published_ms,

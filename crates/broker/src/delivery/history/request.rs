@@ -1,7 +1,5 @@
 //! The protocol of `$history/`: parses a request, and encodes its answer so that it fits into one packet.
 
-pub(crate) mod chats;
-
 use std::cmp::Reverse;
 use std::time::Duration;
 
@@ -12,8 +10,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::list::{Listed, Summary};
-use super::watches::Notices;
-use super::{ChatQuery, Code, Failure, Page, PageQuery, Reader};
+use super::{Code, Failure, Page, PageQuery, Reader};
+use crate::chats::ChatQuery;
+use crate::chats::watches::Notices;
 
 /// The largest payload of a request.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
@@ -27,21 +26,21 @@ const TOPICS_PER_REQUEST: usize = 10;
 const CHATS_PER_REQUEST: usize = 100;
 /// A chat list may be this large even if `history.answer_size` is lower, so that most users need one request.
 const CHATS_BYTES: usize = 1 << 20;
-pub(super) const COUNT_DEFAULT: u32 = 100;
-pub(super) const COUNT_MAX: u32 = 1000;
+pub(crate) const COUNT_DEFAULT: u32 = 100;
+pub(crate) const COUNT_MAX: u32 = 1000;
 /// A list may take several reads. It fails after this time.
 const LIST_WITHIN: Duration = Duration::from_secs(30);
 
 /// A valid request.
 #[derive(Debug)]
 pub(crate) struct Request {
-    wanted: Wanted,
+    pub(crate) wanted: Wanted,
     /// The client's own limit on the answer's payload. MQTT 3 has no Maximum Packet Size.
-    bytes_max: usize,
+    pub(crate) bytes_max: usize,
 }
 
 #[derive(Debug)]
-enum Wanted {
+pub(crate) enum Wanted {
     Page(TopicName, PageQuery),
     List {
         topics: Vec<Listed>,
@@ -93,7 +92,7 @@ pub(crate) struct Envelope {
 }
 
 #[derive(Serialize)]
-struct Answer<'a, T> {
+pub(crate) struct Answer<'a, T> {
     request_id: &'a Value,
     #[serde(flatten)]
     body: &'a T,
@@ -235,7 +234,7 @@ impl Request {
 }
 
 /// Parses a payload, and takes the fields that every request has. Returns the others, and `bytes_max`.
-fn common_fields(payload: &[u8]) -> Result<(Map<String, Value>, usize), Failure> {
+pub(crate) fn common_fields(payload: &[u8]) -> Result<(Map<String, Value>, usize), Failure> {
     if payload.len() > REQUEST_BYTES_MAX {
         let error = format!("a request may have at most {REQUEST_BYTES_MAX} bytes");
         return Err(Failure::new(Code::TooLarge, error));
@@ -257,7 +256,7 @@ fn common_fields(payload: &[u8]) -> Result<(Map<String, Value>, usize), Failure>
 }
 
 /// Fails if a field is left. `known` names those of the request.
-fn refuse_unknown(fields: &Map<String, Value>, known: &str) -> Result<(), Failure> {
+pub(crate) fn refuse_unknown(fields: &Map<String, Value>, known: &str) -> Result<(), Failure> {
     fields.keys().next().map_or(Ok(()), |name| {
         let error =
             format!("unknown field `{name:.40}`: besides request_id and bytes_max, {known}");
@@ -330,13 +329,13 @@ fn list(fields: &mut Map<String, Value>) -> Result<Wanted, Failure> {
     })
 }
 
-fn topic_name(text: &str) -> Result<TopicName, Failure> {
+pub(crate) fn topic_name(text: &str) -> Result<TopicName, Failure> {
     let error = |_| Failure::invalid("topics", format!("`{text:.100}` is not a topic name"));
     TopicName::try_from(text).map_err(error)
 }
 
 /// Removes and parses an optional field. Null is the same as no value.
-fn take<T: DeserializeOwned>(
+pub(crate) fn take<T: DeserializeOwned>(
     fields: &mut Map<String, Value>,
     name: &'static str,
     expected: &str,
@@ -419,7 +418,7 @@ impl Envelope {
         json(&self.around(&list))
     }
 
-    const fn around<'a, T>(&'a self, body: &'a T) -> Answer<'a, T> {
+    pub(crate) const fn around<'a, T>(&'a self, body: &'a T) -> Answer<'a, T> {
         Answer {
             request_id: &self.id,
             body,
@@ -427,10 +426,10 @@ impl Envelope {
     }
 }
 
-fn json(value: &impl Serialize) -> Vec<u8> {
+pub(crate) fn json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("all keys are strings")
 }
 
-fn json_bytes(value: &impl Serialize) -> usize {
+pub(crate) fn json_bytes(value: &impl Serialize) -> usize {
     json(value).len()
 }

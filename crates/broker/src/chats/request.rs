@@ -6,13 +6,14 @@ use magpie_cluster::{Cluster, Mark};
 use magpie_codec::{Message, MessageId, Text, TopicName};
 use serde_json::{Value, json};
 
-use super::{
+use super::markers::Readers;
+use super::watches::Members;
+use super::{ChatList, ChatQuery, MarkRequest, Marked};
+use crate::clock;
+use crate::delivery::history::Failure;
+use crate::delivery::history::request::{
     Envelope, Request, Wanted, common_fields, json, json_bytes, refuse_unknown, take, topic_name,
 };
-use crate::clock;
-use crate::delivery::history::markers::Readers;
-use crate::delivery::history::watches::Members;
-use crate::delivery::history::{ChatList, ChatQuery, Failure, MarkRequest, Marked};
 
 /// A request to `$chats/`.
 pub(crate) enum ChatRequest {
@@ -101,7 +102,7 @@ impl Envelope {
     }
 
     /// Ends the list before the first chat that does not fit. One always stays, so that paging advances.
-    pub(super) fn chats(&self, mut list: ChatList, bytes_max: usize) -> Vec<u8> {
+    pub(crate) fn chats(&self, mut list: ChatList, bytes_max: usize) -> Vec<u8> {
         let whole = json(&self.around(&list));
         if whole.len() <= bytes_max || list.chats.is_empty() {
             return whole;
@@ -129,7 +130,7 @@ impl Envelope {
     }
 
     /// Leaves out the members that do not fit.
-    pub(super) fn members(&self, mut list: Members, bytes_max: usize) -> Vec<u8> {
+    pub(crate) fn members(&self, mut list: Members, bytes_max: usize) -> Vec<u8> {
         let members = std::mem::take(&mut list.members);
         let room = bytes_max.saturating_sub(json_bytes(&self.around(&list)));
         let count = fitting(&members, |_| String::new(), room);
@@ -139,12 +140,12 @@ impl Envelope {
     }
 
     /// The answer to a request that has no result.
-    pub(super) fn done(&self, chat: &TopicName) -> Vec<u8> {
+    pub(crate) fn done(&self, chat: &TopicName) -> Vec<u8> {
         json(&self.around(&json!({"topic": chat.as_str()})))
     }
 
     /// As [`chats`](Self::chats).
-    pub(super) fn readers(&self, mut page: Readers, bytes_max: usize) -> Vec<u8> {
+    pub(crate) fn readers(&self, mut page: Readers, bytes_max: usize) -> Vec<u8> {
         let readers = std::mem::take(&mut page.readers);
         let count = fitting(
             &readers,

@@ -16,8 +16,11 @@ use magpie_state::{PartitionId, Position, TopicMembership, Version, VisibleHisto
 use serde::{Deserialize, Serialize};
 
 use self::sync::{Cursor, Digests, SyncPoint};
-use super::request::{COUNT_DEFAULT, COUNT_MAX};
-use super::{Failure, LIMIT_MAX, Marked, PageMessage, Reader, count_request, unavailable};
+use super::Marked;
+use crate::delivery::history::request::{COUNT_DEFAULT, COUNT_MAX};
+use crate::delivery::history::{
+    Failure, LIMIT_MAX, PageMessage, Reader, count_request, unavailable,
+};
 
 /// How often a list continues searches for a newest message in one partition. Each passes about 1,000 quiet messages.
 const SEARCHES_MAX: usize = 100;
@@ -135,7 +138,7 @@ impl Reader {
     }
 
     /// `windows` returns the user's permission to read a chat's history; `None` leaves the chat out. The answer should fit into `bytes_max`.
-    pub(super) async fn chats_within(
+    pub(crate) async fn chats_within(
         &self,
         user: &Text,
         query: &ChatQuery,

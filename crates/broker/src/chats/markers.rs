@@ -6,8 +6,8 @@ use magpie_state::control::Requirement;
 use magpie_state::{ClientId, PartitionId, Position, TopicMembership};
 use serde::{Deserialize, Serialize};
 
-use super::{Code, Failure, Reader, unavailable};
 use crate::clock;
+use crate::delivery::history::{Code, Failure, Reader, unavailable};
 
 /// The members that one request for readers looks at.
 const READERS_MAX: u32 = 1000;
@@ -37,7 +37,7 @@ pub struct MarkRequest {
 
 /// The members of a chat that show their markers.
 #[derive(Serialize)]
-pub(super) struct Readers {
+pub(crate) struct Readers {
     pub(super) readers: Vec<MemberMarker>,
     pub(super) next: Option<String>,
 }
@@ -104,7 +104,7 @@ impl Reader {
         })
     }
 
-    pub(super) async fn readers(
+    pub(crate) async fn readers(
         &self,
         user: &Text,
         chat: &TopicName,

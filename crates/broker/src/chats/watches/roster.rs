@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
-use crate::delivery::history::request::chats::notice;
+use crate::chats::request::notice;
 use crate::limits::token_bucket::TokenBucket;
 
 /// The roster covers this many of a chat's memberships, the first by name.
