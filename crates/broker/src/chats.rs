@@ -15,5 +15,53 @@ pub(crate) mod markers;
 pub(crate) mod request;
 pub(crate) mod watches;
 
+use std::sync::Arc;
+
+use magpie_cluster::Cluster;
+use magpie_state::control::Requirement;
+
+use self::watches::Watches;
+use crate::delivery::history::{Code, Failure, Reader};
+use crate::limits::startups::Startups;
+
 pub use list::{Chat, ChatList, ChatQuery};
 pub use markers::{MarkRequest, Marked};
+
+/// The chats of all users, as one node serves them.
+pub struct Chats {
+    cluster: Cluster,
+    history: Arc<Reader>,
+    /// Chat lists count as the work of new connections.
+    startups: Arc<Startups>,
+    pub(crate) watches: Arc<Watches>,
+}
+
+impl Chats {
+    pub(crate) fn new(cluster: Cluster, history: Arc<Reader>, startups: Arc<Startups>) -> Self {
+        Self {
+            watches: Arc::new(Watches::new(cluster.clone())),
+            cluster,
+            history,
+            startups,
+        }
+    }
+
+    fn require_chats(&self) -> Result<(), Failure> {
+        if !self.cluster.memberships.has_chats() {
+            let error = "chats are not enabled: set cluster.chats on all nodes";
+            return Err(Failure::new(Code::NotEnabled, error));
+        }
+        let allowed = self.cluster.memberships.require_chats();
+        allowed.map_err(|error| Failure::new(Code::NotEnabled, error.to_string()))
+    }
+
+    /// Checks that the data format has `since`, `watch` and `typing`.
+    pub(crate) fn require_live_chats(&self) -> Result<(), Failure> {
+        let needed = Requirement::LIVE_CHATS;
+        let too_old = || Failure::new(Code::NotEnabled, needed.to_string());
+        self.cluster
+            .allows(needed.version)
+            .then_some(())
+            .ok_or_else(too_old)
+    }
+}

@@ -24,6 +24,7 @@ use tracing::{error, info, warn};
 
 use crate::auth::access::Access;
 use crate::auth::{password_sharing, revocation};
+use crate::chats::Chats;
 use crate::config::CLOSE_TIMEOUT;
 use crate::connection::{CoarseTimers, Shared};
 use crate::delivery::clients::Clients;
@@ -450,6 +451,12 @@ impl Node {
         &self.0.shared.history
     }
 
+    /// The users' chat lists and read markers.
+    #[must_use]
+    pub fn chats(&self) -> &Chats {
+        &self.0.shared.chats
+    }
+
     /// The cluster that it belongs to.
     #[must_use]
     pub fn cluster(&self) -> &Cluster {
@@ -474,8 +481,8 @@ fn build_shared(
     let history = Arc::new(Reader::new(
         cluster.clone(),
         config.history.concurrent_reads,
-        Arc::clone(&startups),
     ));
+    let chats = Chats::new(cluster.clone(), Arc::clone(&history), Arc::clone(&startups));
     let checker = Checker::new(&config, cluster.clone(), Arc::clone(&history));
     let checker = Arc::new(checker.map_err(Error::PublishCheck)?);
     let metrics = Arc::new(Metrics::register());
@@ -516,6 +523,7 @@ fn build_shared(
         shares,
         checker,
         history,
+        chats: Arc::new(chats),
     })
 }
 
@@ -529,7 +537,7 @@ fn spawn_tasks(shared: &Shared, acceptor: &Acceptor, events: Events, stop: &Canc
         let tail = shared.cluster.subscriptions.take_tail(partition);
         task::spawn(tail::run(tail, cluster(), clients()));
     }
-    let watches = || Arc::clone(&shared.history.watches);
+    let watches = || Arc::clone(&shared.chats.watches);
     task::spawn(cluster_events::run(events, cluster(), clients(), watches()));
     task::spawn(watches().run(stop()));
     let slots = Arc::clone(&acceptor.slots);

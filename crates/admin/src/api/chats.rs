@@ -86,7 +86,7 @@ async fn list(
         after,
         since,
     };
-    let chats = state.node()?.history().chats(&user(name)?, &query).await;
+    let chats = state.node()?.chats().list(&user(name)?, &query).await;
     Ok(Json(chats?).into_response())
 }
 
@@ -110,7 +110,7 @@ async fn mark(
     );
     match state
         .node()?
-        .history()
+        .chats()
         .mark(user(name)?, chat, backend, request, None)
         .await
     {

@@ -16,11 +16,9 @@ use magpie_state::{PartitionId, Position, TopicMembership, Version, VisibleHisto
 use serde::{Deserialize, Serialize};
 
 use self::sync::{Cursor, Digests, SyncPoint};
-use super::Marked;
+use super::{Chats, Marked};
 use crate::delivery::history::request::{COUNT_DEFAULT, COUNT_MAX};
-use crate::delivery::history::{
-    Failure, LIMIT_MAX, PageMessage, Reader, count_request, unavailable,
-};
+use crate::delivery::history::{Failure, LIMIT_MAX, PageMessage, count_request, unavailable};
 
 /// How often a list continues searches for a newest message in one partition. Each passes about 1,000 quiet messages.
 const SEARCHES_MAX: usize = 100;
@@ -124,21 +122,21 @@ impl Chat {
     }
 }
 
-impl Reader {
+impl Chats {
     /// Lists a user's chats for the HTTP API, with the history that their memberships allow.
     ///
     /// # Errors
     /// Chats are not enabled, the query is invalid, or a partition is unavailable.
-    pub async fn chats(&self, user: &Text, query: &ChatQuery) -> Result<ChatList, Failure> {
+    pub async fn list(&self, user: &Text, query: &ChatQuery) -> Result<ChatList, Failure> {
         let list = self
-            .chats_within(user, query, usize::MAX, |it| Some(own_windows(it)))
+            .list_within(user, query, usize::MAX, |it| Some(own_windows(it)))
             .await;
         count_request("http", &list);
         list
     }
 
     /// `windows` returns the user's permission to read a chat's history; `None` leaves the chat out. The answer should fit into `bytes_max`.
-    pub(crate) async fn chats_within(
+    pub(super) async fn list_within(
         &self,
         user: &Text,
         query: &ChatQuery,
@@ -147,7 +145,7 @@ impl Reader {
     ) -> Result<ChatList, Failure> {
         self.require_chats()?;
         let _startup = self.startups.begin();
-        let owner = format!("{}{user}", self.id(PartitionId(0), Position::START));
+        let owner = format!("{}{user}", self.history.id(PartitionId(0), Position::START));
         let cursor = query
             .after
             .as_deref()
@@ -224,8 +222,9 @@ impl Reader {
         }
         let read = rows.iter().filter(|it| it.selection.is_some());
         let indexes = BTreeSet::from_iter(read.map(|it| it.partition)).into_iter();
-        let indexes = indexes
-            .map(async |partition| Ok::<_, Failure>((partition, self.index(partition).await?)));
+        let indexes = indexes.map(async |partition| {
+            Ok::<_, Failure>((partition, self.history.index(partition).await?))
+        });
         let indexes = try_join_all(Vec::from_iter(indexes)).await?;
         Ok((digests.into_point(self.cluster.id(), marks, indexes), rows))
     }
@@ -291,11 +290,11 @@ impl Reader {
         scope: String,
     ) -> Row {
         let partition = self.cluster.partition_of(topic);
-        let selection = self.select(topic, windows, 1).ok();
+        let selection = self.history.select(topic, windows, 1).ok();
         Row {
             chat: Chat {
                 marked: self.marked(membership, partition),
-                joined: self.id(partition, membership.joined()),
+                joined: self.history.id(partition, membership.joined()),
                 scope,
                 latest: None,
                 unread: 0,
@@ -340,6 +339,7 @@ impl Reader {
             let (selections, rows): (Vec<_>, Vec<_>) =
                 std::mem::take(&mut open).into_iter().unzip();
             let pages = self
+                .history
                 .read_upto(partition, rows[0].index, &selections)
                 .await?;
             let may_be_full = pages.iter().any(|it| !it.messages.is_empty());
@@ -350,14 +350,14 @@ impl Reader {
                     magpie_failpoint::case!("a listed chat ends with an edit", page.has_edits);
                 }
                 row.upto = row.upto.min(page.upto);
-                row.chat.upto = page.floor.map(|_| self.id(partition, row.upto));
+                row.chat.upto = page.floor.map(|_| self.history.id(partition, row.upto));
                 row.latest = row.latest.max(page.latest);
-                row.chat.latest = row.latest.map(|it| self.id(partition, it));
+                row.chat.latest = row.latest.map(|it| self.history.id(partition, it));
                 row.has_edits |= page.has_edits;
                 row.chat.incomplete = page.is_awaited;
                 if let Some(stored) = page.messages.first() {
                     (row.newest, row.chat.active_ms) = (stored.position, stored.published_ms);
-                    row.chat.newest = Some(self.preview(partition, stored));
+                    row.chat.newest = Some(self.history.preview(partition, stored));
                     // Later reads of this list must not see later messages.
                     row.selection = Some(HistorySelection {
                         after: None,
@@ -395,10 +395,14 @@ impl Reader {
             let (selections, rows): (Vec<_>, Vec<_>) =
                 std::mem::take(&mut open).into_iter().unzip();
             let pages = self
+                .history
                 .read_upto(partition, rows[0].index, &selections)
                 .await?;
             for ((selection, row), page) in selections.into_iter().zip(rows).zip(pages) {
-                row.chat.newest_edit = page.messages.first().map(|it| self.preview(partition, it));
+                row.chat.newest_edit = page
+                    .messages
+                    .first()
+                    .map(|it| self.history.preview(partition, it));
                 if page.messages.is_empty() && page.next.is_some() && !page.is_awaited {
                     open.push((
                         HistorySelection {
@@ -433,6 +437,7 @@ impl Reader {
         // A row with a newest message has a selection.
         let selections: Vec<_> = rows.iter().filter_map(selection).collect();
         let pages = self
+            .history
             .read_upto(partition, rows[0].index, &selections)
             .await?;
         for (row, page) in rows.into_iter().zip(pages) {

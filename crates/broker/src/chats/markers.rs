@@ -2,12 +2,12 @@
 
 use magpie_cluster::{Hurry, Mark};
 use magpie_codec::{Text, TopicFilter, TopicName};
-use magpie_state::control::Requirement;
 use magpie_state::{ClientId, PartitionId, Position, TopicMembership};
 use serde::{Deserialize, Serialize};
 
+use super::Chats;
 use crate::clock;
-use crate::delivery::history::{Code, Failure, Reader, unavailable};
+use crate::delivery::history::{Code, Failure, unavailable};
 
 /// The members that one request for readers looks at.
 const READERS_MAX: u32 = 1000;
@@ -37,7 +37,7 @@ pub struct MarkRequest {
 
 /// The members of a chat that show their markers.
 #[derive(Serialize)]
-pub(crate) struct Readers {
+pub(super) struct Readers {
     pub(super) readers: Vec<MemberMarker>,
     pub(super) next: Option<String>,
 }
@@ -48,7 +48,7 @@ pub(super) struct MemberMarker {
     read: String,
 }
 
-impl Reader {
+impl Chats {
     /// Changes a user's marker. `by` is the client that needs no notice of it. Without a [`Hurry`], it is committed at once.
     ///
     /// # Errors
@@ -65,7 +65,7 @@ impl Reader {
         let partition = self.cluster.partition_of(&chat);
         let read = request
             .read
-            .map(|id| self.position(&id, partition, "read"))
+            .map(|id| self.history.position(&id, partition, "read"))
             .transpose()?;
         // A marker never moves back, so a wrong one could not be corrected.
         if let Some(read) = read
@@ -104,7 +104,7 @@ impl Reader {
         })
     }
 
-    pub(crate) async fn readers(
+    pub(super) async fn readers(
         &self,
         user: &Text,
         chat: &TopicName,
@@ -133,7 +133,7 @@ impl Reader {
             .filter(|it| it.options.receipts && it.marker.read > Position::START);
         let readers = showing.map(|it| MemberMarker {
             user: it.user.to_string(),
-            read: self.id(partition, it.marker.read),
+            read: self.history.id(partition, it.marker.read),
         });
         let last = members.get(READERS_MAX as usize - 1);
         Ok(Readers {
@@ -142,33 +142,14 @@ impl Reader {
         })
     }
 
-    pub(super) fn require_chats(&self) -> Result<(), Failure> {
-        if !self.cluster.memberships.has_chats() {
-            let error = "chats are not enabled: set cluster.chats on all nodes";
-            return Err(Failure::new(Code::NotEnabled, error));
-        }
-        let allowed = self.cluster.memberships.require_chats();
-        allowed.map_err(|error| Failure::new(Code::NotEnabled, error.to_string()))
-    }
-
     pub(super) fn marked(&self, membership: &TopicMembership, partition: PartitionId) -> Marked {
         Marked {
             topic: membership.filter.to_string(),
-            read: self.id(partition, membership.read()),
+            read: self.history.id(partition, membership.read()),
             muted_until_ms: Some(membership.marker.muted_until_ms)
                 .filter(|it| *it > clock::wall_ms()),
             index: None,
         }
-    }
-
-    /// Checks that the data format has `since`, `watch` and `typing`.
-    pub(crate) fn require_live_chats(&self) -> Result<(), Failure> {
-        let needed = Requirement::LIVE_CHATS;
-        let too_old = || Failure::new(Code::NotEnabled, needed.to_string());
-        self.cluster
-            .allows(needed.version)
-            .then_some(())
-            .ok_or_else(too_old)
     }
 }
 

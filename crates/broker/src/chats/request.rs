@@ -2,26 +2,69 @@
 
 use std::sync::Arc;
 
-use magpie_cluster::{Cluster, Mark};
+use magpie_cluster::{Cluster, HistoryWindow, Mark};
 use magpie_codec::{Message, MessageId, Text, TopicName};
 use serde_json::{Value, json};
 
 use super::markers::Readers;
-use super::watches::Members;
-use super::{ChatList, ChatQuery, MarkRequest, Marked};
+use super::watches::{Members, Notices};
+use super::{ChatList, ChatQuery, Chats, MarkRequest, Marked};
 use crate::clock;
 use crate::delivery::history::Failure;
 use crate::delivery::history::request::{
-    Envelope, Request, Wanted, common_fields, json, json_bytes, refuse_unknown, take, topic_name,
+    Envelope, common_fields, json, json_bytes, refuse_unknown, require_fit, take, topic_name,
 };
+
+/// This many chats of a list count as one request against the rate limit.
+const CHATS_PER_REQUEST: usize = 100;
+/// A chat list may be this large even if `history.answer_size` is lower, so that most users need one request.
+const CHATS_BYTES: usize = 1 << 20;
 
 /// A request to `$chats/`.
 pub(crate) enum ChatRequest {
     /// It waits for its turn, like a request to `$history/`.
-    Read(Request),
+    Read(ChatRead),
     /// It is committed at once.
     Mark(TopicName, MarkRequest),
 }
+
+/// A request to `$chats/` that commits nothing.
+pub(crate) struct ChatRead {
+    wanted: Wanted,
+    /// The client's own limit on the answer's payload.
+    bytes_max: usize,
+}
+
+enum Wanted {
+    /// `topics` are the chats that the connection knows, in order.
+    Chats {
+        user: Text,
+        query: ChatQuery,
+        topics: Vec<TopicName>,
+    },
+    Readers {
+        user: Text,
+        chat: TopicName,
+        after: String,
+    },
+    Watch(TopicName),
+    Unwatch(TopicName),
+    Typing {
+        user: Text,
+        chat: TopicName,
+    },
+}
+
+/// The effect of a request in an open chat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Live {
+    Watch,
+    Unwatch,
+    Typing,
+}
+
+/// The payload of an answer, and for a watch the notices that follow it.
+pub(crate) type Answered = (Vec<u8>, Option<Notices>);
 
 impl ChatRequest {
     /// `chat` is what follows `$chats/`. `chats` returns all chats of the user, in order.
@@ -33,7 +76,7 @@ impl ChatRequest {
     ) -> Result<Self, Failure> {
         let (mut fields, bytes_max) = common_fields(payload)?;
         let fields = &mut fields;
-        let read = |wanted| Self::Read(Request { wanted, bytes_max });
+        let read = |wanted| Self::Read(ChatRead { wanted, bytes_max });
         let (request, known) = if chat.is_empty() {
             let query = ChatQuery {
                 limit: take(fields, "limit", "a number of chats")?,
@@ -96,13 +139,84 @@ impl ChatRequest {
     }
 }
 
+impl ChatRead {
+    /// The chats whose permissions the answer depends on.
+    pub(crate) fn topics(&self) -> &[TopicName] {
+        match &self.wanted {
+            Wanted::Chats { topics, .. } => topics,
+            Wanted::Readers { chat, .. } => std::slice::from_ref(chat),
+            Wanted::Watch(_) | Wanted::Unwatch(_) | Wanted::Typing { .. } => &[],
+        }
+    }
+
+    /// Present if it is about an open chat.
+    pub(crate) const fn live(&self) -> Option<(Live, &TopicName)> {
+        match &self.wanted {
+            Wanted::Watch(chat) => Some((Live::Watch, chat)),
+            Wanted::Unwatch(chat) => Some((Live::Unwatch, chat)),
+            Wanted::Typing { chat, .. } => Some((Live::Typing, chat)),
+            _ => None,
+        }
+    }
+
+    /// How many requests it counts as against the rate limit.
+    pub(crate) fn cost(&self) -> u64 {
+        self.topics().len().div_ceil(CHATS_PER_REQUEST).max(1) as u64
+    }
+
+    /// Returns the answer. `windows` has the permission for each of the [topics](Self::topics).
+    pub(crate) async fn answer(
+        &self,
+        chats: &Chats,
+        windows: Vec<Vec<HistoryWindow>>,
+        envelope: &Envelope,
+        bytes_preferred: usize,
+    ) -> Result<Answered, Failure> {
+        let bytes_max = envelope.bytes_max.min(self.bytes_max);
+        let bytes_preferred = bytes_preferred.min(bytes_max);
+        let mut notices = None;
+        let json = match &self.wanted {
+            Wanted::Chats {
+                user,
+                query,
+                topics,
+            } => {
+                let windows_of = |it: &magpie_state::TopicMembership| {
+                    let at =
+                        topics.binary_search_by(|topic| topic.as_str().cmp(it.filter.as_str()));
+                    windows.get(at.ok()?).cloned()
+                };
+                let bytes = bytes_preferred.max(CHATS_BYTES).min(bytes_max);
+                envelope.chats(
+                    chats.list_within(user, query, bytes, windows_of).await?,
+                    bytes,
+                )
+            }
+            Wanted::Watch(chat) => {
+                let (members, later) = chats.watches.watch(chat).await?;
+                notices = Some(later);
+                envelope.members(members, bytes_preferred)
+            }
+            Wanted::Unwatch(chat) => envelope.done(chat),
+            Wanted::Typing { user, chat } => {
+                chats.cluster.memberships.notices.send_typing(user, chat);
+                envelope.done(chat)
+            }
+            Wanted::Readers { user, chat, after } => {
+                envelope.readers(chats.readers(user, chat, after).await?, bytes_preferred)
+            }
+        };
+        Ok((require_fit(json, bytes_max)?, notices))
+    }
+}
+
 impl Envelope {
     pub(crate) fn marked(&self, marked: &Marked) -> Vec<u8> {
         json(&self.around(marked))
     }
 
     /// Ends the list before the first chat that does not fit. One always stays, so that paging advances.
-    pub(crate) fn chats(&self, mut list: ChatList, bytes_max: usize) -> Vec<u8> {
+    fn chats(&self, mut list: ChatList, bytes_max: usize) -> Vec<u8> {
         let whole = json(&self.around(&list));
         if whole.len() <= bytes_max || list.chats.is_empty() {
             return whole;
@@ -130,7 +244,7 @@ impl Envelope {
     }
 
     /// Leaves out the members that do not fit.
-    pub(crate) fn members(&self, mut list: Members, bytes_max: usize) -> Vec<u8> {
+    fn members(&self, mut list: Members, bytes_max: usize) -> Vec<u8> {
         let members = std::mem::take(&mut list.members);
         let room = bytes_max.saturating_sub(json_bytes(&self.around(&list)));
         let count = fitting(&members, |_| String::new(), room);
@@ -140,12 +254,12 @@ impl Envelope {
     }
 
     /// The answer to a request that has no result.
-    pub(crate) fn done(&self, chat: &TopicName) -> Vec<u8> {
+    fn done(&self, chat: &TopicName) -> Vec<u8> {
         json(&self.around(&json!({"topic": chat.as_str()})))
     }
 
     /// As [`chats`](Self::chats).
-    pub(crate) fn readers(&self, mut page: Readers, bytes_max: usize) -> Vec<u8> {
+    fn readers(&self, mut page: Readers, bytes_max: usize) -> Vec<u8> {
         let readers = std::mem::take(&mut page.readers);
         let count = fitting(
             &readers,

@@ -44,7 +44,7 @@ struct Chat {
 }
 
 impl Watches {
-    pub(crate) fn new(cluster: Cluster) -> Self {
+    pub(super) fn new(cluster: Cluster) -> Self {
         Self {
             cluster,
             chats: Mutex::default(),
@@ -54,7 +54,7 @@ impl Watches {
     }
 
     /// Returns the current members, and the notices of all later changes.
-    pub(crate) async fn watch(&self, topic: &TopicName) -> Result<(Members, Notices), Failure> {
+    pub(super) async fn watch(&self, topic: &TopicName) -> Result<(Members, Notices), Failure> {
         // The chat is registered before the read, so that no change is missed.
         let chat = Arc::clone(self.chats.lock().entry(topic.compact()).or_insert_with_key(
             |topic| {

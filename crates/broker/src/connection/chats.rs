@@ -170,7 +170,7 @@ impl Driver {
         if !can_wait {
             history.marks.hurry();
         }
-        let (reader, (reply_to, result)) = (Arc::clone(&self.node.history), oneshot::channel());
+        let (chats, (reply_to, result)) = (Arc::clone(&self.node.chats), oneshot::channel());
         let (ending, ended) = oneshot::channel();
         let previous = mark
             .muted_until_ms
@@ -186,7 +186,7 @@ impl Driver {
                 let _ = previous.await;
             }
             // The connection may have closed.
-            let _ = reply_to.send(reader.mark(user, chat, client, mark, hurry).await);
+            let _ = reply_to.send(chats.mark(user, chat, client, mark, hurry).await);
             drop(ending);
         });
     }

@@ -21,8 +21,9 @@ use magpie_session::{Answer, Barrier, chat_topic, history_topic};
 use super::Driver;
 use super::chats::Marks;
 use super::watches::Watch;
-use crate::chats::request::ChatRequest;
-use crate::delivery::history::request::{Answered, Envelope, Reply, Request, id_of};
+use crate::chats::MarkRequest;
+use crate::chats::request::{Answered, ChatRead, ChatRequest, Live};
+use crate::delivery::history::request::{Envelope, Reply, Request, id_of};
 use crate::delivery::history::{Code, Failure, count_request};
 use crate::limits::token_bucket::TokenBucket;
 use crate::metrics::DropCause;
@@ -41,8 +42,20 @@ pub(super) struct HistoryRequests {
     pub(super) watches: Vec<Watch>,
 }
 
+/// A request within the connection's limits.
+enum Admitted {
+    Read(Read),
+    Mark(TopicName, MarkRequest),
+}
+
+/// A request that waits for its turn.
+enum Read {
+    History(Request),
+    Chats(ChatRead),
+}
+
 struct Queued {
-    request: Request,
+    request: Read,
     reply: Reply,
     after: Barrier,
     /// The number of marks that the connection had begun before it.
@@ -53,6 +66,31 @@ struct Running {
     /// The permissions under which the read started.
     windows: Vec<Vec<HistoryWindow>>,
     answer: BoxFuture<'static, Result<Answered, Failure>>,
+}
+
+impl From<ChatRequest> for Admitted {
+    fn from(request: ChatRequest) -> Self {
+        match request {
+            ChatRequest::Read(read) => Self::Read(Read::Chats(read)),
+            ChatRequest::Mark(chat, mark) => Self::Mark(chat, mark),
+        }
+    }
+}
+
+impl Read {
+    fn cost(&self) -> u64 {
+        match self {
+            Self::History(it) => it.cost(),
+            Self::Chats(it) => it.cost(),
+        }
+    }
+
+    const fn live(&self) -> Option<(Live, &TopicName)> {
+        match self {
+            Self::History(_) => None,
+            Self::Chats(it) => it.live(),
+        }
+    }
 }
 
 impl HistoryRequests {
@@ -71,10 +109,10 @@ impl Driver {
     pub(super) fn request_history(&mut self, outgoing: &Outgoing, now: Instant) {
         let reply = self.reply_to(&outgoing.message);
         let request = match self.admit_request(&outgoing.message, now) {
-            Ok(ChatRequest::Mark(chat, mark)) => {
+            Ok(Admitted::Mark(chat, mark)) => {
                 return self.start_mark(chat, mark, outgoing.ticket, reply, now);
             }
-            Ok(ChatRequest::Read(request)) => Ok(request),
+            Ok(Admitted::Read(request)) => Ok(request),
             Err(failure) => Err(failure),
         };
         if let Some(ticket) = outgoing.ticket {
@@ -103,7 +141,7 @@ impl Driver {
         }
     }
 
-    fn admit_request(&mut self, message: &Message, now: Instant) -> Result<ChatRequest, Failure> {
+    fn admit_request(&mut self, message: &Message, now: Instant) -> Result<Admitted, Failure> {
         let (topic, payload) = (message.topic.as_str(), &message.payload);
         // A list is parsed only once it is admitted, because that visits all of the user's chats.
         let of_chat = chat_topic(topic).filter(|it| !it.is_empty());
@@ -120,7 +158,7 @@ impl Driver {
             })
         });
         if let Some(Ok(mark @ ChatRequest::Mark(..))) = of_chat {
-            return Ok(mark);
+            return Ok(mark.into());
         }
         let open = history.queue.len();
         if open >= config.pending_requests {
@@ -135,11 +173,11 @@ impl Driver {
             return Err(Failure::new(Code::RateLimited, error));
         }
         let request = match (of_chat, history_topic(topic)) {
-            (Some(request), _) => request?,
-            (None, Some(topic)) => ChatRequest::Read(Request::parse(topic, payload)?),
-            (None, None) => self.parse_chat_request("", payload)?,
+            (Some(request), _) => request?.into(),
+            (None, Some(topic)) => Admitted::Read(Read::History(Request::parse(topic, payload)?)),
+            (None, None) => self.parse_chat_request("", payload)?.into(),
         };
-        if let (ChatRequest::Read(request), Some(history)) = (&request, &mut self.history) {
+        if let (Admitted::Read(request), Some(history)) = (&request, &mut self.history) {
             // A list may overdraw the bucket, which delays the next request.
             history.rate.take(request.cost() - 1, now);
         }
@@ -225,11 +263,9 @@ impl Driver {
 
     fn start_request(&mut self, queued: Arc<Queued>) {
         let windows = self.request_windows(&queued.request);
-        if let Some((denied, _)) = queued
-            .request
-            .topics()
-            .zip(&windows)
-            .find(|(_, it)| it.is_empty() && !queued.request.is_of_chats())
+        // A member may use a chat without the permission to read its history.
+        if let Read::History(request) = &queued.request
+            && let Some((denied, _)) = request.topics().zip(&windows).find(|(_, it)| it.is_empty())
         {
             self.audit(What::History, "no rule allows it", denied.as_str());
         }
@@ -241,10 +277,13 @@ impl Driver {
         let answer = Box::pin(async move {
             checked?;
             let (envelope, bytes) = (&queued.reply.envelope, node.config.history.answer_bytes());
-            queued
-                .request
-                .answer(&node.history, permitted, envelope, bytes)
-                .await
+            match &queued.request {
+                Read::History(it) => {
+                    let answering = it.answer(&node.history, permitted, envelope, bytes);
+                    Ok((answering.await?, None))
+                }
+                Read::Chats(it) => it.answer(&node.chats, permitted, envelope, bytes).await,
+            }
         });
         if let Some(history) = &mut self.history {
             history.running = Some(Running { windows, answer });
@@ -252,7 +291,7 @@ impl Driver {
     }
 
     /// The client's current permission for each topic of a request.
-    fn request_windows(&mut self, request: &Request) -> Vec<Vec<HistoryWindow>> {
+    fn request_windows(&mut self, request: &Read) -> Vec<Vec<HistoryWindow>> {
         let (node, permissions) = (&self.node, &mut self.permissions);
         let windows_of = |topic: &TopicName| {
             let partition = node.cluster.partition_of(topic);
@@ -261,7 +300,10 @@ impl Driver {
                 it.history_windows(&node.access, topic.as_str(), partition)
             })
         };
-        request.topics().map(windows_of).collect()
+        match request {
+            Read::History(it) => it.topics().map(windows_of).collect(),
+            Read::Chats(it) => it.topics().iter().map(windows_of).collect(),
+        }
     }
 
     pub(super) fn send_answer(&mut self, reply: &Reply, answer: Result<Vec<u8>, Failure>) {

@@ -10,6 +10,7 @@ use tracing::warn;
 
 use super::timer::coarse::CoarseTimers;
 use crate::auth::access::Access;
+use crate::chats::Chats;
 use crate::config::Config;
 use crate::delivery::clients::Clients;
 use crate::delivery::history;
@@ -37,6 +38,7 @@ pub(crate) struct Shared {
     pub(crate) tracker: Arc<ProgressTracker>,
     pub(crate) checker: Arc<Checker>,
     pub(crate) history: Arc<history::Reader>,
+    pub(crate) chats: Arc<Chats>,
     pub(crate) replays: Arc<PageReader>,
     pub(crate) coarse_timers: Arc<CoarseTimers>,
     pub(crate) dropped_publishes: DroppedPublishes,

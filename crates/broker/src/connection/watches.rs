@@ -9,9 +9,8 @@ use magpie_codec::{QoS, TopicName};
 use super::Driver;
 use super::chats::denied;
 use crate::chats::markers::require_receipts;
-use crate::chats::request::plain_notice;
+use crate::chats::request::{Live, plain_notice};
 use crate::chats::watches::{Batch, Notices};
-use crate::delivery::history::request::Live;
 use crate::delivery::history::{Code, Failure};
 
 /// The most watches of one connection.
@@ -27,7 +26,7 @@ pub(super) struct Watch {
 impl Driver {
     /// Checks a request when its turn has come. A watch replaces an earlier one of its chat.
     pub(super) fn begin_live(&mut self, live: Live, chat: &TopicName) -> Result<(), Failure> {
-        self.node.history.require_live_chats()?;
+        self.node.chats.require_live_chats()?;
         if let (Live::Watch | Live::Unwatch, Some(history)) = (live, &mut self.history) {
             history.watches.retain(|it| it.chat != *chat);
             if live == Live::Unwatch {

@@ -24,10 +24,7 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 
 use crate::auth::reserved_topics;
-use crate::chats::watches::Watches;
-use crate::limits::startups::Startups;
 use magpie_cluster::Error;
-use std::sync::Arc;
 
 pub use message::PageMessage;
 pub use page::{LIMIT_DEFAULT, LIMIT_MAX, Page, PageQuery};
@@ -37,13 +34,10 @@ const SLOT_WITHIN: Duration = Duration::from_secs(5);
 
 /// Reads history, with a limit on the concurrent reads of a node.
 pub struct Reader {
-    pub(crate) cluster: Cluster,
+    cluster: Cluster,
     slots: Semaphore,
     /// The reads that hold a slot or wait for one.
     reads: Gauge,
-    /// Chat lists count as the work of new connections.
-    pub(crate) startups: Arc<Startups>,
-    pub(crate) watches: Arc<Watches>,
 }
 
 /// Why a request has no result.
@@ -79,11 +73,9 @@ pub enum Code {
 }
 
 impl Reader {
-    pub(crate) fn new(cluster: Cluster, concurrent_reads: usize, startups: Arc<Startups>) -> Self {
+    pub(crate) fn new(cluster: Cluster, concurrent_reads: usize) -> Self {
         Self {
-            watches: Arc::new(Watches::new(cluster.clone())),
             cluster,
-            startups,
             slots: Semaphore::new(concurrent_reads.min(Semaphore::MAX_PERMITS)),
             reads: gauge!("magpie_history_reads"),
         }

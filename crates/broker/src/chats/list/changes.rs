@@ -8,7 +8,8 @@ use magpie_state::{PartitionId, Position};
 
 use super::sync::SyncPoint;
 use super::{ChatList, Row, by_partition};
-use crate::delivery::history::{Failure, Reader};
+use crate::chats::Chats;
+use crate::delivery::history::Failure;
 
 /// The changes since a [`SyncPoint`].
 #[derive(Default)]
@@ -24,7 +25,7 @@ impl Changes {
     }
 }
 
-impl Reader {
+impl Chats {
     /// Drops the rows that have not changed, if that is known, and fills in `reset` and `unchanged`. Returns whether it has dropped them.
     pub(super) async fn keep_changed_on_first_page(
         &self,
@@ -97,7 +98,7 @@ impl Reader {
         for some in selections.chunks(HISTORY_SELECTIONS_MAX) {
             for (selection, page) in some
                 .iter()
-                .zip(self.read_upto(partition, index, some).await?)
+                .zip(self.history.read_upto(partition, index, some).await?)
             {
                 let permitted = HistoryWindow::around(&selection.windows);
                 let is_below = |(floor, floor_ms)| {

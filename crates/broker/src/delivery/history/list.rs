@@ -17,7 +17,7 @@ const NEWEST_BYTES_MAX: usize = 16 << 10;
 
 /// One topic of a request.
 #[derive(Debug)]
-pub(crate) struct Listed {
+pub(super) struct Listed {
     pub(super) topic: TopicName,
     /// The id after which messages are counted; `None` counts all.
     pub(super) after: Option<String>,

@@ -4,15 +4,13 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use magpie_cluster::HistoryWindow;
-use magpie_codec::{Message, Text, TopicName};
+use magpie_codec::{Message, TopicName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::list::{Listed, Summary};
 use super::{Code, Failure, Page, PageQuery, Reader};
-use crate::chats::ChatQuery;
-use crate::chats::watches::Notices;
 
 /// The largest payload of a request.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
@@ -22,10 +20,6 @@ const ID_BYTES_MAX: usize = 128;
 const TOPICS_MAX: usize = 200;
 /// This many topics of a list count as one request against the rate limit.
 const TOPICS_PER_REQUEST: usize = 10;
-/// The same for a chat list.
-const CHATS_PER_REQUEST: usize = 100;
-/// A chat list may be this large even if `history.answer_size` is lower, so that most users need one request.
-const CHATS_BYTES: usize = 1 << 20;
 pub(crate) const COUNT_DEFAULT: u32 = 100;
 pub(crate) const COUNT_MAX: u32 = 1000;
 /// A list may take several reads. It fails after this time.
@@ -34,47 +28,16 @@ const LIST_WITHIN: Duration = Duration::from_secs(30);
 /// A valid request.
 #[derive(Debug)]
 pub(crate) struct Request {
-    pub(crate) wanted: Wanted,
+    wanted: Wanted,
     /// The client's own limit on the answer's payload. MQTT 3 has no Maximum Packet Size.
-    pub(crate) bytes_max: usize,
+    bytes_max: usize,
 }
 
 #[derive(Debug)]
-pub(crate) enum Wanted {
+enum Wanted {
     Page(TopicName, PageQuery),
-    List {
-        topics: Vec<Listed>,
-        count_max: u32,
-    },
-    /// `topics` are the chats that the connection knows, in order.
-    Chats {
-        user: Text,
-        query: ChatQuery,
-        topics: Vec<TopicName>,
-    },
-    Readers {
-        user: Text,
-        chat: TopicName,
-        after: String,
-    },
-    Watch(TopicName),
-    Unwatch(TopicName),
-    Typing {
-        user: Text,
-        chat: TopicName,
-    },
+    List { topics: Vec<Listed>, count_max: u32 },
 }
-
-/// The effect of a request in an open chat.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Live {
-    Watch,
-    Unwatch,
-    Typing,
-}
-
-/// The payload of an answer, and for a watch the notices that follow it.
-pub(crate) type Answered = (Vec<u8>, Option<Notices>);
 
 /// An answer without its content.
 pub(crate) struct Reply {
@@ -133,39 +96,15 @@ impl Request {
     /// The topics whose history it reads.
     pub(crate) fn topics(&self) -> impl Iterator<Item = &TopicName> {
         let (plain, listed) = match &self.wanted {
-            Wanted::Page(topic, _) | Wanted::Readers { chat: topic, .. } => {
-                (std::slice::from_ref(topic), &[][..])
-            }
+            Wanted::Page(topic, _) => (std::slice::from_ref(topic), &[][..]),
             Wanted::List { topics, .. } => (&[][..], &topics[..]),
-            Wanted::Chats { topics, .. } => (&topics[..], &[][..]),
-            Wanted::Watch(_) | Wanted::Unwatch(_) | Wanted::Typing { .. } => Default::default(),
         };
         plain.iter().chain(listed.iter().map(|it| &it.topic))
     }
 
-    /// Whether it is about chats, which a member may use without the permission to read their history.
-    pub(crate) const fn is_of_chats(&self) -> bool {
-        matches!(self.wanted, Wanted::Chats { .. } | Wanted::Readers { .. })
-    }
-
-    /// Present if it is about an open chat.
-    pub(crate) const fn live(&self) -> Option<(Live, &TopicName)> {
-        match &self.wanted {
-            Wanted::Watch(chat) => Some((Live::Watch, chat)),
-            Wanted::Unwatch(chat) => Some((Live::Unwatch, chat)),
-            Wanted::Typing { chat, .. } => Some((Live::Typing, chat)),
-            _ => None,
-        }
-    }
-
     /// How many requests it counts as against the rate limit.
     pub(crate) fn cost(&self) -> u64 {
-        let per_request = if self.is_of_chats() {
-            CHATS_PER_REQUEST
-        } else {
-            TOPICS_PER_REQUEST
-        };
-        self.topics().count().div_ceil(per_request).max(1) as u64
+        self.topics().count().div_ceil(TOPICS_PER_REQUEST).max(1) as u64
     }
 
     /// Reads, and returns the answer. `windows` has the permission for each of the [topics](Self::topics). The answer exceeds
@@ -176,8 +115,8 @@ impl Request {
         mut windows: Vec<Vec<HistoryWindow>>,
         envelope: &Envelope,
         bytes_preferred: usize,
-    ) -> Result<Answered, Failure> {
-        let (bytes_max, mut notices) = (envelope.bytes_max.min(self.bytes_max), None);
+    ) -> Result<Vec<u8>, Failure> {
+        let bytes_max = envelope.bytes_max.min(self.bytes_max);
         let bytes_preferred = bytes_preferred.min(bytes_max);
         let json = match &self.wanted {
             Wanted::Page(topic, query) => {
@@ -192,45 +131,21 @@ impl Request {
                 let results = results.map_err(|_| Failure::new(Code::Unavailable, error))?;
                 envelope.list(topics, results, bytes_preferred)
             }
-            Wanted::Chats {
-                user,
-                query,
-                topics,
-            } => {
-                let windows_of = |it: &magpie_state::TopicMembership| {
-                    let at =
-                        topics.binary_search_by(|topic| topic.as_str().cmp(it.filter.as_str()));
-                    windows.get(at.ok()?).cloned()
-                };
-                let bytes = bytes_preferred.max(CHATS_BYTES).min(bytes_max);
-                envelope.chats(
-                    reader.chats_within(user, query, bytes, windows_of).await?,
-                    bytes,
-                )
-            }
-            Wanted::Watch(chat) => {
-                let (members, later) = reader.watches.watch(chat).await?;
-                notices = Some(later);
-                envelope.members(members, bytes_preferred)
-            }
-            Wanted::Unwatch(chat) => envelope.done(chat),
-            Wanted::Typing { user, chat } => {
-                reader.cluster.memberships.notices.send_typing(user, chat);
-                envelope.done(chat)
-            }
-            Wanted::Readers { user, chat, after } => {
-                envelope.readers(reader.readers(user, chat, after).await?, bytes_preferred)
-            }
         };
-        if json.len() > bytes_max {
-            let error = format!(
-                "the shortest answer has {} bytes, and {bytes_max} fit",
-                json.len()
-            );
-            return Err(Failure::new(Code::TooLarge, error));
-        }
-        Ok((json, notices))
+        require_fit(json, bytes_max)
     }
+}
+
+/// Returns the answer, unless it exceeds `bytes_max`.
+pub(crate) fn require_fit(json: Vec<u8>, bytes_max: usize) -> Result<Vec<u8>, Failure> {
+    if json.len() > bytes_max {
+        let error = format!(
+            "the shortest answer has {} bytes, and {bytes_max} fit",
+            json.len()
+        );
+        return Err(Failure::new(Code::TooLarge, error));
+    }
+    Ok(json)
 }
 
 /// Parses a payload, and takes the fields that every request has. Returns the others, and `bytes_max`.
