@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 ///
 /// # Adding a record, a command or a field
 ///
-/// 1. If the newest format is released, increment [`NEWEST`](Self::NEWEST). Name the feature in
-///    `version/features.rs` with that number, and use only this name in its gates.
+/// 1. Name the feature in `version/features.rs`, and use only that name in its gates. If the newest
+///    format is released, begin a block for the next one, and move [`NEWEST`](Self::NEWEST) there.
 /// 2. Add the variant or field, with its encoding. Decode and apply it in every format.
 /// 3. Give it its format in `record/version.rs`, `partition/command/version.rs` or `control/command/version.rs`. The crate does not compile
 ///    until you do, because their patterns name every variant and field: never shorten one with `_ =>` or `..`. If you extend a struct that
@@ -32,12 +32,6 @@ use serde::{Deserialize, Serialize};
 pub struct Version(pub u32);
 
 impl Version {
-    /// Release 0.1.0. A node or a file that names no format has this one.
-    pub const FIRST: Self = Self(1);
-
-    /// The newest format that this release reads and writes.
-    pub const NEWEST: Self = Self(7);
-
     /// The error with which a cluster of this format refuses a node that reads only formats up to `newest`.
     #[must_use]
     pub fn refuses(&self, newest: Self) -> String {

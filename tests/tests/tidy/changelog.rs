@@ -7,7 +7,7 @@ use super::tree::{fail_on, root};
 #[test]
 fn every_release_with_a_new_data_format_warns_that_rollback_ends() {
     let read = |path| fs::read_to_string(root().join(path)).expect(path);
-    let formats = read("crates/state/src/version.rs");
+    let formats = read("crates/state/src/version/features.rs");
     fail_on(
         &missing_warnings(&formats, &read("CHANGELOG.md")),
         "CHANGELOG.md lacks these warnings, each in the section of its release",
@@ -18,7 +18,7 @@ fn every_release_with_a_new_data_format_warns_that_rollback_ends() {
 fn a_warning_counts_only_in_the_section_of_its_release() {
     let formats = "/// Release 1.0.0.\nconst A: Self = Self(1);\n\
                    /// Release 2.0.0: b.\nconst B: Self = Self(2);\n\
-                   /// Release 2.0.0: c.\nconst C: Self = Self(3);";
+                   /// Release 2.0.0: c.\nconst C: Self = Self(3);\nconst D: Self = Self(3);";
     let expected = [warning("2.0.0", 3)];
     let wrapped = expected[0].replace(", ", ",\n");
     let right = format!("\n## 2.0.0 (Unreleased)\n{wrapped}\n## 1.0.0\n");
@@ -44,7 +44,7 @@ fn missing_warnings(formats: &str, changelog: &str) -> Vec<String> {
     missing.collect()
 }
 
-/// Each release that has a constant in `version.rs`, with its newest format.
+/// Each release that has a constant in `features.rs`, with its newest format.
 fn newest_formats(source: &str) -> Vec<(&str, u32)> {
     let mut found = Vec::new();
     let mut named = None;
@@ -52,12 +52,16 @@ fn newest_formats(source: &str) -> Vec<(&str, u32)> {
         if let Some(rest) = line.strip_prefix("/// Release ") {
             named = rest.split(' ').next();
         } else if let Some((_, number)) = line.split_once(": Self = Self(") {
+            let format = number.trim_end_matches(");").parse().expect(line);
+            if named.is_none() && found.last().is_some_and(|&(_, last)| last == format) {
+                continue;
+            }
             let release = named
                 .take()
                 .expect("the comment of a format begins with `Release X.Y.Z`")
                 .trim_end_matches(['.', ':']);
             found.retain(|&(earlier, _)| earlier != release);
-            found.push((release, number.trim_end_matches(");").parse().expect(line)));
+            found.push((release, format));
         }
     }
     found

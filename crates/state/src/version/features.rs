@@ -2,7 +2,13 @@
 
 use super::Version;
 
-/// The features of data format 2, from release 0.2.0.
+/// Release 0.1.0: data format 1.
+impl Version {
+    /// The format of a node or a file that names none.
+    pub const FIRST: Self = Self(1);
+}
+
+/// Release 0.2.0: data format 2.
 impl Version {
     /// Publishes carry [idempotency keys](crate::PublishKey), and partitions limit their number.
     pub const IDEMPOTENCY_KEYS: Self = Self(2);
@@ -14,7 +20,7 @@ impl Version {
     pub const SESSION_EVENTS: Self = Self(2);
 }
 
-/// The features of data format 3, from release 0.2.0.
+/// Release 0.2.0: data format 3.
 impl Version {
     /// Several ACL rules are added atomically.
     pub const ACL_RULE_LISTS: Self = Self(3);
@@ -30,7 +36,7 @@ impl Version {
     pub const USER_LIMITS: Self = Self(3);
 }
 
-/// The features of data format 4, from release 0.3.0.
+/// Release 0.3.0: data format 4.
 impl Version {
     /// The control group stores API keys.
     pub const API_KEYS: Self = Self(4);
@@ -44,7 +50,7 @@ impl Version {
     pub const ERASURE: Self = Self(4);
     /// A CONNECT that is not accepted leaves the session's expiry as it was.
     pub const EXPIRY_RESTORATION: Self = Self(4);
-    /// The expiry interval of a connected session can be changed.
+    /// A lower Session Expiry Interval takes effect only once its CONNECT is accepted.
     pub const EXPIRY_UPDATES: Self = Self(4);
     /// Topics can have a history, and ACL rules the action `history`.
     pub const HISTORY: Self = Self(4);
@@ -54,7 +60,7 @@ impl Version {
     pub const KEYS_IGNORE_EXPIRY: Self = Self(4);
     /// Partitions record when clients and nodes were last seen.
     pub const LAST_SEEN: Self = Self(4);
-    /// A connection adds the messages that it gives up to its session's count of lost ones.
+    /// The queued messages that a session gives up for lack of permission are counted.
     pub const LOSS_COUNTS: Self = Self(4);
     /// Users can be members of topics.
     pub const MEMBERSHIPS: Self = Self(4);
@@ -68,7 +74,7 @@ impl Version {
     pub const RETAINED_EXPIRY: Self = Self(4);
     /// Messages carry their verified sender.
     pub const SENDERS: Self = Self(4);
-    /// A session is marked before it is deleted.
+    /// An attach that only deletes a session causes the event `ended` instead of `connected`.
     pub const SESSION_DELETION_MARKS: Self = Self(4);
     /// A member returns a message that is too large for it to its share group.
     pub const SHARE_DECLINES: Self = Self(4);
@@ -84,7 +90,7 @@ impl Version {
     pub const ZONES: Self = Self(4);
 }
 
-/// The features of data format 5, from release 0.4.0.
+/// Release 0.4.0: data format 5.
 impl Version {
     /// An ACL rule can apply to a prefix of user names or client ids.
     pub const ACL_PREFIXES: Self = Self(5);
@@ -106,7 +112,7 @@ impl Version {
     pub const ERASURE_RECORD: Self = Self(5);
     /// Expired messages are removed from the disks.
     pub const EXPIRY_ERASURE: Self = Self(5);
-    /// History files have topic filters and expiry times.
+    /// History files have a Bloom filter of their topics, and their earliest expiry time.
     pub const HISTORY_FILE_SUMMARIES: Self = Self(5);
     /// Partitions record which ranges of history are dropped or lost.
     pub const HISTORY_GAPS: Self = Self(5);
@@ -134,7 +140,7 @@ impl Version {
     pub const UNLOGGED_DELIVERIES: Self = Self(5);
 }
 
-/// The features of data format 6, from release 0.5.0.
+/// Release 0.5.0: data format 6.
 impl Version {
     /// A restored cluster can start before its history has arrived.
     pub const AWAITED_HISTORY: Self = Self(6);
@@ -166,4 +172,10 @@ impl Version {
     pub const SCHEDULED_DELETES: Self = Self(6);
     /// A sink can have a rate limit.
     pub const SINK_RATE: Self = Self(6);
+}
+
+/// Release 0.6.0: data format 7, which has no feature yet.
+impl Version {
+    /// The newest format that this release reads and writes.
+    pub const NEWEST: Self = Self(7);
 }

@@ -6,6 +6,7 @@ use anyhow::bail;
 use magpie_access::{RULES_MAX, Rule};
 use magpie_admin::api::LIST_BYTES_MAX;
 use magpie_admin::api::acl::{AclRule, RuleList};
+use magpie_state::Version;
 use serde_json::json;
 
 use crate::ctl::import::data_format;
@@ -46,7 +47,7 @@ pub(super) fn check(node: &NodeHttp, existing: &[AclRule], rules: &[Rule]) -> an
             LIST_BYTES_MAX >> 20
         );
     }
-    if rules.len() > 1 && data_format(node)? < 3 {
+    if rules.len() > 1 && data_format(node)? < u64::from(Version::ACL_RULE_LISTS.0) {
         bail!(
             "adding several rules at once needs data format 3: upgrade all nodes, then run `magpie ctl upgrade`"
         );
@@ -62,7 +63,7 @@ pub(super) fn check(node: &NodeHttp, existing: &[AclRule], rules: &[Rule]) -> an
 /// # Errors
 /// The cluster does not support rules for prefixes yet.
 pub(super) fn check_prefixes(node: &NodeHttp) -> anyhow::Result<()> {
-    if data_format(node)? < 5 {
+    if data_format(node)? < u64::from(Version::ACL_PREFIXES.0) {
         bail!(
             "a rule for a prefix needs data format 5: upgrade all nodes, then run `magpie ctl upgrade`"
         );
