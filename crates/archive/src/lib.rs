@@ -19,6 +19,7 @@
 //! One command then moves the cursor and puts any dead letter into the outbox, and the replicas delete the files below the cursor.
 
 pub mod history;
+mod placement;
 pub mod sinks;
 
 pub use history::fill::AwaitedPartition;
@@ -26,6 +27,7 @@ pub use history::read::{
     HISTORY_AWAITED, HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX, HistoryPage, HistorySelection,
 };
 pub use history::{History, HistoryUsage};
+pub use placement::ReplicaArchives;
 pub use sinks::blocked::BlockingMessage;
 pub use sinks::status::SinkStatus;
 pub use sinks::{NewSink, SinkError, SinkUpdate, Sinks};

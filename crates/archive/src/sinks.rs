@@ -61,7 +61,7 @@ impl SinkTasks {
         groups.lead(stop, this, Self::lead);
         tokio::select! {
             () = stop.cancelled() => {}
-            () = outlet::follow(groups, &sinks, current) => {}
+            () = outlet::follow(&sinks, current) => {}
             () = budget::watch(&sinks) => {}
         }
     }

@@ -38,6 +38,7 @@ pub use magpie_archive::{
 pub use magpie_chats::{Hurry, MembershipOutcome, TopicMemberships};
 pub use magpie_control::{
     Access, Disk, Formats, Health, Load, Loads, Members, NodeLoad, Removal, StoredIdentity,
+    history_dir,
 };
 pub use magpie_delivery::{
     AssignedMessage, AssignmentTail, Fetch, Fetched, Forwarder, Queued, Retained, RetainedCapacity,
@@ -51,7 +52,6 @@ pub use magpie_partitions::{
     Mark, MemberStatus, PartitionContents, Readiness, RetentionRule, SecretMatch, SecretRefusals,
     ShareMember, ShareTarget, StartError, Status, Submission, Submitted, TopicRoutes, Upgrade,
     UpgradeBlocker, Watch, ZoneStatus, archived_of, entry_of, erasure_filter, expiry_of, group_of,
-    history_dir,
 };
 pub use magpie_rpc::TlsFiles;
 pub use magpie_storage::holder as data_dir_holder;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use magpie_archive::ReplicaArchives;
 use magpie_archive::history::History;
 use magpie_archive::sinks::Sinks;
 use magpie_chats::memberships::TopicMemberships;
@@ -130,6 +131,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         log: disk.log.clone(),
         stores: disk.stores.clone(),
         feed_of,
+        archives: Box::new(ReplicaArchives(partitions.clone())),
         events: events.clone(),
         fatal: fatal.clone(),
     })
@@ -138,10 +140,10 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         StartError::Disk(why) if disk.stores.rows.has_found_no_room() => StartError::Full(why),
         error => error,
     })?;
-    let (direct, queued) = (
-        Forwarder::new(&partitions, &plane),
-        Queued::new(&partitions, &plane),
-    );
+    let sinks = Sinks::new(&partitions, &plane);
+    let skips = Arc::clone(&sinks.skips);
+    let direct = Forwarder::new(&partitions, &plane, Arc::new(move |it| skips.count(it)));
+    let queued = Queued::new(&partitions, &plane);
     let (history, retained) = (
         History::new(&partitions, &plane),
         Retained::new(&partitions, &plane),
@@ -186,7 +188,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         memberships,
         sessions,
         shares: Shares::new(&partitions, &plane, feeds.clone()),
-        sinks: Sinks::new(&partitions, &plane),
+        sinks,
         subscriptions: Subscriptions::new(&partitions, &plane, feeds.clone()),
         partitions,
         control: plane.control.clone(),
@@ -282,6 +284,7 @@ fn add_services(
     let partitions = PartitionService {
         groups: groups.clone(),
         feeds: cluster.feeds.clone(),
+        sinks: cluster.sinks.clone(),
         control: cluster.control.clone(),
         members: cluster.members.clone(),
         stop: stop.clone(),

@@ -5,6 +5,7 @@
 //!
 //! | module | part | subject |
 //! |---|---|---|
+//! | `archives` | [`Archives`] | what placement needs from the replicas' history |
 //! | `group` | [`ControlGroup`] | the applied state, proposals and read indexes |
 //! | `members` | [`Members`], [`Loads`] | addresses, ping replies, secrets, zones and relays |
 //! | `access`, `disk`, `formats` | [`Access`], [`Disk`], [`Formats`] | the access policy; this node's disk; upgrades of the data format |
@@ -26,6 +27,7 @@
 //! replaced while the leader of one of its partitions has holes, and is removed then only if the operator forces it.
 
 mod access;
+mod archives;
 mod disk;
 mod follow;
 mod formation;
@@ -45,6 +47,7 @@ mod this_node;
 mod throttled_log;
 
 pub use access::Access;
+pub use archives::{Archives, history_dir};
 pub use disk::Disk;
 pub use formats::Formats;
 pub use group::ControlGroup;

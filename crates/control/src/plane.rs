@@ -14,6 +14,7 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
 use crate::access::Access;
+use crate::archives::Archives;
 use crate::disk::Disk;
 use crate::follow::Follower;
 use crate::formation::Formation;
@@ -55,6 +56,8 @@ pub struct ControlParts {
     pub stores: Stores,
     /// Called for each replica of a partition that starts.
     pub feed_of: FeedOf,
+    /// The replicas' history and backlogs.
+    pub archives: Box<dyn Archives>,
     /// Carries the request to close all clients.
     pub events: mpsc::Sender<Event>,
     /// Tripped when a group fails or this incarnation has ended.
@@ -102,6 +105,7 @@ impl ControlPlane {
             channels: partitions.channels.clone(),
             guard: parts.guard,
             groups: partitions.groups.clone(),
+            archives: parts.archives,
             leaders: partitions.leaders.clone(),
             fatal: parts.fatal,
             stop: partitions.stop.clone(),
@@ -197,7 +201,6 @@ impl ControlPlane {
             node: node.clone(),
             control: control.clone(),
             members: members.clone(),
-            partitions: partitions.clone(),
         };
         let health = Health {
             node: node.clone(),

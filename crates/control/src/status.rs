@@ -103,7 +103,7 @@ impl ControlPlane {
     fn under_replicated(&self) -> Vec<u16> {
         let groups = &self.node.groups;
         let mut incomplete: Vec<_> = groups.partitions().into_iter().map(|it| it.0).collect();
-        incomplete.retain(|it| groups.archive(*it).is_some_and(|it| it.has_holes()));
+        incomplete.retain(|it| self.node.archives.has_holes(*it) == Some(true));
         self.control.state(|state| {
             let (members, settings) = (state.members(), state.settings());
             let wanted = members.len().min(settings.replication_factor.into());

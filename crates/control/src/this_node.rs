@@ -15,6 +15,7 @@ use magpie_state::{NodeId, NodeIncarnation, Version};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::archives::Archives;
 use crate::identity_file::IdentityFile;
 
 /// This node in its current incarnation. It has no state of its own.
@@ -25,6 +26,7 @@ pub(crate) struct ThisNode {
     pub(crate) channels: Channels,
     pub(crate) guard: Guard,
     pub(crate) groups: Groups,
+    pub(crate) archives: Box<dyn Archives>,
     pub(crate) leaders: Leaders,
     pub(crate) fatal: FatalSwitch,
     pub(crate) stop: CancellationToken,

@@ -13,7 +13,6 @@ pub mod window;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +27,7 @@ use magpie_state::{Archived, HistoryRule, PartitionId, Position, Version};
 use magpie_task::Backoff;
 use tokio::sync::Semaphore;
 
+use crate::groups::Groups;
 use crate::replica_task::Partition;
 use crate::sink_notes::SinkNotes;
 
@@ -99,6 +99,12 @@ impl Archive {
         });
         magpie_task::spawn(Arc::clone(&archive).run());
         archive
+    }
+
+    /// The archive of a partition, if the local replica is [current](Groups::current).
+    pub fn of(groups: &Groups, partition: PartitionId) -> Option<Arc<Self>> {
+        let archive = groups.extension(partition)?.downcast();
+        Some(archive.expect("the extension of every replica is its archive"))
     }
 
     /// Whether this replica lacks a part of any series, apart from awaited history.
@@ -266,30 +272,6 @@ impl Archive {
             Ok(())
         }))
     }
-}
-
-/// Refuses files that an incomplete copy or a missing volume may have left. Any other replica repairs itself from the rest of its group, but
-/// the only one would give its history up.
-pub fn check_only_copy(group: &Partition, files: &StoreFiles) -> Result<(), &'static str> {
-    let first = group.log_range().start;
-    group.with_state(|state| {
-        if files.is_missing() && state.series().iter().any(|it| it.floor + 1 < first) {
-            return Err("missing, although it has the only copy of history or of a sink's backlog: put it back. If it is lost, create it empty");
-        }
-        if files.has_runs_without_mark() && state.erasure_progress().forgotten.0 > 0 {
-            return Err(
-                "its empty file erased-* is missing, so it may have erased messages: put that file back. If it is lost, restore from a \
-                 backup, or empty the directory to give up its history",
-            );
-        }
-        Ok(())
-    })
-}
-
-/// The directory of a partition's history files.
-#[must_use]
-pub fn history_dir(data_dir: &Path, partition: PartitionId) -> PathBuf {
-    data_dir.join("history").join(partition.to_string())
 }
 
 /// Tests whether one of the erasures that are pending now hides an entry.

@@ -2,6 +2,7 @@
 //!
 //! The control plane adds and removes replicas according to the placement. The data path looks them up here.
 
+use std::any::Any;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -16,12 +17,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::archive::Archive;
 use crate::index::PartitionIndex;
 use crate::interface::group_ids::group_of;
 use crate::leaders::Leaders;
 use crate::replica_task::{self, Partition};
-use crate::sink_skips::SinkSkips;
 
 /// The longest interval between checks for replicas without a task. The task of a replica's predecessor may take a while to end.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -37,14 +36,17 @@ struct LocalReplicas {
     control: OnceLock<RaftGroup<ControlState>>,
     partitions: RwLock<HashMap<PartitionId, Replica>>,
     generation: watch::Sender<u64>,
-    sink_skips: SinkSkips,
 }
+
+/// The state that a higher crate keeps for a replica. It is registered and removed together with
+/// the replica, so a lookup never returns that of a predecessor.
+pub type Extension = Arc<dyn Any + Send + Sync>;
 
 /// A replica of a partition on this node.
 struct Replica {
     group: Partition,
     index: Arc<PartitionIndex>,
-    archive: Arc<Archive>,
+    extension: Extension,
     /// Whether it has applied everything committed before it started. Until then it may be empty, as it is while it receives a snapshot.
     has_caught_up: bool,
 }
@@ -59,11 +61,6 @@ impl Groups {
     /// The control group, once this node belongs to a cluster.
     pub fn control(&self) -> Option<&RaftGroup<ControlState>> {
         self.inner.control.get()
-    }
-
-    /// The messages that this node has kept out of the partitions' logs, and so out of sinks.
-    pub fn sink_skips(&self) -> &SinkSkips {
-        &self.inner.sink_skips
     }
 
     /// The local replica of a partition, even if it has not caught up.
@@ -113,11 +110,11 @@ impl Groups {
         (!replica.group.is_stopped()).then(|| Arc::clone(&replica.index))
     }
 
-    /// The history of a partition, if the local replica is [`current`](Self::current).
-    pub fn archive(&self, partition: PartitionId) -> Option<Arc<Archive>> {
+    /// The [`Extension`] of a partition, if the local replica is [`current`](Self::current).
+    pub fn extension(&self, partition: PartitionId) -> Option<Extension> {
         let partitions = self.inner.partitions.read();
         let replica = partitions.get(&partition)?;
-        replica.is_current().then(|| Arc::clone(&replica.archive))
+        replica.is_current().then(|| Arc::clone(&replica.extension))
     }
 
     /// All local partition replicas.
@@ -193,20 +190,19 @@ impl Groups {
         self.note_change();
     }
 
-    /// Registers a started replica, and starts its index and its archive.
+    /// Registers a started replica, and starts its index.
     pub fn insert(
         &self,
         partition: PartitionId,
         group: Partition,
         access: RawAccess,
-        history: magpie_history::StoreFiles,
+        extension: Extension,
     ) {
         let index = PartitionIndex::start(group.clone(), access);
-        let archive = Archive::start(group.clone(), access, history);
         let replica = Replica {
             group,
             index,
-            archive,
+            extension,
             has_caught_up: false,
         };
         self.inner.partitions.write().insert(partition, replica);

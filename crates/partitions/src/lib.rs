@@ -24,12 +24,12 @@ pub mod query;
 pub mod read_index;
 pub mod replica_task;
 pub mod sink_notes;
-mod sink_skips;
+pub mod sink_skips;
 pub mod stream;
 
 pub use archive::completeness::HistoryRange;
 pub use archive::window::HistoryWindow;
-pub use archive::{archived_of, entry_of, erasure_filter, expiry_of, history_dir};
+pub use archive::{archived_of, entry_of, erasure_filter, expiry_of};
 pub use config::erasure_schedule::OldPass;
 pub use config::settings::{ClusterSettings, RetentionRule};
 pub use config::{Config, ConfigError};

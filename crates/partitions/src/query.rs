@@ -113,7 +113,8 @@ macro_rules! query {
     };
 }
 
-fn count_call() {
+/// Counts a call to the service `Partitions` of another node.
+pub fn count_call() {
     metrics::counter!("magpie_partition_calls_total").increment(1);
 }
 

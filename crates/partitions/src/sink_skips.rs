@@ -7,6 +7,8 @@ use arc_swap::ArcSwap;
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_state::Sink;
 
+use crate::proto;
+
 /// The counts of this node since it started.
 #[derive(Default)]
 pub struct SinkSkips(ArcSwap<Vec<Arc<Skips>>>);
@@ -36,10 +38,16 @@ impl SinkSkips {
         self.0.store(Arc::new(sinks.iter().map(skips_of).collect()));
     }
 
-    pub fn count<'a>(&self, topics: &(impl Iterator<Item = &'a TopicName> + Clone)) {
-        for skips in self.0.load().iter() {
+    /// Counts each topic for the sinks that match it.
+    pub fn count(&self, topics: &mut dyn Iterator<Item = &TopicName>) {
+        let all = self.0.load();
+        if all.is_empty() {
+            return;
+        }
+        let topics = Vec::from_iter(topics);
+        for skips in all.iter() {
             let matching = topics
-                .clone()
+                .iter()
                 .filter(|topic| skips.filters.iter().any(|it| it.matches(topic)));
             if let count @ 1.. = matching.count() as u64 {
                 skips.count.fetch_add(count, Ordering::Relaxed);
@@ -48,12 +56,13 @@ impl SinkSkips {
         }
     }
 
-    /// Each with the id of its sink.
-    pub fn counts(&self) -> Vec<(u64, u64)> {
-        let all = self.0.load();
-        Vec::from_iter(
-            all.iter()
-                .map(|it| (it.sink, it.count.load(Ordering::Relaxed))),
-        )
+    /// The counts, as this node reports them to others.
+    pub fn report(&self) -> proto::SinkSkipsReply {
+        let count_of = |it: &Arc<Skips>| proto::SinkSkipCount {
+            sink: it.sink,
+            messages: it.count.load(Ordering::Relaxed),
+        };
+        let counts = self.0.load().iter().map(count_of).collect();
+        proto::SinkSkipsReply { counts }
     }
 }

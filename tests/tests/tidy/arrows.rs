@@ -75,6 +75,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "failpoint",
             "history",
             "partitions",
+            "raft",
             "rpc",
             "sink",
             "state",

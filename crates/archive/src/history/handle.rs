@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, try_join_all};
 use magpie_codec::{Message, TopicName};
 use magpie_control::{ControlGroup, ControlPlane, Health, Members};
+use magpie_partitions::archive::Archive;
 use magpie_partitions::query::RetryPause;
 use magpie_partitions::{Error, Partitions, proto};
 use magpie_state::control::ControlCommand;
@@ -150,8 +151,7 @@ impl History {
         let share = budgets.into_iter().fold(0, u64::saturating_add)
             / u64::from(self.partitions.count().max(1));
         let growth = groups.partitions().into_iter().map(|(partition, _)| {
-            let all = groups
-                .archive(partition)
+            let all = Archive::of(groups, partition)
                 .map(|it| it.all())
                 .unwrap_or_default();
             let sizes = all

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use magpie_failpoint::wall_ms;
 use magpie_partitions::Readiness;
+use magpie_partitions::archive::Archive;
 use magpie_partitions::archive::RuleSeries;
 use magpie_partitions::archive::completeness::expired_ms;
 use magpie_partitions::archive::serve::follow;
@@ -85,7 +86,7 @@ impl HistoryTasks {
         rule: &HistoryRule,
         is_exact: bool,
     ) -> Option<()> {
-        let archive = self.partitions.groups.archive(partition)?;
+        let archive = Archive::of(&self.partitions.groups, partition)?;
         follow(&archive, archive.group.applied()).await.ok()?;
         let mut rules = archive.dated_rules().await.ok()?.into_iter();
         let RuleSeries {
@@ -109,7 +110,7 @@ impl HistoryTasks {
     }
 
     async fn raise_floors(&self, partition: PartitionId, group: &Partition) {
-        let Some(archive) = self.partitions.groups.archive(partition) else {
+        let Some(archive) = Archive::of(&self.partitions.groups, partition) else {
             return;
         };
         let now_ms = self.trusted_now_ms().unwrap_or(0);

@@ -41,7 +41,7 @@ impl HistoryTasks {
         loop {
             magpie_task::tick(ROUND_EVERY).await;
             // Only a replica that has caught up knows the rules. Before that, it would delete the files of a new one.
-            let Some(archive) = self.partitions.groups.archive(partition) else {
+            let Some(archive) = Archive::of(&self.partitions.groups, partition) else {
                 continue;
             };
             if archive.store.ids().is_empty() && archive.awaited() == 0 {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use magpie_failpoint::wall_ms;
 use magpie_history::{Check, Error, Series};
+use magpie_partitions::archive::Archive;
 use magpie_partitions::replica_task::Partition;
 use magpie_state::Position;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -36,7 +37,7 @@ impl HistoryTasks {
             let mut is_complete = true;
             for (partition, group) in partitions {
                 self.check_payloads(&group).await;
-                let archive = self.partitions.groups.archive(partition);
+                let archive = Archive::of(&self.partitions.groups, partition);
                 is_complete &= archive.is_some();
                 for it in archive.map(|it| it.all()).unwrap_or_default() {
                     for check in it.series.view().checks() {

@@ -90,7 +90,7 @@ impl<'a> Delivery<'a> {
         let delivery = Self {
             sinks,
             partition,
-            archive: sinks.groups.archive(partition)?,
+            archive: Archive::of(&sinks.groups, partition)?,
             outlet,
             committed: cursor.clone(),
             cursor,

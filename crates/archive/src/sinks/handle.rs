@@ -1,12 +1,14 @@
 //! The [`Sinks`] handle, through which operators manage sinks.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::future::{BoxFuture, join_all};
 use magpie_codec::{MessageId, TopicFilter, TopicName};
 use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_failpoint::wall_ms;
 use magpie_partitions::query::RetryPause;
+use magpie_partitions::sink_skips::SinkSkips;
 use magpie_partitions::{Error, Partitions};
 use magpie_sink::{Destination, Origin};
 use magpie_state::control::{ControlCommand, ControlState, Requirement};
@@ -83,6 +85,8 @@ pub struct Sinks {
     pub(super) partitions: Partitions,
     pub(super) control: ControlGroup,
     pub(super) members: Members,
+    /// The messages that this node has kept out of the partitions' logs, and so out of sinks.
+    pub skips: Arc<SinkSkips>,
 }
 
 impl Sinks {
@@ -92,6 +96,7 @@ impl Sinks {
             partitions: partitions.clone(),
             control: plane.control.clone(),
             members: plane.members.clone(),
+            skips: Arc::default(),
         }
     }
 

@@ -5,7 +5,6 @@ use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use magpie_codec::TopicFilter;
-use magpie_partitions::groups::Groups;
 use magpie_sink::{Destination, Origin, Sender};
 use magpie_state::Sink;
 use magpie_state::partition::SinkRules;
@@ -93,7 +92,7 @@ impl Outlet {
 }
 
 /// Keeps `current` equal to the control group's sinks.
-pub(super) async fn follow(groups: &Groups, handle: &Sinks, current: watch::Sender<Arc<Outlets>>) {
+pub(super) async fn follow(handle: &Sinks, current: watch::Sender<Arc<Outlets>>) {
     let mut applied = handle.control.applied();
     loop {
         let known = Arc::clone(&current.borrow());
@@ -101,7 +100,7 @@ pub(super) async fn follow(groups: &Groups, handle: &Sinks, current: watch::Send
             (state.sinks().revision > known.rules.revision).then(|| state.sinks().clone())
         });
         if let Some(sinks) = changed {
-            groups.sink_skips().follow(&sinks.sinks);
+            handle.skips.follow(&sinks.sinks);
             let rules = sinks.rules();
             let mut running = Vec::new();
             for sink in sinks.sinks.into_iter().filter(|it| it.pause.is_none()) {

@@ -1,7 +1,6 @@
 //! Each partition's leader measures the backlogs of its sinks, and any node adds them up.
 
 use std::collections::BTreeMap;
-use std::future::{Ready, ready};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -12,11 +11,12 @@ use magpie_partitions::archive::Archive;
 use magpie_partitions::archive::serve::{archive_of, follow};
 use magpie_partitions::groups::Groups;
 use magpie_partitions::proto;
-use magpie_partitions::query::unavailable;
+use magpie_partitions::proto::partitions_client::PartitionsClient;
+use magpie_partitions::query::{count_call, unavailable};
 use magpie_partitions::sink_notes::{Backlog, SinkNotes};
 use magpie_state::partition::{SinkCursor, SinkProgress};
 use magpie_state::{PartitionId, Position, Sink};
-use tonic::Status;
+use tonic::{Request, Status};
 
 use super::Sinks;
 use crate::BlockingMessage;
@@ -118,36 +118,21 @@ pub(crate) async fn collect(handle: &Sinks) -> Vec<SinkStatus> {
 
 /// The QoS 0 and direct messages that each sink has skipped, by its id. Each node that responds has counted them since it started.
 pub(crate) async fn skipped(handle: &Sinks) -> BTreeMap<u64, u64> {
-    let asking = handle.partitions.asking();
-    let nodes = handle
-        .members
-        .reachable_others()
-        .into_iter()
-        .chain([handle.partitions.local.node]);
-    let requests = nodes.map(|node| asking.node(node, proto::SinkSkipsRequest {}, REPORT_WITHIN));
+    let ask = |node| async move {
+        let mut client = PartitionsClient::new(handle.partitions.channels.forwarding(node));
+        let mut request = Request::new(proto::SinkSkipsRequest {});
+        request.set_timeout(REPORT_WITHIN);
+        count_call();
+        let reply = tokio::time::timeout(REPORT_WITHIN, client.sink_skips(request)).await;
+        Some(reply.ok()?.ok()?.into_inner())
+    };
+    let others = join_all(handle.members.reachable_others().into_iter().map(ask)).await;
+    let reports = others.into_iter().flatten().chain([handle.skips.report()]);
     let mut sums = BTreeMap::new();
-    for count in join_all(requests)
-        .await
-        .into_iter()
-        .flatten()
-        .flat_map(|it| it.counts)
-    {
+    for count in reports.flat_map(|it| it.counts) {
         *sums.entry(count.sink).or_default() += count.messages;
     }
     sums
-}
-
-magpie_partitions::query!(SinkSkipsRequest -> SinkSkipsReply: sink_skips, serve_skips);
-
-pub(crate) fn serve_skips(
-    groups: &Groups,
-    _: proto::SinkSkipsRequest,
-) -> Ready<Result<proto::SinkSkipsReply, Status>> {
-    let counts = groups.sink_skips().counts().into_iter();
-    let counts = counts.map(|(sink, messages)| proto::SinkSkipCount { sink, messages });
-    ready(Ok(proto::SinkSkipsReply {
-        counts: counts.collect(),
-    }))
 }
 
 magpie_partitions::query!(SinkStatusRequest -> SinkStatusReply: sink_status, serve);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use magpie_failpoint::wall_ms;
+use magpie_partitions::archive::Archive;
 use magpie_state::{Erasure, PartitionId, Version};
 
 use super::Eraser;
@@ -104,7 +105,7 @@ impl Eraser {
 
     /// Whether the local replica may have a message that expired by `until_ms`, and that no pending erasure covers.
     fn has_expired(&self, partition: PartitionId, until_ms: u64) -> bool {
-        let Some(archive) = self.partitions.groups.archive(partition) else {
+        let Some(archive) = Archive::of(&self.partitions.groups, partition) else {
             return false;
         };
         let (next_ms, pending_ms) = archive

@@ -13,6 +13,7 @@ use magpie_delivery::queued::undelivered::UndeliveredQuery;
 use magpie_failpoint::wall_ms;
 use magpie_history::Erased;
 use magpie_partitions::OldPass;
+use magpie_partitions::archive::Archive;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::proto;
@@ -227,8 +228,7 @@ async fn serve_status(
     }
     let (backlog, progress) =
         group.with_state(|state| (Backlog::of(state), state.erasure_progress()));
-    let erased = groups
-        .archive(partition)
+    let erased = Archive::of(groups, partition)
         .map(|it| it.store.erased())
         .unwrap_or_default();
     Ok(proto::ErasureStatusReply {

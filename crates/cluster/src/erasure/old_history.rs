@@ -60,7 +60,7 @@ impl Eraser {
         groups
             .partitions()
             .into_iter()
-            .filter_map(|(partition, _)| groups.archive(partition))
+            .filter_map(|(partition, _)| Archive::of(groups, partition))
             .collect()
     }
 

@@ -68,7 +68,7 @@ impl Eraser {
                 )
             });
             are_more_coming |= is_due;
-            let archive = self.partitions.groups.archive(partition);
+            let archive = Archive::of(&self.partitions.groups, partition);
             if let Some(archive) =
                 archive.filter(|it| it.store.erased().recent < progress.released.0)
             {

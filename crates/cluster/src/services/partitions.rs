@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::Stream as FutureStream;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use magpie_archive::Sinks;
 use magpie_control::{ControlGroup, Members};
 use magpie_delivery::share;
 use magpie_delivery::tail::Feeds;
@@ -35,6 +36,7 @@ const ANSWERS: usize = 64;
 pub(crate) struct PartitionService {
     pub(crate) groups: Groups,
     pub(crate) feeds: Feeds,
+    pub(crate) sinks: Sinks,
     /// Decides which incarnations are over.
     pub(crate) control: ControlGroup,
     /// Decides which nodes may send a partition's outbox.
@@ -83,7 +85,6 @@ service! {
         first_attempt(FirstAttemptRequest) -> FirstAttemptReply;
         copies(CopiesRequest) -> CopiesReply;
         scheduled(ScheduledRequest) -> ScheduledReply;
-        sink_skips(SinkSkipsRequest) -> SinkSkipsReply;
         sink_status(SinkStatusRequest) -> SinkStatusReply;
         skip_message(SkipMessageRequest) -> SkipMessageReply;
         erasure_record(ErasureRecordRequest) -> ErasureRecordReply;
@@ -98,6 +99,10 @@ service! {
     type BatchStream = Answers<proto::BatchResult>;
     type TailStream = Answers<proto::TailChunk>;
     type DealtStream = Answers<proto::DealtChunk>;
+
+    async fn sink_skips(&self, _: Request<proto::SinkSkipsRequest>) -> Result<Response<proto::SinkSkipsReply>, Status> {
+        Ok(Response::new(self.sinks.skips.report()))
+    }
 
     async fn batch(&self, request: Request<proto::BatchRequest>) -> Result<Response<Self::BatchStream>, Status> {
         let queries = request.into_inner().queries;

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use magpie_archive::ReplicaArchives;
 use magpie_codec::{QoS, TopicFilter, TopicName};
+use magpie_control::Archives as _;
 use magpie_raft::{Config, GroupParts, RaftGroup, Registry};
 use magpie_state::{PartitionId, Position};
 use magpie_storage::{Log, MemoryStore, Options, PayloadDir, RealDisk};
@@ -69,10 +71,12 @@ async fn make_blank(node: &Node, partition: PartitionId) -> tempfile::TempDir {
     let history =
         magpie_history::StoreFiles::open("absent".into(), &magpie_history::Cache::default())
             .unwrap();
+    let archives = ReplicaArchives(inner.partitions.clone());
+    let archive = archives.start(blank.clone(), access, history);
     inner
         .partitions
         .groups
-        .insert(partition, blank, access, history);
+        .insert(partition, blank, access, archive);
     replaced.stop().await;
     disk
 }

@@ -220,8 +220,8 @@ impl PartitionLeader {
         group: &Partition,
         wanted: &BTreeSet<NodeId>,
     ) -> Option<Vec<NodeId>> {
-        let archive = self.node.groups.archive(partition);
-        let mut donors = if archive.is_none_or(|archive| archive.has_holes()) {
+        let archives = &self.node.archives;
+        let mut donors = if archives.has_holes(partition).unwrap_or(true) {
             self.control
                 .state(|state| state.members().keys().copied().collect())
         } else {
@@ -232,18 +232,11 @@ impl PartitionLeader {
         if donors.is_empty() || group.with_state(|state| !state.has_series()) {
             return None;
         }
-        let request = magpie_partitions::proto::HistoryStatusRequest {
-            partition: partition.0.into(),
-            // Awaited history that a move loses is copied from the backup again.
-            counts_awaited: group.with_state(|state| state.awaited_history().is_none()),
-        };
+        // Awaited history that a move loses is copied from the backup again.
+        let counts_awaited = group.with_state(|state| state.awaited_history().is_none());
         for node in wanted {
-            let status = self
-                .partitions
-                .asking()
-                .node(*node, request, TRANSFER_WITHIN)
-                .await;
-            if status.is_none_or(|status| status.usage.iter().any(|rule| rule.holes > 0)) {
+            let is_complete = archives.is_complete(partition, Some(*node), counts_awaited);
+            if !is_complete.await {
                 return Some(donors);
             }
         }

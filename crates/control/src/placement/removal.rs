@@ -1,10 +1,8 @@
 //! Removes members, unless that could lose data which only they have.
 
-use std::time::Duration;
-
 use futures::future::BoxFuture;
+use magpie_partitions::Error;
 use magpie_partitions::interface::group_ids::group_of;
-use magpie_partitions::{Error, Partitions};
 use magpie_state::control::ControlCommand;
 use magpie_state::{NodeId, PartitionId};
 use magpie_task::OpaqueArc;
@@ -13,16 +11,12 @@ use crate::group::ControlGroup;
 use crate::members::Members;
 use crate::this_node::ThisNode;
 
-/// The timeout of a leader's report on its history.
-const HISTORY_STATUS_WITHIN: Duration = Duration::from_secs(2);
-
 /// Removes members from the cluster. Cheap to clone.
 #[derive(Clone)]
 pub struct Removal {
     pub(crate) node: OpaqueArc<ThisNode>,
     pub(crate) control: ControlGroup,
     pub(crate) members: Members,
-    pub(crate) partitions: Partitions,
 }
 
 impl Removal {
@@ -71,15 +65,7 @@ impl Removal {
             return None;
         }
         let is_at_risk = |partition: PartitionId| async move {
-            let request = magpie_partitions::proto::HistoryStatusRequest {
-                partition: partition.0.into(),
-                counts_awaited: false,
-            };
-            let asking = self.partitions.asking();
-            let status = asking
-                .leader(partition, request, HISTORY_STATUS_WITHIN)
-                .await;
-            let is_complete = status.is_some_and(|it| it.usage.iter().all(|rule| rule.holes == 0));
+            let is_complete = self.node.archives.is_complete(partition, None, false).await;
             (!is_complete).then_some(partition)
         };
         let partitions = self.partitions_on(node).into_iter();

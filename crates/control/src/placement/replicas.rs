@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use magpie_partitions::archive::{check_only_copy, history_dir};
 use magpie_partitions::interface::group_ids::{CONTROL, group_of};
 use magpie_partitions::replica_task::{Partition, until_stopped};
 use magpie_partitions::{Config, Fatal};
@@ -19,6 +18,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::consistency_check::ConsistencyChecker;
+use crate::archives::{check_only_copy, history_dir};
 use crate::disk::Disk;
 use crate::group::ControlGroup;
 use crate::members::Members;
@@ -112,9 +112,10 @@ impl Replicas {
                 Fatal::Damaged(format!("{}: {why}", dir.display()))
             })?;
         }
+        let archive = self.node.archives.start(group.clone(), access, history);
         self.node
             .groups
-            .insert(partition, group.clone(), access, history);
+            .insert(partition, group.clone(), access, archive);
         let duty = self.clone().watch_replica(partition, group.clone());
         magpie_task::spawn(until_stopped(self.node.stop.clone(), group, duty));
         tracing::debug!(target: LOG, %partition, "replica started");

@@ -5,11 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use magpie_partitions::groups::Groups;
+use futures::future::BoxFuture;
+use magpie_history::StoreFiles;
+use magpie_partitions::groups::{Extension, Groups};
 use magpie_partitions::interface::status::fatal_switch::FatalSwitch;
 use magpie_partitions::leaders::Leaders;
+use magpie_partitions::replica_task::Partition;
 use magpie_partitions::{Config, Event, Fatal, Partitions, Readiness, StartError};
-use magpie_raft::Members;
+use magpie_raft::{Members, RawAccess};
 use magpie_rpc::{Channels, Directory, Guard, Identity, Secret};
 use magpie_state::control::{ControlState, MemberState};
 use magpie_state::{NodeId, NodeIncarnation, PartitionId, Version};
@@ -20,10 +23,27 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
 use crate::identity_file::IdentityFile;
-use crate::{ControlParts, ControlPlane};
+use crate::{Archives, ControlParts, ControlPlane};
 
 /// Nothing here takes longer, even on a busy machine.
 pub(super) const SOON: Duration = Duration::from_secs(120);
+
+/// These nodes have no history rule and no sink.
+struct NoArchives;
+
+impl Archives for NoArchives {
+    fn start(&self, _: Partition, _: RawAccess, _: StoreFiles) -> Extension {
+        Arc::new(())
+    }
+
+    fn has_holes(&self, _: PartitionId) -> Option<bool> {
+        Some(false)
+    }
+
+    fn is_complete(&self, _: PartitionId, _: Option<NodeId>, _: bool) -> BoxFuture<'_, bool> {
+        unreachable!("placement asks only if there is a history rule or a sink")
+    }
+}
 
 /// One running node.
 pub(super) struct Node {
@@ -209,6 +229,7 @@ impl Nodes {
             log: log.clone(),
             stores,
             feed_of: Arc::new(|_| (Arc::new(()), Arc::new(u64::MAX.into()))),
+            archives: Box::new(NoArchives),
             events,
             fatal: fatal.clone(),
         };

@@ -18,11 +18,15 @@ use smallvec::SmallVec;
 
 use crate::direct::link::{Links, Targets};
 
+/// Counts the topics of a batch of messages that no sink can receive.
+pub type CountSkipped = Arc<dyn Fn(&mut dyn Iterator<Item = &TopicName>) + Send + Sync>;
+
 /// Routes messages of the direct class to other nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct Forwarder {
     pub(crate) node: NodeId,
-    pub(crate) partitions: Partitions,
+    partitions: Partitions,
+    pub(crate) count_skipped: CountSkipped,
     control: ControlGroup,
     members: Members,
     links: Links,
@@ -33,10 +37,11 @@ pub struct Forwarder {
 
 impl Forwarder {
     /// Creates the handle; it starts no task.
-    pub fn new(partitions: &Partitions, plane: &ControlPlane) -> Self {
+    pub fn new(partitions: &Partitions, plane: &ControlPlane, count_skipped: CountSkipped) -> Self {
         Self {
             node: partitions.local.node,
             partitions: partitions.clone(),
+            count_skipped,
             control: plane.control.clone(),
             members: plane.members.clone(),
             links: Links::new(
@@ -62,7 +67,7 @@ impl Forwarder {
     ) {
         // The others are messages that a share group has redirected.
         let published = messages.iter().filter(|it| it.plain);
-        (self.partitions.groups.sink_skips()).count(&published.map(|it| &it.message.topic));
+        (self.count_skipped)(&mut published.map(|it| &it.message.topic));
         self.send(messages, done);
     }
 

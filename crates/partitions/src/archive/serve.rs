@@ -54,7 +54,7 @@ async fn serve_status(
 /// The archive of the partition that a request names, if the local replica is current.
 pub fn archive_of(groups: &Groups, partition: u32) -> Result<Arc<Archive>, Status> {
     let partition: PartitionId = partition_id(partition)?;
-    let archive = groups.archive(partition);
+    let archive = Archive::of(groups, partition);
     archive.ok_or_else(|| {
         Status::failed_precondition("this node has no current replica of that partition")
     })

@@ -19,8 +19,7 @@ pub(crate) async fn hand_over(
     messages: &[Publish],
 ) {
     let at_most_once = messages.iter().filter(|it| it.qos == QoS::AtMostOnce);
-    (forwarder.partitions.groups.sink_skips())
-        .count(&at_most_once.clone().map(|it| &it.message.topic));
+    (forwarder.count_skipped)(&mut at_most_once.clone().map(|it| &it.message.topic));
     let (mut here, mut elsewhere) = (Vec::new(), Vec::new());
     for publish in at_most_once {
         let shares = forwarder.choose_shares(&publish.message.topic);

@@ -1,0 +1,55 @@
+//! What placement needs from the replicas' archives, which hold history and the backlogs of sinks.
+//!
+//! The control plane opens and deletes their files together with a replica's log. Their contents
+//! belong to `magpie_archive`, which depends on this crate and so implements a trait.
+
+use std::path::{Path, PathBuf};
+
+use futures::future::BoxFuture;
+use magpie_history::StoreFiles;
+use magpie_partitions::groups::Extension;
+use magpie_partitions::replica_task::Partition;
+use magpie_raft::RawAccess;
+use magpie_state::{NodeId, PartitionId};
+
+/// Starts archives, and reports whether they are complete.
+pub trait Archives: Send + Sync {
+    /// Starts the archive of a replica. It runs until the replica stops.
+    fn start(&self, group: Partition, access: RawAccess, files: StoreFiles) -> Extension;
+
+    /// Whether the local replica lacks history that is not awaited; `None` if it is not current.
+    fn has_holes(&self, partition: PartitionId) -> Option<bool>;
+
+    /// Whether the replica on `node`, or the leader if that is `None`, confirms that it has no
+    /// holes. History that is awaited from a backup is a hole only with `counts_awaited`.
+    fn is_complete(
+        &self,
+        partition: PartitionId,
+        node: Option<NodeId>,
+        counts_awaited: bool,
+    ) -> BoxFuture<'_, bool>;
+}
+
+/// Refuses files that an incomplete copy or a missing volume may have left. Any other replica repairs itself from the rest of its group, but
+/// the only one would give its history up.
+pub(crate) fn check_only_copy(group: &Partition, files: &StoreFiles) -> Result<(), &'static str> {
+    let first = group.log_range().start;
+    group.with_state(|state| {
+        if files.is_missing() && state.series().iter().any(|it| it.floor + 1 < first) {
+            return Err("missing, although it has the only copy of history or of a sink's backlog: put it back. If it is lost, create it empty");
+        }
+        if files.has_runs_without_mark() && state.erasure_progress().forgotten.0 > 0 {
+            return Err(
+                "its empty file erased-* is missing, so it may have erased messages: put that file back. If it is lost, restore from a \
+                 backup, or empty the directory to give up its history",
+            );
+        }
+        Ok(())
+    })
+}
+
+/// The directory of a partition's history files.
+#[must_use]
+pub fn history_dir(data_dir: &Path, partition: PartitionId) -> PathBuf {
+    data_dir.join("history").join(partition.to_string())
+}
