@@ -1,4 +1,4 @@
-//! Message history across replicas. [`Archive`](magpie_partitions::archive::Archive) writes each replica's files; this module does the rest.
+//! Message history across replicas. [`Archive`](crate::replica::Archive) writes each replica's files; this module does the rest.
 //!
 //! | module | runs on | job |
 //! |---|---|---|
@@ -12,6 +12,7 @@
 //! | `export` | any complete replica | serves backups |
 
 mod clock;
+pub(crate) mod completeness;
 mod expiry;
 pub(crate) mod export;
 pub(crate) mod fill;
@@ -21,13 +22,15 @@ pub mod maintain;
 pub mod read;
 pub(crate) mod repair;
 mod verify;
+pub(crate) mod window;
 
 use std::sync::Arc;
 
 use magpie_control::{ControlGroup, Health};
 use magpie_partitions::Partitions;
-pub(crate) use magpie_partitions::archive::blocking;
 use tokio::sync::Semaphore;
+
+use crate::replica::blocking;
 
 pub use handle::{History, HistoryUsage};
 

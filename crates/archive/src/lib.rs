@@ -1,7 +1,7 @@
 //! The messages that the cluster keeps in files beside its logs: message [`history`], and the backlogs of [`sinks`].
 //!
-//! Each replica's archive in `magpie_partitions` writes the files, in the format of `magpie_history`. This crate expires, repairs and reads
-//! them, and sends the backlogs through `magpie_sink`. It knows no session.
+//! Each [`replica`] writes its own files, in the format of `magpie_history`. The other modules
+//! expire, repair and read them, and send the backlogs through `magpie_sink`. None knows a session.
 //!
 //! ```text
 //!  control group ── rules ──► partition: rules, floors ─── filter ───────────────┐
@@ -20,14 +20,19 @@
 
 pub mod history;
 mod placement;
+pub mod replica;
 pub mod sinks;
 
+pub use history::completeness::HistoryRange;
 pub use history::fill::AwaitedPartition;
 pub use history::read::{
     HISTORY_AWAITED, HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX, HistoryPage, HistorySelection,
 };
+pub use history::window::HistoryWindow;
 pub use history::{History, HistoryUsage};
 pub use placement::ReplicaArchives;
+pub use replica::{archived_of, entry_of, erasure_filter, expiry_of};
 pub use sinks::blocked::BlockingMessage;
+pub use sinks::skips::SinkSkips;
 pub use sinks::status::SinkStatus;
 pub use sinks::{NewSink, SinkError, SinkUpdate, Sinks};

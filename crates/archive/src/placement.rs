@@ -4,13 +4,18 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use magpie_control::Archives;
-use magpie_history::StoreFiles;
-use magpie_partitions::archive::Archive;
-use magpie_partitions::groups::Extension;
+use magpie_history::{Span, StoreFiles};
+use magpie_partitions::groups::{Extension, Groups};
+use magpie_partitions::query::unavailable;
 use magpie_partitions::replica_task::Partition;
 use magpie_partitions::{Partitions, proto};
 use magpie_raft::RawAccess;
 use magpie_state::{NodeId, PartitionId};
+use tonic::Status;
+
+use crate::history::completeness::Completeness;
+use crate::replica::Archive;
+use crate::replica::serve::{archive_of, follow};
 
 /// The timeout of a replica's report on its history.
 const STATUS_WITHIN: Duration = Duration::from_secs(2);
@@ -46,4 +51,43 @@ impl Archives for ReplicaArchives {
             status.is_some_and(|it| it.usage.iter().all(|rule| rule.holes == 0))
         })
     }
+}
+
+magpie_partitions::query!(HistoryStatusRequest -> HistoryStatusReply: history_status, serve_status);
+
+/// Reports the rules that the local replica has, and what it stores for them and for sinks.
+async fn serve_status(
+    groups: &Groups,
+    request: proto::HistoryStatusRequest,
+) -> Result<proto::HistoryStatusReply, Status> {
+    let archive = archive_of(groups, request.partition)?;
+    let revision = archive.group.with_state(|state| state.history_revision());
+    follow(&archive, archive.group.applied()).await?;
+    let rules = archive.dated_rules().await.map_err(unavailable)?;
+    let expected = Span {
+        above: if request.counts_awaited {
+            0
+        } else {
+            archive.awaited()
+        },
+        ..Span::ALL
+    };
+    let usage = archive.all().into_iter().map(|it| {
+        let rule = rules.iter().find(|rule| rule.rule.id == it.spec.id);
+        let view = it.series.view();
+        proto::HistoryUsage {
+            rule: it.spec.id,
+            bytes: view.runs().map(|run| run.bytes).sum::<u64>()
+                + it.series.buffered_bytes() as u64,
+            floor_ms: rule.map_or(0, |it| {
+                Completeness::of_rule(&it.rule, &it.extent, 0).complete_from_ms()
+            }),
+            has_gap: rule.is_some_and(|it| !it.extent.gaps.is_empty()),
+            holes: view.holes(expected).len() as u64,
+        }
+    });
+    Ok(proto::HistoryStatusReply {
+        revision,
+        usage: usage.collect(),
+    })
 }

@@ -1,4 +1,4 @@
-//! Delivers the backlogs of sinks. [`Archive`](magpie_partitions::archive::Archive) collects them on every replica, and each partition's
+//! Delivers the backlogs of sinks. [`Archive`](crate::replica::Archive) collects them on every replica, and each partition's
 //! leader sends its own. ADR 27 has the reasons.
 //!
 //! | module | runs on | job |
@@ -9,6 +9,7 @@
 //! | `blocked` | a partition's leader | reports that message, and skips it on request |
 //! | `page` | a partition's leader | reads the messages that follow a cursor |
 //! | `dead_letter` | a partition's leader | composes the copy of a rejected message |
+//! | `skips` | every node | counts the messages that bypass the backlogs |
 //! | `status` | a partition's leader | reports the lag and the skipped messages |
 //! | `budget` | the control group's leader | suspends sinks, and sets the gauges |
 
@@ -20,6 +21,7 @@ mod deliver;
 mod handle;
 mod outlet;
 mod page;
+pub(crate) mod skips;
 pub(crate) mod status;
 
 use std::sync::Arc;

@@ -32,8 +32,8 @@ pub use erasure::pages::{RecordCursor, RecordPage};
 pub use erasure::requests::PendingErasures;
 pub use magpie_archive::{
     AwaitedPartition, BlockingMessage, HISTORY_AWAITED, HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX,
-    History, HistoryPage, HistorySelection, HistoryUsage, NewSink, SinkError, SinkStatus,
-    SinkUpdate, Sinks,
+    History, HistoryPage, HistoryRange, HistorySelection, HistoryUsage, HistoryWindow, NewSink,
+    SinkError, SinkStatus, SinkUpdate, Sinks, archived_of, entry_of, erasure_filter, expiry_of,
 };
 pub use magpie_chats::{Hurry, MembershipOutcome, TopicMemberships};
 pub use magpie_control::{
@@ -48,10 +48,10 @@ pub use magpie_delivery::{
 pub use magpie_partitions::{
     ActivityKind, Attach, Attached, CONTROL, ChatActivity, ClusterSettings, Committed, Config,
     ConfigError, ConsistencyCheck, Detach, Direct, DirectOutcome, Error, Event, Events, Exception,
-    Fatal, ForeignId, ForeignSeed, GroupStatus, Handover, HistoryRange, HistoryWindow, LogStatus,
-    Mark, MemberStatus, PartitionContents, Readiness, RetentionRule, SecretMatch, SecretRefusals,
-    ShareMember, ShareTarget, StartError, Status, Submission, Submitted, TopicRoutes, Upgrade,
-    UpgradeBlocker, Watch, ZoneStatus, archived_of, entry_of, erasure_filter, expiry_of, group_of,
+    Fatal, ForeignId, ForeignSeed, GroupStatus, Handover, LogStatus, Mark, MemberStatus,
+    PartitionContents, Readiness, RetentionRule, SecretMatch, SecretRefusals, ShareMember,
+    ShareTarget, StartError, Status, Submission, Submitted, TopicRoutes, Upgrade, UpgradeBlocker,
+    Watch, ZoneStatus, group_of,
 };
 pub use magpie_rpc::TlsFiles;
 pub use magpie_storage::holder as data_dir_holder;

@@ -3,14 +3,15 @@
 //! It is the lowest crate of the cluster, so it also has the settings, the gRPC messages and the plain types that all others share. It does
 //! not know where replicas should run, and knows no feature. [`Partitions`] is its handle.
 //!
-//! Three readers follow a replica's log: the topic `index`, the `archive`, and the tail in `magpie_delivery`. Only they hold the `RawAccess` that
-//! unfiltered reads need, so a new reader cannot overlook erasures. The index is in memory only; it looks up exact filters, and scans for wildcards.
+//! Three readers follow a replica's log: the topic `index`, the archive in `magpie_archive`, and
+//! the tail in `magpie_delivery`. Only they hold the `RawAccess` that unfiltered reads need, so a
+//! new reader cannot overlook erasures. The index is in memory only; it looks up exact filters, and
+//! scans for wildcards.
 
 /// For the kit, which other crates include.
 #[cfg(test)]
 extern crate self as magpie_partitions;
 
-pub mod archive;
 mod bulk;
 pub mod clock;
 mod config;
@@ -23,13 +24,8 @@ pub mod leaders;
 pub mod query;
 pub mod read_index;
 pub mod replica_task;
-pub mod sink_notes;
-pub mod sink_skips;
 pub mod stream;
 
-pub use archive::completeness::HistoryRange;
-pub use archive::window::HistoryWindow;
-pub use archive::{archived_of, entry_of, erasure_filter, expiry_of};
 pub use config::erasure_schedule::OldPass;
 pub use config::settings::{ClusterSettings, RetentionRule};
 pub use config::{Config, ConfigError};

@@ -43,7 +43,6 @@ const ARROWS: &[(&str, &[&str])] = &[
             "codec",
             "config",
             "failpoint",
-            "history",
             "raft",
             "rpc",
             "state",

@@ -4,8 +4,6 @@
 
 use magpie_failpoint::wall_ms;
 use magpie_history::Span;
-use magpie_partitions::archive::RuleSeries;
-use magpie_partitions::archive::serve::{archive_of, follow};
 use magpie_partitions::groups::Groups;
 use magpie_partitions::proto;
 use magpie_partitions::query::unavailable;
@@ -14,6 +12,8 @@ use magpie_state::partition::HistoryGap;
 use tonic::Status;
 
 use super::repair::read_page;
+use crate::replica::RuleSeries;
+use crate::replica::serve::{archive_of, follow};
 
 magpie_partitions::query!(HistoryExportRequest -> HistoryExportReply: history_export, serve);
 

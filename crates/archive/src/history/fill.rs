@@ -10,8 +10,6 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, try_join_all};
 use magpie_history::Span;
 use magpie_partitions::Error;
-use magpie_partitions::archive::serve::{archive_of, follow};
-use magpie_partitions::archive::{AnySeries, Archive, FREE_BYTES_MIN};
 use magpie_partitions::groups::Groups;
 use magpie_partitions::proto::history_fill_reply::Outcome;
 use magpie_partitions::proto::history_fill_request::Step;
@@ -28,6 +26,8 @@ use prost::Message as _;
 use tonic::Status;
 
 use super::History;
+use crate::replica::serve::{archive_of, follow};
+use crate::replica::{AnySeries, Archive, FREE_BYTES_MIN};
 
 const LOG: &str = "magpie_cluster::history::fill";
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures::future::{BoxFuture, try_join_all};
 use magpie_codec::{Message, TopicName};
 use magpie_control::{ControlGroup, ControlPlane, Health, Members};
-use magpie_partitions::archive::Archive;
 use magpie_partitions::query::RetryPause;
 use magpie_partitions::{Error, Partitions, proto};
 use magpie_state::control::ControlCommand;
@@ -15,6 +14,7 @@ use tokio::sync::Semaphore;
 
 use super::HistoryTasks;
 use crate::history::read::HISTORY_SELECTIONS_MAX;
+use crate::replica::Archive;
 use crate::{HistoryPage, HistorySelection};
 
 /// The timeout of one leader's report.

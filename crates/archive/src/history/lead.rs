@@ -6,16 +6,15 @@ use std::time::Duration;
 
 use magpie_failpoint::wall_ms;
 use magpie_partitions::Readiness;
-use magpie_partitions::archive::Archive;
-use magpie_partitions::archive::RuleSeries;
-use magpie_partitions::archive::completeness::expired_ms;
-use magpie_partitions::archive::serve::follow;
 use magpie_partitions::replica_task::{Partition, propose, rounds, uncancelled};
 use magpie_state::partition::{HistoryCommand, HistoryExtent, PartitionCommand, PartitionState};
 use magpie_state::{HistoryRule, HistoryRules, PartitionId, Version};
 
+use super::completeness::expired_ms;
 use super::expiry::{drop_expired, drop_runs};
 use super::{HistoryTasks, blocking};
+use crate::replica::serve::follow;
+use crate::replica::{Archive, RuleSeries};
 
 /// The interval between rounds. A change in the control group starts one at once.
 const ROUND_EVERY: Duration = Duration::from_secs(1);

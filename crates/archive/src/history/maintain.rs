@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use magpie_failpoint::Size;
 use magpie_history::{Error, MergeLimits, Span};
-use magpie_partitions::archive::{Archive, FREE_BYTES_MIN, in_turn};
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_state::{PartitionId, Position, Version};
 use tokio::time::Instant;
 
 use super::{HistoryTasks, blocking};
+use crate::replica::erasure::rewrites;
+use crate::replica::{Archive, FREE_BYTES_MIN, in_turn};
 
 const LOG: &str = "magpie_cluster::history::maintain";
 
@@ -86,10 +87,8 @@ impl HistoryTasks {
                 }
             }
             let rule = rules.iter().find(|rule| rule.rule.id == it.spec.id);
-            let rewrites = self
-                .partitions
-                .config
-                .rewrites(rule.map_or(0, |it| it.rule.edit_within_s));
+            let edit_within_s = rule.map_or(0, |it| it.rule.edit_within_s);
+            let rewrites = rewrites(&self.partitions.config, edit_within_s);
             let of_backlog = MergeLimits {
                 bytes: BACKLOG_RUN_BYTES_MAX,
                 period_ms: u64::MAX,

@@ -9,10 +9,6 @@ use magpie_failpoint::{Size, wall_ms};
 use magpie_history::{
     BlockWriter, Entry, Found, Selection, Span, Topics, View, entries, newest_first, scan,
 };
-use magpie_partitions::archive::completeness::{Completeness, HistoryRange, expired_ms};
-use magpie_partitions::archive::serve::{archive_of, follow};
-use magpie_partitions::archive::window::HistoryWindow;
-use magpie_partitions::archive::{RuleSeries, archived_of};
 use magpie_partitions::groups::Groups;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_partitions::query::{RetryPause, unavailable};
@@ -20,8 +16,12 @@ use magpie_partitions::{Error, proto};
 use magpie_state::{LogMessage, PartitionId, Position};
 use tonic::Status;
 
+use super::completeness::{Completeness, HistoryRange, expired_ms};
 use super::repair::cursor_at;
+use super::window::HistoryWindow;
 use super::{History, blocking};
+use crate::replica::serve::{archive_of, follow};
+use crate::replica::{RuleSeries, archived_of};
 
 /// The most messages that one selection returns or counts.
 pub const HISTORY_LIMIT_MAX: u32 = 10_000;

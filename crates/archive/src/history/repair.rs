@@ -12,8 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use magpie_failpoint::{Size, wall_ms};
 use magpie_history::{BlockWriter, Error, Found, Selection, Span, View, scan};
-use magpie_partitions::archive::serve::{archive_of, follow};
-use magpie_partitions::archive::{AnySeries, Archive, FREE_BYTES_MIN, RuleSeries, in_turn};
 use magpie_partitions::groups::Groups;
 use magpie_partitions::proto;
 use magpie_partitions::query::unavailable;
@@ -24,6 +22,8 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::{HistoryTasks, blocking};
+use crate::replica::serve::{archive_of, follow};
+use crate::replica::{AnySeries, Archive, FREE_BYTES_MIN, RuleSeries, in_turn};
 
 const LOG: &str = "magpie_cluster::history::repair";
 

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use magpie_failpoint::wall_ms;
 use magpie_history::{Check, Error, Series};
-use magpie_partitions::archive::Archive;
 use magpie_partitions::replica_task::Partition;
 use magpie_state::Position;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{HistoryTasks, blocking};
+use crate::replica::Archive;
 
 const LOG: &str = "magpie_cluster::history::verify";
 

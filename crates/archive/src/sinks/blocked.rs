@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use magpie_partitions::archive::serve::archive_of;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::{Error, proto};
 use magpie_state::PartitionId;
@@ -11,6 +10,7 @@ use tonic::Status;
 
 use super::Sinks;
 use super::status::note;
+use crate::replica::serve::archive_of;
 
 const SKIPPED_WITHIN: Duration = Duration::from_secs(5);
 

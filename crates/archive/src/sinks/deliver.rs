@@ -9,9 +9,7 @@ use std::time::Duration;
 
 use magpie_codec::Message;
 use magpie_failpoint::wall_ms;
-use magpie_partitions::archive::Archive;
 use magpie_partitions::replica_task::{Partition, propose};
-use magpie_partitions::sink_notes::{Blocked, SinkNotes};
 use magpie_sink::{Event, Failure, FailureKind, Link, Outcome};
 use magpie_state::control::ControlCommand;
 use magpie_state::partition::{
@@ -25,7 +23,8 @@ use super::batch_limit::BatchLimit;
 use super::outlet::Outlet;
 use super::page::{Page, PageReader};
 use super::{SinkTasks, dead_letter, status};
-use crate::history::blocking;
+use crate::replica::sink_notes::{Blocked, SinkNotes};
+use crate::replica::{Archive, blocking};
 
 const LOG: &str = "magpie_cluster::sinks::deliver";
 

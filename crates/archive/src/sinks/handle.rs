@@ -8,7 +8,6 @@ use magpie_codec::{MessageId, TopicFilter, TopicName};
 use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_failpoint::wall_ms;
 use magpie_partitions::query::RetryPause;
-use magpie_partitions::sink_skips::SinkSkips;
 use magpie_partitions::{Error, Partitions};
 use magpie_sink::{Destination, Origin};
 use magpie_state::control::{ControlCommand, ControlState, Requirement};
@@ -17,6 +16,7 @@ use magpie_state::{
     SinkDestination, SinkStart,
 };
 
+use super::skips::SinkSkips;
 use super::{SinkTasks, status};
 use crate::SinkStatus;
 

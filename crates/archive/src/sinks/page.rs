@@ -6,15 +6,15 @@ use std::sync::Arc;
 use magpie_codec::{ClusterMark, MessageId, TopicName};
 use magpie_failpoint::{Size, wall_ms};
 use magpie_history::{Entry, Error, Found, Selection, Span, Topics, View, scan};
-use magpie_partitions::archive::completeness::expired_ms;
-use magpie_partitions::archive::{Archive, RuleSeries, archived_of};
 use magpie_sink::{BATCH_BYTES, Event};
 use magpie_state::partition::{PartitionState, SinkCursor, SinkWindow};
 use magpie_state::{HistoryRule, PartitionId, Position, SinkStart};
 
 use super::dead_letter;
 use super::outlet::Outlet;
+use crate::history::completeness::expired_ms;
 use crate::history::read::topics_of;
+use crate::replica::{Archive, RuleSeries, archived_of};
 
 /// A page has up to this many messages, rounded up to whole batches, and about [`BATCH_BYTES`].
 const PAGE_MESSAGES: Size<usize> = Size::new(2000, "sink page", 2);

@@ -7,20 +7,19 @@ use std::time::Duration;
 use futures::future::join_all;
 use magpie_failpoint::wall_ms;
 use magpie_history::{Error, Selection, Span, View, scan};
-use magpie_partitions::archive::Archive;
-use magpie_partitions::archive::serve::{archive_of, follow};
 use magpie_partitions::groups::Groups;
 use magpie_partitions::proto;
 use magpie_partitions::proto::partitions_client::PartitionsClient;
 use magpie_partitions::query::{count_call, unavailable};
-use magpie_partitions::sink_notes::{Backlog, SinkNotes};
 use magpie_state::partition::{SinkCursor, SinkProgress};
 use magpie_state::{PartitionId, Position, Sink};
 use tonic::{Request, Status};
 
 use super::Sinks;
 use crate::BlockingMessage;
-use crate::history::blocking;
+use crate::replica::serve::{archive_of, follow};
+use crate::replica::sink_notes::{Backlog, SinkNotes};
+use crate::replica::{Archive, blocking};
 
 /// The timeout of one leader's report.
 const REPORT_WITHIN: Duration = Duration::from_secs(2);

@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures::future::join_all;
+use magpie_archive::replica::Archive;
 use magpie_failpoint::wall_ms;
-use magpie_partitions::archive::Archive;
 use magpie_state::{Erasure, PartitionId, Version};
 
 use super::Eraser;

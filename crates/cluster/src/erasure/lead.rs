@@ -7,13 +7,13 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use magpie_archive::replica::Archive;
 use magpie_delivery::queued::retention::trim;
 use magpie_delivery::queued::sweep::sweep;
 use magpie_delivery::queued::undelivered::UndeliveredQuery;
 use magpie_failpoint::wall_ms;
 use magpie_history::Erased;
 use magpie_partitions::OldPass;
-use magpie_partitions::archive::Archive;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::proto;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use magpie_archive::replica::Archive;
 use magpie_history::Erased;
 use magpie_partitions::OldPass;
-use magpie_partitions::archive::Archive;
 use magpie_state::Position;
 use magpie_task::Backoff;
 use tokio::time::{Instant, sleep_until};

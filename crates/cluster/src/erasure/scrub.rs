@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_archive::history::maintain::collect_garbage;
-use magpie_partitions::archive::{Archive, blocking};
+use magpie_archive::replica::{Archive, blocking};
 use magpie_partitions::replica_task::Partition;
 use magpie_state::Position;
 use magpie_task::Backoff;

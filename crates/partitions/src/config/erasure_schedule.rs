@@ -8,7 +8,6 @@
 use std::time::Duration;
 
 use magpie_failpoint::wall_ms;
-use magpie_history::Rewrites;
 use magpie_state::partition::{ERASURE_BYTES_MAX, PartitionState, PendingErasure};
 use magpie_state::{Erasure, Position};
 
@@ -39,17 +38,6 @@ impl Config {
     /// The time within which erased and deleted messages leave the disks.
     pub fn erasure_deadline(&self) -> Duration {
         self.settings.erase_within.min(self.expire_within)
-    }
-
-    /// When the batches rewrite the files of a series whose messages can be deleted for `edit_within_s`.
-    pub fn rewrites(&self, edit_within_s: u64) -> Rewrites {
-        Rewrites {
-            now_ms: wall_ms(),
-            expire_every_ms: self.expiry_period_ms(),
-            erase_every_ms: self.erasure_period_ms(),
-            deletable_ms: edit_within_s * 1000,
-            end_mask: Position::end_of(0).0,
-        }
     }
 
     /// The last erasure of the batch that a partition's leader should release now.
@@ -131,11 +119,13 @@ impl Config {
         waiting.rfind(|(_, it)| is_due(it)).map(|(at, _)| at)
     }
 
-    fn erasure_period_ms(&self) -> u64 {
+    /// The length of the period whose erasures form one batch.
+    pub fn erasure_period_ms(&self) -> u64 {
         half_ms(self.erasure_deadline())
     }
 
-    fn expiry_period_ms(&self) -> u64 {
+    /// The length of an expiry period, which is a multiple of an erasure period.
+    pub fn expiry_period_ms(&self) -> u64 {
         let half_ms = half_ms(self.expire_within);
         half_ms - half_ms % self.erasure_period_ms()
     }

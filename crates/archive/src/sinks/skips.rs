@@ -5,9 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use magpie_codec::{TopicFilter, TopicName};
+use magpie_partitions::proto;
 use magpie_state::Sink;
-
-use crate::proto;
 
 /// The counts of this node since it started.
 #[derive(Default)]
@@ -22,7 +21,7 @@ struct Skips {
 
 impl SinkSkips {
     /// Counts for these sinks from now on.
-    pub fn follow(&self, sinks: &[Sink]) {
+    pub(super) fn follow(&self, sinks: &[Sink]) {
         let known = self.0.load_full();
         let skips_of = |sink: &Sink| {
             let known = known.iter().find(|it| it.sink == sink.id).cloned();

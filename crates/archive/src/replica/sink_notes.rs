@@ -1,8 +1,8 @@
 //! What a partition's leader remembers of a sink between two reports. It is not replicated.
 
-use crate::proto;
 use magpie_codec::MessageId;
 use magpie_failpoint::wall_ms;
+use magpie_partitions::proto;
 use magpie_state::partition::SinkCursor;
 use tokio_util::sync::CancellationToken;
 
@@ -11,39 +11,39 @@ const TOPIC_BYTES_MAX: usize = 256;
 
 /// The state of one sink's delivery in one partition.
 #[derive(Clone, Default)]
-pub struct SinkNotes {
+pub(crate) struct SinkNotes {
     /// Whether the delivery is retrying.
-    pub is_failing: bool,
+    pub(crate) is_failing: bool,
     /// Whether one of these failures was a refusal of the sink itself.
-    pub is_refused: bool,
+    pub(crate) is_refused: bool,
     /// Its time in Unix milliseconds, and its text.
-    pub last_error: Option<(u64, String)>,
+    pub(crate) last_error: Option<(u64, String)>,
     /// The message that the delivery cannot get past.
-    pub blocked: Option<Blocked>,
+    pub(crate) blocked: Option<Blocked>,
     /// The last result, with the cursor and the size of the series for which it holds.
-    pub measured: Option<((SinkCursor, u64), Backlog)>,
+    pub(crate) measured: Option<((SinkCursor, u64), Backlog)>,
 }
 
 /// The next message, which has failed when it was sent alone.
 #[derive(Clone)]
-pub struct Blocked {
+pub(crate) struct Blocked {
     /// The id by which an operator skips it.
-    pub id: MessageId,
+    pub(crate) id: MessageId,
     /// Shortened if it is very long.
-    pub topic: String,
+    pub(crate) topic: String,
     /// When this leader first failed on it, in Unix milliseconds.
-    pub since_ms: u64,
+    pub(crate) since_ms: u64,
     /// The last failure.
-    pub error: String,
+    pub(crate) error: String,
     /// An operator has ordered the delivery to give it up.
-    pub skip: CancellationToken,
+    pub(crate) skip: CancellationToken,
     /// Its dead letter is committed.
-    pub skipped: CancellationToken,
+    pub(crate) skipped: CancellationToken,
 }
 
 impl Blocked {
     /// Records the first failure of a message.
-    pub fn by(id: MessageId, topic: &str) -> Self {
+    pub(crate) fn by(id: MessageId, topic: &str) -> Self {
         Self {
             id,
             topic: topic[..topic.floor_char_boundary(TOPIC_BYTES_MAX)].to_owned(),
@@ -68,20 +68,20 @@ impl From<Blocked> for proto::BlockingMessage {
 
 /// The messages behind a sink's cursor.
 #[derive(Clone, Copy, Default)]
-pub struct Backlog {
+pub(crate) struct Backlog {
     /// False if the replica lacks some of them.
-    pub is_complete: bool,
+    pub(crate) is_complete: bool,
     /// How many are still to be delivered.
-    pub messages: u64,
+    pub(crate) messages: u64,
     /// Their size in the backlog.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// When the oldest was published, in Unix milliseconds.
-    pub oldest_ms: Option<u64>,
+    pub(crate) oldest_ms: Option<u64>,
 }
 
 impl Backlog {
     /// Counts further messages.
-    pub fn add(&mut self, messages: u64, bytes: u64, oldest_ms: u64) {
+    pub(crate) fn add(&mut self, messages: u64, bytes: u64, oldest_ms: u64) {
         self.messages += messages;
         self.bytes += bytes;
         self.oldest_ms = Some(self.oldest_ms.map_or(oldest_ms, |it| it.min(oldest_ms)));

@@ -2,11 +2,11 @@
 
 use magpie_codec::TopicFilter;
 use magpie_history::Span;
+use magpie_partitions::proto;
 use magpie_state::partition::{HistoryExtent, HistoryGap};
 use magpie_state::{HistoryRule, Position};
 
 use super::window::HistoryWindow;
-use crate::proto;
 
 /// The messages that one rule keeps in a partition, of those that match it.
 #[derive(Debug, Clone)]
@@ -23,7 +23,7 @@ pub struct HistoryRange {
 
 impl HistoryRange {
     /// Reads the range from another node's reply.
-    pub fn decode(range: &proto::HistoryRange) -> Self {
+    pub(crate) fn decode(range: &proto::HistoryRange) -> Self {
         let gaps = range.gaps.chunks_exact(2);
         Self {
             rule: range.rule,
@@ -36,22 +36,22 @@ impl HistoryRange {
 
 /// The messages that history may lack, for some topics of one partition.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Completeness {
+pub(crate) struct Completeness {
     /// The messages that were dropped, or are older than the rules, are at or below this position.
-    pub floor: Position,
+    pub(crate) floor: Position,
     /// They were published before this time, in Unix milliseconds.
-    pub floor_ms: u64,
+    pub(crate) floor_ms: u64,
     gaps: Vec<HistoryGap>,
 }
 
 /// The time before which the messages of a rule have expired.
-pub const fn expired_ms(rule: &HistoryRule, now_ms: u64) -> u64 {
+pub(crate) const fn expired_ms(rule: &HistoryRule, now_ms: u64) -> u64 {
     now_ms.saturating_sub(rule.retention_s.saturating_mul(1000))
 }
 
 impl Completeness {
     /// The parts of a rule's history that are complete at `now_ms`.
-    pub fn of_rule(rule: &HistoryRule, extent: &HistoryExtent, now_ms: u64) -> Self {
+    pub(crate) fn of_rule(rule: &HistoryRule, extent: &HistoryExtent, now_ms: u64) -> Self {
         let expired_ms = expired_ms(rule, now_ms);
         // The floor of an idle partition never passes a gap, although the lost messages would have expired.
         let (expired, gaps): (Vec<HistoryGap>, _) =
@@ -64,7 +64,7 @@ impl Completeness {
     }
 
     /// The [`HistoryRange`] of the rule that this was made [of](Self::of_rule).
-    pub fn range(&self, rule: &HistoryRule, now_ms: u64) -> proto::HistoryRange {
+    pub(crate) fn range(&self, rule: &HistoryRule, now_ms: u64) -> proto::HistoryRange {
         proto::HistoryRange {
             rule: rule.id,
             above: self.floor.0,
@@ -76,7 +76,7 @@ impl Completeness {
     }
 
     /// Combines the rules that overlap `filter`, each given with its own filter. Returns `None` if there is none.
-    pub fn of_filter(filter: &TopicFilter, rules: &[(&TopicFilter, Self)]) -> Option<Self> {
+    pub(crate) fn of_filter(filter: &TopicFilter, rules: &[(&TopicFilter, Self)]) -> Option<Self> {
         // The topics of one rule reach back as far as any rule that has all of them.
         let floors = rules.iter().map(|(own, it)| {
             let wider = rules
@@ -97,12 +97,12 @@ impl Completeness {
     }
 
     /// The time from which no message is missing, in Unix milliseconds.
-    pub fn complete_from_ms(&self) -> u64 {
+    pub(crate) fn complete_from_ms(&self) -> u64 {
         (self.gaps.iter().map(|it| it.until_ms)).fold(self.floor_ms, u64::max)
     }
 
     /// Whether a gap may have had a message in `span`, published at or after `from_ms`, that is in one of `windows`.
-    pub fn has_gap_in(&self, span: Span, from_ms: u64, windows: &[HistoryWindow]) -> bool {
+    pub(crate) fn has_gap_in(&self, span: Span, from_ms: u64, windows: &[HistoryWindow]) -> bool {
         self.gaps.iter().any(|gap| {
             windows.iter().any(|window| {
                 let above = gap.above.max(window.above).0.max(span.above);

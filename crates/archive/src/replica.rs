@@ -2,14 +2,13 @@
 //!
 //! Each replica does so on its own, in the background and whenever a reader needs the newest messages. The log is the journal: it is not
 //! purged beyond the last flush, so a restart reads the rest again. What the log no longer has becomes a hole, which
-//! `magpie_archive` fills from another replica.
+//! `history::repair` fills from another replica.
 
-pub mod completeness;
-mod erasure;
+pub(crate) mod erasure;
 mod fill;
 mod rule_start;
-pub mod serve;
-pub mod window;
+pub(crate) mod serve;
+pub(crate) mod sink_notes;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,6 +18,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use magpie_failpoint::Size;
 use magpie_history::{Entry, Error, Series, Span, Store, StoreFiles};
+use magpie_partitions::groups::Groups;
+use magpie_partitions::replica_task::Partition;
 use magpie_raft::{LogRange, RawAccess};
 use magpie_state::partition::{
     HistoryExtent, PartitionCommand, PartitionState, SeriesSpec, Skip, queueable,
@@ -27,14 +28,12 @@ use magpie_state::{Archived, HistoryRule, PartitionId, Position, Version};
 use magpie_task::Backoff;
 use tokio::sync::Semaphore;
 
-use crate::groups::Groups;
-use crate::replica_task::Partition;
-use crate::sink_notes::SinkNotes;
+use self::sink_notes::SinkNotes;
 
 const LOG: &str = "magpie_cluster::partitions::archive";
 
 /// A copy of history leaves this much free space, so that the log keeps accepting messages.
-pub const FREE_BYTES_MIN: u64 = 256 << 20;
+pub(crate) const FREE_BYTES_MIN: u64 = 256 << 20;
 /// Bytes of the log that are read at once.
 const READ_BYTES: Size<usize> = Size::new(1 << 20, "log read", 300);
 /// Entries that are applied within this time are archived together.
@@ -53,7 +52,7 @@ pub struct Archive {
     /// Its history files.
     pub store: Arc<Store>,
     /// By the id of the sink.
-    pub sink_notes: parking_lot::Mutex<BTreeMap<u64, SinkNotes>>,
+    pub(crate) sink_notes: parking_lot::Mutex<BTreeMap<u64, SinkNotes>>,
     /// Held while appending or flushing. A guard moves into the blocking task, so that a cancelled caller does not release it early.
     following: Arc<tokio::sync::Mutex<()>>,
     /// By the id of a new rule: the latest time of a matching message that precedes it in the log.
@@ -85,7 +84,7 @@ type Applied = (u64, Bytes, Vec<u32>);
 
 impl Archive {
     /// Starts archiving, until the replica stops.
-    pub fn start(group: Partition, access: RawAccess, files: StoreFiles) -> Arc<Self> {
+    pub(crate) fn start(group: Partition, access: RawAccess, files: StoreFiles) -> Arc<Self> {
         let replica = group.clone();
         let store = files.filtered_by(move || replica.with_state(erasure_filter));
         let archive = Arc::new(Self {
@@ -359,7 +358,7 @@ pub async fn blocking<T: Send + 'static>(
 }
 
 /// Runs file operations while no other rewrite or copy runs on this node.
-pub async fn in_turn<T: Send + 'static>(
+pub(crate) async fn in_turn<T: Send + 'static>(
     turns: &Arc<Semaphore>,
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use magpie_history::{Erased, Error, Series, SuspectRun, Suspects};
+use magpie_failpoint::wall_ms;
+use magpie_history::{Erased, Error, Rewrites, Series, SuspectRun, Suspects};
+use magpie_partitions::Config;
 use magpie_state::partition::SinkProgress;
 use magpie_state::{Erasures, Position, Version};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 
 use super::{Archive, blocking, in_turn};
-use crate::Config;
 
 const LOG: &str = "magpie_cluster::partitions::archive::erasure";
 
@@ -118,7 +119,7 @@ impl Archive {
                 in_turn(turns, move || suspect_runs(&owned, &erasures, from_ms)).await?;
             leaves_old |= has_old;
             for suspect in suspects {
-                let (series, rewrites) = (Arc::clone(&series), config.rewrites(0));
+                let (series, rewrites) = (Arc::clone(&series), rewrites(config, 0));
                 pause(in_turn(turns, move || series.erase_in(suspect, rewrites)).await?).await;
             }
             in_turn(turns, move || series.finish_erasure()).await?;
@@ -154,6 +155,17 @@ impl Archive {
         }
         let store = Arc::clone(&self.store);
         blocking(move || store.discard(forgotten).map(|()| following)).await
+    }
+}
+
+/// When the batches rewrite the files of a series whose messages can be deleted for `edit_within_s`.
+pub(crate) fn rewrites(config: &Config, edit_within_s: u64) -> Rewrites {
+    Rewrites {
+        now_ms: wall_ms(),
+        expire_every_ms: config.expiry_period_ms(),
+        erase_every_ms: config.erasure_period_ms(),
+        deletable_ms: edit_within_s * 1000,
+        end_mask: Position::end_of(0).0,
     }
 }
 
