@@ -61,7 +61,7 @@ async fn serve_status(
     request: proto::HistoryStatusRequest,
 ) -> Result<proto::HistoryStatusReply, Status> {
     let archive = archive_of(groups, request.partition)?;
-    let revision = archive.group.with_state(|state| state.history_revision());
+    let revision = archive.group.with_state(|state| state.history().revision());
     follow(&archive, archive.group.applied()).await?;
     let rules = archive.dated_rules().await.map_err(unavailable)?;
     let expected = Span {

@@ -120,7 +120,7 @@ impl Archive {
     /// The position up to which history is still to be restored from a backup; 0 if none is.
     pub fn awaited(&self) -> u64 {
         self.group
-            .with_state(|state| state.awaited_history().map_or(0, |it| it.upto.0))
+            .with_state(|state| state.history().awaited().map_or(0, |it| it.upto.0))
     }
 
     /// The rules that are in force, each with its series.
@@ -131,7 +131,7 @@ impl Archive {
             series: self.store.series(rule.id),
         };
         self.group
-            .with_state(|state| state.history_rules().map(with_series).collect())
+            .with_state(|state| state.history().rules().map(with_series).collect())
     }
 
     /// The series of all history rules and sinks that are in force.
@@ -253,7 +253,7 @@ impl Archive {
                         Skip::Whole => None,
                     });
             // A replica that has missed an erasure may still have its messages in the log, and nothing names them any more.
-            let forgotten = state.erasure_progress().forgotten.index();
+            let forgotten = state.pending_erasures().progress().forgotten.index();
             let first = range.first.max(state.readable_from()).max(forgotten + 1);
             (first, Vec::from_iter(counted))
         });

@@ -46,9 +46,9 @@ impl Contents {
 
     /// Adds one partition.
     pub fn add_partition(&mut self, state: &PartitionState) {
-        self.sessions += state.stored_session_count();
-        self.messages += state.rows_held().count();
-        self.retained_messages += state.retained_count();
+        self.sessions += state.sessions().stored_count();
+        self.messages += state.kept().held().count();
+        self.retained_messages += state.retained().count();
     }
 
     /// Adds messages of a history rule's or a sink's series.

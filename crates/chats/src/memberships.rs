@@ -531,8 +531,9 @@ impl TopicMemberships {
             if filter.is_exact() && self.control.allows(Version::MEMBERSHIP_DIRECTORY) {
                 let own = partition_of(filter.as_str(), self.partitions.count());
                 let local = self.partitions.groups.partition(own);
-                let local = local
-                    .and_then(|it| it.with_state(|state| state.member_partitions(filter.as_str())));
+                let local = local.and_then(|it| {
+                    it.with_state(|state| state.memberships().member_partitions(filter.as_str()))
+                });
                 let likely = Vec::from_iter(local.into_iter().flatten().filter(|it| *it != own));
                 unread.retain(|it| *it != own && likely.binary_search(it).is_err());
                 let mut reply;
@@ -599,10 +600,10 @@ async fn serve(
         .map_err(unavailable)?;
     let mut applied = group.watch_applied();
     // The changes of one log entry are confirmed together.
-    let revision = group.with_state(|state| state.membership_revision());
+    let revision = group.with_state(|state| state.memberships().revision());
     let revision = revision.min(Position::at(request.at_least, 0));
     while request.confirmed
-        && group.with_state(|state| state.confirmed_membership_revision()) < revision
+        && group.with_state(|state| state.memberships().confirmed_revision()) < revision
     {
         applied
             .changed()
@@ -612,13 +613,13 @@ async fn serve(
     let (after, limit) = (&request.after, request.limit as usize);
     Ok(group.with_state(|state| {
         let found = match (&request.user, &request.filter) {
-            (Some(user), Some(filter)) => Vec::from_iter(state.membership(user, filter)),
-            (Some(user), None) => state.memberships_of_user(user, after, limit),
-            (None, Some(filter)) => state.memberships_of_filter(filter, after, limit),
+            (Some(user), Some(filter)) => Vec::from_iter(state.memberships().get(user, filter)),
+            (Some(user), None) => state.memberships().of_user(user, after, limit),
+            (None, Some(filter)) => state.memberships().of_filter(filter, after, limit),
             (None, None) => Vec::new(),
         };
         let chat = request.filter.as_ref().filter(|_| request.user.is_none());
-        let partitions = chat.and_then(|it| state.member_partitions(it));
+        let partitions = chat.and_then(|it| state.memberships().member_partitions(it));
         let erased = request
             .user
             .as_deref()
@@ -632,15 +633,15 @@ async fn serve(
             },
             erased_chats: erased
                 .iter()
-                .flat_map(|it| state.erased_chats(it))
+                .flat_map(|it| state.memberships().erased_chats(it))
                 .map(ToString::to_string)
                 .collect(),
-            revision: state.membership_revision().0,
+            revision: state.memberships().revision().0,
             memberships: TopicMembership::encode_list(&found),
             member_partitions: partitions.map(|all| proto::MemberPartitions {
                 partitions: all.into_iter().map(|it| it.0.into()).collect(),
             }),
-            has_sent_backfill: state.backfill() >= Backfill::Sent,
+            has_sent_backfill: state.memberships().backfill() >= Backfill::Sent,
         }
     }))
 }

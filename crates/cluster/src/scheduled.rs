@@ -76,11 +76,11 @@ impl Scheduler {
         let readiness = self.health.readiness();
         loop {
             group
-                .until(|state| state.schedule_size().messages > 0)
+                .until(|state| state.schedule().size().messages > 0)
                 .await;
             let gauges = LeaderGauges::new(partition, &GAUGES);
             while let Some(size) =
-                Some(group.with_state(PartitionState::schedule_size)).filter(|it| it.messages > 0)
+                Some(group.with_state(|it| it.schedule().size())).filter(|it| it.messages > 0)
             {
                 gauges.set([size.messages, size.bytes]);
                 // A clock that is ahead makes the node unready. It is read before the sleep, so that the readiness check can notice a jump.
@@ -164,7 +164,8 @@ impl Scheduler {
 fn due(state: &PartitionState, now_ms: u64) -> Vec<(Position, Scheduled)> {
     let mut bytes = 0;
     let due = state
-        .scheduled_after(Default::default())
+        .schedule()
+        .after(Default::default())
         .take_while(|(_, it)| {
             let fits = bytes < BATCH_BYTES;
             bytes += it.record.len();

@@ -38,7 +38,7 @@ pub(crate) fn check_only_copy(group: &Partition, files: &StoreFiles) -> Result<(
         if files.is_missing() && state.series().iter().any(|it| it.floor + 1 < first) {
             return Err("missing, although it has the only copy of history or of a sink's backlog: put it back. If it is lost, create it empty");
         }
-        if files.has_runs_without_mark() && state.erasure_progress().forgotten.0 > 0 {
+        if files.has_runs_without_mark() && state.pending_erasures().progress().forgotten.0 > 0 {
             return Err(
                 "its empty file erased-* is missing, so it may have erased messages: put that file back. If it is lost, restore from a \
                  backup, or empty the directory to give up its history",

@@ -181,7 +181,8 @@ impl Sessions {
             .partitions
             .groups
             .partition(self.partitions.of_client(client));
-        let session = group.and_then(|group| group.with_state(|state| state.session(client)));
+        let session =
+            group.and_then(|group| group.with_state(|state| state.sessions().get(client)));
         let subscriptions = session.map(|session| session.subscriptions);
         let filters = subscriptions.into_iter().flatten();
         filters.map(|subscription| subscription.filter).collect()

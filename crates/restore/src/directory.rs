@@ -160,7 +160,7 @@ impl Replica<'_> {
     ) -> Result<(PartitionState, Damaged), Error> {
         let mut state: PartitionState = self.state()?;
         let (mut read, mut damaged) = (self.stopped.records(), Damaged::default());
-        for position in state.rows_held() {
+        for position in state.kept().held() {
             match read(position) {
                 Ok(Some(record)) => message((PartitionState::message_row(position), record))?,
                 // It was kept after the checkpoint, so the log has it.
@@ -174,7 +174,7 @@ impl Replica<'_> {
         }
         self.checked(self.stopped.for_each_command(0, &mut |index, command| {
             for (position, record) in messages(&state, index, &command) {
-                if state.may_need(position) {
+                if state.kept().may_need(position) {
                     let key = PartitionState::message_row(position);
                     damaged.positions.remove(&position);
                     message((key.clone(), record)).map_err(io::Error::other)?;
@@ -248,7 +248,9 @@ impl Replica<'_> {
         mut each: impl FnMut(Span, &[Entry<'_>]) -> Result<(), Error>,
     ) -> Result<(), Error> {
         // Later entries may have been overruled.
-        let erasures = state.erasures_between(Position::START, Position(span.upto));
+        let erasures = state
+            .pending_erasures()
+            .between(Position::START, Position(span.upto));
         let mut above = span.above;
         let mut end_chunk = |records: Vec<(Position, Bytes)>, upto: u64| {
             let mut bodies = vec![Vec::new(); if has_clients { records.len() } else { 0 }];

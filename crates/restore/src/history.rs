@@ -173,7 +173,7 @@ impl<'a> NewHistory<'a> {
         let (mut shortfalls, now_ms) = (BTreeMap::<String, Shortfall>::new(), wall_ms());
         for (mut parent, state) in self.parents.into_iter().zip(states) {
             let (awaited, mut is_awaited) =
-                (state.awaited_history().map_or(0, |it| it.upto.0), false);
+                (state.history().awaited().map_or(0, |it| it.upto.0), false);
             for mut series in parent.series {
                 let rule = series.wanted.id;
                 if !self.omits_history || SinkProgress::sink_of_series(rule).is_some() {
@@ -224,7 +224,7 @@ impl<'a> NewHistory<'a> {
                     );
                 }
             }
-            state.await_history(state.awaited_history().filter(|_| is_awaited));
+            state.await_history(state.history().awaited().filter(|_| is_awaited));
         }
         Ok(shortfalls)
     }

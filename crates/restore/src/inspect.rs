@@ -104,7 +104,7 @@ fn add_history(
         };
         let is_lost =
             unflushed.above < unflushed.upto && unflushed.intersect(logged) != Some(unflushed);
-        let awaited = state.awaited_history().map_or(0, |it| it.upto.0);
+        let awaited = state.history().awaited().map_or(0, |it| it.upto.0);
         holes += view
             .holes(Span {
                 above: awaited,

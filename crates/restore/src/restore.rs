@@ -272,7 +272,7 @@ impl Loader {
             resume_sessions,
         };
         restore.apply(&mut states);
-        if states.iter().any(|it| it.topic_membership_count() > 0) {
+        if states.iter().any(|it| it.memberships().count() > 0) {
             // The control group's source may be older than the first membership.
             (self.control).apply(index, &ControlCommand::UseTopicMemberships.encode());
         }
@@ -299,7 +299,7 @@ impl Loader {
             history.copy(&self.directories, self.backup.as_mut(), &states)?;
         }
         let gaps = history.finish(&mut states, &mut contents)?;
-        let awaits_history = states.iter().any(|it| it.awaited_history().is_some());
+        let awaits_history = states.iter().any(|it| it.history().awaited().is_some());
         for (new, state) in new_groups.into_iter().zip(self.split.apply(states)) {
             contents.add_partition(&state);
             new.finish(&state, node, index)?;
@@ -361,11 +361,11 @@ impl Loader {
             loaded.erased.push(Erased {
                 filter: known.filter().clone(),
                 unrecorded: state.unrecorded_erasure(),
-                cleared: state.erasure_progress().cleared,
+                cleared: state.pending_erasures().progress().cleared,
             });
             loaded.awaited = loaded
                 .awaited
-                .or_else(|| Some(state.awaited_history()?.cluster));
+                .or_else(|| Some(state.history().awaited()?.cluster));
             if let Some(BackupFile { header, .. }) =
                 self.backup.as_ref().filter(|_| self.is_state_only)
             {

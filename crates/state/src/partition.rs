@@ -57,28 +57,33 @@ pub use command::{
     Assignment, GroupAssignments, OrderedAssignments, PartitionCommand, TopicAssignments,
 };
 pub use digest::Digest;
-pub use erasure_record::RecordLimits;
-pub use erasures::{ERASURE_BYTES_MAX, ErasureProgress, PendingErasure};
-pub use history::{DISORDER_MS_MAX, HistoryCommand, HistoryExtent, HistoryFloor, HistoryGap};
+pub use erasure_record::{ErasureRecord, RecordLimits};
+pub use erasures::{ERASURE_BYTES_MAX, ErasureProgress, PendingErasure, PendingErasures};
+pub use history::{
+    DISORDER_MS_MAX, HistoryCommand, HistoryExtent, HistoryFloor, HistoryGap, HistoryState,
+};
+pub use kept::Kept;
 pub use known_erasures::{DigestFilter, KnownErasures};
 pub use limits::PartitionLimits;
-pub use outbox::OutboxBatch;
+pub use outbox::{Outbox, OutboxBatch};
 pub use outbox_numbers::OutboxNumbers;
 pub use push::{OpenRound, PushCursor, PushStep};
 pub use queueable::{LogMessages, Queueable, queueable};
 pub use received::retry_digest;
 pub use restore::Restore;
-pub use retained::Retained;
-pub use scheduled::Scheduled;
+pub use retained::{Retained, RetainedMessages};
+pub use scheduled::{Schedule, Scheduled};
 pub use series::SeriesSpec;
-pub use sessions::{Loss, NewestMessage, QueuedMessage, Recipient, TICK_MS_MAX};
-pub use share_groups::{Assigned, ShareGroup, ShareMember, ShareMemberId};
+pub use sessions::{
+    Loss, NewestMessage, QueuedMessage, Recipient, Recipients, Sessions, TICK_MS_MAX,
+};
+pub use share_groups::{Assigned, ShareGroup, ShareGroups, ShareMember, ShareMemberId};
 pub use sinks::{SinkCommand, SinkCursor, SinkProgress, SinkRule, SinkRules, SinkStep, SinkWindow};
 pub use skipped::Skip;
 pub use split::Split;
 pub use stored_session::{SessionSummary, StoredSession};
 pub use streams::ANSWERS_KEPT;
-pub use topic_memberships::{Backfill, BackfillStep};
+pub use topic_memberships::{Backfill, BackfillStep, TopicMemberships};
 
 use magpie_codec::{PacketId, TopicFilter, TopicName};
 
@@ -92,25 +97,25 @@ use crate::{
 #[derive(Debug, Default)]
 pub struct PartitionState {
     streams: streams::Streams,
-    sessions: sessions::Sessions,
+    sessions: Sessions,
     received: received::Received,
     keys: keys::Keys,
     events: events::Events,
     push_cursor: Option<PushCursor>,
     fences: fences::Fences,
     predecessors: predecessors::Predecessors,
-    share_groups: share_groups::ShareGroups,
+    share_groups: ShareGroups,
     skipped: skipped::Skipped,
-    retained: retained::RetainedMessages,
-    scheduled: scheduled::Schedule,
+    retained: RetainedMessages,
+    scheduled: Schedule,
     expiries: expiries::Expiries,
-    outbox: outbox::Outbox,
-    kept: kept::Kept,
-    erasures: erasures::Pending,
-    erasure_record: erasure_record::ErasureRecord,
-    history: history::HistoryState,
+    outbox: Outbox,
+    kept: Kept,
+    erasures: PendingErasures,
+    erasure_record: ErasureRecord,
+    history: HistoryState,
     sinks: sinks::Sinks,
-    topic_memberships: topic_memberships::TopicMemberships,
+    topic_memberships: TopicMemberships,
     /// This partition's id, and the number of partitions.
     configured: Option<(PartitionId, u16)>,
     limits: PartitionLimits,
@@ -122,6 +127,75 @@ pub struct PartitionState {
 }
 
 impl PartitionState {
+    /// The sessions of this partition's client ids.
+    #[must_use]
+    pub const fn sessions(&self) -> &Sessions {
+        &self.sessions
+    }
+
+    /// The topic memberships of this partition's users.
+    #[must_use]
+    pub const fn memberships(&self) -> &TopicMemberships {
+        &self.topic_memberships
+    }
+
+    /// The share groups, with their members and assignments.
+    #[must_use]
+    pub const fn share_groups(&self) -> &ShareGroups {
+        &self.share_groups
+    }
+
+    /// The retained messages of this partition's topics.
+    #[must_use]
+    pub const fn retained(&self) -> &RetainedMessages {
+        &self.retained
+    }
+
+    /// The scheduled messages that are not published yet.
+    #[must_use]
+    pub const fn schedule(&self) -> &Schedule {
+        &self.scheduled
+    }
+
+    /// The messages that are still needed after the log was [trimmed](Self::trimmed).
+    #[must_use]
+    pub const fn kept(&self) -> &Kept {
+        &self.kept
+    }
+
+    /// The records that are queued for other partitions.
+    #[must_use]
+    pub const fn outbox(&self) -> &Outbox {
+        &self.outbox
+    }
+
+    /// The history rules that are in force here.
+    #[must_use]
+    pub const fn history(&self) -> &HistoryState {
+        &self.history
+    }
+
+    /// The erasures that some replica has not completed.
+    #[must_use]
+    pub const fn pending_erasures(&self) -> &PendingErasures {
+        &self.erasures
+    }
+
+    /// The record of the completed erasures.
+    #[must_use]
+    pub const fn erasure_record(&self) -> &ErasureRecord {
+        &self.erasure_record
+    }
+
+    /// The queries for push events.
+    #[must_use]
+    pub const fn recipients(&self) -> Recipients<'_> {
+        Recipients {
+            sessions: &self.sessions,
+            history: &self.history,
+        }
+    }
+
     /// The records that a reader of the log must skip in the applied entry `index`.
     #[must_use]
     pub fn skip(&self, index: u64) -> Skip<'_> {
@@ -132,18 +206,6 @@ impl PartitionState {
     #[must_use]
     pub const fn readable_from(&self) -> u64 {
         self.skipped.from()
-    }
-
-    /// The epoch of the latest attachment of `client`, and the node incarnation that holds the connection.
-    #[must_use]
-    pub fn attachment(&self, client: &ClientId) -> Option<(Epoch, NodeIncarnation)> {
-        self.sessions.attached(client)
-    }
-
-    /// The number of attached clients.
-    #[must_use]
-    pub fn attachment_count(&self) -> usize {
-        self.sessions.attached_count()
     }
 
     /// The node incarnations that have written to this partition and have not been ended. The leader compares them with the live members.
@@ -179,67 +241,6 @@ impl PartitionState {
         self.sessions.holders().any(|holder| holder == stream)
     }
 
-    /// Whether one command can detach all clients of this node incarnation.
-    #[must_use]
-    pub fn ends_at_once(&self, stream: NodeIncarnation) -> bool {
-        self.sessions.ends_at_once(stream)
-    }
-
-    /// The session of `client`. A non-persistent session consists only of its attachment.
-    #[must_use]
-    pub fn session(&self, client: &ClientId) -> Option<StoredSession> {
-        self.sessions.stored(client)
-    }
-
-    /// Lists up to `limit` sessions after the client id `after`, ordered by client id.
-    #[must_use]
-    pub fn sessions_after(&self, after: Option<&ClientId>, limit: usize) -> Vec<SessionSummary> {
-        self.sessions.after(after, limit)
-    }
-
-    /// The number of persistent sessions.
-    #[must_use]
-    pub const fn stored_session_count(&self) -> usize {
-        self.sessions.stored_count()
-    }
-
-    /// The number of sessions that a user owns, persistent or not.
-    #[must_use]
-    pub fn owned_session_count(&self, owner: &str) -> u32 {
-        self.sessions.owned_count(owner)
-    }
-
-    /// The client ids of a user's persistent sessions, in an order that differs between replicas.
-    #[must_use]
-    pub fn persistent_clients_of(&self, owner: &str) -> Vec<ClientId> {
-        self.sessions.persistent_clients_of(owner)
-    }
-
-    /// The number of entries dropped from session rows since this replica started, because they exceeded a limit that no correct node
-    /// reaches.
-    #[must_use]
-    pub const fn entries_cut(&self) -> u64 {
-        self.sessions.entries_cut()
-    }
-
-    /// The number of sessions, persistent or not.
-    #[must_use]
-    pub fn session_count(&self) -> usize {
-        self.sessions.len()
-    }
-
-    /// Lists the offline sessions that have a subscription which queues messages.
-    ///
-    /// Returns at most `limit` sessions, and the `from` for the next call; start with 0. The order differs between replicas.
-    #[must_use]
-    pub fn offline_sessions(
-        &self,
-        from: u32,
-        limit: usize,
-    ) -> (Vec<(ClientId, StoredSession)>, Option<u32>) {
-        self.sessions.behind(from, limit)
-    }
-
     /// This partition's id and the number of partitions, once [configured](PartitionCommand::Configure).
     #[must_use]
     pub const fn configured(&self) -> Option<(PartitionId, u16)> {
@@ -259,49 +260,10 @@ impl PartitionState {
         self.sessions.has_timers() || !self.keys.is_empty()
     }
 
-    /// The batches queued for other partitions, ordered by target and then by sequence number.
-    pub fn outbox(&self) -> impl Iterator<Item = OutboxBatch> + '_ {
-        self.outbox.iter()
-    }
-
     /// The index up to which the log is no longer read. Messages up to there that are still needed are [kept](Self::kept).
     #[must_use]
     pub const fn trimmed(&self) -> u64 {
         self.kept.trimmed()
-    }
-
-    /// Positions of the messages at or below [`trimmed`](Self::trimmed) that are still needed, ascending.
-    pub fn kept(&self) -> impl DoubleEndedIterator<Item = Position> + '_ {
-        self.kept.iter()
-    }
-
-    /// Positions of all messages that this replica stores as rows, ascending: the [kept](Self::kept) ones, and newer ones that arrived in a
-    /// snapshot and so are not in its log. The latter differ between replicas.
-    pub fn rows_held(&self) -> impl DoubleEndedIterator<Item = Position> + '_ {
-        self.kept.held()
-    }
-
-    /// Lists up to `limit` retained messages that match `filter`, after the topic `after`, ordered by topic.
-    #[must_use]
-    pub fn retained_matching(
-        &self,
-        filter: &TopicFilter,
-        after: Option<&TopicName>,
-        limit: usize,
-    ) -> Vec<Retained> {
-        self.retained.matching(filter, after, limit)
-    }
-
-    /// Scans `limit` retained messages after the topic `after`. Returns the topics of those that `owner` published, and where to continue.
-    /// Messages stored in data format 1 have no owner.
-    #[must_use]
-    pub fn retained_owned(
-        &self,
-        owner: &str,
-        after: Option<&TopicName>,
-        limit: usize,
-    ) -> (Vec<TopicName>, Option<TopicName>) {
-        self.retained.owned(owner, after, limit)
     }
 
     /// The Packet Identifiers of the client's inbound QoS 2 messages in this partition that still await PUBREL.
@@ -320,98 +282,6 @@ impl PartitionState {
     #[must_use]
     pub fn limited_key_count(&self) -> usize {
         self.keys.own_len()
-    }
-
-    /// The number of retained messages.
-    #[must_use]
-    pub fn retained_count(&self) -> usize {
-        self.retained.len()
-    }
-
-    /// The earliest expiry time of a retained message, in milliseconds since the Unix epoch. It may be in the past.
-    #[must_use]
-    pub fn next_retained_expiry_ms(&self) -> Option<u64> {
-        self.retained.next_expiry_ms()
-    }
-
-    /// The total size of the records of all retained messages, in bytes.
-    #[must_use]
-    pub const fn retained_bytes(&self) -> u64 {
-        self.retained.bytes()
-    }
-
-    /// The number of messages that were not retained because a limit was reached, since this replica started.
-    #[must_use]
-    pub const fn retained_not_kept(&self) -> u64 {
-        self.retained.not_kept()
-    }
-
-    /// The position above which sessions stored here still need messages to `topic` in `partition`; `None` if no session needs any.
-    #[must_use]
-    pub fn needed_above(&self, partition: PartitionId, topic: &TopicName) -> Option<Position> {
-        self.sessions.needed_above(partition, topic)
-    }
-
-    /// Positions of the messages of `partition` that sessions stored here have in flight, ascending. They are needed even if their
-    /// subscription has ended.
-    #[must_use]
-    pub fn inflight_in(&self, partition: PartitionId) -> Vec<Position> {
-        self.sessions.inflight_in(partition)
-    }
-
-    /// A counter that changes whenever a share group or its members change; 0 until the first group exists. It is not comparable between
-    /// replicas.
-    #[must_use]
-    pub const fn share_generation(&self) -> u64 {
-        self.share_groups.generation()
-    }
-
-    /// The share groups whose filter can match a topic of this partition.
-    pub fn share_groups(&self) -> impl Iterator<Item = &ShareGroup> {
-        self.share_groups.iter()
-    }
-
-    /// Looks up a share group. Returns `None` once its last member has left.
-    #[must_use]
-    pub fn share_group(&self, group: ShareGroupId) -> Option<&ShareGroup> {
-        self.share_groups.group(group)
-    }
-
-    /// The share groups that have returned messages to reassign, or topics that are [behind](ShareGroup::behind).
-    pub fn share_groups_with_returned(&self) -> impl Iterator<Item = &ShareGroup> {
-        self.share_groups.with_returned()
-    }
-
-    /// Lists the unfinished assignments that entries after `after` made to connections of `stream`, in assignment order. Stops at the end of
-    /// the entry that reaches `limit`.
-    ///
-    /// Also returns the index of the last entry included (`after` if there is none), and whether more assignments follow.
-    #[must_use]
-    pub fn assigned_to(
-        &self,
-        stream: NodeIncarnation,
-        after: u64,
-        limit: usize,
-    ) -> (Vec<Assigned>, u64, bool) {
-        self.share_groups.assigned_to(stream, after, limit)
-    }
-
-    /// The position above which a share group has yet to assign messages to `topic`; `None` if no group needs any.
-    #[must_use]
-    pub fn share_groups_need_above(&self, topic: &TopicName) -> Option<Position> {
-        self.share_groups.needed_above(topic)
-    }
-
-    /// The topics that lag behind their [ordered](ShareGroup::is_in_order) share group, in no particular order. Each topic's messages after
-    /// the given position are still to be assigned, including any that a departed member had.
-    pub fn share_groups_behind(&self) -> impl Iterator<Item = (&TopicName, Position)> {
-        self.share_groups.behind()
-    }
-
-    /// Positions of the messages that share groups have assigned and that are not finished, in no particular order and possibly with
-    /// duplicates.
-    pub fn share_groups_hold(&self) -> impl Iterator<Item = Position> + '_ {
-        self.share_groups.held()
     }
 }
 

@@ -143,10 +143,10 @@ fn bytes_each(name: &str, filter_of: impl Fn(u32) -> String) -> usize {
     let phones = Phones::sleep_all(filter_of);
     let each = (ALLOCATED.load(Ordering::Relaxed) - before) / SESSIONS as usize;
     println!("{name}: {each} bytes for each of {SESSIONS} sessions");
-    assert_eq!(phones.state.session_count(), SESSIONS as usize);
+    assert_eq!(phones.state.sessions().count(), SESSIONS as usize);
     let topic = TopicName::try_from("chat/u/0000000007/inbox").unwrap();
     assert_eq!(
-        phones.state.needed_above(PartitionId(3), &topic),
+        phones.state.sessions().needed_above(PartitionId(3), &topic),
         Some(Position::end_of(9))
     );
     each

@@ -135,7 +135,7 @@ impl History {
         let replicas = self.partitions.groups.partitions();
         replicas
             .iter()
-            .any(|(_, group)| group.with_state(|state| state.awaited_history().is_some()))
+            .any(|(_, group)| group.with_state(|state| state.history().awaited().is_some()))
     }
 
     async fn fill_step(
@@ -192,7 +192,7 @@ async fn serve(groups: &Groups, request: HistoryFillRequest) -> Result<HistoryFi
         archive.group.read_index().await.map_err(unavailable)?,
     )
     .await?;
-    let Some(awaited) = archive.group.with_state(|state| state.awaited_history()) else {
+    let Some(awaited) = archive.group.with_state(|state| state.history().awaited()) else {
         return Ok(reply(
             if matches!(request.step, Some(Step::Page(_))) {
                 Outcome::Skip

@@ -7,7 +7,7 @@ use std::time::Duration;
 use magpie_failpoint::wall_ms;
 use magpie_partitions::Readiness;
 use magpie_partitions::replica_task::{Partition, propose, rounds, uncancelled};
-use magpie_state::partition::{HistoryCommand, HistoryExtent, PartitionCommand, PartitionState};
+use magpie_state::partition::{HistoryCommand, HistoryExtent, PartitionCommand};
 use magpie_state::{HistoryRule, HistoryRules, PartitionId, Version};
 
 use super::completeness::expired_ms;
@@ -33,7 +33,7 @@ impl HistoryTasks {
             let revision = self.control.state(|state| state.history().revision);
             // The next round repeats a proposal that failed.
             if revision > 0 {
-                if revision > group.with_state(PartitionState::history_revision) {
+                if revision > group.with_state(|it| it.history().revision()) {
                     let rules = self.control.state(|state| state.history().clone());
                     self.copy_rules(partition, &group, rules).await;
                 }
@@ -52,8 +52,8 @@ impl HistoryTasks {
         // The rules of a state that lags might have lower limits than those in force.
         group.catch_up().await.ok()?;
         let current = group.with_state(|state| {
-            let is_older = state.history_revision() < rules.revision;
-            is_older.then(|| Vec::from_iter(state.history_rules().map(|(rule, _)| rule.clone())))
+            let is_older = state.history().revision() < rules.revision;
+            is_older.then(|| Vec::from_iter(state.history().rules().map(|(rule, _)| rule.clone())))
         })?;
         for old in current {
             let Some(new) = rules.rules.iter().find(|it| it.id == old.id && **it != old) else {
@@ -135,7 +135,7 @@ impl HistoryTasks {
     ) -> Option<()> {
         let (floor, last_missing) = (extent.floor, extent.last_missing);
         let is_known = group.with_state(|state| {
-            (state.history_rules()).any(|(it, known)| it.id == rule && known.floor == floor)
+            (state.history().rules()).any(|(it, known)| it.id == rule && known.floor == floor)
         });
         if is_known {
             return Some(());

@@ -45,8 +45,9 @@ impl Archive {
 
         let before = self.store.erased();
         let (erasures, requested_ms) = self.group.with_state(|state| {
-            let batch = state
-                .erasures_above(Position(before.recent))
+            let pending = state.pending_erasures();
+            let batch = pending
+                .above(Position(before.recent))
                 .take_while(|(at, _)| *at <= upto);
             let deferred =
                 batch.filter(|(_, it)| it.erasure.is_deferrable() && it.erasure.names_messages());
@@ -54,10 +55,7 @@ impl Archive {
                 .map(|(_, it)| it.at_ms)
                 .min()
                 .filter(|_| state.version() >= Version::DEFERRED_ERASURES);
-            (
-                state.erasures_between(Position(before.recent), upto),
-                requested_ms,
-            )
+            (pending.between(Position(before.recent), upto), requested_ms)
         });
         let recent_ms = u64::try_from(config.erasure_deadline().as_millis()).unwrap_or(u64::MAX);
         let from_ms = requested_ms.map_or(0, |it| it.saturating_sub(recent_ms));
@@ -87,7 +85,8 @@ impl Archive {
         let Erased { recent, old } = self.store.erased();
         let erasures = self.group.with_state(|state| {
             let completed = state
-                .erasures_above(Position(old))
+                .pending_erasures()
+                .above(Position(old))
                 .take_while(|(at, _)| at.0 <= recent);
             completed
                 .map(|(at, it)| (at, &it.erasure))
@@ -142,7 +141,7 @@ impl Archive {
         &self,
         following: OwnedMutexGuard<()>,
     ) -> Result<OwnedMutexGuard<()>, Error> {
-        let progress = self.group.with_state(|state| state.erasure_progress());
+        let progress = self.group.with_state(|it| it.pending_erasures().progress());
         let forgotten = progress.forgotten.0;
         if self.store.is_clear_of(Erased {
             recent: forgotten,

@@ -130,8 +130,7 @@ impl Archive {
     ) -> Result<(), Error> {
         let (pages, index) = (
             PartitionState::ERASURE_PAGES,
-            self.group
-                .with_state(PartitionState::erasure_record_changed_at),
+            self.group.with_state(|it| it.erasure_record().changed_at()),
         );
         let unreadable = |source| Error::Io {
             path: "the record of erasures".into(),

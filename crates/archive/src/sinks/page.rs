@@ -201,8 +201,8 @@ impl PageReader {
         let decoded = archived_of(entry).decode(self.partition, Position(entry.position));
         let mut decoded = decoded.map_err(|_| Error::Malformed)?;
         let has_edits = |state: &PartitionState| {
-            HistoryRule::edit_window_s(state.history_rules().map(|it| it.0), &decoded.message.topic)
-                .is_some()
+            let rules = state.history().rules().map(|it| it.0);
+            HistoryRule::edit_window_s(rules, &decoded.message.topic).is_some()
         };
         if decoded.message.has_unverified_amendment() && self.archive.group.with_state(has_edits) {
             decoded.message = decoded.message.without_amendment().into();

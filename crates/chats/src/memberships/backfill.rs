@@ -38,7 +38,7 @@ impl TopicMemberships {
             magpie_task::tick(FORMAT_LOOK_EVERY).await;
         }
         loop {
-            let done = match group.with_state(PartitionState::backfill) {
+            let done = match group.with_state(|it| it.memberships().backfill()) {
                 Backfill::NotBegun | Backfill::Sending => {
                     self.send_entries(partition, &group).await
                 }
@@ -61,11 +61,11 @@ impl TopicMemberships {
         self.step(partition, group, sending(Vec::new(), Vec::new()))
             .await?;
         let users = |names| sending(names, Vec::new());
-        self.send_all(partition, group, PartitionState::unconverted_users, users)
-            .await?;
+        let list: List = |state, from, limit| state.memberships().unconverted_users(from, limit);
+        self.send_all(partition, group, list, users).await?;
         let owners = |names| sending(Vec::new(), names);
-        self.send_all(partition, group, PartitionState::session_owners, owners)
-            .await?;
+        let list: List = |state, from, limit| state.sessions().persistent_owners(from, limit);
+        self.send_all(partition, group, list, owners).await?;
         reach(group, Backfill::Sent).await
     }
 
@@ -97,7 +97,7 @@ impl TopicMemberships {
     ) -> Option<()> {
         let stepping = async {
             let index = propose(group, &PartitionCommand::Backfill(Box::new(step))).await?;
-            let ends = group.with_state(PartitionState::outbox_ends);
+            let ends = group.with_state(|it| it.outbox().ends());
             self.are_sent(partition, ends, index).await.then_some(())
         };
         self.partitions.bulk.run(stepping).await

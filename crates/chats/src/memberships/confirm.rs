@@ -13,7 +13,7 @@ use magpie_partitions::replica_task::{Partition, propose};
 use magpie_partitions::stream::OutboxBatchId;
 use magpie_partitions::{Event, proto};
 use magpie_rpc::Purpose;
-use magpie_state::partition::{PartitionCommand, PartitionState};
+use magpie_state::partition::PartitionCommand;
 use magpie_state::{NodeId, PartitionId};
 use magpie_task::Backoff;
 use tokio::sync::oneshot;
@@ -42,8 +42,8 @@ impl TopicMemberships {
             applied.mark_unchanged();
             let counts = group.with_state(|state| {
                 [
-                    state.topic_membership_count(),
-                    state.unconfirmed_users().len(),
+                    state.memberships().count(),
+                    state.memberships().unconfirmed_users().len(),
                 ]
                 .map(|it| it as u64)
             });
@@ -67,7 +67,7 @@ impl TopicMemberships {
         let mut is_used = self.control.uses_topic_memberships().subscribe();
         while !*is_used.borrow_and_update() {
             // The control group of a restored cluster may be older than its partitions.
-            if group.with_state(PartitionState::topic_membership_count) > 0 {
+            if group.with_state(|it| it.memberships().count()) > 0 {
                 let _ = self.enable().await;
             }
             let _ = tokio::time::timeout(UNUSED_LOOK_EVERY, is_used.changed()).await;
@@ -77,8 +77,8 @@ impl TopicMemberships {
     /// Confirms all changes so far. After a failure, the next round repeats the work.
     async fn confirm(&self, source: PartitionId, group: &Partition) {
         let (upto, users, ends) = group.with_state(|state| {
-            let users: Vec<Text> = state.unconfirmed_users().cloned().collect();
-            (state.membership_revision(), users, state.outbox_ends())
+            let users: Vec<Text> = state.memberships().unconfirmed_users().cloned().collect();
+            (state.memberships().revision(), users, state.outbox().ends())
         });
         if self.are_sent(source, ends, upto.index()).await {
             for users in users.chunks(USERS_MAX) {

@@ -146,7 +146,7 @@ pub(super) async fn ask(
         for (at, message) in (0..).zip(&messages) {
             let known = message
                 .by_membership
-                .then(|| state.recipient_partitions(&message.topic));
+                .then(|| state.memberships().recipient_partitions(&message.topic));
             for target in known
                 .flatten()
                 .unwrap_or_else(|| partitions.all().collect())
@@ -209,9 +209,13 @@ async fn serve(
                 return Some(members(state, message, (partition, &newest), after, limit));
             }
             let is_pending = request.may_wait
-                && state.awaits_progress(partition, &newest.topic, newest.position);
-            (!is_pending)
-                .then(|| sessions(state.recipients(partition, &newest, after, limit), message))
+                && state
+                    .recipients()
+                    .awaits_progress(partition, &newest.topic, newest.position);
+            (!is_pending).then(|| {
+                let found = state.recipients().list(partition, &newest, after, limit);
+                sessions(found, message)
+            })
         });
         let Some(found) = found else {
             return Ok(proto::RecipientsReply {
@@ -260,7 +264,9 @@ fn members(
     after: &str,
     limit: usize,
 ) -> Vec<proto::Recipient> {
-    let unread = state.unread_members((partition, newest), wall_ms(), after, limit);
+    let unread = state
+        .memberships()
+        .unread_members((partition, newest), wall_ms(), after, limit);
     let encode = |user: &str| proto::Recipient {
         message,
         client: user.to_owned(),

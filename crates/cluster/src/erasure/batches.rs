@@ -96,9 +96,9 @@ impl Eraser {
             .iter()
             .any(|(_, group)| {
                 group.with_state(|state| {
-                    state
-                        .erasures_above(state.erasure_progress().forgotten)
-                        .any(|(_, it)| it.erasure.names_messages() && period_ms.contains(&it.at_ms))
+                    let pending = state.pending_erasures();
+                    let mut open = pending.above(pending.progress().forgotten);
+                    open.any(|(_, it)| it.erasure.names_messages() && period_ms.contains(&it.at_ms))
                 })
             })
     }

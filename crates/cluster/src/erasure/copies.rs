@@ -180,7 +180,7 @@ async fn serve(
         TopicFilter::from(topic.clone()),
     );
     group.catch_up().await.map_err(unavailable)?;
-    let waiting = group.with_state(|state| state.scheduled_at(position).cloned());
+    let waiting = group.with_state(|state| state.schedule().get(position).cloned());
     if let Some(waiting) = waiting.filter(|it| it.parts().topic == topic.as_str().as_bytes()) {
         return Ok(proto::CopiesReply {
             records: waiting.record,
@@ -188,7 +188,7 @@ async fn serve(
             is_waiting: true,
         });
     }
-    let retained = group.with_state(|state| state.retained_matching(&filter, None, 1));
+    let retained = group.with_state(|state| state.retained().matching(&filter, None, 1));
     let mut all = Vec::from_iter(retained.into_iter().map(|it| (it.position, it.publish)));
     let (index, before) = (
         groups.index(partition).ok_or_else(no_replica)?,

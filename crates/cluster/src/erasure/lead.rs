@@ -46,7 +46,9 @@ impl Eraser {
         let mut next_round = rounds(ROUND_EVERY);
         loop {
             group
-                .until(|it| it.newest_erasure() > it.erasure_progress().cleared)
+                .until(|it| {
+                    it.pending_erasures().newest() > it.pending_erasures().progress().cleared
+                })
                 .await;
             next_round().await;
             let (gauges, mut due_since) = (LeaderGauges::new(partition, &GAUGES), None);
@@ -83,7 +85,7 @@ impl Eraser {
 
     /// Whether the replicas should be asked for their progress.
     fn may_be_completed(&self, state: &PartitionState, asked_at: Option<Instant>) -> bool {
-        let (progress, config) = (state.erasure_progress(), &self.partitions.config);
+        let (progress, config) = (state.pending_erasures().progress(), &self.partitions.config);
         progress.released > progress.forgotten
             || config.old_pass(state, progress.cleared) == OldPass::Urgent
             || asked_at.is_none_or(|it| {
@@ -111,8 +113,10 @@ impl Eraser {
         trim(partition, group, &index, &query, upto.index(), &mut 0).await?;
         // The last trim may be that of a retention round. The index must have the messages that it kept.
         group.catch_up().await.ok()?;
-        let erasures = group
-            .with_state(|state| state.erasures_between(state.erasure_progress().released, upto));
+        let erasures = group.with_state(|state| {
+            let pending = state.pending_erasures();
+            pending.between(pending.progress().released, upto)
+        });
         let mut after = Position::START;
         while !erasures.is_empty()
             && let Some((positions, next)) = index.erased_kept(&erasures, after).await.ok()?
@@ -128,7 +132,7 @@ impl Eraser {
     }
 
     async fn forget_erasures(&self, partition: PartitionId, group: &Partition) -> Option<u64> {
-        let progress = group.with_state(PartitionState::erasure_progress);
+        let progress = group.with_state(|it| it.pending_erasures().progress());
         if progress.released == progress.cleared {
             return None;
         }
@@ -169,13 +173,13 @@ pub(crate) struct Backlog {
 
 impl Backlog {
     pub(crate) fn of(state: &PartitionState) -> Self {
-        let above = |position| state.erasures_above(position).map(|(_, it)| it);
+        let above = |position| state.pending_erasures().above(position).map(|(_, it)| it);
         Self {
             pending: above(Position::START)
                 .filter(|it| it.erasure.names_messages())
                 .count() as u64,
             oldest_ms: above(Position::START).map(|it| it.at_ms).min(),
-            oldest_open_ms: above(state.erasure_progress().forgotten)
+            oldest_open_ms: above(state.pending_erasures().progress().forgotten)
                 .map(|it| it.at_ms)
                 .min(),
         }
@@ -220,14 +224,14 @@ async fn serve_status(
         group.catch_up().await.map_err(unavailable)?;
     }
     if request.drains_outbox {
-        for (target, seq) in group.with_state(PartitionState::outbox_ends) {
-            while group.with_state(|state| state.outbox_contains(target, seq)) {
+        for (target, seq) in group.with_state(|it| it.outbox().ends()) {
+            while group.with_state(|state| state.outbox().contains(target, seq)) {
                 tokio::time::sleep(OUTBOX_LOOK_EVERY).await;
             }
         }
     }
     let (backlog, progress) =
-        group.with_state(|state| (Backlog::of(state), state.erasure_progress()));
+        group.with_state(|state| (Backlog::of(state), state.pending_erasures().progress()));
     let erased = Archive::of(groups, partition)
         .map(|it| it.store.erased())
         .unwrap_or_default();

@@ -39,7 +39,7 @@ impl Eraser {
         .unwrap_or(u64::MAX);
         loop {
             gauges.set([
-                group.with_state(PartitionState::erasure_record_bytes),
+                group.with_state(|it| it.erasure_record().bytes()),
                 self.unsaved_percent(&group),
             ]);
             // The clock is read before the sleep, so that the other nodes have had time to contradict it.
@@ -75,10 +75,10 @@ impl Eraser {
                 .erasure_record_bytes_since(last_ms)
                 .saturating_mul(100)
                 / bytes_max;
-            match state.awaited_history() {
+            match state.history().awaited() {
                 // The record is not trimmed meanwhile.
                 Some(_) => 0,
-                None if state.has_erasure_record_overflowed_since(last_ms) => percent.max(100),
+                None if state.erasure_record().has_overflowed_since(last_ms) => percent.max(100),
                 None => percent,
             }
         })
@@ -109,7 +109,7 @@ async fn serve(
     group.catch_up().await.map_err(unavailable)?;
     let (pages, mut erasures) = (PartitionState::ERASURE_PAGES, Vec::new());
     let next = if request.after.starts_with(pages) {
-        let index = group.with_state(PartitionState::erasure_record_changed_at);
+        let index = group.with_state(|it| it.erasure_record().changed_at());
         let rows = group
             .stored_rows(index, pages, request.after.to_vec(), PAGE_BYTES)
             .await;
@@ -121,8 +121,10 @@ async fn serve(
             .after
             .last_chunk()
             .map_or(Position::START, |it| Position(u64::from_be_bytes(*it)));
-        let pending: Vec<_> =
-            group.with_state(|state| state.pending_as_recorded(above).take(PENDING_MAX).collect());
+        let pending: Vec<_> = group.with_state(|state| {
+            let pending = state.pending_erasures().as_recorded(above);
+            pending.take(PENDING_MAX).collect()
+        });
         pending.iter().for_each(|it| it.encode(&mut erasures));
         Some(match pending.get(PENDING_MAX - 1) {
             // The zero keeps it from looking like the key of a page.

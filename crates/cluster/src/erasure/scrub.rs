@@ -63,7 +63,7 @@ impl Eraser {
         for (partition, group) in self.partitions.groups.partitions() {
             let (progress, is_due) = group.with_state(|state| {
                 (
-                    state.erasure_progress(),
+                    state.pending_erasures().progress(),
                     self.partitions.config.due_erasures(state).is_some(),
                 )
             });

@@ -105,7 +105,7 @@ impl Inspector {
         let leaders = &self.partitions.leaders;
         if let Some(group) = self.fresh_replica(partition).await {
             return Ok(
-                group.with_state(|state: &PartitionState| state.sessions_after(after, limit))
+                group.with_state(|state: &PartitionState| state.sessions().after(after, limit))
             );
         }
         let unknown = || Error::NotProposed("cannot read the sessions of a partition");
@@ -269,7 +269,7 @@ pub(crate) fn serve_list(
     let group = replica(groups, partition)?;
     let limit = (request.limit as usize).min(ROWS_MAX);
     let sessions = group.with_state(|state: &PartitionState| {
-        state.sessions_after(after.map(ClientId).as_ref(), limit)
+        state.sessions().after(after.map(ClientId).as_ref(), limit)
     });
     Ok(proto::ListReply {
         sessions: sessions.into_iter().map(row).collect(),

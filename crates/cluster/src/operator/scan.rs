@@ -87,8 +87,9 @@ impl Inspector {
             let found = self.scan(partitions, move |_, group| {
                 let (mut found, mut after) = (Vec::new(), None);
                 while found.len() < limit {
-                    let (some, next) = group
-                        .with_state(|state| state.retained_owned(&owner, after.as_ref(), SESSIONS));
+                    let (some, next) = group.with_state(|state| {
+                        state.retained().owned(&owner, after.as_ref(), SESSIONS)
+                    });
                     found.extend(some);
                     after = next;
                     if after.is_none() {
@@ -193,10 +194,10 @@ fn owned(
     mut after: Option<ClientId>,
     limit: usize,
 ) -> Vec<SessionSummary> {
-    let count = group.with_state(|state| state.owned_session_count(owner)) as usize;
+    let count = group.with_state(|state| state.sessions().owned_count(owner)) as usize;
     let mut found = Vec::new();
     while found.len() < limit.min(count) {
-        let some = group.with_state(|state| state.sessions_after(after.as_ref(), SUMMARIES));
+        let some = group.with_state(|state| state.sessions().after(after.as_ref(), SUMMARIES));
         let is_last = some.len() < SUMMARIES;
         after = some.last().map(|last| last.client.clone());
         let is_owned = |it: &SessionSummary| it.owner.as_deref() == Some(owner);
@@ -248,7 +249,7 @@ impl<'a> Page<'a> {
 
 fn away(group: &Partition, of_topic: PartitionId, topic: &TopicName, page: &mut Page<'_>) {
     // Avoids the scan in the common case: most topics have no subscriber in most partitions.
-    if group.with_state(|state| state.needed_above(of_topic, topic).is_none()) {
+    if group.with_state(|state| state.sessions().needed_above(of_topic, topic).is_none()) {
         return;
     }
     for (client, session) in away_sessions(group) {
@@ -269,7 +270,7 @@ fn away_sessions(group: &Partition) -> impl Iterator<Item = (ClientId, StoredSes
     let mut next = Some(0);
     let pieces = std::iter::from_fn(move || {
         let from = next?;
-        let (sessions, more) = group.with_state(|state| state.offline_sessions(from, SESSIONS));
+        let (sessions, more) = group.with_state(|state| state.sessions().offline(from, SESSIONS));
         next = more;
         Some(sessions)
     });
@@ -278,7 +279,7 @@ fn away_sessions(group: &Partition) -> impl Iterator<Item = (ClientId, StoredSes
 
 /// The offline members of the share groups that match `topic`. A group's messages are queued for them too.
 fn away_in_groups(state: &PartitionState, topic: &TopicName) -> Vec<OfflineSubscription> {
-    let groups = state.share_groups();
+    let groups = state.share_groups().iter();
     let groups = groups.filter(|group| group.filter().matches(topic));
     let members = groups.flat_map(|group| group.members().map(move |member| (group, member)));
     let away = members.filter(|(_, member)| member.at().is_none());

@@ -117,7 +117,8 @@ async fn serve(
     };
     let next = group.with_state(|state| {
         for (visits, (at, it)) in state
-            .scheduled_after((last.due_ms, Position(last.position)))
+            .schedule()
+            .after((last.due_ms, Position(last.position)))
             .enumerate()
         {
             let parts = it.parts();

@@ -95,9 +95,9 @@ impl Loads {
         for (_, group) in self.node.groups.partitions() {
             if group.is_leader() {
                 let (waiting, retained) = group.with_state(|state: &PartitionState| {
-                    let waiting =
-                        state.session_count() - state.attachment_count().min(state.session_count());
-                    (waiting, state.retained_count())
+                    let sessions = state.sessions();
+                    let waiting = sessions.count().saturating_sub(sessions.attached_count());
+                    (waiting, state.retained().count())
                 });
                 load.sessions_waiting += waiting as u64;
                 load.retained += retained as u64;

@@ -233,7 +233,7 @@ impl PartitionLeader {
             return None;
         }
         // Awaited history that a move loses is copied from the backup again.
-        let counts_awaited = group.with_state(|state| state.awaited_history().is_none());
+        let counts_awaited = group.with_state(|state| state.history().awaited().is_none());
         for node in wanted {
             let is_complete = archives.is_complete(partition, Some(*node), counts_awaited);
             if !is_complete.await {
@@ -302,15 +302,16 @@ impl PartitionLeader {
             let paced_step = async || {
                 let is_applied = step().await;
                 // Publishing the wills is most of the work.
-                let sent = group.until(|state| state.outbox_targets().is_empty());
+                let sent = group.until(|state| state.outbox().targets().is_empty());
                 let _ = tokio::time::timeout(LOOK_EVERY / 2, sent).await;
                 is_applied
             };
             loop {
-                let is_applied = match group.with_state(|state| state.ends_at_once(stream)) {
-                    true => step().await,
-                    false => self.partitions.bulk.run(paced_step()).await,
-                };
+                let is_applied =
+                    match group.with_state(|state| state.sessions().ends_at_once(stream)) {
+                        true => step().await,
+                        false => self.partitions.bulk.run(paced_step()).await,
+                    };
                 if !is_applied {
                     return;
                 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use magpie_partitions::Config;
 use magpie_partitions::index::Waiting;
 use magpie_partitions::replica_task::{Partition, propose, uncancelled};
-use magpie_state::partition::{PartitionCommand, PartitionState};
+use magpie_state::partition::PartitionCommand;
 use magpie_state::{LostTopic, PartitionId, Position};
 use tokio::time::Instant;
 
@@ -112,7 +112,7 @@ impl Eviction {
 
     fn has_room_for(&self, step: &[LostTopic]) -> bool {
         let bytes = step.iter().map(bytes_of).sum::<usize>() as u64 * u64::from(self.partitions);
-        let taken = self.group.with_state(PartitionState::outbox_bytes);
+        let taken = self.group.with_state(|it| it.outbox().bytes());
         taken + bytes <= self.config.settings.outbox_bytes_max.as_u64() / OUTBOX_PART
     }
 }

@@ -38,7 +38,7 @@ impl Retention {
     ) -> Option<()> {
         let limit = self.partitions.config.settings.session_bytes_max.as_u64();
         let partitions = self.control.settings().borrow().as_ref()?.partitions;
-        if group.with_state(|state| state.stored_session_count() == 0) {
+        if group.with_state(|state| state.sessions().stored_count() == 0) {
             return Some(());
         }
         let size_query = SessionSizeQuery {
@@ -51,7 +51,7 @@ impl Retention {
         }
         let mut next = Some(0);
         while let Some(from) = next {
-            let (sessions, more) = group.with_state(|state| state.offline_sessions(from, PAGE));
+            let (sessions, more) = group.with_state(|state| state.sessions().offline(from, PAGE));
             next = more;
             let began = Instant::now();
             let mut losses = Vec::new();

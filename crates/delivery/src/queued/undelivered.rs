@@ -61,7 +61,7 @@ impl Undelivered {
     /// Adds the messages that the share groups of the topics' own partition have not dispatched yet, or have in flight.
     fn add_shares(&mut self, topics: &[TopicName], group: &RaftGroup<PartitionState>) {
         for (known, topic) in self.above.iter_mut().zip(topics) {
-            let above = group.with_state(|state| state.share_groups_need_above(topic));
+            let above = group.with_state(|state| state.share_groups().needed_above(topic));
             if let Some(above) = above {
                 *known = Some(known.map_or(above, |known| known.min(above)));
             }
@@ -71,8 +71,8 @@ impl Undelivered {
         // Reads both under one lock. Otherwise a message that a member releases in between could be missed: it is no longer held, and its
         // topic has been rewound to before it.
         group.with_state(|state| {
-            self.inflight.extend(state.share_groups_hold());
-            for (topic, after) in state.share_groups_behind() {
+            self.inflight.extend(state.share_groups().held());
+            for (topic, after) in state.share_groups().behind() {
                 if let Some(known) = numbers.get(topic).map(|number| &mut self.above[*number]) {
                     *known = Some(known.map_or(after, |known| known.min(after)));
                 }
@@ -142,7 +142,7 @@ impl UndeliveredQuery<'_> {
             }
             from += some.len();
         }
-        if group.with_state(PartitionState::share_generation) > 0 {
+        if group.with_state(|it| it.share_groups().generation()) > 0 {
             needed.add_shares(topics, group);
         }
         needed.inflight.sort_unstable();
@@ -174,7 +174,10 @@ async fn serve(
         let topic =
             TopicName::try_from(topic).map_err(|_| Status::invalid_argument("not a topic name"))?;
         if let Some(upto) = request.reported_upto
-            && group.with_state(|state| state.awaits_progress(partition, &topic, Position(upto)))
+            && group.with_state(|it| {
+                it.recipients()
+                    .awaits_progress(partition, &topic, Position(upto))
+            })
         {
             return Ok(proto::NeededReply {
                 is_pending: true,
@@ -182,11 +185,12 @@ async fn serve(
             });
         }
         // Releases the state lock between topics, because a topic with many sessions is slow to check.
-        let mut needed = group.with_state(|state| state.needed_above(partition, &topic));
+        let mut needed = group.with_state(|state| state.sessions().needed_above(partition, &topic));
         // A replay discards live messages as acknowledged, but their push events are still due. The push cursor limits what it keeps.
         if let Some(pushed) = request.pushed_upto.map(Position)
             && let Some(needed) = needed.as_mut().filter(|it| **it > pushed)
-            && let Some(awaited) = group.with_state(|it| it.replays_await_above(partition, &topic))
+            && let Some(awaited) =
+                group.with_state(|it| it.recipients().replays_await_above(partition, &topic))
         {
             magpie_failpoint::case!(
                 "a trim keeps a replayed message for push",
@@ -197,7 +201,8 @@ async fn serve(
         above.push(needed.map_or(NOBODY, |above| above.0));
         tokio::task::consume_budget().await;
     }
-    let inflight = group.with_state(|state: &PartitionState| state.inflight_in(partition));
+    let inflight =
+        group.with_state(|state: &PartitionState| state.sessions().inflight_in(partition));
     Ok(proto::NeededReply {
         above,
         inflight: inflight.into_iter().map(|position| position.0).collect(),

@@ -7,7 +7,7 @@ use magpie_control::{ControlGroup, Health};
 use magpie_failpoint::wall_ms;
 use magpie_partitions::Readiness;
 use magpie_partitions::replica_task::{Partition, propose};
-use magpie_state::partition::{PartitionCommand, PartitionState};
+use magpie_state::partition::PartitionCommand;
 use magpie_state::{PartitionId, Version};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ pub(crate) async fn lead(
         while control.allows(Version::RETAINED_EXPIRY)
             && *readiness.borrow() == Readiness::Ready
             && group
-                .with_state(PartitionState::next_retained_expiry_ms)
+                .with_state(|it| it.retained().next_expiry_ms())
                 .is_some_and(|at| at <= now_ms)
         {
             let command = PartitionCommand::ExpireRetained { now_ms };

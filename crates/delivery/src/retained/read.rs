@@ -113,7 +113,9 @@ async fn read(
     let applied = group.wait_applied(at_least);
     tokio::time::timeout(within, applied).await.ok()?.ok()?;
     let found = group.with_state(|state: &PartitionState| {
-        state.retained_matching(filter, after, PAGE_MESSAGES.get())
+        state
+            .retained()
+            .matching(filter, after, PAGE_MESSAGES.get())
     });
     Some(Page::cut(found))
 }

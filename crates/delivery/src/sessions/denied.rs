@@ -67,15 +67,15 @@ fn denied_names(policy: &Policy) -> impl Iterator<Item = &Who> {
 
 fn suspensions(group: &Partition, policy: &Policy) -> Vec<Record> {
     let clients_of = |who: &Who| match who {
-        Who::User(name) => group.with_state(|state| state.persistent_clients_of(name)),
+        Who::User(name) => group.with_state(|state| state.sessions().persistent_clients_of(name)),
         Who::Client(id) => Vec::from_iter(Text::try_from(&**id).map(ClientId)),
         Who::Everybody | Who::Anonymous | Who::UserPrefix(_) | Who::ClientPrefix(_) => Vec::new(),
     };
     let clients: BTreeSet<ClientId> = denied_names(policy).flat_map(clients_of).collect();
     let offline = clients.into_iter().filter_map(|client| {
-        let is_offline = |state: &PartitionState| state.attachment(&client).is_none();
-        let session =
-            group.with_state(|state| is_offline(state).then(|| state.session(&client)))??;
+        let is_offline = |state: &PartitionState| state.sessions().attachment(&client).is_none();
+        let session = group
+            .with_state(|state| is_offline(state).then(|| state.sessions().get(&client)))??;
         Some((client, session))
     });
     offline

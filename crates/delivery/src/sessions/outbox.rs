@@ -22,9 +22,7 @@ use magpie_partitions::interface::group_ids::group_of;
 use magpie_partitions::replica_task::{Partition, propose, uncancelled};
 use magpie_partitions::stream::{Appended, propose_append};
 use magpie_partitions::{proto, query};
-use magpie_state::partition::{
-    AppendAnswer, OutboxBatch, PartitionAnswer, PartitionCommand, PartitionState,
-};
+use magpie_state::partition::{AppendAnswer, OutboxBatch, PartitionAnswer, PartitionCommand};
 use magpie_state::{Epoch, NodeId, NodeIncarnation, PartitionId, Publish, Record};
 use magpie_task::Backoff;
 use tokio::task::JoinSet;
@@ -59,11 +57,11 @@ pub(super) async fn lead(parts: Arc<OutboxParts>, source: PartitionId, group: Pa
     loop {
         if sending.is_empty() {
             group
-                .until(|state| !state.outbox_targets().is_empty())
+                .until(|state| !state.outbox().targets().is_empty())
                 .await;
         }
         applied.mark_unchanged();
-        for (target, _) in group.with_state(PartitionState::outbox_targets) {
+        for (target, _) in group.with_state(|it| it.outbox().targets()) {
             if targets.insert(target) {
                 let outbox = Outbox {
                     parts: Arc::clone(&parts),
@@ -136,7 +134,9 @@ impl Outbox {
                 continue;
             }
             let batches = self.group.with_state(|state| {
-                state.outbox_to(self.target, committed, BATCHES_MAX, BYTES_MAX)
+                state
+                    .outbox()
+                    .batches(self.target, committed, BATCHES_MAX, BYTES_MAX)
             });
             let Some(first) = batches.first() else {
                 if committed == 0 {

@@ -176,7 +176,9 @@ async fn serve(groups: &Groups, request: proto::AwaitRequest) -> Result<proto::A
             TopicName::try_from(topic).map_err(|_| Status::invalid_argument("not a topic name"))?;
         let position = Position(position);
         is_pending = is_pending
-            || late && group.with_state(|state| state.awaits_progress(partition, &topic, position));
+            || late
+                && group
+                    .with_state(|it| it.recipients().awaits_progress(partition, &topic, position));
         let queued = QueuedMessage { topic, position };
         // Release the state lock between topics: one with many sessions takes long.
         if group.with_state(|state: &PartitionState| state.is_unannounced(partition, &queued, late))

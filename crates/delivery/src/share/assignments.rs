@@ -196,7 +196,9 @@ async fn next_assignments(
     loop {
         applied.mark_unchanged();
         let (assigned, upto, _) = group.with_state(|state: &PartitionState| {
-            state.assigned_to(holder, after, ASSIGNMENTS_PER_READ.get())
+            state
+                .share_groups()
+                .assigned_to(holder, after, ASSIGNMENTS_PER_READ.get())
         });
         if !assigned.is_empty() {
             return (assigned, upto);

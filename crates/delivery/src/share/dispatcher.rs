@@ -59,7 +59,7 @@ pub(crate) async fn lead(parts: Arc<Shares>, partition: PartitionId, group: Part
 }
 
 fn has_groups(state: &PartitionState) -> bool {
-    state.share_generation() > 0 && state.share_groups().next().is_some()
+    state.share_groups().generation() > 0 && state.share_groups().iter().next().is_some()
 }
 
 /// The members that can be assigned messages, each with its remaining capacity.
@@ -163,7 +163,7 @@ impl Dispatcher {
     fn sync_groups(&mut self) {
         let known = self.generation;
         let groups = self.group.with_state(|state| {
-            let generation = state.share_generation();
+            let generation = state.share_groups().generation();
             let new_queue = |group: &ShareGroup| {
                 let filter = group.filter().unshared();
                 Pending::new(group.id(), filter, group.next(), group.is_in_order())
@@ -171,7 +171,7 @@ impl Dispatcher {
             (generation != known).then(|| {
                 (
                     generation,
-                    state.share_groups().map(new_queue).collect::<Vec<_>>(),
+                    Vec::from_iter(state.share_groups().iter().map(new_queue)),
                 )
             })
         });
@@ -234,9 +234,11 @@ impl Dispatcher {
         let window = self.parts.partitions.config.settings.share_window;
         let mut all_offline = Vec::new();
         let round = self.group.with_state(|state| {
-            let returned = state.share_groups_with_returned().map(ShareGroup::id);
+            let returned = state.share_groups().with_returned().map(ShareGroup::id);
             let concerned: BTreeSet<_> = returned.chain(self.active.iter().copied()).collect();
-            let groups = concerned.into_iter().filter_map(|id| state.share_group(id));
+            let groups = concerned
+                .into_iter()
+                .filter_map(|id| state.share_groups().get(id));
             let round = groups.map(|group| {
                 if group.members().all(|member| member.at().is_none()) {
                     all_offline.push((group.id(), group.next()));
@@ -355,7 +357,8 @@ impl Dispatcher {
             let mut assignments = Vec::new();
             for work in round {
                 let pending = groups.get_mut(&work.group).filter(|it| it.is_in_order);
-                let (Some(pending), Some(known)) = (pending, state.share_group(work.group)) else {
+                let (Some(pending), Some(known)) = (pending, state.share_groups().get(work.group))
+                else {
                     continue;
                 };
                 assignments.extend(pending.plan(known, &work.queues, &work.members, read));
@@ -374,7 +377,8 @@ impl Dispatcher {
         }
         self.reported_at = Instant::now();
         let open: usize = self.group.with_state(|state: &PartitionState| {
-            state.share_groups().map(ShareGroup::open_count).sum()
+            let groups = state.share_groups().iter();
+            groups.map(ShareGroup::open_count).sum()
         });
         let pending: usize = self.groups.values().map(Pending::ready).sum();
         self.gauges.set([open as u64, pending as u64]);

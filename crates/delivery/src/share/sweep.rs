@@ -67,7 +67,7 @@ impl Sweep {
         let mut offline = HashMap::new();
         let mut due = Vec::new();
         group.with_state(|state: &PartitionState| {
-            for share_group in state.share_groups() {
+            for share_group in state.share_groups().iter() {
                 for member in share_group.members() {
                     let Some((client, it)) = offline_member(member, share_group.filter()) else {
                         continue;
@@ -162,7 +162,8 @@ async fn serve_subscribed(
     for it in request.subscribers {
         let client =
             Text::try_from(it.client).map_err(|_| Status::invalid_argument("invalid client id"))?;
-        let session = group.with_state(|state: &PartitionState| state.session(&ClientId(client)));
+        let session =
+            group.with_state(|state: &PartitionState| state.sessions().get(&ClientId(client)));
         let is_subscribed = session.is_some_and(|session| {
             let mut filters = session.subscriptions.iter();
             session.session.0 == it.session

@@ -177,7 +177,7 @@ impl Feed {
         positions: &[Position],
     ) -> Vec<LogMessage> {
         let mut found = Vec::new();
-        let erasure = replica.with_state(PartitionState::newest_erasure);
+        let erasure = replica.with_state(|it| it.pending_erasures().newest());
         let mut rest = &positions[positions.partition_point(|it| *it < erasure)..];
         while let Some(first) = rest.first() {
             let here = rest.partition_point(|position| position.index() == first.index());

@@ -71,10 +71,8 @@ impl Config {
 
     fn old_pass_at(&self, state: &PartitionState, above: Position, now_ms: u64) -> OldPass {
         let deferrable = || {
-            state
-                .erasures_above(above)
-                .map(|(_, it)| it)
-                .filter(|it| it.erasure.is_deferrable())
+            let pending = state.pending_erasures().above(above).map(|(_, it)| it);
+            pending.filter(|it| it.erasure.is_deferrable())
         };
         let (bytes, period_ms) = (
             deferrable().map(|it| it.erasure.bytes()).sum::<usize>(),
@@ -95,7 +93,9 @@ impl Config {
     }
 
     fn due_erasures_at(&self, state: &PartitionState, now_ms: u64) -> Option<Position> {
-        let (progress, period_ms) = (state.erasure_progress(), self.erasure_period_ms());
+        let pending = state.pending_erasures();
+        let progress = pending.progress();
+        let period_ms = self.erasure_period_ms();
         let delay_ms = self
             .settings
             .log_retain
@@ -103,10 +103,10 @@ impl Config {
             .min(u128::from(period_ms / 2)) as u64;
         let end_ms = self.erasure_period_at(now_ms.saturating_sub(delay_ms));
         // Waiting would fill the list. While a batch is open, for example because a node is down, another one would free nothing.
-        let deferred = state
-            .erasures_above(Position::START)
+        let deferred = pending
+            .above(Position::START)
             .take_while(|(at, _)| *at <= progress.forgotten);
-        let is_crowded = state.erasure_bytes()
+        let is_crowded = pending.bytes()
             - deferred.map(|(_, it)| it.erasure.bytes()).sum::<usize>()
             > ERASURE_BYTES_MAX / 4
             && progress.released == progress.forgotten;
@@ -115,7 +115,7 @@ impl Config {
             let is_current = (end_ms..now_ms.saturating_add(period_ms)).contains(&it.at_ms);
             is_crowded || !is_current || it.erasure == Erasure::Leftovers { is_urgent: true }
         };
-        let mut waiting = state.erasures_above(progress.released);
+        let mut waiting = pending.above(progress.released);
         waiting.rfind(|(_, it)| is_due(it)).map(|(at, _)| at)
     }
 

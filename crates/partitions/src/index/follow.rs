@@ -145,7 +145,7 @@ impl PartitionIndex {
         }
         // The state after the log's range: what the log has lost by then has a row, and the state knows of it.
         let (trimmed, mut rows) = self.group.with_state(|state| {
-            let rows: Vec<Position> = state.rows_held().collect();
+            let rows: Vec<Position> = state.kept().held().collect();
             (state.trimmed(), rows)
         });
         let in_log = rows.partition_point(|position| position.index() < log.start);

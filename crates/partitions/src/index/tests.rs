@@ -227,7 +227,7 @@ fn what_waits_is_found_whatever_happens_to_the_log() {
         let first = replicas.first();
         let (trimmed, kept) = first
             .group
-            .with_state(|state: &PartitionState| (state.trimmed(), state.kept().count()));
+            .with_state(|state: &PartitionState| (state.trimmed(), state.kept().iter().count()));
         assert_eq!(trimmed, waiting.trimmed);
         let young = waiting.messages.iter().filter(|(p, _)| p.index() > trimmed);
         assert_eq!(kept, waiting.messages.len() - young.count());
@@ -302,7 +302,7 @@ fn a_snapshot_brings_the_messages_that_wait() {
         let replica: &Replica = &replicas.running[&id];
         replica
             .group
-            .with_state(|state| state.kept().collect::<Vec<_>>())
+            .with_state(|state| state.kept().iter().collect::<Vec<_>>())
     };
     assert_eq!(of(1), of(2));
 }

@@ -292,16 +292,16 @@ impl PartitionContents {
         settings: &crate::ClusterSettings,
         partitions: u16,
     ) -> Self {
-        let (attached, scheduled) = (state.attachment_count(), state.schedule_size());
+        let (attached, scheduled) = (state.sessions().attached_count(), state.schedule().size());
         let limited = [
             (
                 "sessions_max",
-                state.stored_session_count() as u64,
+                state.sessions().stored_count() as u64,
                 settings.sessions_max,
             ),
             (
                 "memberships_max",
-                state.topic_membership_count() as u64,
+                state.memberships().count() as u64,
                 settings.memberships_max,
             ),
             (
@@ -311,12 +311,12 @@ impl PartitionContents {
             ),
             (
                 "retained_max",
-                state.retained_count() as u64,
+                state.retained().count() as u64,
                 settings.retained_max,
             ),
             (
                 "retained_bytes_max",
-                state.retained_bytes(),
+                state.retained().bytes(),
                 settings.retained_bytes_max.as_u64(),
             ),
             ("delayed_max", scheduled.messages, settings.delayed_max),
@@ -334,16 +334,17 @@ impl PartitionContents {
                 .map(|(setting, used, limit)| (setting, part(used, limit)))
                 .into(),
             sessions_attached: attached,
-            sessions_detached: state.session_count().saturating_sub(attached),
+            sessions_detached: state.sessions().count().saturating_sub(attached),
             sessions_max: Some(state.limits().sessions_max).filter(|max| *max < u64::MAX),
-            entries_cut: state.entries_cut(),
-            retained: state.retained_count(),
+            entries_cut: state.sessions().entries_cut(),
+            retained: state.retained().count(),
             keys: state.key_count(),
-            outbox_bytes: state.outbox_bytes(),
-            retained_bytes: state.retained_bytes(),
-            retained_not_kept: state.retained_not_kept(),
+            outbox_bytes: state.outbox().bytes(),
+            retained_bytes: state.retained().bytes(),
+            retained_not_kept: state.retained().not_kept(),
             outbox: state
-                .outbox_targets()
+                .outbox()
+                .targets()
                 .iter()
                 .map(|(_, batches)| batches)
                 .sum(),

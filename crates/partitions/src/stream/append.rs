@@ -89,7 +89,7 @@ fn last_words(
     else {
         return Vec::new();
     };
-    if outcome.attached.is_empty() || !group.with_state(PartitionState::outbox_has_messages) {
+    if outcome.attached.is_empty() || !group.with_state(|it| it.outbox().has_messages()) {
         return Vec::new();
     }
     let is_attached = |attach: u32| {
@@ -107,7 +107,7 @@ fn last_words(
     let attaches: Vec<_> = attaches.collect();
     group.with_state(|state| {
         let of = |(attach, client)| {
-            let waiting = state.outbox_of(client).iter();
+            let waiting = state.outbox().of_client(client).iter();
             waiting.map(move |(target, seq)| PendingWill {
                 attach,
                 target: *target,

@@ -173,7 +173,7 @@ impl PartitionState {
                 if let Some(expected) = replaces
                     && self
                         .sessions
-                        .attached(&client)
+                        .attachment(&client)
                         .is_some_and(|(epoch, _)| epoch != expected)
                 {
                     return outcome.conflicting.push(ordinal);

@@ -23,13 +23,7 @@ pub struct AwaitedHistory {
 }
 
 impl PartitionState {
-    /// The history that is still to be restored.
-    #[must_use]
-    pub const fn awaited_history(&self) -> Option<AwaitedHistory> {
-        self.history.awaited
-    }
-
-    /// Sets it in a state that is being [restored](super::Restore).
+    /// Sets the awaited history in a state that is being [restored](super::Restore).
     pub const fn await_history(&mut self, awaited: Option<AwaitedHistory>) {
         self.history.awaited = awaited;
     }

@@ -171,7 +171,7 @@ pub enum PartitionCommand {
         join_ids: Vec<(JoinId, Epoch)>,
     },
     /// Removes a limited number of expired retained messages. The leader repeats it while the [next
-    /// expiry](super::PartitionState::next_retained_expiry_ms) has passed.
+    /// expiry](super::RetainedMessages::next_expiry_ms) has passed.
     ExpireRetained {
         /// The leader's wall clock, in Unix milliseconds.
         now_ms: u64,

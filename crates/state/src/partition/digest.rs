@@ -24,7 +24,10 @@ impl PartitionState {
     /// The approximate number of rows in the large tables. It decides into how many parts a comparison is divided.
     #[must_use]
     pub fn row_count(&self) -> usize {
-        self.sessions.len() + self.retained.len() + self.keys.len() + self.topic_membership_count()
+        self.sessions.count()
+            + self.retained.count()
+            + self.keys.len()
+            + self.topic_memberships.count()
     }
 
     /// Divides the rows into `parts` by the hash of their keys, and sums the checksums of those in `part`.

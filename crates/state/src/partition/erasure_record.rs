@@ -27,8 +27,9 @@ pub struct RecordLimits {
     pub bytes_max: u64,
 }
 
+/// The summaries of the pages that list a partition's completed erasures.
 #[derive(Debug, Clone, Default)]
-pub(super) struct ErasureRecord {
+pub struct ErasureRecord {
     summaries: BTreeMap<u64, Summary>,
     /// The pages that no checkpoint has taken yet.
     unwritten: BTreeMap<u64, Vec<u8>>,
@@ -63,23 +64,7 @@ impl PartitionState {
     pub fn unrecorded_erasure(&self) -> Position {
         self.erasure_record
             .unrecorded
-            .unwrap_or_else(|| self.erasure_progress().last_forgotten)
-    }
-
-    /// A checkpoint that includes this log index has all pages of the record.
-    #[must_use]
-    pub const fn erasure_record_changed_at(&self) -> u64 {
-        self.erasure_record.changed_at
-    }
-
-    /// The size of the record.
-    #[must_use]
-    pub fn erasure_record_bytes(&self) -> u64 {
-        self.erasure_record
-            .summaries
-            .values()
-            .map(|it| it.bytes)
-            .sum()
+            .unwrap_or_else(|| self.erasures.progress().last_forgotten)
     }
 
     /// About the size that the record needs for the erasures that were pending at this time or are newer.
@@ -91,18 +76,12 @@ impl PartitionState {
             .values()
             .filter(|it| it.completed_ms >= time_ms);
         pages.map(|it| it.bytes).sum::<u64>()
-            + self.erasures_above(Position::START).count() as u64 * ERASURE_BYTES
-    }
-
-    /// Whether the record has dropped an erasure for lack of space that was pending at this time or is newer.
-    #[must_use]
-    pub const fn has_erasure_record_overflowed_since(&self, time_ms: u64) -> bool {
-        self.erasure_record.overflowed_ms >= time_ms
+            + self.erasures.above(Position::START).count() as u64 * ERASURE_BYTES
     }
 
     /// Applies [`TrimErasureRecord`](super::PartitionCommand::TrimErasureRecord). History that is still to be restored needs the whole record.
     pub(super) fn trim_erasure_record(&mut self, limits: RecordLimits) {
-        if self.awaited_history().is_none() {
+        if self.history.awaited().is_none() {
             self.erasure_record
                 .trim(limits, self.version, &mut self.changed);
         }
@@ -111,13 +90,7 @@ impl PartitionState {
     /// Whether [`TrimErasureRecord`](super::PartitionCommand::TrimErasureRecord) would drop anything.
     #[must_use]
     pub fn exceeds_erasure_record(&self, limits: RecordLimits) -> bool {
-        self.awaited_history().is_none() && !self.erasure_record.excess(limits).is_empty()
-    }
-
-    /// The pending erasures above a position, in the form of the record.
-    pub fn pending_as_recorded(&self, above: Position) -> impl Iterator<Item = RecordedErasure> {
-        self.erasures_above(above)
-            .filter_map(|(at, it)| RecordedErasure::new(at, &it.erasure, it.at_ms, None))
+        self.history.awaited().is_none() && !self.erasure_record.excess(limits).is_empty()
     }
 
     /// Forgets the erasures up to the first position; deferrable ones only up to the second. They enter the record if the time of their completion is given.
@@ -148,6 +121,24 @@ impl PartitionState {
 }
 
 impl ErasureRecord {
+    /// A checkpoint that includes this log index has all pages of the record.
+    #[must_use]
+    pub const fn changed_at(&self) -> u64 {
+        self.changed_at
+    }
+
+    /// The size of the record.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.summaries.values().map(|it| it.bytes).sum()
+    }
+
+    /// Whether the record has dropped an erasure for lack of space that was pending at this time or is newer.
+    #[must_use]
+    pub const fn has_overflowed_since(&self, time_ms: u64) -> bool {
+        self.overflowed_ms >= time_ms
+    }
+
     /// The record of a restored partition. Its sources are of another cluster, so nothing counts as unrecorded.
     pub(super) fn of(erasures: Vec<RecordedErasure>) -> Self {
         let mut record = Self {

@@ -17,7 +17,7 @@ use sha2::{Digest as _, Sha256};
 use super::{Changed, PartitionState, table};
 use crate::record::read_position;
 use crate::wire::{finish, read_u64};
-use crate::{DecodeError, Erasure, Erasures, Position, Version};
+use crate::{DecodeError, Erasure, Erasures, Position, RecordedErasure, Version};
 
 /// The limit on the [memory](Erasure::bytes) of a partition's pending erasures: about 100,000 of them. All replicas must use the same
 /// value.
@@ -66,8 +66,9 @@ pub struct ErasureProgress {
     pub last_forgotten: Position,
 }
 
+/// The pending erasures of one partition, and the progress of its replicas.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Pending {
+pub struct PendingErasures {
     by_position: BTreeMap<Position, PendingErasure>,
     progress: ErasureProgress,
     /// Derived from `by_position`, as are the sizes.
@@ -84,50 +85,9 @@ impl PartitionState {
         &self.erasures.index
     }
 
-    /// The pending erasures above a position, oldest first.
-    pub fn erasures_above(
-        &self,
-        above: Position,
-    ) -> impl DoubleEndedIterator<Item = (Position, &PendingErasure)> {
-        let range = self
-            .erasures
-            .by_position
-            .range((Excluded(above), Unbounded));
-        range.map(|(at, pending)| (*at, pending))
-    }
-
-    /// The pending erasures above one position and up to another.
-    #[must_use]
-    pub fn erasures_between(&self, above: Position, upto: Position) -> Erasures {
-        let range = self.erasures_above(above).take_while(|(at, _)| *at <= upto);
-        range.map(|(at, it)| (at, &it.erasure)).collect()
-    }
-
-    /// The positions up to which erasures are released and forgotten.
-    #[must_use]
-    pub const fn erasure_progress(&self) -> ErasureProgress {
-        self.erasures.progress
-    }
-
-    /// The position of the newest erasure, pending or not. No later message is erased.
-    #[must_use]
-    pub fn newest_erasure(&self) -> Position {
-        let newest = self.erasures.by_position.keys().next_back();
-        newest
-            .copied()
-            .unwrap_or_default()
-            .max(self.erasures.progress.forgotten)
-    }
-
-    /// The memory of the pending erasures; see [`ERASURE_BYTES_MAX`].
-    #[must_use]
-    pub const fn erasure_bytes(&self) -> usize {
-        self.erasures.bytes
-    }
-
     /// The memory that counts towards the limit on deletes. They must not wait for the rewrite of old history.
     fn delete_bytes(&self) -> usize {
-        let Pending {
+        let PendingErasures {
             bytes,
             deferrable_bytes,
             ..
@@ -140,7 +100,7 @@ impl PartitionState {
     }
 
     pub(super) fn has_capacity_for(&self, new: &PendingErasure) -> bool {
-        let Pending {
+        let PendingErasures {
             bytes,
             bytes_by_user,
             ..
@@ -188,7 +148,51 @@ impl PartitionState {
     }
 }
 
-impl Pending {
+impl PendingErasures {
+    /// The pending erasures above a position, oldest first.
+    pub fn above(
+        &self,
+        above: Position,
+    ) -> impl DoubleEndedIterator<Item = (Position, &PendingErasure)> {
+        let range = self.by_position.range((Excluded(above), Unbounded));
+        range.map(|(at, pending)| (*at, pending))
+    }
+
+    /// The pending erasures above one position and up to another.
+    #[must_use]
+    pub fn between(&self, above: Position, upto: Position) -> Erasures {
+        let range = self.above(above).take_while(|(at, _)| *at <= upto);
+        range.map(|(at, it)| (at, &it.erasure)).collect()
+    }
+
+    /// The positions up to which erasures are released and forgotten.
+    #[must_use]
+    pub const fn progress(&self) -> ErasureProgress {
+        self.progress
+    }
+
+    /// The position of the newest erasure, pending or not. No later message is erased.
+    #[must_use]
+    pub fn newest(&self) -> Position {
+        let newest = self.by_position.keys().next_back();
+        newest
+            .copied()
+            .unwrap_or_default()
+            .max(self.progress.forgotten)
+    }
+
+    /// The memory of the pending erasures; see [`ERASURE_BYTES_MAX`].
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The pending erasures above a position, in the form of the record.
+    pub fn as_recorded(&self, above: Position) -> impl Iterator<Item = RecordedErasure> {
+        self.above(above)
+            .filter_map(|(at, it)| RecordedErasure::new(at, &it.erasure, it.at_ms, None))
+    }
+
     fn insert(&mut self, at: Position, pending: PendingErasure) {
         self.bytes += pending.erasure.bytes();
         if pending.erasure.is_deferrable() {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{AwaitedHistory, Changed, PartitionState, table};
+use super::{AwaitedHistory, Changed, table};
 use crate::record::read_position;
 use crate::wire::{finish, put_list, read_list, read_u8, read_u64};
 use crate::{DecodeError, HistoryRule, HistoryRules, Position};
@@ -79,29 +79,34 @@ pub enum HistoryCommand {
     EndWait,
 }
 
+/// A partition's copy of the history rules, and the extent of each rule's history.
 #[derive(Debug, Default)]
-pub(super) struct HistoryState {
+pub struct HistoryState {
     rules: HistoryRules,
     /// One for each rule, by its id.
     extents: BTreeMap<u64, HistoryExtent>,
     pub(super) awaited: Option<AwaitedHistory>,
 }
 
-impl PartitionState {
+impl HistoryState {
     /// The history rules with their extents.
-    pub fn history_rules(&self) -> impl Iterator<Item = (&HistoryRule, &HistoryExtent)> {
-        let HistoryState { rules, extents, .. } = &self.history;
+    pub fn rules(&self) -> impl Iterator<Item = (&HistoryRule, &HistoryExtent)> {
+        let Self { rules, extents, .. } = self;
         rules.rules.iter().map(|rule| (rule, &extents[&rule.id]))
     }
 
     /// The [revision](HistoryRules::revision) of the rules that are in force here.
     #[must_use]
-    pub const fn history_revision(&self) -> u64 {
-        self.history.rules.revision
+    pub const fn revision(&self) -> u64 {
+        self.rules.revision
     }
-}
 
-impl HistoryState {
+    /// The history that is still to be restored.
+    #[must_use]
+    pub const fn awaited(&self) -> Option<AwaitedHistory> {
+        self.awaited
+    }
+
     pub(super) fn apply(&mut self, index: u64, command: HistoryCommand, changed: &mut Changed) {
         match command {
             HistoryCommand::Rules(rules) if rules.revision > self.rules.revision => {

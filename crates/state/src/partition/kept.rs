@@ -12,7 +12,7 @@ use crate::{DecodeError, Position, RowValue};
 /// All replicas have the same rows at or below `trimmed`. A row above it arrived in a snapshot: this replica's log lacks the message, while
 /// other replicas have it in theirs. No answer depends on such rows, and the next trim keeps or deletes them.
 #[derive(Debug, Default)]
-pub(super) struct Kept {
+pub struct Kept {
     rows: BTreeSet<Position>,
     /// The index up to which the log is no longer needed.
     trimmed: u64,
@@ -21,6 +21,12 @@ pub(super) struct Kept {
 }
 
 impl Kept {
+    /// Whether the state may still need the message at `position`: it is not trimmed yet, or it is [kept](Self::iter).
+    #[must_use]
+    pub fn may_need(&self, position: Position) -> bool {
+        position.index() > self.trimmed() || self.contains(position)
+    }
+
     pub(super) const fn trimmed(&self) -> u64 {
         self.trimmed
     }
@@ -34,8 +40,8 @@ impl Kept {
         self.wants_copies = false;
     }
 
-    /// The positions that all replicas share, ascending.
-    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = Position> + '_ {
+    /// Positions of the messages at or below [`trimmed`](PartitionState::trimmed) that are still needed, ascending.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = Position> + '_ {
         self.rows.range(..=Position::end_of(self.trimmed)).copied()
     }
 
@@ -43,8 +49,9 @@ impl Kept {
         self.rows.contains(&position)
     }
 
-    /// All positions, including those that arrived in a snapshot.
-    pub(super) fn held(&self) -> impl DoubleEndedIterator<Item = Position> + '_ {
+    /// Positions of all messages that this replica stores as rows, ascending: the [kept](Self::iter) ones, and newer ones that arrived in a
+    /// snapshot and so are not in its log. The latter differ between replicas.
+    pub fn held(&self) -> impl DoubleEndedIterator<Item = Position> + '_ {
         self.rows.iter().copied()
     }
 

@@ -46,7 +46,10 @@ impl KnownErasures {
                     key: key.to_vec(),
                     value: Some(value.to_vec().into()),
                 })?;
-                Ok(state.pending_as_recorded(Position::START).collect())
+                Ok(state
+                    .pending_erasures()
+                    .as_recorded(Position::START)
+                    .collect())
             }
             _ => Ok(Vec::new()),
         }
@@ -60,7 +63,7 @@ impl KnownErasures {
             .map(|(key, page)| Self::in_row(&key, page));
         let completed = pages.flat_map(|it| it.expect("a state reads the rows that it writes"));
         completed
-            .chain(state.pending_as_recorded(Position::START))
+            .chain(state.pending_erasures().as_recorded(Position::START))
             .for_each(|it| self.insert(it));
     }
 
@@ -91,7 +94,8 @@ impl KnownErasures {
         let mut all = Vec::from_iter(self.all.values().cloned());
         // The new cluster completes and records the pending ones itself.
         let pending: BTreeMap<_, _> = state
-            .pending_as_recorded(Position::START)
+            .pending_erasures()
+            .as_recorded(Position::START)
             .map(|it| (it.at, it.erasure))
             .collect();
         all.retain(|it| pending.get(&it.at) != Some(&it.erasure));

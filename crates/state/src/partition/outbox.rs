@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{Changed, PartitionState, table};
+use super::{Changed, table};
 use crate::record::{is_publish, stamp};
 use crate::wire::{read_u16, read_u32, read_u64};
 use crate::{ClientId, DecodeError, PartitionId, Record};
@@ -52,7 +52,7 @@ impl OutboxBatch {
 
 /// The batches for each target. A batch never changes after the command that created it is applied.
 #[derive(Debug, Default)]
-pub(super) struct Outbox {
+pub struct Outbox {
     by_target: BTreeMap<PartitionId, Queue>,
     /// The batches that the current command is filling, by target.
     open: BTreeMap<PartitionId, Open>,
@@ -84,6 +84,76 @@ struct Open {
 }
 
 impl Outbox {
+    /// Whether the outbox holds a publish record.
+    #[must_use]
+    pub fn has_messages(&self) -> bool {
+        !self.publishers.is_empty()
+    }
+
+    /// The targets for which the outbox holds messages of `client`, each with the last batch that has one.
+    #[must_use]
+    pub fn of_client(&self, client: &ClientId) -> &[(PartitionId, u64)] {
+        self.publishers.get(client).map_or(&[], Vec::as_slice)
+    }
+
+    /// The targets with pending batches, each with the sequence number of the newest.
+    #[must_use]
+    pub fn ends(&self) -> Vec<(PartitionId, u64)> {
+        let queues = self.by_target.range(..UNROUTED);
+        let waiting = queues.filter(|(_, queue)| !queue.batches.is_empty());
+        waiting
+            .map(|(target, queue)| (*target, queue.last))
+            .collect()
+    }
+
+    /// Whether a batch for `target` with a sequence number up to `seq` is still pending.
+    #[must_use]
+    pub fn contains(&self, target: PartitionId, seq: u64) -> bool {
+        let queue = self.by_target.get(&target);
+        let first = queue.and_then(|queue| queue.batches.keys().next());
+        first.is_some_and(|first| *first <= seq)
+    }
+
+    /// The targets with pending batches, each with the count of those.
+    #[must_use]
+    pub fn targets(&self) -> Vec<(PartitionId, usize)> {
+        let queues = self.by_target.range(..UNROUTED);
+        let waiting = queues.filter(|(_, queue)| !queue.batches.is_empty());
+        waiting
+            .map(|(target, queue)| (*target, queue.batches.len()))
+            .collect()
+    }
+
+    /// Lists up to `batches_max` batches for `target` after the sequence number `after`. Stops after the batch that reaches `bytes_max`.
+    #[must_use]
+    pub fn batches(
+        &self,
+        target: PartitionId,
+        after: u64,
+        batches_max: usize,
+        bytes_max: usize,
+    ) -> Vec<OutboxBatch> {
+        let queue = self.by_target.get(&target);
+        let batches = queue
+            .into_iter()
+            .flat_map(|queue| queue.batches.range(after + 1..));
+        let mut bytes = 0;
+        batches
+            .take(batches_max)
+            .take_while(|(_, batch)| {
+                let has_room = bytes < bytes_max;
+                bytes += batch.records.len();
+                has_room
+            })
+            .map(|(seq, batch)| OutboxBatch {
+                target,
+                seq: *seq,
+                count: batch.count,
+                records: batch.records.clone(),
+            })
+            .collect()
+    }
+
     /// Adds a record for `target`. For a publish, `publisher` is its client.
     pub(super) fn put(
         &mut self,
@@ -200,7 +270,9 @@ impl Outbox {
         }
     }
 
-    pub(super) const fn bytes(&self) -> u64 {
+    /// The total size of the records in the outbox.
+    #[must_use]
+    pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -210,8 +282,8 @@ impl Outbox {
         self.bytes + open.sum::<u64>()
     }
 
-    /// All routed batches, ordered by target and then by sequence number.
-    pub(super) fn iter(&self) -> impl Iterator<Item = OutboxBatch> + '_ {
+    /// The batches queued for other partitions, ordered by target and then by sequence number.
+    pub fn iter(&self) -> impl Iterator<Item = OutboxBatch> + '_ {
         let routed = self.by_target.range(..UNROUTED);
         routed.flat_map(|(target, queue)| {
             queue.batches.iter().map(|(seq, batch)| OutboxBatch {
@@ -265,87 +337,6 @@ impl Outbox {
         self.bytes += batch.records.len() as u64;
         self.insert(target, seq, batch);
         Ok(())
-    }
-}
-
-impl PartitionState {
-    /// The total size of the records in the outbox.
-    #[must_use]
-    pub const fn outbox_bytes(&self) -> u64 {
-        self.outbox.bytes()
-    }
-
-    /// Whether the outbox holds a publish record.
-    #[must_use]
-    pub fn outbox_has_messages(&self) -> bool {
-        !self.outbox.publishers.is_empty()
-    }
-
-    /// The targets for which the outbox holds messages of `client`, each with the last batch that has one.
-    #[must_use]
-    pub fn outbox_of(&self, client: &ClientId) -> &[(PartitionId, u64)] {
-        self.outbox
-            .publishers
-            .get(client)
-            .map_or(&[], Vec::as_slice)
-    }
-
-    /// The targets with pending batches, each with the sequence number of the newest.
-    #[must_use]
-    pub fn outbox_ends(&self) -> Vec<(PartitionId, u64)> {
-        let queues = self.outbox.by_target.range(..UNROUTED);
-        let waiting = queues.filter(|(_, queue)| !queue.batches.is_empty());
-        waiting
-            .map(|(target, queue)| (*target, queue.last))
-            .collect()
-    }
-
-    /// Whether a batch for `target` with a sequence number up to `seq` is still pending.
-    #[must_use]
-    pub fn outbox_contains(&self, target: PartitionId, seq: u64) -> bool {
-        let queue = self.outbox.by_target.get(&target);
-        let first = queue.and_then(|queue| queue.batches.keys().next());
-        first.is_some_and(|first| *first <= seq)
-    }
-
-    /// The targets with pending batches, each with the count of those.
-    #[must_use]
-    pub fn outbox_targets(&self) -> Vec<(PartitionId, usize)> {
-        let queues = self.outbox.by_target.range(..UNROUTED);
-        let waiting = queues.filter(|(_, queue)| !queue.batches.is_empty());
-        waiting
-            .map(|(target, queue)| (*target, queue.batches.len()))
-            .collect()
-    }
-
-    /// Lists up to `batches_max` batches for `target` after the sequence number `after`. Stops after the batch that reaches `bytes_max`.
-    #[must_use]
-    pub fn outbox_to(
-        &self,
-        target: PartitionId,
-        after: u64,
-        batches_max: usize,
-        bytes_max: usize,
-    ) -> Vec<OutboxBatch> {
-        let queue = self.outbox.by_target.get(&target);
-        let batches = queue
-            .into_iter()
-            .flat_map(|queue| queue.batches.range(after + 1..));
-        let mut bytes = 0;
-        batches
-            .take(batches_max)
-            .take_while(|(_, batch)| {
-                let has_room = bytes < bytes_max;
-                bytes += batch.records.len();
-                has_room
-            })
-            .map(|(seq, batch)| OutboxBatch {
-                target,
-                seq: *seq,
-                count: batch.count,
-                records: batch.records.clone(),
-            })
-            .collect()
     }
 }
 

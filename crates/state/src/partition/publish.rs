@@ -194,7 +194,7 @@ impl PartitionState {
             }
             Some(Condition::Scheduled(row)) => {
                 magpie_failpoint::case!("a due message is no longer scheduled");
-                if self.newest_erasure() > row {
+                if self.erasures.newest() > row {
                     self.scrub_again(at, publish.published_ms);
                 }
                 return Err(Dropped::Needless);
@@ -243,7 +243,7 @@ impl PartitionState {
             AmendmentKind::Delete if is_erased => return Err(Dropped::Needless),
             AmendmentKind::Edit if is_erased => Rejection::OriginalErased,
             // Nothing says any more what that erasure named.
-            _ if self.erasure_progress().last_forgotten > upto => Rejection::Outdated,
+            _ if self.erasures.progress().last_forgotten > upto => Rejection::Outdated,
             AmendmentKind::Edit => return Ok(None),
             AmendmentKind::Delete => {
                 let erasure = PendingErasure::new(

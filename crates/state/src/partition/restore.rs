@@ -83,7 +83,7 @@ fn end_former_memberships(states: &mut [PartitionState], id: PartitionId, partit
         let is_newer = of_user.outbox.last(id)
             > state.streams.last(NodeIncarnation::outbox(source))
             || of_user.streams.last(NodeIncarnation::outbox(id)) > state.outbox.last(source);
-        is_newer && of_user.membership(user, filter.as_str()).is_none()
+        is_newer && of_user.memberships().get(user, filter.as_str()).is_none()
     });
     let ended: Vec<_> = ended.collect();
     let state = &mut states[usize::from(id.0)];
@@ -100,10 +100,10 @@ fn end_former_memberships(states: &mut [PartitionState], id: PartitionId, partit
 /// Subscribes each session to its user's topic memberships, which may be newer than the session.
 fn match_topic_memberships(states: &mut [PartitionState], partitions: u16) {
     for at in 0..states.len() {
-        for owner in states[at].session_owners(0, usize::MAX).0 {
+        for owner in states[at].sessions().persistent_owners(0, usize::MAX).0 {
             let of_user = &states[usize::from(partition_of(&owner, partitions).0)];
             let (memberships, state) = (
-                of_user.memberships_of_user(&owner, "", usize::MAX),
+                of_user.memberships().of_user(&owner, "", usize::MAX),
                 &mut states[at],
             );
             for membership in &memberships {
@@ -114,12 +114,6 @@ fn match_topic_memberships(states: &mut [PartitionState], partitions: u16) {
 }
 
 impl PartitionState {
-    /// Whether the state may still need the message at `position`: it is not trimmed yet, or it is [kept](Self::kept).
-    #[must_use]
-    pub fn may_need(&self, position: Position) -> bool {
-        position.index() > self.trimmed() || self.kept.contains(position)
-    }
-
     fn restore(
         &mut self,
         id: PartitionId,

@@ -26,8 +26,9 @@ pub struct Retained {
     pub publish: Publish,
 }
 
+/// The retained messages of one partition, by topic.
 #[derive(Debug, Default)]
-pub(super) struct RetainedMessages {
+pub struct RetainedMessages {
     // [MQTT-3.1.2-7 v3.1.1]: retained messages are not part of any session.
     by_topic: BTreeMap<TopicName, Entry>,
     /// The topics whose message expires, by that time. Derived from `by_topic`.
@@ -169,7 +170,9 @@ impl RetainedMessages {
         }
     }
 
-    pub(super) fn next_expiry_ms(&self) -> Option<u64> {
+    /// The earliest expiry time of a retained message, in milliseconds since the Unix epoch. It may be in the past.
+    #[must_use]
+    pub fn next_expiry_ms(&self) -> Option<u64> {
         self.by_expiry.first().map(|(at, _)| *at)
     }
 
@@ -194,19 +197,27 @@ impl RetainedMessages {
         true
     }
 
-    pub(super) const fn bytes(&self) -> u64 {
+    /// The total size of the records of all retained messages, in bytes.
+    #[must_use]
+    pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    pub(super) const fn not_kept(&self) -> u64 {
+    /// The number of messages that were not retained because a limit was reached, since this replica started.
+    #[must_use]
+    pub const fn not_kept(&self) -> u64 {
         self.not_kept
     }
 
-    pub(super) fn len(&self) -> usize {
+    /// The number of retained messages.
+    #[must_use]
+    pub fn count(&self) -> usize {
         self.by_topic.len()
     }
 
-    pub(super) fn matching(
+    /// Lists up to `limit` retained messages that match `filter`, after the topic `after`, ordered by topic.
+    #[must_use]
+    pub fn matching(
         &self,
         filter: &TopicFilter,
         after: Option<&TopicName>,
@@ -250,7 +261,10 @@ impl RetainedMessages {
             .collect()
     }
 
-    pub(super) fn owned(
+    /// Scans `limit` retained messages after the topic `after`. Returns the topics of those that `owner` published, and where to continue.
+    /// Messages stored in data format 1 have no owner.
+    #[must_use]
+    pub fn owned(
         &self,
         owner: &str,
         after: Option<&TopicName>,

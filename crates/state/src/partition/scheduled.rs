@@ -6,7 +6,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{Changed, PartitionState, Rejection, table};
+use super::{Changed, Rejection, table};
 use crate::record::read_position;
 use crate::wire::read_u64;
 use crate::{
@@ -25,42 +25,14 @@ pub struct Scheduled {
     pub record: Bytes,
 }
 
+/// The scheduled messages of one partition, by position and by due time.
 #[derive(Debug, Default)]
-pub(super) struct Schedule {
+pub struct Schedule {
     /// By the position of the record that added them. The other fields are derived from this one.
     by_position: BTreeMap<Position, Scheduled>,
     by_time: BTreeSet<(u64, Position)>,
     by_user: BTreeMap<Box<[u8]>, ScheduleSize>,
     size: ScheduleSize,
-}
-
-impl PartitionState {
-    /// The scheduled messages that follow a due time and a position, in that order.
-    pub fn scheduled_after(
-        &self,
-        after: (u64, Position),
-    ) -> impl Iterator<Item = (Position, &Scheduled)> {
-        let Schedule {
-            by_position,
-            by_time,
-            ..
-        } = &self.scheduled;
-        by_time
-            .range((Excluded(after), Unbounded))
-            .map(|(_, at)| (*at, &by_position[at]))
-    }
-
-    /// The scheduled message that was added at a position, while it waits.
-    #[must_use]
-    pub fn scheduled_at(&self, position: Position) -> Option<&Scheduled> {
-        self.scheduled.by_position.get(&position)
-    }
-
-    /// The amount of all scheduled messages.
-    #[must_use]
-    pub const fn schedule_size(&self) -> ScheduleSize {
-        self.scheduled.size
-    }
 }
 
 impl Scheduled {
@@ -85,6 +57,25 @@ impl Scheduled {
 }
 
 impl Schedule {
+    /// The scheduled messages that follow a due time and a position, in that order.
+    pub fn after(&self, after: (u64, Position)) -> impl Iterator<Item = (Position, &Scheduled)> {
+        self.by_time
+            .range((Excluded(after), Unbounded))
+            .map(|(_, at)| (*at, &self.by_position[at]))
+    }
+
+    /// The scheduled message that was added at a position, while it waits.
+    #[must_use]
+    pub fn get(&self, position: Position) -> Option<&Scheduled> {
+        self.by_position.get(&position)
+    }
+
+    /// The amount of all scheduled messages.
+    #[must_use]
+    pub const fn size(&self) -> ScheduleSize {
+        self.size
+    }
+
     pub(super) fn add(
         &mut self,
         at: Position,

@@ -34,7 +34,7 @@ impl PartitionState {
     /// The series of all history rules and sinks.
     #[must_use]
     pub fn series(&self) -> Vec<SeriesSpec> {
-        let of_rules = self.history_rules().map(|(rule, extent)| SeriesSpec {
+        let of_rules = self.history.rules().map(|(rule, extent)| SeriesSpec {
             id: rule.id,
             floor: extent.floor.index,
             filters: vec![rule.filter.clone()],

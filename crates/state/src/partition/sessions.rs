@@ -49,13 +49,13 @@ use crate::{
 pub use announced::QueuedMessage;
 pub(super) use lifecycle::{AttachError, Ending, NewConnection};
 pub use losses::Loss;
-pub use recipients::{NewestMessage, Recipient};
+pub use recipients::{NewestMessage, Recipient, Recipients};
 pub use timers::TICK_MS_MAX;
 
 /// All sessions of a partition. Session numbers, and the indexes built on them, are local to this replica. No answer or row depends on
 /// them.
 #[derive(Debug, Default)]
-pub(super) struct Sessions {
+pub struct Sessions {
     table: table::Table,
     cohorts: cohorts::Cohorts,
     timers: timers::Timers,
@@ -102,34 +102,49 @@ pub(super) enum Effect {
 pub(super) struct Superseded;
 
 impl Sessions {
-    pub(super) fn len(&self) -> usize {
+    /// The number of sessions, persistent or not.
+    #[must_use]
+    pub fn count(&self) -> usize {
         self.table.len()
     }
 
-    pub(super) const fn stored_count(&self) -> usize {
+    /// The number of persistent sessions.
+    #[must_use]
+    pub const fn stored_count(&self) -> usize {
         self.stored
     }
 
-    pub(super) fn owned_count(&self, owner: &str) -> u32 {
+    /// The number of sessions that a user owns, persistent or not.
+    #[must_use]
+    pub fn owned_count(&self, owner: &str) -> u32 {
         self.owners.count(owner)
     }
 
-    pub(super) fn persistent_clients_of(&self, owner: &str) -> Vec<ClientId> {
+    /// The client ids of a user's persistent sessions, in an order that differs between replicas.
+    #[must_use]
+    pub fn persistent_clients_of(&self, owner: &str) -> Vec<ClientId> {
         let numbers = self.owners.persistent_sessions(owner).into_iter();
         numbers
             .map(|number| self.table.at(number).client_id())
             .collect()
     }
 
-    pub(super) const fn entries_cut(&self) -> u64 {
+    /// The number of entries dropped from session rows since this replica started, because they exceeded a limit that no correct node
+    /// reaches.
+    #[must_use]
+    pub const fn entries_cut(&self) -> u64 {
         self.entries_cut
     }
 
-    pub(super) fn attached_count(&self) -> usize {
+    /// The number of attached clients.
+    #[must_use]
+    pub fn attached_count(&self) -> usize {
         self.cohorts.attached()
     }
 
-    pub(super) fn attached(&self, client: &ClientId) -> Option<(Epoch, NodeIncarnation)> {
+    /// The epoch of the latest attachment of `client`, and the node incarnation that holds the connection.
+    #[must_use]
+    pub fn attachment(&self, client: &ClientId) -> Option<(Epoch, NodeIncarnation)> {
         self.table.at(self.table.find(&client.0)?).attached()
     }
 
@@ -184,7 +199,9 @@ impl Sessions {
         self.effects.push(effect);
     }
 
-    pub(super) fn stored(&self, client: &ClientId) -> Option<StoredSession> {
+    /// The session of `client`. A non-persistent session consists only of its attachment.
+    #[must_use]
+    pub fn get(&self, client: &ClientId) -> Option<StoredSession> {
         let session = self.table.at(self.table.find(&client.0)?);
         let cursors = self.cursors(session);
         let mut inflight = session.inflight().to_vec();
@@ -207,7 +224,8 @@ impl Sessions {
 
     /// Lists up to `limit` offline sessions that queue messages, from the session number `from`, and returns where to continue. The order
     /// differs between replicas. Attached sessions are left out, because only their nodes know which messages are in flight.
-    pub(super) fn behind(
+    #[must_use]
+    pub fn offline(
         &self,
         from: u32,
         limit: usize,
@@ -223,13 +241,15 @@ impl Sessions {
                 continue;
             }
             let client = session.client_id();
-            let stored = self.stored(&client);
+            let stored = self.get(&client);
             found.extend(stored.map(|stored| (client, stored)));
         }
         (found, None)
     }
 
-    pub(super) fn after(&self, after: Option<&ClientId>, limit: usize) -> Vec<SessionSummary> {
+    /// Lists up to `limit` sessions after the client id `after`, ordered by client id.
+    #[must_use]
+    pub fn after(&self, after: Option<&ClientId>, limit: usize) -> Vec<SessionSummary> {
         let sessions = self.table.after(after.map(|after| &*after.0));
         sessions
             .take(limit)
@@ -245,11 +265,9 @@ impl Sessions {
             .collect()
     }
 
-    pub(super) fn needed_above(
-        &self,
-        partition: PartitionId,
-        topic: &TopicName,
-    ) -> Option<Position> {
+    /// The position above which sessions stored here still need messages to `topic` in `partition`; `None` if no session needs any.
+    #[must_use]
+    pub fn needed_above(&self, partition: PartitionId, topic: &TopicName) -> Option<Position> {
         let mut lowest: Option<Position> = None;
         self.interest.for_each_match(topic, |filter, number| {
             let session = self.table.at(number);
@@ -268,7 +286,10 @@ impl Sessions {
         lowest
     }
 
-    pub(super) fn inflight_in(&self, partition: PartitionId) -> Vec<Position> {
+    /// Positions of the messages of `partition` that sessions stored here have in flight, ascending. They are needed even if their
+    /// subscription has ended.
+    #[must_use]
+    pub fn inflight_in(&self, partition: PartitionId) -> Vec<Position> {
         let mut positions = Vec::new();
         for number in &self.inflight {
             let session = self.table.at(*number);

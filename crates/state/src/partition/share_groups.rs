@@ -54,8 +54,9 @@ pub(super) struct Joining {
     pub(super) in_order: bool,
 }
 
+/// The share groups of one partition.
 #[derive(Debug, Default)]
-pub(super) struct ShareGroups {
+pub struct ShareGroups {
     groups: BTreeMap<ShareGroupId, ShareGroup>,
     derived: Derived,
     /// Increases with every change of groups or members, to invalidate derived data. It is not replicated.
@@ -86,24 +87,36 @@ impl Sent {
 }
 
 impl ShareGroups {
-    pub(super) const fn generation(&self) -> u64 {
+    /// A counter that changes whenever a share group or its members change; 0 until the first group exists. It is not comparable between
+    /// replicas.
+    #[must_use]
+    pub const fn generation(&self) -> u64 {
         self.generation
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &ShareGroup> {
+    /// The share groups whose filter can match a topic of this partition.
+    pub fn iter(&self) -> impl Iterator<Item = &ShareGroup> {
         self.groups.values()
     }
 
-    pub(super) fn group(&self, group: ShareGroupId) -> Option<&ShareGroup> {
+    /// Looks up a share group. Returns `None` once its last member has left.
+    #[must_use]
+    pub fn get(&self, group: ShareGroupId) -> Option<&ShareGroup> {
         self.groups.get(&group)
     }
 
-    pub(super) fn with_returned(&self) -> impl Iterator<Item = &ShareGroup> {
+    /// The share groups that have returned messages to reassign, or topics that are [behind](ShareGroup::behind).
+    pub fn with_returned(&self) -> impl Iterator<Item = &ShareGroup> {
         let groups = self.derived.with_returned.iter();
         groups.filter_map(|group| self.groups.get(group))
     }
 
-    pub(super) fn assigned_to(
+    /// Lists the unfinished assignments that entries after `after` made to connections of `stream`, in assignment order. Stops at the end of
+    /// the entry that reaches `limit`.
+    ///
+    /// Also returns the index of the last entry included (`after` if there is none), and whether more assignments follow.
+    #[must_use]
+    pub fn assigned_to(
         &self,
         stream: NodeIncarnation,
         after: u64,
@@ -112,7 +125,9 @@ impl ShareGroups {
         self.derived.assigned_to(&self.groups, stream, after, limit)
     }
 
-    pub(super) fn needed_above(&self, topic: &TopicName) -> Option<Position> {
+    /// The position above which a share group has yet to assign messages to `topic`; `None` if no group needs any.
+    #[must_use]
+    pub fn needed_above(&self, topic: &TopicName) -> Option<Position> {
         let mut lowest: Option<Position> = None;
         self.derived.for_each_match(topic, |group| {
             if let Some(group) = self.groups.get(&group) {
@@ -123,14 +138,18 @@ impl ShareGroups {
         lowest
     }
 
-    pub(super) fn held(&self) -> impl Iterator<Item = Position> + '_ {
+    /// Positions of the messages that share groups have assigned and that are not finished, in no particular order and possibly with
+    /// duplicates.
+    pub fn held(&self) -> impl Iterator<Item = Position> + '_ {
         self.groups
             .values()
             .flat_map(|group| group.open.keys())
             .copied()
     }
 
-    pub(super) fn behind(&self) -> impl Iterator<Item = (&TopicName, Position)> {
+    /// The topics that lag behind their [ordered](ShareGroup::is_in_order) share group, in no particular order. Each topic's messages after
+    /// the given position are still to be assigned, including any that a departed member had.
+    pub fn behind(&self) -> impl Iterator<Item = (&TopicName, Position)> {
         self.groups.values().flat_map(ShareGroup::all_behind)
     }
 

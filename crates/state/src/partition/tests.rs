@@ -216,7 +216,8 @@ impl Replica {
         assert_eq!(sorted(twin.rows()), rows);
         for partition in [HERE, THERE] {
             for name in ["a", "a/b", "b", "chat/42"] {
-                let needed = |state: &PartitionState| state.needed_above(partition, &topic(name));
+                let needed =
+                    |state: &PartitionState| state.sessions().needed_above(partition, &topic(name));
                 assert_eq!(needed(&twin), needed(&self.state), "{name}");
             }
         }
@@ -315,12 +316,12 @@ impl Replica {
     }
 
     fn session(&self, id: &'static str) -> Option<StoredSession> {
-        self.state.session(&client(id))
+        self.state.sessions().get(&client(id))
     }
 
     /// The records in the outbox, with their targets.
     fn sent_out(&self) -> Vec<(PartitionId, Record)> {
-        let batches = self.state.outbox();
+        let batches = self.state.outbox().iter();
         let records = batches.flat_map(|batch| {
             let mut rest = batch.records.clone();
             (0..batch.count)

@@ -40,8 +40,9 @@ const UNCONFIRMED_MAX: usize = 8192;
 /// wildcard has one per partition. All replicas must use the same value.
 const POSITIONS_MAX: u64 = 1_000_000;
 
+/// A partition's topic memberships, and its part of the directory that locates the others.
 #[derive(Debug, Default)]
-pub(super) struct TopicMemberships {
+pub struct TopicMemberships {
     users: Users,
     directory: Directory,
     erased_chats: ErasedChats,
@@ -61,69 +62,6 @@ enum Rejection {
 }
 
 impl PartitionState {
-    /// The number of topic memberships.
-    #[must_use]
-    pub const fn topic_membership_count(&self) -> usize {
-        self.topic_memberships.users.count()
-    }
-
-    /// Lists up to `limit` memberships of a user, ordered by filter, after the filter `after`.
-    #[must_use]
-    pub fn memberships_of_user(
-        &self,
-        user: &str,
-        after: &str,
-        limit: usize,
-    ) -> Vec<TopicMembership> {
-        let Some(user) = self.topic_memberships.users.get(user) else {
-            return Vec::new();
-        };
-        let (name, found) = (
-            user.text(),
-            user.entries_from(after)
-                .filter(|it| it.filter != after.as_bytes()),
-        );
-        found
-            .take(limit)
-            .map(|it| it.membership(name.clone()))
-            .collect()
-    }
-
-    /// Lists up to `limit` memberships of exactly this filter, ordered by user, after the user `after`.
-    #[must_use]
-    pub fn memberships_of_filter(
-        &self,
-        filter: &str,
-        after: &str,
-        limit: usize,
-    ) -> Vec<TopicMembership> {
-        let found = self
-            .topic_memberships
-            .users
-            .with_filter(filter, after)
-            .take(limit);
-        found
-            .map(|(user, entry)| entry.membership(user.text()))
-            .collect()
-    }
-
-    /// The revision of the newest change of a topic membership.
-    #[must_use]
-    pub const fn membership_revision(&self) -> Position {
-        self.topic_memberships.revision
-    }
-
-    /// The revision up to which all changes are in effect on every session and connection.
-    #[must_use]
-    pub const fn confirmed_membership_revision(&self) -> Position {
-        self.topic_memberships.confirmed
-    }
-
-    /// The users with changes above the [confirmed revision](Self::confirmed_membership_revision).
-    pub fn unconfirmed_users(&self) -> impl ExactSizeIterator<Item = &Text> {
-        self.topic_memberships.unconfirmed.keys()
-    }
-
     pub(super) fn apply_membership_record(
         &mut self,
         position: Position,
@@ -315,7 +253,7 @@ impl PartitionState {
         start: MembershipStart,
         revision: Position,
     ) {
-        let targets = self.session_partitions(&change.user);
+        let targets = self.topic_memberships.session_partitions(&change.user);
         if targets.as_ref().is_some_and(Vec::is_empty) {
             return;
         }
@@ -338,6 +276,55 @@ impl PartitionState {
 }
 
 impl TopicMemberships {
+    /// The number of topic memberships.
+    #[must_use]
+    pub const fn count(&self) -> usize {
+        self.users.count()
+    }
+
+    /// Lists up to `limit` memberships of a user, ordered by filter, after the filter `after`.
+    #[must_use]
+    pub fn of_user(&self, user: &str, after: &str, limit: usize) -> Vec<TopicMembership> {
+        let Some(user) = self.users.get(user) else {
+            return Vec::new();
+        };
+        let (name, found) = (
+            user.text(),
+            user.entries_from(after)
+                .filter(|it| it.filter != after.as_bytes()),
+        );
+        found
+            .take(limit)
+            .map(|it| it.membership(name.clone()))
+            .collect()
+    }
+
+    /// Lists up to `limit` memberships of exactly this filter, ordered by user, after the user `after`.
+    #[must_use]
+    pub fn of_filter(&self, filter: &str, after: &str, limit: usize) -> Vec<TopicMembership> {
+        let found = self.users.with_filter(filter, after).take(limit);
+        found
+            .map(|(user, entry)| entry.membership(user.text()))
+            .collect()
+    }
+
+    /// The revision of the newest change of a topic membership.
+    #[must_use]
+    pub const fn revision(&self) -> Position {
+        self.revision
+    }
+
+    /// The revision up to which all changes are in effect on every session and connection.
+    #[must_use]
+    pub const fn confirmed_revision(&self) -> Position {
+        self.confirmed
+    }
+
+    /// The users with changes above the [confirmed revision](Self::confirmed_revision).
+    pub fn unconfirmed_users(&self) -> impl ExactSizeIterator<Item = &Text> {
+        self.unconfirmed.keys()
+    }
+
     /// Gives each user's memberships to the user's new partition.
     pub(super) fn split(&self, children: &mut Children<'_>) {
         // Every field is named, so that a new one needs a decision.

@@ -56,7 +56,7 @@ impl OutboxProgress {
                 .or_default();
             committed.subscribe()
         };
-        let is_waiting = |state: &PartitionState| state.outbox_contains(batch.target, batch.seq);
+        let is_waiting = |state: &PartitionState| state.outbox().contains(batch.target, batch.seq);
         let mut leadership = group.watch_leadership();
         while group.with_state(is_waiting) {
             if !leadership.borrow_and_update().is_here {

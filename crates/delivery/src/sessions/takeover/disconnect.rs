@@ -102,7 +102,9 @@ impl Takeover {
             .groups
             .current(self.partition_of(client));
         match group.filter(|it| it.applied() >= index) {
-            Some(group) => group.with_state(|state: &PartitionState| state.attachment(client)),
+            Some(group) => {
+                group.with_state(|state: &PartitionState| state.sessions().attachment(client))
+            }
             None => self.look_up(client, index).await.ok()??.attached,
         }
     }

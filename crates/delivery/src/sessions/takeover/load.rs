@@ -72,7 +72,7 @@ impl Takeover {
         }?;
         let applied = group.wait_applied(epoch.index());
         tokio::time::timeout(within, applied).await.ok()?.ok()?;
-        Some(group.with_state(|state: &PartitionState| state.session(client)))
+        Some(group.with_state(|state: &PartitionState| state.sessions().get(client)))
     }
 
     async fn load_from_leader(

@@ -81,7 +81,7 @@ fn count_owned(groups: &Groups, request: &proto::OwnedRequest) -> u64 {
     let groups = partitions.filter_map(|number| groups.partition(PartitionId(number)));
     groups
         .map(|group| {
-            group.with_state(|state: &PartitionState| state.owned_session_count(&request.owner))
+            group.with_state(|state: &PartitionState| state.sessions().owned_count(&request.owner))
         })
         .map(u64::from)
         .sum()

@@ -163,7 +163,7 @@ impl World {
     }
 
     fn group(&self) -> &ShareGroup {
-        self.state.share_groups().next().unwrap()
+        self.state.share_groups().iter().next().unwrap()
     }
 
     fn lead(&mut self) {
@@ -175,7 +175,7 @@ impl World {
         let Some(number) = self.connections[member] else {
             return;
         };
-        let (assigned, ..) = self.state.assigned_to(STREAM, 0, usize::MAX);
+        let (assigned, ..) = self.state.share_groups().assigned_to(STREAM, 0, usize::MAX);
         let mine = assigned
             .into_iter()
             .filter(|assigned| assigned.member == number);
@@ -243,7 +243,7 @@ impl World {
             let messages = messages.map(|it| (it.0, QoS::ExactlyOnce, &it.1));
             self.pending.handle_fetched(messages, upto, read);
         }
-        let group = self.state.share_groups().next().unwrap();
+        let group = self.state.share_groups().iter().next().unwrap();
         let assignments = self.pending.plan(group, &topics, &members, read);
         if let Some((member, reconnects)) = meanwhile {
             self.remove(member, false);
@@ -287,7 +287,7 @@ impl World {
             let published: Vec<_> = published.map(|it| it.0).take(written.len()).collect();
             assert_eq!(*written, published, "{topic}");
         }
-        let (assigned, ..) = self.state.assigned_to(STREAM, 0, usize::MAX);
+        let (assigned, ..) = self.state.share_groups().assigned_to(STREAM, 0, usize::MAX);
         let mut holders: HashMap<&TopicName, JoinId> = HashMap::new();
         for assigned in &assigned {
             assert_eq!(assigned.qos, QoS::AtLeastOnce);

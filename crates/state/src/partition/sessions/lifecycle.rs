@@ -249,7 +249,9 @@ impl Sessions {
         }
     }
 
-    pub(in super::super) fn ends_at_once(&self, stream: NodeIncarnation) -> bool {
+    /// Whether one command can detach all clients of this node incarnation.
+    #[must_use]
+    pub fn ends_at_once(&self, stream: NodeIncarnation) -> bool {
         self.cohorts
             .held_by(stream)
             .nth(self.ended_at_once_max())

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use magpie_codec::{QoS, Text, TopicFilter, TopicName};
 
-use super::super::PartitionState;
 use super::session::{Session, Subscription};
 use super::{Sessions, cursors};
+use crate::partition::HistoryState;
 use crate::{Basis, ClientId, PartitionId, Position, Replay, ReplayCursor, Stage};
 
 /// The newest message of a topic, within a range of its partition's log.
@@ -33,17 +33,24 @@ pub struct Recipient {
     pub filters: Vec<(TopicFilter, Basis)>,
 }
 
-impl PartitionState {
+/// Finds the sessions that a push event names.
+#[derive(Debug)]
+pub struct Recipients<'a> {
+    pub(in crate::partition) sessions: &'a Sessions,
+    pub(in crate::partition) history: &'a HistoryState,
+}
+
+impl Recipients<'_> {
     /// Lists up to `limit` sessions after the client id `after` that have not acknowledged a message of `partition`, ordered by client id.
     #[must_use]
-    pub fn recipients(
+    pub fn list(
         &self,
         partition: PartitionId,
         newest: &NewestMessage,
         after: &str,
         limit: usize,
     ) -> Vec<Recipient> {
-        let sessions = &self.sessions;
+        let sessions = self.sessions;
         let mut found: BTreeMap<&str, (&Session, Vec<&Subscription>)> = BTreeMap::new();
         let interest = &sessions.interest;
         interest.for_each_match(&newest.topic, |filter, number| {
@@ -60,13 +67,13 @@ impl PartitionState {
                 true => newest.by_others,
                 false => newest.position,
             };
-            if sessions.is_unacknowledged(session, subscription, partition, position)
+            if self.is_unacknowledged(session, subscription, partition, position)
                 || is_addressed(session, subscription, partition, position)
                     && self.awaits_replay(session, filter, &newest.topic, (partition, position))
             {
                 magpie_failpoint::case!(
                     "push names a session only for its replay",
-                    !sessions.is_unacknowledged(session, subscription, partition, position)
+                    !self.is_unacknowledged(session, subscription, partition, position)
                 );
                 let (_, subscriptions) = found.entry(client).or_insert((session, Vec::new()));
                 subscriptions.push(subscription);
@@ -97,28 +104,28 @@ impl PartitionState {
         topic: &TopicName,
         position: Position,
     ) -> bool {
-        let sessions = &self.sessions;
+        let sessions = self.sessions;
         let mut awaits = false;
         sessions.interest.for_each_match(topic, |filter, number| {
             let session = sessions.table.at(number);
             if !awaits && session.attachment.as_ref().is_some_and(|it| it.is_joined) {
                 awaits = session
                     .subscription(filter)
-                    .is_some_and(|it| sessions.is_unacknowledged(session, it, partition, position));
+                    .is_some_and(|it| self.is_unacknowledged(session, it, partition, position));
             }
         });
         awaits
     }
 
     /// The position above which a replay may have yet to bring messages of `topic`; `None` if no unfinished replay matches it. Such a
-    /// message can have [recipients](Self::recipients) although it is not [needed](Self::needed_above).
+    /// message can have [recipients](Self::list) although it is not [needed](Sessions::needed_above).
     #[must_use]
     pub fn replays_await_above(
         &self,
         partition: PartitionId,
         topic: &TopicName,
     ) -> Option<Position> {
-        let (sessions, mut lowest) = (&self.sessions, None::<Position>);
+        let (sessions, mut lowest) = (self.sessions, None::<Position>);
         sessions.interest.for_each_match(topic, |filter, number| {
             if let Some((_, cursor)) = replay_of(sessions.table.at(number), filter, partition) {
                 lowest = Some(lowest.map_or(cursor.above, |it| it.min(cursor.above)));
@@ -138,14 +145,12 @@ impl PartitionState {
         let Some((replay, cursor)) = replay_of(session, filter, partition) else {
             return false;
         };
-        let mut rules = self.history_rules();
+        let mut rules = self.history.rules();
         cursor.above < position
             && !(cursor.is_last && cursor.upto < Some(position))
             && rules.any(|(it, _)| replay.rules.contains(&it.id) && it.filter.matches(topic))
     }
-}
 
-impl Sessions {
     /// Whether the message at `position` is queued for this subscription, or was sent without a PUBACK or PUBREC in return.
     fn is_unacknowledged(
         &self,
@@ -160,7 +165,7 @@ impl Sessions {
             })
         };
         is_addressed(session, subscription, partition, position)
-            && position > self.floor(session, partition)
+            && position > self.sessions.floor(session, partition)
             && !cursors::is_done(&session.cursors, partition, position)
             && !is_received()
     }

@@ -19,11 +19,8 @@ impl Sessions {
     }
 
     /// The owners of the persistent ones among `limit` sessions, and the `from` for the next call.
-    pub(in super::super) fn persistent_owners(
-        &self,
-        from: u32,
-        limit: usize,
-    ) -> (Vec<Text>, Option<u32>) {
+    #[must_use]
+    pub fn persistent_owners(&self, from: u32, limit: usize) -> (Vec<Text>, Option<u32>) {
         let mut sessions = self.table.iter_from(from);
         let persistent = sessions
             .by_ref()

@@ -59,9 +59,9 @@ fn a_delete_erases_the_original_and_its_edits_and_wins_every_race() {
     };
     assert_eq!([0, 1, 2].map(is_hidden), [true, false, false]);
     assert!(state.erasures().hides_original(b"chat", b"", ORIGINAL));
-    assert_eq!(state.retained_count(), 0);
+    assert_eq!(state.retained().count(), 0);
     assert_eq!(
-        state.newest_erasure(),
+        state.pending_erasures().newest(),
         Position::at(replica.index, 3),
         "the rejected text must leave the log too"
     );

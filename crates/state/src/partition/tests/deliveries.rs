@@ -79,8 +79,8 @@ fn identifiers_and_stages_survive_a_node_failure_in_order() {
         (4, 12, Stage::Published),
     ];
     assert_eq!(inflight(&replica), expected);
-    assert_eq!(replica.state.inflight_in(HERE), [at(11), at(12)]);
-    assert!(replica.state.inflight_in(THERE).is_empty());
+    assert_eq!(replica.state.sessions().inflight_in(HERE), [at(11), at(12)]);
+    assert!(replica.state.sessions().inflight_in(THERE).is_empty());
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
     assert_eq!(inflight(&replica), expected);
     let second = replica.connect(B1, "phone", false, 60, None).epoch;
@@ -113,7 +113,7 @@ fn a_finished_delivery_leaves_the_inflight_list_and_frees_its_identifier() {
     };
     replica.send(A1, &[progress]);
     assert_eq!(inflight(&replica), [(2, 11, Stage::Published)]);
-    assert_eq!(replica.state.inflight_in(HERE), [at(11)]);
+    assert_eq!(replica.state.sessions().inflight_in(HERE), [at(11)]);
     replica.send(A1, &[bind(epoch, &[(2, 30)])]);
     assert_eq!(
         inflight(&replica),
@@ -183,12 +183,15 @@ fn an_inflight_message_is_kept_after_an_unsubscribe() {
     };
     replica.send(A1, &[unsubscribe]);
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
-    assert_eq!(replica.state.needed_above(HERE, &topic("a")), None);
-    assert_eq!(replica.state.inflight_in(HERE), [at(10), at(11)]);
+    assert_eq!(
+        replica.state.sessions().needed_above(HERE, &topic("a")),
+        None
+    );
+    assert_eq!(replica.state.sessions().inflight_in(HERE), [at(10), at(11)]);
     let expected = [(1, 10, Stage::Published), (2, 11, Stage::Published)];
     assert_eq!(inflight(&replica), expected);
     replica.pass_s(62);
-    assert!(replica.state.inflight_in(HERE).is_empty());
+    assert!(replica.state.sessions().inflight_in(HERE).is_empty());
 }
 
 #[test]

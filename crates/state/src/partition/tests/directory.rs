@@ -44,8 +44,8 @@ impl World {
         };
         for replica in &mut self.0 {
             replica.apply(&PartitionCommand::RaiseVersion { to: Version(6) });
-            let (users, _) = replica.state.unconverted_users(0, usize::MAX);
-            let (owners, _) = replica.state.session_owners(0, usize::MAX);
+            let (users, _) = replica.state.memberships().unconverted_users(0, usize::MAX);
+            let (owners, _) = replica.state.sessions().persistent_owners(0, usize::MAX);
             replica.apply(&step(Backfill::Sending, users, owners));
         }
         self.settle();
@@ -59,14 +59,14 @@ impl World {
             self.0[usize::from(to.0)]
                 .send(NodeIncarnation::outbox(PartitionId(from as u16)), &[record]);
         }
-        for (target, upto) in self.0[from].state.outbox_ends() {
+        for (target, upto) in self.0[from].state.outbox().ends() {
             self.0[from].apply(&PartitionCommand::OutboxDone { target, upto });
         }
     }
 
     fn confirm(&mut self, partition: usize) {
         self.deliver(partition);
-        let upto = self.0[partition].state.membership_revision();
+        let upto = self.0[partition].state.memberships().revision();
         self.0[partition].apply(&PartitionCommand::ConfirmMemberships { upto });
     }
 
@@ -142,18 +142,25 @@ impl World {
         let has = |it: &PartitionId| {
             !self.0[usize::from(it.0)]
                 .state
-                .memberships_of_filter(chat, "", 1)
+                .memberships()
+                .of_filter(chat, "", 1)
                 .is_empty()
         };
         [HERE, THERE].into_iter().filter(has).collect()
     }
 
     fn member_partitions(&self, chat: &str) -> Option<Vec<PartitionId>> {
-        self.0[home(chat)].state.member_partitions(chat)
+        self.0[home(chat)]
+            .state
+            .memberships()
+            .member_partitions(chat)
     }
 
     fn session_partitions(&self, user: &str) -> Option<Vec<PartitionId>> {
-        self.0[home(user)].state.session_partitions(user)
+        self.0[home(user)]
+            .state
+            .memberships()
+            .session_partitions(user)
     }
 }
 
@@ -175,7 +182,12 @@ fn the_backfill_converts_older_rows_and_enters_them_and_the_sessions() {
             .send(A1, &[Record::TopicMembership(Box::new(mark))])
             .is_empty()
     );
-    let of_ann = |world: &World| world.0[home("ann")].state.memberships_of_user("ann", "", 9);
+    let of_ann = |world: &World| {
+        world.0[home("ann")]
+            .state
+            .memberships()
+            .of_user("ann", "", 9)
+    };
     let has_old_rows = |world: &World| {
         world
             .0
@@ -276,7 +288,8 @@ fn the_memberships_of_one_user_fill_several_pages_and_leave_none() {
             }
             let found = world.0[home("ann")]
                 .state
-                .memberships_of_user("ann", chat, usize::MAX);
+                .memberships()
+                .of_user("ann", chat, usize::MAX);
             assert!(
                 found
                     .iter()
@@ -314,7 +327,7 @@ proptest! {
             }
             let known = world.member_partitions("a").unwrap();
             for partition in world.with_members("a") {
-                let is_confirmed = world.0[usize::from(partition.0)].state.unconfirmed_users().len() == 0;
+                let is_confirmed = world.0[usize::from(partition.0)].state.memberships().unconfirmed_users().len() == 0;
                 prop_assert!(known.contains(&partition) || !is_confirmed);
             }
         }

@@ -51,7 +51,7 @@ fn lowered(version: Version) -> Replica {
 }
 
 fn needed_above(replica: &Replica) -> Option<Position> {
-    replica.state.needed_above(THERE, &topic("a"))
+    replica.state.sessions().needed_above(THERE, &topic("a"))
 }
 
 #[test]

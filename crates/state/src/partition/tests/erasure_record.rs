@@ -129,13 +129,13 @@ fn later_erasures_remove_retained_messages_and_sessions_from_an_older_state() {
     let mut known = KnownErasures::default();
     stored(&replica).into_iter().for_each(|it| known.insert(it));
     known.apply(&mut older, end, &[], 11);
-    let retained = older.retained_matching(&filter("#"), None, 100);
+    let retained = older.retained().matching(&filter("#"), None, 100);
     assert_eq!(
         Vec::from_iter(retained.iter().map(|it| it.topic.as_str())),
         ["c"]
     );
     assert_eq!(
-        ["phone", "tablet"].map(|it| older.attachment(&client(it)).is_some()),
+        ["phone", "tablet"].map(|it| older.sessions().attachment(&client(it)).is_some()),
         [false, true]
     );
     let rows = older
@@ -193,8 +193,11 @@ fn an_overflow_is_remembered_and_old_age_is_none() {
             bytes_max: 0,
         }));
         let state = replica.reloaded();
-        assert_eq!(state.erasure_record_bytes(), 0);
-        assert_eq!(state.has_erasure_record_overflowed_since(9), has_overflowed);
-        assert!(!state.has_erasure_record_overflowed_since(10));
+        assert_eq!(state.erasure_record().bytes(), 0);
+        assert_eq!(
+            state.erasure_record().has_overflowed_since(9),
+            has_overflowed
+        );
+        assert!(!state.erasure_record().has_overflowed_since(10));
     }
 }

@@ -32,7 +32,7 @@ fn hides(replica: &Replica, to: &str, from: &str, position: Position) -> bool {
 }
 
 fn retained_topics(replica: &Replica) -> Vec<String> {
-    let found = replica.state.retained_matching(&filter("#"), None, 100);
+    let found = replica.state.retained().matching(&filter("#"), None, 100);
     found.iter().map(|it| it.topic.to_string()).collect()
 }
 
@@ -106,17 +106,23 @@ fn an_erasure_is_forgotten_only_after_the_trim_and_its_release() {
     );
     replica.apply(&release);
     replica.apply(&forget);
-    assert_eq!(replica.state.erasure_progress(), ErasureProgress::default());
+    assert_eq!(
+        replica.state.pending_erasures().progress(),
+        ErasureProgress::default()
+    );
     replica.apply(&PartitionCommand::Trim {
         upto: upto.index(),
         keep: Vec::new(),
     });
     replica.apply(&release);
-    assert_eq!(replica.state.erasure_progress().released_at, replica.index);
+    assert_eq!(
+        replica.state.pending_erasures().progress().released_at,
+        replica.index
+    );
     assert!(hides(&replica, "a", "", old));
     replica.apply(&forget);
     assert!(!hides(&replica, "a", "", old) && hides(&replica, "b", "", old));
-    assert_eq!(replica.state.newest_erasure(), newest);
+    assert_eq!(replica.state.pending_erasures().newest(), newest);
 
     let restore = Restore {
         index: 1 << 44,
@@ -128,7 +134,7 @@ fn an_erasure_is_forgotten_only_after_the_trim_and_its_release() {
         "a restore keeps what is pending"
     );
     assert_eq!(
-        replica.reloaded().erasure_progress(),
+        replica.reloaded().pending_erasures().progress(),
         ErasureProgress::default()
     );
 }
@@ -164,7 +170,7 @@ fn a_batch_that_names_no_message_leaves_older_copies_usable() {
             });
             replica.apply(&PartitionCommand::ReleaseErasures { upto });
             replica.apply(&PartitionCommand::ForgetErasures { upto });
-            let progress = replica.reloaded().erasure_progress();
+            let progress = replica.reloaded().pending_erasures().progress();
             let expected = if version == Version(5) { named } else { upto };
             assert_eq!(
                 (progress.forgotten, progress.last_forgotten),
@@ -285,7 +291,7 @@ fn topics_and_users_stay_pending_until_old_history_is_clear() {
             [("c", "ann"), ("a", ""), ("b", "")].map(|(to, from)| hides(&replica, to, from, old)),
             hidden
         );
-        let progress = replica.reloaded().erasure_progress();
+        let progress = replica.reloaded().pending_erasures().progress();
         assert_eq!((progress.forgotten, progress.cleared), (upto, cleared));
         assert_eq!(progress.last_forgotten, delete.max(cleared));
     }

@@ -61,7 +61,7 @@ impl Replica {
 
     /// The id of each rule, with the index and the time of its floor.
     fn floors(&self) -> Vec<(u64, u64, u64)> {
-        let rules = self.state.history_rules();
+        let rules = self.state.history().rules();
         let floors = rules.map(|(rule, it)| (rule.id, it.floor.index, it.floor.time_ms));
         floors.collect()
     }
@@ -76,7 +76,7 @@ impl Replica {
     }
 
     fn extent(&self) -> HistoryExtent {
-        self.state.history_rules().next().unwrap().1.clone()
+        self.state.history().rules().next().unwrap().1.clone()
     }
 }
 
@@ -88,7 +88,7 @@ fn a_changed_rule_keeps_its_history_and_a_recreated_one_does_not() {
     set(&mut control, "chat/#", 90, 2000);
     replica.copy_rules(&control);
     assert_eq!(replica.floors(), [(1, began, 1000)]);
-    let (rule, _) = replica.state.history_rules().next().unwrap();
+    let (rule, _) = replica.state.history().rules().next().unwrap();
     assert_eq!((rule.retention_s, rule.bytes_max), (90, 90_000));
 
     // The partition never sees the revision without the rule.
@@ -101,7 +101,7 @@ fn a_changed_rule_keeps_its_history_and_a_recreated_one_does_not() {
     remove(&mut control, "chat/#");
     replica.copy_rules(&control);
     assert_eq!(replica.floors(), []);
-    assert_eq!(replica.state.history_revision(), 5);
+    assert_eq!(replica.state.history().revision(), 5);
 }
 
 #[test]

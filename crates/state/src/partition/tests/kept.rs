@@ -3,11 +3,11 @@
 use super::*;
 
 fn kept(state: &PartitionState) -> Vec<u64> {
-    state.kept().map(Position::index).collect()
+    state.kept().iter().map(Position::index).collect()
 }
 
 fn held(state: &PartitionState) -> Vec<u64> {
-    state.rows_held().map(Position::index).collect()
+    state.kept().held().map(Position::index).collect()
 }
 
 fn trim(upto: u64, keep: &[u64]) -> PartitionCommand {

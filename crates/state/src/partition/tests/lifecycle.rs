@@ -41,7 +41,10 @@ fn clean_start_ends_the_session_everywhere() {
         released,
         BTreeMap::from([((client("phone"), first.epoch), all)])
     );
-    assert_eq!(replica.state.needed_above(THERE, &topic("a")), None);
+    assert_eq!(
+        replica.state.sessions().needed_above(THERE, &topic("a")),
+        None
+    );
 }
 
 #[test]
@@ -52,7 +55,7 @@ fn a_session_without_expiry_ends_with_its_connection_and_leaves_nothing() {
     assert!(!second.session_present);
     assert_eq!(second.superseded.unwrap().epoch, first.epoch);
     replica.send(A1, &[detach("phone", second.epoch, false)]);
-    assert_eq!(replica.state.session_count(), 0);
+    assert_eq!(replica.state.sessions().count(), 0);
     assert!(replica.sent_out().is_empty(), "nobody else knew of it");
 }
 
@@ -64,7 +67,7 @@ fn a_stored_session_that_is_resumed_without_expiry_ends_with_that_connection() {
     assert!(second.session_present);
     assert_eq!(replica.session("phone").unwrap().session, first.epoch);
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
-    assert_eq!(replica.state.session_count(), 0);
+    assert_eq!(replica.state.sessions().count(), 0);
     assert_eq!(replica.released().len(), 1);
 }
 
@@ -159,13 +162,13 @@ fn many_sessions_expire_over_several_ticks() {
         index += 1;
         state.apply(index, &PartitionCommand::EndStream { stream: A1 }.encode());
     }
-    assert_eq!(state.session_count(), count as usize);
+    assert_eq!(state.sessions().count(), count as usize);
     while state.has_timers() {
         index += 1;
         assert!(index < 12);
         state.apply(index, &PartitionCommand::Tick { elapsed_ms: 1000 }.encode());
     }
-    assert_eq!(state.session_count(), 0);
+    assert_eq!(state.sessions().count(), 0);
 }
 
 #[test]
@@ -176,7 +179,7 @@ fn sessions_are_listed_in_order_page_by_page() {
     }
     let page = |after: Option<&'static str>, limit| -> Vec<_> {
         let after = after.map(client);
-        let page = replica.state.sessions_after(after.as_ref(), limit);
+        let page = replica.state.sessions().after(after.as_ref(), limit);
         page.into_iter().map(|it| it.client.to_string()).collect()
     };
     assert_eq!(page(None, 2), ["a", "b"]);

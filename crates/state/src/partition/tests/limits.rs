@@ -36,7 +36,7 @@ fn the_session_limit_rejects_only_new_persistent_sessions() {
     );
     assert_eq!(outcome.attached.len(), 2);
     assert_eq!(outcome.refused, [2]);
-    assert_eq!(replica.state.stored_session_count(), 2);
+    assert_eq!(replica.state.sessions().stored_count(), 2);
     assert!(replica.session("c").is_none());
 
     // A non-persistent session does not count. Existing sessions can be resumed or replaced.
@@ -58,7 +58,7 @@ fn the_session_limit_rejects_only_new_persistent_sessions() {
 
     // Ending a session frees capacity for another.
     replica.send(B1, &[attach("a", true, 0)]);
-    assert_eq!(replica.state.stored_session_count(), 1);
+    assert_eq!(replica.state.sessions().stored_count(), 1);
     assert!(
         replica
             .send(B1, &[attach("c", false, 60)])
@@ -80,7 +80,7 @@ fn sessions_are_counted_per_user_and_a_new_one_reports_the_count() {
     let mut owned = |id, clean_start, expiry_s, owner| {
         let attached = replica.try_connect_as(A1, id, clean_start, expiry_s, None, owner);
         let told = attached.unwrap().owned;
-        (told, replica.state.owned_session_count("ann"))
+        (told, replica.state.sessions().owned_count("ann"))
     };
     assert_eq!(owned("a", true, 60, Some("ann")), (1, 1));
     assert_eq!(
@@ -100,12 +100,12 @@ fn sessions_are_counted_per_user_and_a_new_one_reports_the_count() {
     for row in replica.state.rows() {
         loaded.load(row).unwrap();
     }
-    assert_eq!(loaded.owned_session_count("ann"), 3);
+    assert_eq!(loaded.sessions().owned_count("ann"), 3);
 
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
-    assert_eq!(replica.state.owned_session_count("ann"), 2);
+    assert_eq!(replica.state.sessions().owned_count("ann"), 2);
     replica.pass_s(61);
-    assert_eq!(replica.state.owned_session_count("ann"), 0);
+    assert_eq!(replica.state.sessions().owned_count("ann"), 0);
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn oversized_progress_is_truncated() {
     let cursor = &replica.session("phone").unwrap().cursors[0];
     assert_eq!(cursor.done.len(), 65_535);
     assert!(cursor.is_done(Position(10)), "the lowest are kept");
-    assert_eq!(replica.state.entries_cut(), 70_000 - 65_535);
+    assert_eq!(replica.state.sessions().entries_cut(), 70_000 - 65_535);
 
     let inflight = (0..70_000u32).map(|number| Inflight {
         packet_id: packet_id(u16::try_from(number % 65_535 + 1).unwrap()),
@@ -170,7 +170,10 @@ fn oversized_progress_is_truncated() {
         }],
     );
     assert_eq!(replica.session("phone").unwrap().inflight.len(), 65_535);
-    assert_eq!(replica.state.entries_cut(), 2 * (70_000 - 65_535));
+    assert_eq!(
+        replica.state.sessions().entries_cut(),
+        2 * (70_000 - 65_535)
+    );
 }
 
 #[test]
@@ -237,10 +240,13 @@ fn a_loss_affects_one_session_and_spares_its_inflight_messages() {
         [(THERE, Position::at(20, 3))]
     );
     assert_eq!(session.inflight.len(), 1, "under its packet id");
-    assert_eq!(replica.state.inflight_in(THERE), [Position::at(12, 0)]);
+    assert_eq!(
+        replica.state.sessions().inflight_in(THERE),
+        [Position::at(12, 0)]
+    );
     assert_eq!(replica.session("other").unwrap().lost, 0);
     assert_eq!(
-        replica.state.needed_above(THERE, &topic("a")),
+        replica.state.sessions().needed_above(THERE, &topic("a")),
         Some(Position::at(10, 0)),
         "by the other"
     );
@@ -260,7 +266,7 @@ fn a_loss_affects_one_session_and_spares_its_inflight_messages() {
         session.subscriptions[0].since,
         [(THERE, Position::at(20, 3))]
     );
-    let behind = |replica: &Replica| replica.state.offline_sessions(0, 1).0.len();
+    let behind = |replica: &Replica| replica.state.sessions().offline(0, 1).0.len();
     assert_eq!(behind(&replica), 1);
     let phone = replica.connect(B1, "phone", false, 60, None);
     assert!(phone.session_present);
@@ -297,12 +303,12 @@ fn an_eviction_is_reported_to_all_partitions_and_counted_per_session() {
         positions: vec![at(3), at(9)],
         lost: vec![lost("a", 3, 9, 2)],
     });
-    assert_eq!(topics.state.kept().collect::<Vec<_>>(), [at(5)]);
+    assert_eq!(topics.state.kept().iter().collect::<Vec<_>>(), [at(5)]);
     topics.apply(&PartitionCommand::EvictUpTo {
         upto: at(5),
         lost: vec![lost("b/c", 5, 5, 1)],
     });
-    assert_eq!(topics.state.kept().count(), 0);
+    assert_eq!(topics.state.kept().iter().count(), 0);
     let told = topics.sent_out();
     let partitions = [HERE, HERE, THERE, THERE];
     assert_eq!(
@@ -386,8 +392,8 @@ fn the_retained_limits_reject_growth_and_allow_replacements() {
     );
     assert_eq!(
         (
-            replica.state.retained_count(),
-            replica.state.retained_not_kept()
+            replica.state.retained().count(),
+            replica.state.retained().not_kept()
         ),
         (2, 3)
     );
@@ -408,7 +414,7 @@ fn the_retained_limits_reject_growth_and_allow_replacements() {
     assert_eq!(replica.send(A1, &[at_1("a", &[0; 1000])]).full, [0]);
     assert!(replica.send(A1, &[at_1("a", b"2")]).full.is_empty());
     replica.send(A1, &[at_1("a", b"")]);
-    assert_eq!(replica.state.retained_bytes(), 0);
+    assert_eq!(replica.state.retained().bytes(), 0);
 }
 
 #[test]
@@ -427,7 +433,7 @@ fn a_full_outbox_defers_wills_and_session_ends_and_loses_none() {
     let (id, epoch) = attached[0];
     replica.send(A1, &[detach(id, epoch, false)]);
     assert_eq!(replica.wills(), ["a"]);
-    assert!(replica.state.outbox_bytes() > 1);
+    assert!(replica.state.outbox().bytes() > 1);
     let (id, epoch) = attached[1];
     replica.send(A1, &[detach(id, epoch, false)]);
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
@@ -441,18 +447,21 @@ fn a_full_outbox_defers_wills_and_session_ends_and_loses_none() {
     let mut came = Vec::new();
     for _ in 0..20 {
         came.extend(replica.wills());
-        for (target, batches) in replica.state.outbox_targets() {
-            let upto = replica.state.outbox_to(target, 0, batches, usize::MAX);
+        for (target, batches) in replica.state.outbox().targets() {
+            let upto = replica
+                .state
+                .outbox()
+                .batches(target, 0, batches, usize::MAX);
             let upto = upto.last().unwrap().seq;
             replica.apply(&PartitionCommand::OutboxDone { target, upto });
         }
-        assert_eq!(replica.state.outbox_bytes(), 0);
+        assert_eq!(replica.state.outbox().bytes(), 0);
         replica.tick(1);
     }
     came.sort();
     assert_eq!(came, ["a", "b", "c", "d", "e"]);
     // The non-persistent sessions have ended, and `e` can be resumed.
-    assert_eq!(replica.state.session_count(), 2);
+    assert_eq!(replica.state.sessions().count(), 2);
     assert!(
         replica
             .try_connect(B1, "e", false, 60, None)
@@ -504,9 +513,9 @@ fn the_steps_are_smaller_since_the_fifth_format_and_take_the_oldest_sessions() {
     state.raise(Version(5));
     let end = PartitionCommand::EndStream { stream: A1 }.encode();
     state.apply(index + 1, &end);
-    assert_eq!(state.attachment_count(), 1000 - 512);
-    assert!(state.ends_at_once(A1));
-    let sessions = state.sessions_after(None, 1000);
+    assert_eq!(state.sessions().attached_count(), 1000 - 512);
+    assert!(state.sessions().ends_at_once(A1));
+    let sessions = state.sessions().after(None, 1000);
     let (attached, detached): (Vec<_>, _) = sessions.iter().partition(|it| it.attached.is_some());
     let newest_detached = detached.iter().map(|it| it.session).max();
     assert!(attached.iter().all(|it| Some(it.session) > newest_detached));
@@ -520,12 +529,12 @@ fn an_incarnation_with_many_connections_is_ended_in_steps() {
     while state.holds_connections(A1) {
         index += 1;
         state.apply(index, &end);
-        left.push(state.attachment_count());
+        left.push(state.sessions().attached_count());
     }
     assert_eq!(left, [9000 - 4096, 9000 - 2 * 4096, 0]);
     assert!(!state.holders().contains(&A1));
     assert_eq!(
-        state.outbox().map(|batch| batch.count).sum::<u32>(),
+        state.outbox().iter().map(|batch| batch.count).sum::<u32>(),
         9000,
         "wills"
     );

@@ -15,7 +15,7 @@ fn newest() -> NewestMessage {
 }
 
 fn named(replica: &Replica, newest: &NewestMessage, after: &str, limit: usize) -> Vec<String> {
-    let recipients = replica.state.recipients(THERE, newest, after, limit);
+    let recipients = replica.state.recipients().list(THERE, newest, after, limit);
     recipients.iter().map(|it| it.client.to_string()).collect()
 }
 
@@ -124,7 +124,7 @@ fn recipients_are_paged_by_client_id_and_named_once() {
     }
     assert_eq!(named(&replica, &newest(), "", 3), ["a", "b", "c"]);
     assert_eq!(named(&replica, &newest(), "c", 3), ["d"]);
-    let page = replica.state.recipients(THERE, &newest(), "", 3);
+    let page = replica.state.recipients().list(THERE, &newest(), "", 3);
     assert!(page.iter().all(|it| it.filters.len() == 2));
 }
 
@@ -147,7 +147,9 @@ fn a_connected_client_is_undecided_until_its_node_reports_or_dies() {
     let mut replica = Replica::of_version(Version(4));
     let awaits = |replica: &Replica, position| {
         let state = &replica.state;
-        state.awaits_progress(THERE, &topic("chat/42"), Position(position))
+        state
+            .recipients()
+            .awaits_progress(THERE, &topic("chat/42"), Position(position))
     };
     let joined = vec![(client("phone"), subscribed(&mut replica, "phone", chat()))];
     replica.send(A1, &[progress(15, Vec::new(), joined)]);

@@ -70,7 +70,7 @@ fn no_session_is_left_where_there_was_none() {
     let mut replica = Replica::of_version(Version(4));
     let attached = replica.connect(A1, "phone", false, 10, None);
     replica.send(A1, &[unused(attached.epoch)]);
-    assert_eq!(replica.state.stored_session_count(), 0);
+    assert_eq!(replica.state.sessions().stored_count(), 0);
     assert!(
         !replica
             .connect(A1, "phone", false, 10, None)

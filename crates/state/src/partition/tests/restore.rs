@@ -134,7 +134,10 @@ fn progress_is_kept_and_packet_identifiers_are_forgotten() {
     let [mut new, _] = restored(old, false);
     assert!(new.state.holders().is_empty());
     assert_eq!(new.session("phone").unwrap().inflight, []);
-    assert_eq!(new.state.needed_above(THERE, &topic("a")), Some(floor));
+    assert_eq!(
+        new.state.sessions().needed_above(THERE, &topic("a")),
+        Some(floor)
+    );
     assert!(
         new.send(A1, &[inbound()]).is_empty(),
         "no duplicate, and not fenced"
@@ -213,7 +216,7 @@ fn an_outbox_keeps_what_its_target_lacks_and_starts_at_one() {
 
         let mut new = restored(old, false);
         assert_eq!(new[source].wills(), expected, "after {taken}");
-        let batches: Vec<_> = new[source].state.outbox().collect();
+        let batches: Vec<_> = new[source].state.outbox().iter().collect();
         for batch in batches {
             let answer = new[target].append(outbox, batch.seq, &[publish("a", Epoch(1))]);
             assert!(matches!(answer, AppendAnswer::Accepted(_)), "{answer:?}");
@@ -236,7 +239,11 @@ fn join(session: Epoch, epoch: Epoch) -> Record {
 }
 
 fn members(replica: &Replica) -> Vec<(JoinId, Option<NodeIncarnation>)> {
-    let members = replica.state.share_groups().flat_map(ShareGroup::members);
+    let members = replica
+        .state
+        .share_groups()
+        .iter()
+        .flat_map(ShareGroup::members);
     members
         .map(|it| (it.id(), it.at().map(|at| at.stream)))
         .collect()
@@ -264,7 +271,7 @@ fn share_groups_follow_the_restored_sessions_and_get_their_messages_back() {
     old[1].apply(&PartitionCommand::Assign { assignments });
 
     let mut new = restored(old, false);
-    let needed = new[0].state.share_groups_need_above(&topic("chat/42"));
+    let needed = new[0].state.share_groups().needed_above(&topic("chat/42"));
     assert_eq!(needed, Some(Position::end_of(INDEX)));
     for replica in &mut new {
         let [(member, None)] = members(replica)[..] else {
@@ -273,7 +280,11 @@ fn share_groups_follow_the_restored_sessions_and_get_their_messages_back() {
         replica.send(B1, &[join(session, Epoch::at(INDEX + 1, 0))]);
         assert_eq!(members(replica), [(member, Some(B1))]);
     }
-    let returned = new[1].state.share_groups().flat_map(ShareGroup::returned);
+    let returned = new[1]
+        .state
+        .share_groups()
+        .iter()
+        .flat_map(ShareGroup::returned);
     assert_eq!(returned.collect::<Vec<_>>(), [(position, QoS::ExactlyOnce)]);
 }
 
@@ -347,9 +358,12 @@ fn is_subscribed_after_restore(has_joined: bool, changes: &[bool]) -> bool {
 
     let new = restored(old, false);
     let is_member = changes.last() == Some(&true);
-    let count = new[users].state.topic_membership_count();
+    let count = new[users].state.memberships().count();
     assert_eq!(count, usize::from(is_member));
-    let needed = new[sessions].state.needed_above(THERE, &topic("chat/42"));
+    let needed = new[sessions]
+        .state
+        .sessions()
+        .needed_above(THERE, &topic("chat/42"));
     assert!(needed.is_none_or(|it| it == SINCE), "{needed:?}");
     needed.is_some()
 }

@@ -15,7 +15,7 @@ fn retain(to: &'static str, payload: &'static [u8]) -> Publish {
 }
 
 fn matching(replica: &Replica, of: &'static str) -> Vec<String> {
-    let found = replica.state.retained_matching(&filter(of), None, 100);
+    let found = replica.state.retained().matching(&filter(of), None, 100);
     found.iter().map(|it| it.topic.to_string()).collect()
 }
 
@@ -28,7 +28,7 @@ fn the_newest_message_is_retained_until_an_empty_payload_clears_it() {
         B1,
         &[Record::Publish(first), Record::Publish(second.clone())],
     );
-    let found = replica.state.retained_matching(&filter("a"), None, 9);
+    let found = replica.state.retained().matching(&filter("a"), None, 9);
     assert_eq!(
         found,
         [Retained {
@@ -37,13 +37,13 @@ fn the_newest_message_is_retained_until_an_empty_payload_clears_it() {
             publish: second,
         }]
     );
-    assert_eq!(replica.state.retained_count(), 2);
+    assert_eq!(replica.state.retained().count(), 2);
     // [MQTT-3.3.1-6]
     replica.send(A1, &[Record::Publish(retain("a", b""))]);
-    assert_eq!(replica.state.retained_count(), 1);
+    assert_eq!(replica.state.retained().count(), 1);
     assert!(matching(&replica, "a").is_empty());
     replica.send(A1, &[publish("sensor", Epoch(1))]);
-    assert_eq!(replica.state.retained_count(), 1, "not retained");
+    assert_eq!(replica.state.retained().count(), 1, "not retained");
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn a_rejected_or_duplicate_publish_is_not_retained() {
     assert_eq!(replica.send(A1, &[Record::Publish(first)]).duplicates, [0]);
     replica.send(A1, &[fence]);
     replica.send(B1, &[Record::Publish(retain("a", b"3"))]);
-    let found = replica.state.retained_matching(&filter("a"), None, 9);
+    let found = replica.state.retained().matching(&filter("a"), None, 9);
     assert_eq!(found[0].publish.message.payload, "2");
 }
 
@@ -108,7 +108,9 @@ fn a_page_continues_after_the_previous_one() {
             loop {
                 let after = found.last().cloned();
                 let state = &replica.state;
-                let page = state.retained_matching(&filter(of), after.as_ref(), limit);
+                let page = state
+                    .retained()
+                    .matching(&filter(of), after.as_ref(), limit);
                 assert!(page.len() <= limit);
                 if page.is_empty() {
                     break;
@@ -140,7 +142,7 @@ fn the_messages_of_a_user_are_found_page_by_page() {
     for limit in [1, 2, 5, 9] {
         let (mut all, mut after) = (Vec::new(), None);
         loop {
-            let (some, next) = replica.state.retained_owned("ann", after.as_ref(), limit);
+            let (some, next) = replica.state.retained().owned("ann", after.as_ref(), limit);
             all.extend(some);
             after = next;
             if after.is_none() {
@@ -164,7 +166,7 @@ fn expiring(to: &str, seconds: u32) -> Record {
 fn expired_messages_leave_state_rows_and_counts() {
     let mut replica = Replica::of_version(Version(4));
     replica.send(A1, &[Record::Publish(retain("stays", b"x"))]);
-    let bytes = replica.state.retained_bytes();
+    let bytes = replica.state.retained().bytes();
     replica.send(A1, &["a", "b", "c", "d"].map(|to| expiring(to, 2)));
     let replaced = [retain("c", b"for ever"), retain("d", b"")].map(Record::Publish);
     replica.send(A1, &replaced);
@@ -176,7 +178,7 @@ fn expired_messages_leave_state_rows_and_counts() {
     ] {
         replica.apply(&PartitionCommand::ExpireRetained { now_ms });
         assert_eq!(matching(&replica, "#"), left);
-        assert_eq!(replica.state.next_retained_expiry_ms(), next_ms);
+        assert_eq!(replica.state.retained().next_expiry_ms(), next_ms);
         let rows = replica
             .checkpoint
             .keys()
@@ -184,7 +186,7 @@ fn expired_messages_leave_state_rows_and_counts() {
         assert_eq!(rows.count(), left.len());
     }
     replica.send(A1, &[Record::Publish(retain("c", b""))]);
-    assert_eq!(replica.state.retained_bytes(), bytes);
+    assert_eq!(replica.state.retained().bytes(), bytes);
 }
 
 #[test]
@@ -194,7 +196,7 @@ fn many_expired_messages_are_removed_in_steps() {
     replica.send(A1, &all.collect::<Vec<_>>());
     for left in [5000 - 4096, 0] {
         replica.apply(&PartitionCommand::ExpireRetained { now_ms: 1001 });
-        assert_eq!(replica.state.retained_count(), left);
+        assert_eq!(replica.state.retained().count(), left);
     }
 }
 

@@ -35,7 +35,8 @@ pub(super) fn add(
 pub(super) fn waiting(replica: &Replica) -> Vec<u64> {
     replica
         .reloaded()
-        .scheduled_after(Default::default())
+        .schedule()
+        .after(Default::default())
         .map(|it| it.1.due_ms)
         .collect()
 }

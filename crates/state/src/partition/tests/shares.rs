@@ -60,8 +60,12 @@ fn at(index: u64) -> Position {
 }
 
 impl Replica {
+    fn groups(&self) -> &ShareGroups {
+        self.state.share_groups()
+    }
+
     fn group(&self) -> &ShareGroup {
-        self.state.share_groups().next().unwrap()
+        self.state.share_groups().iter().next().unwrap()
     }
 
     fn join_id(&self, nth: usize) -> JoinId {
@@ -96,10 +100,13 @@ impl Replica {
 
     /// All assignments to a node, as connection number and position. Also checks that a reloaded replica agrees.
     fn assigned(&self, stream: NodeIncarnation) -> Vec<(u64, Position)> {
-        let (assigned, _, has_more) = self.state.assigned_to(stream, 0, usize::MAX);
+        let (assigned, _, has_more) = self.state.share_groups().assigned_to(stream, 0, usize::MAX);
         assert!(!has_more);
         let loaded = self.reloaded();
-        assert_eq!(loaded.assigned_to(stream, 0, usize::MAX).0, assigned);
+        assert_eq!(
+            loaded.share_groups().assigned_to(stream, 0, usize::MAX).0,
+            assigned
+        );
         assigned.iter().map(|it| (it.member, it.position)).collect()
     }
 
@@ -126,7 +133,7 @@ fn a_filter_after_a_share_name_is_not_parsed_as_a_second_share_name() {
         replica.send(A1, &[join]);
         replica.publish();
         assert_eq!(replica.group().filter().as_str(), odd);
-        assert_eq!(replica.reloaded().share_groups().count(), 1);
+        assert_eq!(replica.reloaded().share_groups().iter().count(), 1);
     }
 }
 
@@ -138,26 +145,30 @@ fn a_message_is_assigned_to_one_member_until_it_is_done() {
     let (a, b) = (replica.join_id(0), replica.join_id(1));
     let (m, n) = (replica.publish(), replica.publish());
     let to = topic("chat/g/42");
-    assert_eq!(replica.state.share_groups_need_above(&to), None);
+    assert_eq!(replica.groups().needed_above(&to), None);
     let to = topic("chat/7");
-    assert_eq!(replica.state.share_groups_need_above(&to), Some(a.0));
+    assert_eq!(replica.groups().needed_above(&to), Some(a.0));
     replica.assign(&[(m, a, QoS::AtLeastOnce)]);
     // Stale assignments are ignored: one message is already assigned, and the other is older than the group.
     replica.assign(&[(m, b, QoS::AtLeastOnce), (a.0, b, QoS::AtLeastOnce)]);
     replica.assign(&[(n, b, QoS::AtLeastOnce)]);
     assert_eq!(replica.assigned(A1), [(1, m)]);
     assert_eq!(replica.assigned(B1), [(1, n)]);
-    assert_eq!(replica.state.share_groups_need_above(&to), Some(n));
+    assert_eq!(replica.groups().needed_above(&to), Some(n));
     assert_eq!(
-        replica.state.assigned_to(B1, replica.index - 1, 1).0.len(),
+        replica
+            .groups()
+            .assigned_to(B1, replica.index - 1, 1)
+            .0
+            .len(),
         1
     );
-    assert_eq!(replica.state.assigned_to(B1, replica.index, 1).0, []);
+    assert_eq!(replica.groups().assigned_to(B1, replica.index, 1).0, []);
     replica.send(A1, &[done(a, &[m, n])]);
     assert_eq!(replica.assigned(A1), []);
     assert_eq!(replica.assigned(B1), [(1, n)], "not its own");
     replica.send(B1, &[done(b, &[n])]);
-    assert_eq!(replica.state.share_groups_hold().count(), 0);
+    assert_eq!(replica.groups().held().count(), 0);
 }
 
 #[test]
@@ -181,15 +192,15 @@ fn a_departed_members_messages_are_reassigned_unless_sent_at_qos_2() {
     replica.send(A1, &[part(1, Some(&[(a, n), (b, o)]))]);
     // [MQTT-4.8.2-5]
     assert_eq!(replica.returned(), [m, o]);
-    assert_eq!(replica.state.share_groups_with_returned().count(), 1);
+    assert_eq!(replica.groups().with_returned().count(), 1);
     // A message that is assigned to a departed member stays returned.
     replica.assign(&[(m, a, QoS::AtLeastOnce)]);
     replica.assign(&[(m, b, QoS::AtLeastOnce), (o, b, QoS::AtLeastOnce)]);
     assert_eq!(replica.assigned(A1), [(2, m), (2, o)]);
-    assert_eq!(replica.state.share_groups_with_returned().count(), 0);
+    assert_eq!(replica.groups().with_returned().count(), 0);
     replica.send(A1, &[leave(2, None, None)]);
-    assert_eq!(replica.state.share_groups().count(), 0, "nobody waits");
-    assert_eq!(replica.state.share_groups_hold().count(), 0);
+    assert_eq!(replica.groups().iter().count(), 0, "nobody waits");
+    assert_eq!(replica.groups().held().count(), 0);
 }
 
 #[test]
@@ -220,7 +231,7 @@ fn a_persistent_session_stays_a_member_and_keeps_its_qos_2_messages() {
     assert_eq!(replica.join_id(0), join_id);
     assert_eq!(replica.assigned(B1), [(9, n)]);
     assert_eq!(
-        replica.state.assigned_to(B1, before, 9).0.len(),
+        replica.groups().assigned_to(B1, before, 9).0.len(),
         1,
         "it is new there"
     );
@@ -250,7 +261,7 @@ fn a_persistent_session_stays_a_member_and_keeps_its_qos_2_messages() {
         packet_id: None,
     };
     replica.send(B1, &[release(4)]);
-    assert_eq!(replica.state.share_groups().count(), 1, "an older one");
+    assert_eq!(replica.groups().iter().count(), 1, "an older one");
     replica.send(B1, &[join(2, QoS::AtLeastOnce, None), release(5)]);
     assert_eq!(replica.returned(), [m]);
     assert_eq!(replica.group().members().len(), 1);
@@ -293,7 +304,7 @@ fn an_orphaned_member_is_dropped_unless_it_joins_again() {
         join_ids: vec![(join_id, Epoch(epoch))],
     };
     replica.apply(&drop(5));
-    assert_eq!(replica.state.share_groups().count(), 1, "it is online");
+    assert_eq!(replica.groups().iter().count(), 1, "it is online");
     replica.send(A1, &[part(1, None)]);
     replica.send(
         A1,
@@ -303,9 +314,9 @@ fn an_orphaned_member_is_dropped_unless_it_joins_again() {
         ],
     );
     replica.apply(&drop(5));
-    assert_eq!(replica.state.share_groups().count(), 1, "it was used since");
+    assert_eq!(replica.groups().iter().count(), 1, "it was used since");
     replica.apply(&drop(7));
-    assert_eq!(replica.state.share_groups().count(), 0);
+    assert_eq!(replica.groups().iter().count(), 0);
     assert_eq!(replica.state.holders(), HashSet::from([A1]));
 }
 
@@ -347,7 +358,7 @@ fn a_shared_delivery_is_bound_until_it_is_settled() {
         [(1, Published), (2, Published), (3, Published)]
     );
     assert_eq!(
-        replica.state.inflight_in(THERE),
+        replica.state.sessions().inflight_in(THERE),
         [at(10)],
         "by the plain one only"
     );

@@ -169,7 +169,7 @@ fn a_session_moves_with_its_start_positions_and_cursors() {
     };
     assert_eq!(session.cursors, [0, 1, 2].map(cursor));
     assert_eq!(
-        new[3].state.needed_above(id(5), &topic("a")),
+        new[3].state.sessions().needed_above(id(5), &topic("a")),
         Some(EVERYWHERE[1].1)
     );
     new[3].pass_s(58);
@@ -231,12 +231,12 @@ fn queued_and_retained_messages_follow_their_topics() {
     };
     let positions = CHILDREN.map(|child| old.store(retained(child)));
     let new = old.split();
-    assert_eq!(those(&new, |it| it.state.retained_count() > 0), CHILDREN);
+    assert_eq!(those(&new, |it| it.state.retained().count() > 0), CHILDREN);
     for (child, position) in CHILDREN.into_iter().zip(positions) {
         let state = &new[child].state;
         assert_eq!(state.configured(), Some((id(child), NEW)));
-        assert_eq!(Vec::from_iter(state.kept()), [position]);
-        let found = state.retained_matching(&filter("#"), None, 9);
+        assert_eq!(Vec::from_iter(state.kept().iter()), [position]);
+        let found = state.retained().matching(&filter("#"), None, 9);
         let found: Vec<_> = found
             .iter()
             .map(|it| (it.topic.as_str(), it.position))
@@ -295,10 +295,16 @@ fn wills_go_from_the_clients_partition_to_the_topics() {
     old.replicas[0].connect(A1, name(2), true, 0, will_to(b"now", 0));
     old.replicas[0].connect(A1, name(4), true, 60, will_to(b"later", 2));
     let mut new = old.split();
-    assert_eq!(those(&new, |it| it.state.outbox_has_messages()), [2]);
-    assert_eq!(new[2].state.outbox_of(&client(name(2))), [(id(5), 1)]);
+    assert_eq!(those(&new, |it| it.state.outbox().has_messages()), [2]);
+    assert_eq!(
+        new[2].state.outbox().of_client(&client(name(2))),
+        [(id(5), 1)]
+    );
     new[4].pass_s(4);
-    assert_eq!(new[4].state.outbox_of(&client(name(4))), [(id(5), 1)]);
+    assert_eq!(
+        new[4].state.outbox().of_client(&client(name(4))),
+        [(id(5), 1)]
+    );
 }
 
 #[test]
@@ -355,7 +361,7 @@ fn a_share_group_gets_each_assigned_message_back_in_one_partition() {
     let positions = old.store_in_each_child();
     let replica = &mut old.replicas[0];
     let ids = |group: &ShareGroup| (group.id(), group.members().next().unwrap().id());
-    let groups: Vec<_> = replica.state.share_groups().map(ids).collect();
+    let groups: Vec<_> = replica.state.share_groups().iter().map(ids).collect();
     let (upto, qos) = (positions[2], QoS::AtLeastOnce);
     let (group, member) = groups[0];
     let assignments = positions
@@ -388,19 +394,19 @@ fn a_share_group_gets_each_assigned_message_back_in_one_partition() {
 
     let new = old.split();
     assert_eq!(
-        CHILDREN.map(|it| new[it].state.share_groups().count()),
+        CHILDREN.map(|it| new[it].state.share_groups().iter().count()),
         [2, 2, 3]
     );
     for (child, position) in CHILDREN.into_iter().zip(positions) {
-        let plain = new[child].state.share_group(groups[0].0).unwrap();
+        let plain = new[child].state.share_groups().get(groups[0].0).unwrap();
         assert_eq!((plain.next(), plain.members().len()), (upto, 1));
         assert_eq!(Vec::from_iter(plain.returned()), [(position, qos)]);
     }
     assert_eq!(
-        those(&new, |it| it.state.share_groups_behind().count() > 0),
+        those(&new, |it| it.state.share_groups().behind().count() > 0),
         [2]
     );
-    let ordered = new[2].state.share_group(group).unwrap();
+    let ordered = new[2].state.share_groups().get(group).unwrap();
     assert_eq!(
         ordered.behind(&topic(name(2))),
         Some(Position(positions[1].0 - 1))
@@ -435,18 +441,20 @@ fn a_membership_moves_with_its_user_and_its_change_stays_ahead_of_later_ones() {
         },
     };
     old.replicas[0].send(A1, &[Record::TopicMembership(Box::new(change))]);
-    let revision = old.replicas[0].state.membership_revision();
+    let revision = old.replicas[0].state.memberships().revision();
 
     let new = old.split();
-    assert_eq!(those(&new, |it| it.state.topic_membership_count() > 0), [4]);
+    assert_eq!(those(&new, |it| it.state.memberships().count() > 0), [4]);
     assert_eq!(
-        those(&new, |it| it.state.unconfirmed_users().len() > 0),
+        those(&new, |it| it.state.memberships().unconfirmed_users().len()
+            > 0),
         [4]
     );
-    assert_eq!(new[4].state.membership_revision(), revision);
+    assert_eq!(new[4].state.memberships().revision(), revision);
     let start = new[4]
         .state
-        .memberships_of_user(user, "", 9)
+        .memberships()
+        .of_user(user, "", 9)
         .remove(0)
         .start;
     assert_eq!((start.at_ms, start.since.to_vec()), (5, inherited()));
@@ -522,7 +530,8 @@ fn every_child_has_the_history_rules_with_its_parents_floor() {
     assert_eq!(
         those(&new, |it| it
             .state
-            .history_rules()
+            .history()
+            .rules()
             .any(|(_, it)| it.floor == floor)),
         CHILDREN
     );

@@ -47,6 +47,7 @@ fn a_retried_batch_gets_the_original_answer() {
     assert_eq!(
         replica
             .state
+            .sessions()
             .attachment(&client("phone"))
             .map(|(_, holder)| holder),
         Some(B1)
@@ -62,7 +63,7 @@ fn a_newer_incarnation_ends_the_older() {
         taken()
     );
     assert_eq!(
-        replica.state.attachment(&client("phone")),
+        replica.state.sessions().attachment(&client("phone")),
         None,
         "what the older life held is let go"
     );
@@ -90,7 +91,7 @@ fn an_ended_incarnation_cannot_write() {
     assert_eq!(replica.state.holders(), HashSet::from([A1]));
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
     assert!(replica.state.holders().is_empty());
-    assert_eq!(replica.state.share_groups().count(), 0);
+    assert_eq!(replica.state.share_groups().iter().count(), 0);
     assert_eq!(
         replica.append(A1, 3, &[publish("phone", Epoch(1))]),
         AppendAnswer::Ended
@@ -120,6 +121,7 @@ fn a_late_end_of_an_older_incarnation_leaves_the_newer_alone() {
     assert_eq!(
         replica
             .state
+            .sessions()
             .attachment(&client("phone"))
             .map(|(_, holder)| holder),
         Some(A2)
@@ -156,7 +158,7 @@ fn a_takeover_names_what_it_supersedes_and_a_late_detach_changes_nothing() {
         }],
     );
     assert_eq!(
-        replica.state.attachment(&client("phone")),
+        replica.state.sessions().attachment(&client("phone")),
         Some((new.epoch, B1))
     );
     replica.append(
@@ -170,7 +172,7 @@ fn a_takeover_names_what_it_supersedes_and_a_late_detach_changes_nothing() {
             last: None,
         }],
     );
-    assert_eq!(replica.state.attachment_count(), 0);
+    assert_eq!(replica.state.sessions().attached_count(), 0);
 }
 
 #[test]

@@ -13,6 +13,12 @@ fn filters(replica: &Replica) -> Vec<(String, Position)> {
         .collect()
 }
 
+impl Replica {
+    fn needed_above(&self, partition: PartitionId, topic: &TopicName) -> Option<Position> {
+        self.state.sessions().needed_above(partition, topic)
+    }
+}
+
 #[test]
 fn subscribing_again_loses_nothing() {
     // [MQTT-3.8.4-4]
@@ -30,7 +36,7 @@ fn subscribing_again_loses_nothing() {
         let stored = replica.session("phone").unwrap().subscriptions;
         assert_eq!(stored[0].options.qos, qos);
         let needed = (qos > QoS::AtMostOnce).then_some(expected);
-        assert_eq!(replica.state.needed_above(HERE, &topic("a")), needed);
+        assert_eq!(replica.needed_above(HERE, &topic("a")), needed);
     }
 }
 
@@ -63,7 +69,7 @@ fn a_removed_subscription_never_comes_back() {
     );
     assert_eq!(refused.refused, [1, 2]);
     assert_eq!(filters(&replica), [("b".to_owned(), AT_5)]);
-    assert_eq!(replica.state.needed_above(HERE, &topic("a")), None);
+    assert_eq!(replica.needed_above(HERE, &topic("a")), None);
     replica.send(B1, &[detach("phone", second.epoch, true)]);
     let late = subscription("a", QoS::AtLeastOnce, &[(HERE, AT_5)]);
     let refused = replica.send(B1, &[subscribe("phone", second.epoch, late)]);
@@ -78,7 +84,7 @@ fn leaving_a_share_group_does_not_affect_an_unshared_subscription() {
         let subscription = subscription(name, QoS::AtLeastOnce, &[(HERE, AT_5)]);
         replica.send(A1, &[subscribe("phone", epoch, subscription)]);
     }
-    assert_eq!(replica.state.needed_above(HERE, &topic("a")), Some(AT_5));
+    assert_eq!(replica.needed_above(HERE, &topic("a")), Some(AT_5));
     let unsubscribe = Record::Unsubscribe {
         client: client("phone"),
         epoch,
@@ -86,7 +92,7 @@ fn leaving_a_share_group_does_not_affect_an_unshared_subscription() {
         inflight: Vec::new(),
     };
     replica.send(A1, &[unsubscribe]);
-    assert_eq!(replica.state.needed_above(HERE, &topic("a")), Some(AT_5));
+    assert_eq!(replica.needed_above(HERE, &topic("a")), Some(AT_5));
 }
 
 #[test]
@@ -106,8 +112,7 @@ fn messages_are_needed_above_the_lowest_matching_session() {
             subscribe("clean", clean, at_least_once("c", &[(HERE, AT_5)])),
         ],
     );
-    let needed =
-        |replica: &Replica, partition, name| replica.state.needed_above(partition, &topic(name));
+    let needed = |replica: &Replica, partition, name| replica.needed_above(partition, &topic(name));
     assert_eq!(needed(&replica, HERE, "a/b"), Some(AT_5));
     assert_eq!(needed(&replica, HERE, "a/c"), Some(AT_9));
     assert_eq!(needed(&replica, THERE, "a/c"), Some(AT_5));
@@ -151,7 +156,7 @@ fn a_filter_that_the_index_refuses_holds_messages_too() {
     };
     replica.send(A1, &[subscribe("phone", epoch, stored.clone())]);
     let topic = TopicName::try_from(deep.replace('+', "b")).unwrap();
-    assert_eq!(replica.state.needed_above(HERE, &topic), Some(AT_5));
+    assert_eq!(replica.needed_above(HERE, &topic), Some(AT_5));
     let filters = vec![stored.filter];
     let unsubscribe = Record::Unsubscribe {
         client: client("phone"),
@@ -160,7 +165,7 @@ fn a_filter_that_the_index_refuses_holds_messages_too() {
         inflight: Vec::new(),
     };
     replica.send(A1, &[unsubscribe]);
-    assert_eq!(replica.state.needed_above(HERE, &topic), None);
+    assert_eq!(replica.needed_above(HERE, &topic), None);
 }
 
 fn away(session: Epoch, made: &[StoredSubscription], ended: &[&'static str]) -> Record {
@@ -185,15 +190,15 @@ fn the_subscriptions_of_an_offline_session_can_be_changed() {
         [0],
         "it has a connection, which would not know"
     );
-    assert_eq!(replica.state.needed_above(HERE, &topic("a")), None);
+    assert_eq!(replica.needed_above(HERE, &topic("a")), None);
     replica.send(A1, &[detach("phone", epoch, true)]);
     assert!(replica.send(B1, &[both]).is_empty());
-    assert_eq!(replica.state.needed_above(HERE, &topic("a")), Some(AT_5));
+    assert_eq!(replica.needed_above(HERE, &topic("a")), Some(AT_5));
     // Subscribing again later keeps the start position.
     let late = subscription("a", QoS::AtLeastOnce, &[(HERE, AT_9)]);
     replica.send(B1, &[away(epoch, &[late], &["b", "unknown"])]);
     assert_eq!(filters(&replica), [("a".to_owned(), AT_5)]);
-    assert_eq!(replica.state.needed_above(HERE, &topic("b")), None);
+    assert_eq!(replica.needed_above(HERE, &topic("b")), None);
     let next = replica.connect(A1, "phone", true, 60, None).epoch;
     replica.send(A1, &[detach("phone", next, true)]);
     let refused = replica.send(B1, &[away(epoch, &[to_b], &[])]);

@@ -73,7 +73,7 @@ impl World {
             .into_iter()
             .filter(|(to, _)| *to == HERE);
         self.in_transit.extend(sent.map(|(_, record)| record));
-        for (target, upto) in self.users.state.outbox_ends() {
+        for (target, upto) in self.users.state.outbox().ends() {
             self.users
                 .apply(&PartitionCommand::OutboxDone { target, upto });
         }
@@ -98,7 +98,7 @@ impl World {
     }
 
     fn confirm(&mut self) {
-        let upto = self.users.state.membership_revision();
+        let upto = self.users.state.memberships().revision();
         self.users
             .apply(&PartitionCommand::ConfirmMemberships { upto });
     }
@@ -112,11 +112,15 @@ impl World {
 
     /// Reads ann's memberships, as a CONNECT does after its attach.
     fn read(&self, id: &'static str, epoch: Epoch, covered: &[&'static str]) -> Record {
-        let all = self.users.state.memberships_of_user("ann", "", usize::MAX);
+        let all = self
+            .users
+            .state
+            .memberships()
+            .of_user("ann", "", usize::MAX);
         Record::TopicMembership(Box::new(TopicMembershipRecord::Synchronize {
             client: client(id),
             epoch,
-            revision: self.users.state.membership_revision(),
+            revision: self.users.state.memberships().revision(),
             memberships: all
                 .into_iter()
                 .map(|it| (it.filter, it.options.qos))
@@ -142,6 +146,7 @@ impl World {
     fn needed_above(&self, name: &'static str) -> Option<u64> {
         self.sessions
             .state
+            .sessions()
             .needed_above(HERE, &topic(name))
             .map(|it| it.0)
     }
@@ -244,7 +249,7 @@ fn a_connect_between_a_leave_and_a_new_join_does_not_subscribe_from_the_start_of
     let read = TopicMembershipRecord::Synchronize {
         client: client("phone"),
         epoch,
-        revision: world.users.state.membership_revision(),
+        revision: world.users.state.memberships().revision(),
         memberships: vec![(filter("a/#"), QOS1)],
         covered: Vec::new(),
         since: Vec::new(),
@@ -277,7 +282,7 @@ fn a_join_that_timed_out_does_not_undo_a_later_leave() {
     assert_eq!(world.change("ann", "a", None).duplicates, [0]);
     world.confirm();
     assert_eq!(world.commit(delayed).conflicting, [0]);
-    assert_eq!(world.users.state.topic_membership_count(), 0);
+    assert_eq!(world.users.state.memberships().count(), 0);
     assert!(world.change("ann", "a", Some(QOS1)).is_empty());
 }
 
@@ -287,7 +292,7 @@ fn a_join_that_timed_out_does_not_undo_a_leave_that_awaits_its_confirmation() {
     let [delayed, other] = ["ann", "bob"].map(|user| world.request(user, "a", Some(QOS1)));
     world.change("ann", "a", None);
     assert_eq!(world.commit(delayed).conflicting, [0]);
-    assert_eq!(world.users.state.topic_membership_count(), 0);
+    assert_eq!(world.users.state.memberships().count(), 0);
     assert!(world.commit(other).is_empty());
     let bulk = ["a", "b"].map(|of| world.request("ann", of, Some(QOS1)));
     assert!(world.users.send(A1, &bulk).is_empty());
@@ -297,14 +302,14 @@ fn a_join_that_timed_out_does_not_undo_a_leave_that_awaits_its_confirmation() {
 fn a_retry_changes_nothing_but_is_confirmed_again() {
     let mut world = World::new();
     assert!(world.change("ann", "a", Some(QOS1)).is_empty());
-    let first = world.users.state.memberships_of_user("ann", "", 9);
-    let upto = world.users.state.membership_revision();
+    let first = world.users.state.memberships().of_user("ann", "", 9);
+    let upto = world.users.state.memberships().revision();
     assert_eq!(world.change("ann", "a", Some(QOS1)).duplicates, [0]);
-    assert_eq!(world.users.state.memberships_of_user("ann", "", 9), first);
+    assert_eq!(world.users.state.memberships().of_user("ann", "", 9), first);
     world
         .users
         .apply(&PartitionCommand::ConfirmMemberships { upto });
-    assert_eq!(world.users.state.unconfirmed_users().len(), 1);
+    assert_eq!(world.users.state.memberships().unconfirmed_users().len(), 1);
     world.change("ann", "a", None);
     world.confirm();
     let rows = world.users.state.rows();
@@ -329,13 +334,13 @@ fn limits_refuse_only_new_memberships_and_lists_page_both_ways() {
             .collect::<Vec<_>>()
     };
     assert_eq!(
-        pairs(state.memberships_of_user("ann", "", 9)),
+        pairs(state.memberships().of_user("ann", "", 9)),
         ["ann a", "ann b"]
     );
-    assert_eq!(pairs(state.memberships_of_user("ann", "a", 9)), ["ann b"]);
-    assert_eq!(pairs(state.memberships_of_filter("a", "", 1)), ["ann a"]);
+    assert_eq!(pairs(state.memberships().of_user("ann", "a", 9)), ["ann b"]);
+    assert_eq!(pairs(state.memberships().of_filter("a", "", 1)), ["ann a"]);
     assert_eq!(
-        pairs(state.memberships_of_filter("a", "ann", 9)),
+        pairs(state.memberships().of_filter("a", "ann", 9)),
         ["anna a"]
     );
     world.change("ann", "b", None);

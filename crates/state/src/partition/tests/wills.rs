@@ -50,7 +50,7 @@ fn the_published_will_belongs_to_its_client() {
         ..message("gone", "phone", attached.epoch)
     };
     assert_eq!(record, Record::Publish(expected.clone()));
-    let batch = replica.state.outbox().next().unwrap();
+    let batch = replica.state.outbox().iter().next().unwrap();
     let stamped = |now| Record::decode(&mut batch.stamped(now)).unwrap();
     let at = |published_ms| {
         Record::Publish(Publish {
@@ -164,7 +164,7 @@ fn outbox_batches_are_numbered_per_target_and_removed_when_done() {
         replica.connect(A1, "phone", true, 60, None);
     }
     let numbers = |replica: &Replica| -> Vec<_> {
-        let batches = replica.state.outbox();
+        let batches = replica.state.outbox().iter();
         batches.map(|it| (it.target, it.seq, it.count)).collect()
     };
     let expected = [(HERE, 1, 1), (HERE, 2, 1), (THERE, 1, 1), (THERE, 2, 1)];
@@ -237,7 +237,7 @@ fn the_outbox_tracks_the_pending_wills_of_each_client() {
     let mut replica = Replica::configured();
     for id in ["phone", "tablet"] {
         replica.connect(A1, id, true, 60, Some(will(b"w", 0)));
-        assert!(replica.state.outbox_of(&client(id)).is_empty());
+        assert!(replica.state.outbox().of_client(&client(id)).is_empty());
     }
     // The phone is taken over, and the node of the tablet fails.
     let attached = replica.connect(B1, "phone", false, 60, Some(will(b"w", 0)));
@@ -245,18 +245,23 @@ fn the_outbox_tracks_the_pending_wills_of_each_client() {
     let target = crate::partition_of("gone", PARTITIONS);
     let on_their_way = |replica: &Replica| {
         [&replica.state, &replica.reloaded()].map(|state| {
-            let of = |id| state.outbox_of(&client(id)).to_vec();
-            (of("phone"), of("tablet"), state.outbox_has_messages())
+            let of = |id| state.outbox().of_client(&client(id)).to_vec();
+            (of("phone"), of("tablet"), state.outbox().has_messages())
         })
     };
     let expected = (vec![(target, 1)], vec![(target, 2)], true);
     assert_eq!(on_their_way(&replica), [expected.clone(), expected]);
     replica.send(B1, &[detach("phone", attached.epoch, false)]);
-    assert_eq!(replica.state.outbox_of(&client("phone")), [(target, 3)]);
+    assert_eq!(
+        replica.state.outbox().of_client(&client("phone")),
+        [(target, 3)]
+    );
 
-    assert!(replica.state.outbox_contains(target, 1));
+    assert!(replica.state.outbox().contains(target, 1));
     replica.apply(&PartitionCommand::OutboxDone { target, upto: 2 });
-    assert!(!replica.state.outbox_contains(target, 2) && replica.state.outbox_contains(target, 3));
+    assert!(
+        !replica.state.outbox().contains(target, 2) && replica.state.outbox().contains(target, 3)
+    );
     let expected = (vec![(target, 3)], Vec::new(), true);
     assert_eq!(on_their_way(&replica), [expected.clone(), expected]);
     replica.apply(&PartitionCommand::OutboxDone { target, upto: 3 });
@@ -285,7 +290,7 @@ fn an_attach_that_expects_another_connection_changes_nothing() {
     }
     assert_eq!(replica.state.version(), Version(5));
     assert_eq!(
-        replica.state.attachment(&client("phone")),
+        replica.state.sessions().attachment(&client("phone")),
         Some((first.epoch, A1))
     );
     assert!(fired(&replica).is_empty());

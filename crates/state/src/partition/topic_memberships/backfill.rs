@@ -4,6 +4,7 @@
 
 use magpie_codec::Text;
 
+use super::TopicMemberships;
 use super::directory::{Backfill, Directory, entered_in};
 use super::member_partitions::MemberPartitions;
 use super::users::User;
@@ -21,11 +22,11 @@ pub struct BackfillStep {
     pub owners: Vec<Text>,
 }
 
-impl PartitionState {
+impl TopicMemberships {
     /// How far this partition's backfill has come.
     #[must_use]
     pub const fn backfill(&self) -> Backfill {
-        self.topic_memberships.directory.backfill
+        self.directory.backfill
     }
 
     /// Lists the users that the backfill has yet to convert, after looking at about `limit` users and memberships. Also returns the `from` for
@@ -33,7 +34,7 @@ impl PartitionState {
     #[must_use]
     pub fn unconverted_users(&self, from: u32, limit: usize) -> (Vec<Text>, Option<u32>) {
         let (mut found, mut work) = (Vec::new(), 0);
-        for (number, user) in self.topic_memberships.users.iter_from(from) {
+        for (number, user) in self.users.iter_from(from) {
             if work >= limit {
                 return (found, Some(number));
             }
@@ -46,13 +47,9 @@ impl PartitionState {
         }
         (found, None)
     }
+}
 
-    /// Like [`unconverted_users`](Self::unconverted_users), for the owners of persistent sessions.
-    #[must_use]
-    pub fn session_owners(&self, from: u32, limit: usize) -> (Vec<Text>, Option<u32>) {
-        self.sessions.persistent_owners(from, limit)
-    }
-
+impl PartitionState {
     pub(in crate::partition) fn apply_backfill(&mut self, index: u64, step: &BackfillStep) {
         let directory = &mut self.topic_memberships.directory;
         directory.backfill = directory.backfill.max(step.stage);

@@ -12,6 +12,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::TopicMemberships;
 use super::member_partitions::MemberPartitions;
 use super::session_partitions::SessionPartitions;
 use crate::partition::{PartitionState, table};
@@ -48,11 +49,11 @@ pub(in crate::partition) struct Directory {
     removal_confirmed_at: u64,
 }
 
-impl PartitionState {
+impl TopicMemberships {
     /// The partitions that may have members of an exact filter of this partition, ascending; `None` if any may.
     #[must_use]
     pub fn member_partitions(&self, chat: &str) -> Option<Vec<PartitionId>> {
-        let directory = &self.topic_memberships.directory;
+        let directory = &self.directory;
         (directory.backfill == Backfill::Complete)
             .then(|| directory.members.of(FilterHash::of(chat)))
     }
@@ -60,10 +61,8 @@ impl PartitionState {
     /// Like [`member_partitions`](Self::member_partitions), including the members of filters with wildcards that match the topic.
     #[must_use]
     pub fn recipient_partitions(&self, topic: &str) -> Option<Vec<PartitionId>> {
-        let (mut all, members) = (
-            self.member_partitions(topic)?,
-            &self.topic_memberships.directory.members,
-        );
+        let mut all = self.member_partitions(topic)?;
+        let members = &self.directory.members;
         all.extend(FilterHash::of_wildcards_for(topic).flat_map(|(_, hash)| members.of(hash)));
         all.sort_unstable();
         all.dedup();
@@ -73,10 +72,12 @@ impl PartitionState {
     /// The partitions that may have persistent sessions of a user of this partition, ascending; `None` if any may.
     #[must_use]
     pub fn session_partitions(&self, user: &str) -> Option<Vec<PartitionId>> {
-        let directory = &self.topic_memberships.directory;
+        let directory = &self.directory;
         (directory.backfill == Backfill::Complete).then(|| directory.sessions.of(user).collect())
     }
+}
 
+impl PartitionState {
     pub(super) fn apply_directory_record(&mut self, record: DirectoryRecord) {
         let (
             Directory {

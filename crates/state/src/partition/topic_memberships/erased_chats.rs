@@ -6,19 +6,20 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use magpie_codec::{Text, TopicName};
 
+use super::TopicMemberships;
 use crate::DecodeError;
 use crate::partition::split::Children;
-use crate::partition::{Changed, PartitionState, table};
+use crate::partition::{Changed, table};
 use crate::wire::{put_text, read_text, read_topic};
 
 /// Each entry is a user name and a chat. Its row has one byte, which is 0.
 #[derive(Debug, Default)]
 pub(super) struct ErasedChats(BTreeSet<(Text, Text)>);
 
-impl PartitionState {
+impl TopicMemberships {
     /// The chats that await the notice of this user's erasure, in order.
     pub fn erased_chats<'a>(&'a self, user: &'a Text) -> impl Iterator<Item = &'a Text> {
-        let all = &self.topic_memberships.erased_chats.0;
+        let all = &self.erased_chats.0;
         let own = all.range((user.clone(), Text::default())..);
         own.take_while(move |it| it.0 == *user).map(|it| &it.1)
     }

@@ -2,16 +2,17 @@
 
 use magpie_codec::TopicFilter;
 
+use super::TopicMemberships;
 use super::page::{Entry, Terms};
 use super::users::User;
 use crate::partition::{NewestMessage, PartitionState};
 use crate::{FilterHash, PartitionId, Position, TopicMembership, Version};
 
-impl PartitionState {
+impl TopicMemberships {
     /// One membership.
     #[must_use]
-    pub fn membership(&self, user: &str, filter: &str) -> Option<TopicMembership> {
-        let user = self.topic_memberships.users.get(user)?;
+    pub fn get(&self, user: &str, filter: &str) -> Option<TopicMembership> {
+        let user = self.users.get(user)?;
         Some(user.get(filter)?.membership(user.text()))
     }
 
@@ -26,7 +27,7 @@ impl PartitionState {
         after: &'a str,
         limit: usize,
     ) -> Vec<&'a str> {
-        let (users, topic) = (&self.topic_memberships.users, newest.topic.as_str());
+        let (users, topic) = (&self.users, newest.topic.as_str());
         let is_unread = |user: &User, entry: Entry<'_>| {
             let position = if *user.name == *newest.publisher.0 {
                 newest.by_others
@@ -62,7 +63,9 @@ impl PartitionState {
         found.truncate(limit);
         found
     }
+}
 
+impl PartitionState {
     /// Returns whether the marker has changed; `None` without the membership.
     pub(super) fn mark(
         &mut self,

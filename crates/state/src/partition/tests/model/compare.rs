@@ -5,9 +5,9 @@ use super::*;
 impl Pair {
     pub(super) fn compare(&self) {
         let state = &self.real.state;
-        assert_eq!(state.session_count(), self.model.sessions.len());
+        assert_eq!(state.sessions().count(), self.model.sessions.len());
         let stored = self.model.sessions.values().filter(|it| it.is_persistent);
-        assert_eq!(state.stored_session_count(), stored.count());
+        assert_eq!(state.sessions().stored_count(), stored.count());
         for client in CLIENTS {
             let real = self.real.session(client);
             let Some(model) = self.model.sessions.get(client) else {
@@ -30,7 +30,7 @@ impl Pair {
             "wills"
         );
         assert_eq!(self.real.released(), self.model.released);
-        let retained = state.retained_matching(&filter("#"), None, 9);
+        let retained = state.retained().matching(&filter("#"), None, 9);
         let payload = retained
             .first()
             .map(|it| it.publish.message.payload.clone());
@@ -45,7 +45,7 @@ impl Pair {
                 inflight.extend(here.map(|(_, (_, position), _)| *position));
             }
             let expected: Vec<_> = inflight.into_iter().collect();
-            assert_eq!(state.inflight_in(partition), expected);
+            assert_eq!(state.sessions().inflight_in(partition), expected);
         }
     }
 
@@ -66,7 +66,10 @@ impl Pair {
                 }
             }
             assert_eq!(
-                self.real.state.needed_above(partition, &topic(name)),
+                self.real
+                    .state
+                    .sessions()
+                    .needed_above(partition, &topic(name)),
                 lowest
             );
         }

@@ -71,9 +71,9 @@ fn a_departed_holders_topic_is_reassigned_from_its_first_open_message() {
     assert_eq!(replica.assigned(A1), [(1, m), (1, n), (1, o)]);
     assert_eq!(replica.group().holder(&to), Some(a));
     assert_eq!(replica.group().behind_of(Some(a)).count(), 1);
-    assert_eq!(replica.state.share_groups_need_above(&to), Some(o));
+    assert_eq!(replica.state.share_groups().needed_above(&to), Some(o));
     let other = topic("chat/7");
-    assert_eq!(replica.state.share_groups_need_above(&other), Some(p));
+    assert_eq!(replica.state.share_groups().needed_above(&other), Some(p));
     replica.send(A1, &[done(a, &[m])]);
     // The member's messages all go back, including those that an unordered group would have sent at QoS 2.
     let round = replica.group().round();
@@ -83,7 +83,7 @@ fn a_departed_holders_topic_is_reassigned_from_its_first_open_message() {
     assert_eq!(replica.behind(), Some(before(n)));
     let behind: Vec<_> = replica.group().behind_of(None).collect();
     assert_eq!(behind, [(before(n), &to)]);
-    assert_eq!(replica.state.share_groups_with_returned().count(), 1);
+    assert_eq!(replica.state.share_groups().with_returned().count(), 1);
     // This assignment was planned before the member left.
     replica.of_topic(round, p, "chat/42", b, &[p], None);
     assert_eq!(replica.assigned(A1), []);
@@ -93,14 +93,14 @@ fn a_departed_holders_topic_is_reassigned_from_its_first_open_message() {
     replica.of_topic(round, p, "chat/42", b, &[n, o, p], None);
     assert_eq!(replica.assigned(A1), [(2, n), (2, o), (2, p)]);
     assert_eq!(replica.behind(), None);
-    assert_eq!(replica.state.share_groups_with_returned().count(), 0);
+    assert_eq!(replica.state.share_groups().with_returned().count(), 0);
     // This assignment is from an earlier round, as from a deposed leader.
     replica.of_topic(round, p, "chat/42", b, &[n, o, p], None);
     replica.send(A1, &[done(b, &[n, o, p])]);
     assert_eq!(replica.group().holder(&to), None);
     assert_eq!(replica.group().open_count(), 0);
     replica.send(A1, &[leave(2, None, None)]);
-    assert_eq!(replica.state.share_groups().count(), 0);
+    assert_eq!(replica.state.share_groups().iter().count(), 0);
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn a_session_that_moves_gets_its_topics_again_in_order() {
     assert_eq!(replica.behind(), Some(before(m)));
     // The group ends with topics that are behind.
     replica.send(B1, &[leave(9, worker(8), None)]);
-    assert_eq!(replica.state.share_groups().count(), 0);
+    assert_eq!(replica.state.share_groups().iter().count(), 0);
 }
 
 #[test]
@@ -143,5 +143,5 @@ fn messages_assigned_before_the_group_was_ordered_go_to_any_member() {
     assert_eq!(replica.group().round(), round, "it moves no topic");
     assert_eq!(replica.assigned(B1), [(1, n), (1, m)]);
     replica.send(B1, &[part(1, None)]);
-    assert_eq!(replica.state.share_groups().count(), 0);
+    assert_eq!(replica.state.share_groups().iter().count(), 0);
 }

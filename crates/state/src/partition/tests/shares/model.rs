@@ -239,7 +239,7 @@ impl Model {
     }
 
     fn check(&self) {
-        let Some(group) = self.replica.state.share_groups().next() else {
+        let Some(group) = self.replica.state.share_groups().iter().next() else {
             assert!(self.messages.is_empty());
             return;
         };
@@ -280,7 +280,7 @@ impl Model {
         assert!(
             members
                 .iter()
-                .all(|id| self.replica.state.share_group(*id).is_some())
+                .all(|id| self.replica.state.share_groups().get(*id).is_some())
         );
     }
 }

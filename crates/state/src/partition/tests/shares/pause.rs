@@ -13,6 +13,7 @@ fn is_paused(replica: &Replica) -> bool {
     let flags = |state: &PartitionState| {
         let member = state
             .share_groups()
+            .iter()
             .next()
             .unwrap()
             .members()
