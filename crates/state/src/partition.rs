@@ -6,6 +6,11 @@
 //!
 //! Other messages are not in the state. They stay in the log, from which tails deliver them. The state records only which of them a reader
 //! must [skip](PartitionState::skip), and which are [kept](PartitionState::kept) after the log is trimmed.
+//!
+//! Each subject has a table, such as [`Sessions`] or [`Outbox`], with its own queries and rules.
+//! [`PartitionState`] dispatches the commands, and lends the tables to readers. A rule gets any
+//! other table as an argument. The rules for messages and for topic memberships need several, so
+//! they belong to `MessageHandler` and `MembershipHandler`, which borrow only those.
 
 mod answer;
 mod append;
@@ -85,11 +90,11 @@ pub use stored_session::{SessionSummary, StoredSession};
 pub use streams::ANSWERS_KEPT;
 pub use topic_memberships::{Backfill, BackfillStep, TopicMemberships};
 
-use magpie_codec::{PacketId, TopicFilter, TopicName};
+use magpie_codec::PacketId;
 
 use crate::machine::CHANGED_MAX;
 use crate::{
-    ClientId, DecodeError, Epoch, NodeIncarnation, PartitionId, Position, Row, ShareGroupId,
+    ClientId, DecodeError, Epoch, Erasures, NodeIncarnation, PartitionId, Position, Row,
     StateMachine, Version,
 };
 
@@ -116,8 +121,6 @@ pub struct PartitionState {
     history: HistoryState,
     sinks: sinks::Sinks,
     topic_memberships: TopicMemberships,
-    /// This partition's id, and the number of partitions.
-    configured: Option<(PartitionId, u16)>,
     limits: PartitionLimits,
     version: Version,
     /// The last digest that this replica has computed since it started. It is not stored.
@@ -179,6 +182,13 @@ impl PartitionState {
     #[must_use]
     pub const fn pending_erasures(&self) -> &PendingErasures {
         &self.erasures
+    }
+
+    /// The index of the pending erasures, by which every reader of the log, the kept rows or the
+    /// history files must filter.
+    #[must_use]
+    pub const fn erasures(&self) -> &Erasures {
+        self.erasures.index()
     }
 
     /// The record of the completed erasures.
@@ -244,7 +254,7 @@ impl PartitionState {
     /// This partition's id and the number of partitions, once [configured](PartitionCommand::Configure).
     #[must_use]
     pub const fn configured(&self) -> Option<(PartitionId, u16)> {
-        self.configured
+        self.outbox.configured()
     }
 
     /// The data format of this partition. It alone decides how `apply` treats a record and how rows are written. If the binary's version
@@ -304,7 +314,9 @@ impl StateMachine for PartitionState {
             PartitionCommand::Append(append) => {
                 return match self.append(index, &append) {
                     Ok(answer) => {
-                        self.count_missed(index, entry, &append);
+                        let changed = &mut self.changed;
+                        self.sinks
+                            .count_missed(index, entry, &append, &self.skipped, changed);
                         self.send_effects(index);
                         PartitionAnswer::Append(answer)
                     }
@@ -316,7 +328,7 @@ impl StateMachine for PartitionState {
             PartitionCommand::Configure {
                 partition,
                 partitions,
-            } => self.configure(partition, partitions),
+            } => self.outbox.configure(partition, partitions, changed),
             PartitionCommand::SetLimits(limits) => self.limit(limits),
             PartitionCommand::DropQueued { losses } => {
                 for loss in &losses {
@@ -333,14 +345,19 @@ impl StateMachine for PartitionState {
             PartitionCommand::Trim { upto, keep } => self.kept.trim(upto, &keep, changed),
             PartitionCommand::EvictUpTo { upto, lost } => {
                 self.kept.lose(upto, changed);
-                self.report_lost(lost);
+                self.outbox
+                    .report_lost(lost, self.limits.outbox_bytes_max, changed);
             }
             PartitionCommand::Evict { positions, lost } => {
                 self.kept.forget(&positions, changed);
-                self.report_lost(lost);
+                self.outbox
+                    .report_lost(lost, self.limits.outbox_bytes_max, changed);
             }
             PartitionCommand::ForgetKept { positions } => self.kept.forget(&positions, changed),
-            PartitionCommand::ReleaseErasures { upto } => self.release_erasures(index, upto),
+            PartitionCommand::ReleaseErasures { upto } => {
+                self.erasures
+                    .release(index, upto, self.kept.trimmed(), changed)
+            }
             PartitionCommand::ForgetErasures { upto } => {
                 self.forget_erasures(index, [upto; 2], None)
             }
@@ -377,14 +394,24 @@ impl StateMachine for PartitionState {
                 }
             }
             PartitionCommand::History(command) => self.history.apply(index, command, changed),
-            PartitionCommand::Sinks(command) => self.change_sinks(index, *command),
-            PartitionCommand::EmitEvents => self.emit_events(),
-            PartitionCommand::Push(step) => self.push(*step),
+            PartitionCommand::Sinks(command) => {
+                self.sinks.apply(index, *command, &mut self.outbox, changed)
+            }
+            PartitionCommand::EmitEvents => {
+                if self.can_emit_events() {
+                    self.events.emit(&mut self.outbox, &mut self.changed);
+                }
+            }
+            PartitionCommand::Push(step) => {
+                step.apply(&mut self.push_cursor, &mut self.outbox, changed)
+            }
             PartitionCommand::ExpireRetained { now_ms } => self.retained.expire(now_ms, changed),
             PartitionCommand::ConfirmMemberships { upto } => {
                 self.topic_memberships.confirm(upto, index, changed)
             }
-            PartitionCommand::Backfill(step) => self.apply_backfill(index, &step),
+            PartitionCommand::Backfill(step) => {
+                self.membership_handler().apply_backfill(index, &step)
+            }
             PartitionCommand::ComputeDigest { part, parts } => {
                 let value = self.digest_of(part, parts);
                 self.digest = Some(Digest { index, part, value });
@@ -470,7 +497,7 @@ impl PartitionState {
     fn prepare_sessions(&mut self) {
         let outbox_free_bytes = self.limits.outbox_bytes_max;
         let outbox_free_bytes = outbox_free_bytes.saturating_sub(self.outbox.bytes());
-        let partitions = self.configured.map_or(1, |(_, partitions)| partitions);
+        let partitions = self.configured().map_or(1, |(_, partitions)| partitions);
         let emits_events = self.events.is_on();
         self.sessions
             .prepare(outbox_free_bytes, partitions, emits_events, self.version);

@@ -155,12 +155,13 @@ impl PartitionState {
         record: Record,
         outcome: &mut Outcome,
     ) {
+        let position = Position::at(index, ordinal);
         let reports_positions = self.reports_positions();
         let changed = &mut self.changed;
         match record {
             Record::Publish(publish) => {
-                let position = Position::at(index, ordinal);
-                self.apply_publish(position, stream, &publish, outcome);
+                self.message_handler()
+                    .apply_publish(position, stream, &publish, outcome);
             }
             Record::Attach {
                 client,
@@ -349,7 +350,6 @@ impl PartitionState {
                     session,
                     in_order,
                 };
-                let position = Position::at(index, ordinal);
                 self.share_groups.join(position, &filter, joining, changed);
             }
             Record::LeaveShare {
@@ -396,8 +396,8 @@ impl PartitionState {
                 outcome.refused.extend(is_discarded.then_some(ordinal));
             }
             Record::TopicMembership(record) => {
-                let position = Position::at(index, ordinal);
-                self.apply_membership_record(position, stream, *record, outcome);
+                self.membership_handler()
+                    .apply(position, stream, *record, outcome);
             }
             Record::Replay(record) => {
                 let is_refused = self.sessions.change_replays(*record, changed).is_err();
@@ -410,14 +410,14 @@ impl PartitionState {
             } => self.sessions.count_lost(&client, epoch, messages, changed),
             Record::Erase { erasure, at_ms } => {
                 let new = PendingErasure::new(erasure, at_ms, None);
-                match self.has_capacity_for(&new) {
-                    true => self.add_erasure(Position::at(index, ordinal), new),
+                match self.erasures.has_capacity_for(&new, self.version) {
+                    true => self.message_handler().add_erasure(position, new),
                     false => outcome.refused.push(ordinal),
                 }
             }
-            Record::Schedule(record) => {
-                self.apply_schedule(Position::at(index, ordinal), *record, outcome)
-            }
+            Record::Schedule(record) => self
+                .message_handler()
+                .apply_schedule(position, *record, outcome),
             Record::EraseRetained { topic, owner } => {
                 if !self.retained.erase(topic.as_str(), &owner, changed) {
                     outcome.refused.push(ordinal);

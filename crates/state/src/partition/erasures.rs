@@ -14,7 +14,7 @@ use bytes::{BufMut, Bytes};
 use magpie_codec::Text;
 use sha2::{Digest as _, Sha256};
 
-use super::{Changed, PartitionState, table};
+use super::{Changed, table};
 use crate::record::read_position;
 use crate::wire::{finish, read_u64};
 use crate::{DecodeError, Erasure, Erasures, Position, RecordedErasure, Version};
@@ -78,76 +78,6 @@ pub struct PendingErasures {
     bytes_by_user: BTreeMap<u64, usize>,
 }
 
-impl PartitionState {
-    /// The pending erasures, by which every reader of the log, the kept rows or the history files must filter.
-    #[must_use]
-    pub const fn erasures(&self) -> &Erasures {
-        &self.erasures.index
-    }
-
-    /// The memory that counts towards the limit on deletes. They must not wait for the rewrite of old history.
-    fn delete_bytes(&self) -> usize {
-        let PendingErasures {
-            bytes,
-            deferrable_bytes,
-            ..
-        } = self.erasures;
-        if self.version >= Version::DEFERRED_ERASURES {
-            bytes - deferrable_bytes
-        } else {
-            bytes
-        }
-    }
-
-    pub(super) fn has_capacity_for(&self, new: &PendingErasure) -> bool {
-        let PendingErasures {
-            bytes,
-            bytes_by_user,
-            ..
-        } = &self.erasures;
-        let fits = |used: usize, limit| used + new.erasure.bytes() <= limit;
-        match new.user {
-            Some(user) => {
-                fits(self.delete_bytes(), DELETES_BYTES_MAX)
-                    && fits(bytes_by_user.get(&user).map_or(0, |it| *it), USER_BYTES_MAX)
-            }
-            None if new.erasure.names_messages() => fits(*bytes, ERASURE_BYTES_MAX),
-            // An operator must be able to force a flush while the list is full.
-            None => fits(*bytes, 2 * ERASURE_BYTES_MAX),
-        }
-    }
-
-    /// Applies an erasure for which there is [capacity](Self::has_capacity_for).
-    pub(super) fn add_erasure(&mut self, at: Position, new: PendingErasure) {
-        self.retained.erase_all(&new.erasure, &mut self.changed);
-        self.scheduled.erase(&new.erasure, &mut self.changed);
-        if let Erasure::Expired { until_ms } = new.erasure {
-            self.expiries.pass(until_ms, &mut self.changed);
-        }
-        self.erasures.insert(at, new);
-        self.changed.insert(key(at));
-    }
-
-    /// Has the disks cleared up to a dropped record, whose text may be a version of a message that was erased before it.
-    pub(super) fn scrub_again(&mut self, at: Position, at_ms: u64) {
-        if self.delete_bytes() < DELETES_BYTES_MAX {
-            self.add_erasure(
-                at,
-                PendingErasure::new(Erasure::Leftovers { is_urgent: false }, at_ms, None),
-            );
-        }
-    }
-
-    /// Applies [`ReleaseErasures`](super::PartitionCommand::ReleaseErasures).
-    pub(super) fn release_erasures(&mut self, index: u64, upto: Position) {
-        let progress = &mut self.erasures.progress;
-        if upto > progress.released && upto.index() <= self.kept.trimmed() {
-            (progress.released, progress.released_at) = (upto, index);
-            self.changed.insert(vec![table::ERASURE]);
-        }
-    }
-}
-
 impl PendingErasures {
     /// The pending erasures above a position, oldest first.
     pub fn above(
@@ -191,6 +121,56 @@ impl PendingErasures {
     pub fn as_recorded(&self, above: Position) -> impl Iterator<Item = RecordedErasure> {
         self.above(above)
             .filter_map(|(at, it)| RecordedErasure::new(at, &it.erasure, it.at_ms, None))
+    }
+
+    pub(super) const fn index(&self) -> &Erasures {
+        &self.index
+    }
+
+    pub(super) fn has_capacity_for(&self, new: &PendingErasure, version: Version) -> bool {
+        let fits = |used: usize, limit| used + new.erasure.bytes() <= limit;
+        match new.user {
+            Some(user) => {
+                let of_user = self.bytes_by_user.get(&user).map_or(0, |it| *it);
+                fits(self.delete_bytes(version), DELETES_BYTES_MAX) && fits(of_user, USER_BYTES_MAX)
+            }
+            None if new.erasure.names_messages() => fits(self.bytes, ERASURE_BYTES_MAX),
+            // An operator must be able to force a flush while the list is full.
+            None => fits(self.bytes, 2 * ERASURE_BYTES_MAX),
+        }
+    }
+
+    pub(super) fn accepts_deletes(&self, version: Version) -> bool {
+        self.delete_bytes(version) < DELETES_BYTES_MAX
+    }
+
+    /// The memory that counts towards the limit on deletes. They must not wait for the rewrite of old history.
+    fn delete_bytes(&self, version: Version) -> usize {
+        if version >= Version::DEFERRED_ERASURES {
+            self.bytes - self.deferrable_bytes
+        } else {
+            self.bytes
+        }
+    }
+
+    /// Applies [`ReleaseErasures`](super::PartitionCommand::ReleaseErasures).
+    pub(super) fn release(
+        &mut self,
+        index: u64,
+        upto: Position,
+        trimmed: u64,
+        changed: &mut Changed,
+    ) {
+        let progress = &mut self.progress;
+        if upto > progress.released && upto.index() <= trimmed {
+            (progress.released, progress.released_at) = (upto, index);
+            changed.insert(vec![table::ERASURE]);
+        }
+    }
+
+    pub(super) fn add(&mut self, at: Position, new: PendingErasure, changed: &mut Changed) {
+        self.insert(at, new);
+        changed.insert(key(at));
     }
 
     fn insert(&mut self, at: Position, pending: PendingErasure) {

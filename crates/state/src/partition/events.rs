@@ -6,15 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use magpie_codec::{Message, Text, TopicName};
+use bytes::{BufMut, Bytes};
+use magpie_codec::Text;
 use serde_json::json;
 
-use super::{Changed, PartitionState, QueuedMessage, table};
+use super::{Changed, Outbox, PartitionState, QueuedMessage, table};
 use crate::wire::{client_of_key, finish, put_text, read_bool, read_flags, read_option, read_text};
-use crate::{ClientId, CloseKind, DecodeError, PartitionId, Publish, Record};
+use crate::{ClientId, CloseKind, DecodeError, PartitionId};
 
 /// The payload size at which a message of events is complete.
 const MESSAGE_BYTES: usize = 32 << 10;
@@ -127,6 +126,19 @@ impl Events {
         if self.is_on {
             changed.insert(key(table::WAITING, &client));
             self.waiting.insert(client, user);
+        }
+    }
+
+    /// Moves pending events into the outbox.
+    pub(super) fn emit(&mut self, outbox: &mut Outbox, changed: &mut Changed) {
+        let Some((partition, _)) = outbox.configured() else {
+            return;
+        };
+        let presence = self.take(changed);
+        let waiting = self.take_waiting(changed);
+        let presence = presence.into_iter().map(|it| ("presence", it));
+        for (kind, payload) in presence.chain(waiting.into_iter().map(|it| ("waiting", it))) {
+            outbox.send_event(kind, partition, payload.into(), changed);
         }
     }
 
@@ -263,37 +275,6 @@ impl PartitionState {
     ) -> bool {
         let unannounced = self.sessions.unannounced(partition, queued, late);
         self.emits_events() && !unannounced.is_empty()
-    }
-
-    /// Moves pending events into the outbox. They stay pending if it lacks space.
-    pub(super) fn emit_events(&mut self) {
-        let Some((partition, _)) = self.configured else {
-            return;
-        };
-        if !self.can_emit_events() {
-            return;
-        }
-        let presence = self.events.take(&mut self.changed);
-        let waiting = self.events.take_waiting(&mut self.changed);
-        let presence = presence.into_iter().map(|it| ("presence", it));
-        for (kind, payload) in presence.chain(waiting.into_iter().map(|it| ("waiting", it))) {
-            self.send_event(kind, partition, payload.into());
-        }
-    }
-
-    /// Puts a message for `$events/KIND/PARTITION` into the outbox.
-    pub(super) fn send_event(&mut self, kind: &str, partition: PartitionId, payload: Bytes) {
-        let topic = TopicName::try_from(format!("$events/{kind}/{partition}"));
-        let message = Arc::new(Message {
-            topic: topic.expect("no wildcard in it"),
-            payload,
-            properties: None,
-            stamp: None,
-            sender: None,
-        });
-        let mut record = BytesMut::new();
-        Record::Publish(Publish::from_broker(message)).encode(&mut record);
-        self.send(&record);
     }
 }
 

@@ -1,5 +1,7 @@
 //! The outbox: a replicated queue of records for other partitions. A batch is removed only after its target has committed it.
 
+mod routing;
+
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -53,6 +55,8 @@ impl OutboxBatch {
 /// The batches for each target. A batch never changes after the command that created it is applied.
 #[derive(Debug, Default)]
 pub struct Outbox {
+    /// This partition's id, and the number of partitions.
+    configured: Option<(PartitionId, u16)>,
     by_target: BTreeMap<PartitionId, Queue>,
     /// The batches that the current command is filling, by target.
     open: BTreeMap<PartitionId, Open>,
@@ -211,7 +215,7 @@ impl Outbox {
     }
 
     /// Removes and returns the records whose target was unknown.
-    pub(super) fn take_unrouted(&mut self, changed: &mut Changed) -> Vec<Bytes> {
+    fn take_unrouted(&mut self, changed: &mut Changed) -> Vec<Bytes> {
         let Some(queue) = self.by_target.remove(&UNROUTED) else {
             return Vec::new();
         };
@@ -260,7 +264,9 @@ impl Outbox {
 
     /// Drops the batches that each target has already `taken`, and numbers the others from 1. It does not record the changed rows.
     pub(super) fn renumber(&mut self, taken: impl Fn(PartitionId) -> u64) {
-        for (target, mut queue) in std::mem::take(self).by_target {
+        let before = std::mem::take(self);
+        self.configured = before.configured;
+        for (target, mut queue) in before.by_target {
             let pending = queue.batches.split_off(&(taken(target) + 1));
             for (seq, batch) in (1..).zip(pending.into_values()) {
                 self.bytes += batch.records.len() as u64;

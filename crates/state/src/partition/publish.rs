@@ -1,11 +1,15 @@
-//! Applies the records that carry a message: decides whether it counts, and performs its effects on the state.
+//! Applies the records that carry or erase a message: decides whether a record counts, and performs
+//! its effects on the state.
 
 use magpie_codec::{AmendmentKind, QoS};
 
-use super::keys::KeyLookup;
-use super::received::PacketIdCheck;
-use super::retained::RetainOutcome;
-use super::{Outcome, PartitionState, PendingErasure, Rejection};
+use super::erasures::{PendingErasure, PendingErasures};
+use super::expiries::Expiries;
+use super::fences::Fences;
+use super::keys::{KeyLookup, Keys};
+use super::received::{PacketIdCheck, Received};
+use super::retained::{RetainOutcome, RetainedMessages};
+use super::{Changed, Outcome, PartitionLimits, PartitionState, Rejection, Schedule};
 use crate::{
     ClientId, Condition, Dedup, Erasure, NodeIncarnation, Position, Publish, PublishKey,
     ScheduleRecord, Version,
@@ -18,6 +22,20 @@ enum Dropped {
     /// Another record has already done its work.
     Needless,
     Rejected(Rejection),
+}
+
+/// Publishes, schedules and erases messages. Its fields are all that these rules may touch.
+pub(super) struct MessageHandler<'a> {
+    fences: &'a Fences,
+    received: &'a mut Received,
+    keys: &'a mut Keys,
+    retained: &'a mut RetainedMessages,
+    scheduled: &'a mut Schedule,
+    expiries: &'a mut Expiries,
+    erasures: &'a mut PendingErasures,
+    limits: &'a PartitionLimits,
+    version: Version,
+    changed: &'a mut Changed,
 }
 
 impl PartitionState {
@@ -37,6 +55,23 @@ impl PartitionState {
         })
     }
 
+    pub(super) const fn message_handler(&mut self) -> MessageHandler<'_> {
+        MessageHandler {
+            fences: &self.fences,
+            received: &mut self.received,
+            keys: &mut self.keys,
+            retained: &mut self.retained,
+            scheduled: &mut self.scheduled,
+            expiries: &mut self.expiries,
+            erasures: &mut self.erasures,
+            limits: &self.limits,
+            version: self.version,
+            changed: &mut self.changed,
+        }
+    }
+}
+
+impl MessageHandler<'_> {
     /// A message that must not be delivered is listed in `outcome`.
     pub(super) fn apply_publish(
         &mut self,
@@ -48,8 +83,8 @@ impl PartitionState {
         // No connection waits for the will of a fenced connection, nor for a scheduled message, and both must still be published.
         let is_awaited =
             !stream.is_outbox() && !matches!(publish.condition, Some(Condition::Scheduled(_)));
-        self.once(at, is_awaited, publish, outcome, |state| {
-            state.take_effect(at, is_awaited, publish)
+        self.once(at, is_awaited, publish, outcome, |this| {
+            this.take_effect(at, is_awaited, publish)
         });
     }
 
@@ -65,10 +100,9 @@ impl PartitionState {
                 permit,
                 limits,
                 publish,
-            } => self.once(at, true, &publish, outcome, |state| {
-                state
-                    .scheduled
-                    .add(at, (due_ms, permit, limits), &publish, &mut state.changed)
+            } => self.once(at, true, &publish, outcome, |this| {
+                this.scheduled
+                    .add(at, (due_ms, permit, limits), &publish, this.changed)
                     .map_err(Dropped::Rejected)
             }),
             ScheduleRecord::Cancel(position) => self.cancel(at, position, outcome),
@@ -80,7 +114,7 @@ impl PartitionState {
             } => {
                 let erasure = Erasure::Message(topic.compact(), position);
                 let erasure = PendingErasure::new(erasure, at_ms, user.as_ref());
-                if !self.has_capacity_for(&erasure) {
+                if !self.erasures.has_capacity_for(&erasure, self.version) {
                     return outcome
                         .rejected
                         .push((at.ordinal(), Rejection::ErasuresFull));
@@ -88,18 +122,18 @@ impl PartitionState {
                 self.cancel(at, position, outcome);
                 self.add_erasure(at, erasure);
             }
-            ScheduleRecord::CancelUser(user) => self
-                .scheduled
-                .erase(&Erasure::Sender(user), &mut self.changed),
+            ScheduleRecord::CancelUser(user) => {
+                self.scheduled.erase(&Erasure::Sender(user), self.changed)
+            }
         }
     }
 
     /// Removes the scheduled message at `position`, for the record at `at`.
     fn cancel(&mut self, at: Position, position: Position, outcome: &mut Outcome) {
-        if !self.scheduled.remove(position, &mut self.changed) {
+        if !self.scheduled.remove(position, self.changed) {
             outcome.refused.push(at.ordinal());
         } else if self.version >= Version::SCHEDULED_DELETES {
-            self.keys.spoil(position, &mut self.changed);
+            self.keys.spoil(position, self.changed);
         }
     }
 
@@ -121,7 +155,7 @@ impl PartitionState {
         if let Some(dedup) = publish.dedup {
             match self
                 .received
-                .take(publish, dedup, at, self.version, &mut self.changed)
+                .take(publish, dedup, at, self.version, self.changed)
             {
                 PacketIdCheck::New => {}
                 PacketIdCheck::Repeat(first) => {
@@ -168,14 +202,14 @@ impl PartitionState {
             };
         }
         if let Some(key) = stored_key {
-            self.keys.insert(key, at, &mut self.changed);
+            self.keys.insert(key, at, self.changed);
         }
     }
 
     /// Records when a message expires, from the data format `since` on. Its text is in the log even if it is dropped.
     fn note_expiry(&mut self, publish: &Publish, since: Version) {
         if let Some(expires_ms) = publish.expires_ms().filter(|_| self.version >= since) {
-            self.expiries.note(expires_ms, &mut self.changed);
+            self.expiries.note(expires_ms, self.changed);
         }
     }
 
@@ -189,9 +223,7 @@ impl PartitionState {
         let erasure = match publish.condition {
             None => None,
             Some(Condition::Verified(upto)) => self.check_amendment(at, upto, publish)?,
-            Some(Condition::Scheduled(row)) if self.scheduled.remove(row, &mut self.changed) => {
-                None
-            }
+            Some(Condition::Scheduled(row)) if self.scheduled.remove(row, self.changed) => None,
             Some(Condition::Scheduled(row)) => {
                 magpie_failpoint::case!("a due message is no longer scheduled");
                 if self.erasures.newest() > row {
@@ -204,7 +236,7 @@ impl PartitionState {
         if publish.retain {
             let kept = self
                 .retained
-                .publish(at, publish, &self.limits, &mut self.changed);
+                .publish(at, publish, self.limits, self.changed);
             // If a retained message limit is reached, reject a message whose publisher waits for an acknowledgement. Any other message is
             // delivered without being retained, because there is no way to report the rejection.
             if kept == RetainOutcome::Full && publish.qos > QoS::AtMostOnce && is_awaited {
@@ -230,7 +262,7 @@ impl PartitionState {
         // The HTTP API has no client id, and the sender that it names need not be the original's.
         let user = publish.user().filter(|_| !publish.client.0.is_empty());
         let (topic, original) = (&publish.message.topic, Position(amendment.original));
-        let is_erased = self.erasures().hides_original(
+        let is_erased = self.erasures.index().hides_original(
             topic.as_str().as_bytes(),
             user.map_or(&[], |it| it.as_bytes()),
             original,
@@ -251,7 +283,7 @@ impl PartitionState {
                     publish.published_ms,
                     user,
                 );
-                match self.has_capacity_for(&erasure) {
+                match self.erasures.has_capacity_for(&erasure, self.version) {
                     true => return Ok(Some(erasure)),
                     false => return Err(Dropped::Rejected(Rejection::ErasuresFull)),
                 }
@@ -261,11 +293,31 @@ impl PartitionState {
         Err(Dropped::Rejected(rejection))
     }
 
+    /// Applies an erasure for which there is [capacity](PendingErasures::has_capacity_for).
+    pub(super) fn add_erasure(&mut self, at: Position, new: PendingErasure) {
+        self.retained.erase_all(&new.erasure, self.changed);
+        self.scheduled.erase(&new.erasure, self.changed);
+        if let Erasure::Expired { until_ms } = new.erasure {
+            self.expiries.pass(until_ms, self.changed);
+        }
+        self.erasures.add(at, new, self.changed);
+    }
+
+    /// Has the disks cleared up to a dropped record, whose text may be a version of a message that was erased before it.
+    fn scrub_again(&mut self, at: Position, at_ms: u64) {
+        if self.erasures.accepts_deletes(self.version) {
+            self.add_erasure(
+                at,
+                PendingErasure::new(Erasure::Leftovers { is_urgent: false }, at_ms, None),
+            );
+        }
+    }
+
     /// Frees the Packet Identifier of a rejected message, so that its next use is not mistaken for a duplicate.
     fn forget_packet_id(&mut self, publish: &Publish) {
         if let Some(Dedup { session, packet_id }) = publish.dedup {
             self.received
-                .release(&publish.client, session, Some(packet_id), &mut self.changed);
+                .release(&publish.client, session, Some(packet_id), self.changed);
         }
     }
 }

@@ -6,7 +6,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::TopicName;
 
-use super::{PartitionState, table};
+use super::{Changed, Outbox, PartitionState, table};
 use crate::record::read_position;
 use crate::wire::{
     finish, put_bytes, put_list, put_option, put_text, read_bool, read_bytes, read_client,
@@ -52,17 +52,6 @@ impl PartitionState {
         self.push_cursor.as_ref()
     }
 
-    pub(super) fn push(&mut self, step: PushStep) {
-        let Some((partition, _)) = self.configured.filter(|_| self.push_cursor == step.from) else {
-            return;
-        };
-        self.push_cursor = step.to;
-        self.changed.insert(vec![table::PUSH_CURSOR]);
-        for payload in step.events {
-            self.send_event("push", partition, payload);
-        }
-    }
-
     pub(super) fn push_cursor_value(&self) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         put_cursor(&mut out, Some(self.push_cursor.as_ref()?));
@@ -76,6 +65,22 @@ impl PartitionState {
 }
 
 impl PushStep {
+    pub(super) fn apply(
+        self,
+        cursor: &mut Option<PushCursor>,
+        outbox: &mut Outbox,
+        changed: &mut Changed,
+    ) {
+        let Some((partition, _)) = outbox.configured().filter(|_| *cursor == self.from) else {
+            return;
+        };
+        *cursor = self.to;
+        changed.insert(vec![table::PUSH_CURSOR]);
+        for payload in self.events {
+            outbox.send_event("push", partition, payload, changed);
+        }
+    }
+
     pub(super) fn encode(&self, out: &mut BytesMut) {
         put_cursor(out, self.from.as_ref());
         put_cursor(out, self.to.as_ref());

@@ -124,7 +124,7 @@ impl PartitionState {
         }: Restore,
     ) {
         self.raise(Version::NEWEST);
-        self.configure(id, partitions);
+        self.outbox.configure(id, partitions, &mut self.changed);
         self.send_effects(index);
         self.prepare_sessions();
         self.share_groups.restore(&mut self.changed);
@@ -148,7 +148,6 @@ impl PartitionState {
             // These were transformed above.
             share_groups: _,
             outbox: _,
-            configured: _,
             version: _,
             changed: _,
             // These are kept. Messages that were not trimmed yet are rows now, as after a snapshot, and the next trim settles them.

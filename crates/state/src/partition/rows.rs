@@ -28,7 +28,7 @@ impl PartitionState {
             .chain(self.keys.row_keys())
             .chain(self.events.keys())
             .chain(self.push_cursor().map(|_| vec![table::PUSH_CURSOR]))
-            .chain(self.configured.map(|_| vec![table::CONFIGURED]))
+            .chain(self.configured().map(|_| vec![table::CONFIGURED]))
             .chain(self.limits_value().map(|_| vec![table::LIMITS]))
             .chain(self.version_value().map(|_| vec![table::VERSION]))
             .chain(self.fences.keys())
@@ -55,7 +55,7 @@ impl PartitionState {
             table::SESSION => self.sessions.value(key),
             table::COHORT => self.sessions.cohort_value(key),
             table::CLOCK => self.sessions.clock_value(),
-            table::CONFIGURED => self.configured_value(),
+            table::CONFIGURED => self.outbox.configured_value(),
             table::LIMITS => self.limits_value(),
             table::VERSION => self.version_value(),
             table::RECEIVED | table::RECEIVED_PLACES | table::RECEIVED_DIGESTS => {
@@ -112,7 +112,7 @@ impl PartitionState {
             table::SESSION => self.sessions.load(key, value),
             table::COHORT => self.sessions.load_cohort(key, value),
             table::CLOCK => self.sessions.load_clock(value),
-            table::CONFIGURED => self.load_configured(value),
+            table::CONFIGURED => self.outbox.load_configured(value),
             table::LIMITS => self.load_limits(value),
             table::VERSION => self.load_version(value),
             table::RECEIVED | table::RECEIVED_PLACES | table::RECEIVED_DIGESTS => {

@@ -11,10 +11,11 @@ mod encoding;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use magpie_codec::{Message, TopicFilter, TopicName};
 
-use super::{Append, PartitionState, SeriesSpec, queueable, table};
+use super::skipped::Skipped;
+use super::{Append, Changed, Outbox, PartitionState, SeriesSpec, queueable, table};
 use crate::{Position, Publish, Record, Version};
 
 /// The most gaps of one backlog. A replica archives a gap within moments, so forgetting an old one changes nothing.
@@ -134,37 +135,48 @@ impl PartitionState {
     pub const fn sinks_revision(&self) -> u64 {
         self.sinks.revision
     }
+}
 
-    pub(super) fn change_sinks(&mut self, index: u64, command: SinkCommand) {
-        self.changed.insert(vec![table::SINKS]);
+impl Sinks {
+    pub(super) fn apply(
+        &mut self,
+        index: u64,
+        command: SinkCommand,
+        outbox: &mut Outbox,
+        changed: &mut Changed,
+    ) {
+        changed.insert(vec![table::SINKS]);
         match command {
-            SinkCommand::Rules(rules) => self.sinks.adopt(index, rules),
+            SinkCommand::Rules(rules) => self.adopt(index, rules),
             SinkCommand::Step(step) => {
-                if let Some(message) = self.sinks.step(step) {
-                    let mut record = BytesMut::new();
-                    dead_letter_record(message).encode(&mut record);
-                    self.send(&record);
+                if let Some(message) = self.step(step) {
+                    outbox.send(&dead_letter_record(message), changed);
                 }
             }
         }
     }
 
     /// Counts the messages of an applied batch that suspended sinks miss.
-    pub(super) fn count_missed(&mut self, index: u64, command: &Bytes, append: &Append) {
-        if !self.sinks().iter().any(SinkProgress::is_suspended) {
+    pub(super) fn count_missed(
+        &mut self,
+        index: u64,
+        command: &Bytes,
+        append: &Append,
+        skipped: &Skipped,
+        changed: &mut Changed,
+    ) {
+        if !self.sinks.iter().any(SinkProgress::is_suspended) {
             return;
         }
-        let messages = queueable(command, append, self.skipped.at(index));
-        for sink in self.sinks.sinks.iter_mut().filter(|it| it.is_suspended()) {
+        let messages = queueable(command, append, skipped.at(index));
+        for sink in self.sinks.iter_mut().filter(|it| it.is_suspended()) {
             let is_match = |topic| sink.filters.iter().any(|filter| filter.matches(topic));
             let missed = messages.iter().filter(|it| is_match(&it.topic)).count();
             sink.missed += missed as u64;
         }
-        self.changed.insert(vec![table::SINKS]);
+        changed.insert(vec![table::SINKS]);
     }
-}
 
-impl Sinks {
     fn adopt(&mut self, index: u64, SinkRules { revision, rules }: SinkRules) {
         if revision <= self.revision {
             return;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use magpie_codec::TopicFilter;
 
 use super::topic_memberships::rebuild_directories;
-use super::{OutboxBatch, PartitionState};
+use super::{Changed, OutboxBatch, PartitionState};
 use crate::{
     Archived, Cursor, PARTITIONS_MAX, PartitionId, Position, Record, Row, TopicMembershipRecord,
     partition_of, partitions_of,
@@ -100,9 +100,10 @@ impl Split {
         }
         let mut all = BTreeMap::new();
         for (parent, state) in (0..).map(PartitionId).zip(parents) {
-            let new = |id| PartitionState {
-                configured: Some((id, self.to)),
-                ..PartitionState::default()
+            let new = |id| {
+                let mut child = PartitionState::default();
+                child.outbox.configure(id, self.to, &mut Changed::default());
+                child
             };
             let mut children = Children {
                 split: self,
@@ -214,8 +215,6 @@ impl Children<'_> {
             predecessors: _,
             digest: _,
             changed: _,
-            // Each child has its own.
-            configured: _,
         } = &parent;
         // The keys of these rows are a table and a client id or topic. Rows without a name describe the whole partition.
         for key in sessions
@@ -268,7 +267,8 @@ impl Children<'_> {
                 Record::Publish(publish) => {
                     let source = split.child(parent, &publish.client.0);
                     let target = split.child(target, publish.message.topic.as_str());
-                    self.states[split.rank(source)].put_record(target, &record);
+                    let child = &mut self.states[split.rank(source)];
+                    child.outbox.put_record(target, &record, &mut child.changed);
                 }
                 Record::ReportLost { topics, .. } => {
                     for partition in split.children(parent) {
@@ -306,7 +306,8 @@ impl Children<'_> {
     /// Sends a record from the child `source` to all children of the old partition `target`.
     fn broadcast(&mut self, source: PartitionId, target: PartitionId, record: &Record) {
         for target in self.split.children(target) {
-            self.states[self.split.rank(source)].put_record(target, record);
+            let child = &mut self.states[self.split.rank(source)];
+            child.outbox.put_record(target, record, &mut child.changed);
         }
     }
 }

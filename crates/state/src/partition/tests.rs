@@ -35,7 +35,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use magpie_codec::{Message, PacketId, QoS, SubscriptionOptions, Text, Will};
+use magpie_codec::{
+    Message, PacketId, QoS, SubscriptionOptions, Text, TopicFilter, TopicName, Will,
+};
 
 use super::*;
 use crate::RowValue;

@@ -14,7 +14,7 @@ mod users;
 
 use std::collections::BTreeMap;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use magpie_codec::Text;
 
 pub use self::backfill::BackfillStep;
@@ -26,7 +26,7 @@ use self::page::Terms;
 use self::users::{User, Users};
 use super::answer::Outcome;
 use super::split::Children;
-use super::{Changed, PartitionState, table};
+use super::{Changed, Outbox, PartitionLimits, PartitionState, Sessions, table};
 use crate::record::read_position;
 use crate::wire::finish;
 use crate::{
@@ -61,8 +61,31 @@ enum Rejection {
     Retry,
 }
 
+/// Changes topic memberships. Its fields are all that these rules may touch.
+pub(super) struct MembershipHandler<'a> {
+    table: &'a mut TopicMemberships,
+    sessions: &'a mut Sessions,
+    outbox: &'a mut Outbox,
+    limits: &'a PartitionLimits,
+    version: Version,
+    changed: &'a mut Changed,
+}
+
 impl PartitionState {
-    pub(super) fn apply_membership_record(
+    pub(super) const fn membership_handler(&mut self) -> MembershipHandler<'_> {
+        MembershipHandler {
+            table: &mut self.topic_memberships,
+            sessions: &mut self.sessions,
+            outbox: &mut self.outbox,
+            limits: &self.limits,
+            version: self.version,
+            changed: &mut self.changed,
+        }
+    }
+}
+
+impl MembershipHandler<'_> {
+    pub(super) fn apply(
         &mut self,
         position: Position,
         stream: NodeIncarnation,
@@ -95,11 +118,13 @@ impl PartitionState {
                 start,
                 revision,
             } if stream.is_outbox() => {
-                let (sessions, changed) = (&mut self.sessions, &mut self.changed);
-                sessions.membership_changed(&change, &start.since, revision, changed);
+                self.sessions
+                    .membership_changed(&change, &start.since, revision, self.changed);
             }
             TopicMembershipRecord::Changed { .. } => {}
-            TopicMembershipRecord::Directory(record) => self.apply_directory_record(record),
+            TopicMembershipRecord::Directory(record) => {
+                self.table.directory.apply(record, self.changed)
+            }
             TopicMembershipRecord::Mark {
                 user,
                 chat,
@@ -115,8 +140,8 @@ impl PartitionState {
                 chats,
                 is_pending,
             } => {
-                let erased = &mut self.topic_memberships.erased_chats;
-                erased.change(&user, &chats, is_pending, &mut self.changed);
+                let erased = &mut self.table.erased_chats;
+                erased.change(&user, &chats, is_pending, self.changed);
             }
             TopicMembershipRecord::Started {
                 client,
@@ -124,7 +149,7 @@ impl PartitionState {
                 revision,
                 subscriptions,
             } => {
-                let (sessions, changed) = (&mut self.sessions, &mut self.changed);
+                let (sessions, changed) = (&mut *self.sessions, &mut *self.changed);
                 let started =
                     sessions.memberships_started(&client, epoch, revision, &subscriptions, changed);
                 outcome.refused.extend(started.is_err().then_some(ordinal));
@@ -138,8 +163,8 @@ impl PartitionState {
                 since,
             } => match self.sessions.synchronizable(&client, epoch, revision) {
                 Ok(Some(number)) => {
-                    let (sessions, changed) = (&mut self.sessions, &mut self.changed);
-                    sessions.synchronize(number, &memberships, &covered, &since, changed);
+                    self.sessions
+                        .synchronize(number, &memberships, &covered, &since, self.changed);
                 }
                 Ok(None) => outcome.conflicting.push(ordinal),
                 Err(_) => outcome.refused.push(ordinal),
@@ -157,7 +182,7 @@ impl PartitionState {
         (based_on, registered): (u64, Option<u64>),
         limits: MembershipLimits,
     ) -> Result<bool, Rejection> {
-        let table = &self.topic_memberships;
+        let table = &self.table;
         // This record may be left from a request that timed out, and must not undo a later change, confirmed or not. If its caller is still
         // waiting, it proposes the change again. The records of one entry come from one node, in order.
         let unconfirmed = table.unconfirmed.get(&change.user);
@@ -173,10 +198,7 @@ impl PartitionState {
         let (user, filter) = (change.user.as_str(), change.filter.as_str());
         let result = match change.options {
             Some(options) => self.set_membership(revision, user, filter, options, &start, limits),
-            None => Ok(self
-                .topic_memberships
-                .users
-                .remove(user, filter, &mut self.changed)),
+            None => Ok(self.table.users.remove(user, filter, self.changed)),
         };
         let mut needs_confirmation = result.is_ok();
         if self.version >= Version::MEMBERSHIP_DIRECTORY {
@@ -189,7 +211,7 @@ impl PartitionState {
             }
         }
         if needs_confirmation {
-            let table = &mut self.topic_memberships;
+            let table = &mut self.table;
             table.revision = revision;
             match table.unconfirmed.get_mut(user) {
                 // An import has many records of one user in an entry, and no checkpoint comes between them.
@@ -216,7 +238,7 @@ impl PartitionState {
         start: &MembershipStart,
         limits: MembershipLimits,
     ) -> Result<bool, Rejection> {
-        let users = &self.topic_memberships.users;
+        let users = &self.table.users;
         let known = users.get(user);
         let count = known.map_or(0, |it| u64::from(it.count));
         let terms = match known.and_then(|it| it.get(filter)).map(|it| it.terms()) {
@@ -243,8 +265,8 @@ impl PartitionState {
     fn put_membership(&mut self, at: Position, user: &str, filter: &str, mut terms: Terms) {
         let is_paged = self.version >= Version::MEMBERSHIP_PAGES;
         terms.marker.changed_at = if is_paged { at.index() } else { 0 };
-        let users = &mut self.topic_memberships.users;
-        users.put(user, filter, &terms, is_paged, Some(&mut self.changed));
+        let users = &mut self.table.users;
+        users.put(user, filter, &terms, is_paged, Some(self.changed));
     }
 
     fn send_to_sessions(
@@ -253,7 +275,7 @@ impl PartitionState {
         start: MembershipStart,
         revision: Position,
     ) {
-        let targets = self.topic_memberships.session_partitions(&change.user);
+        let targets = self.table.session_partitions(&change.user);
         if targets.as_ref().is_some_and(Vec::is_empty) {
             return;
         }
@@ -265,12 +287,8 @@ impl PartitionState {
         match targets {
             Some(targets) => targets
                 .into_iter()
-                .for_each(|it| self.put_record(it, &record)),
-            None => {
-                let mut bytes = BytesMut::new();
-                record.encode(&mut bytes);
-                self.send(&bytes);
-            }
+                .for_each(|it| self.outbox.put_record(it, &record, self.changed)),
+            None => self.outbox.send(&record, self.changed),
         }
     }
 }

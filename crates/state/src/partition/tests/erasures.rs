@@ -145,8 +145,13 @@ fn a_full_list_refuses_erasures_but_not_a_flush() {
     let mut erase = |index, erasure: &Erasure| {
         let new = PendingErasure::new(erasure.clone(), 7, None);
         state
-            .has_capacity_for(&new)
-            .then(|| state.add_erasure(Position::at(index, 0), new))
+            .erasures
+            .has_capacity_for(&new, state.version)
+            .then(|| {
+                state
+                    .message_handler()
+                    .add_erasure(Position::at(index, 0), new)
+            })
             .is_some()
     };
     let long = Erasure::Topic(TopicName::try_from("x".repeat(60_000)).unwrap());
@@ -182,7 +187,7 @@ fn a_batch_that_names_no_message_leaves_older_copies_usable() {
 
 #[test]
 fn a_reader_keeps_its_erasures_while_many_are_added() {
-    let (mut erasures, at) = (crate::Erasures::default(), |index| Position::at(index, 0));
+    let (mut erasures, at) = (Erasures::default(), |index| Position::at(index, 0));
     let mut readers = Vec::new();
     for index in 1..=1000 {
         erasures.insert(at(2000 + index), &Erasure::Message(topic("a"), at(index)));

@@ -3,7 +3,8 @@
 use super::*;
 use crate::{
     Binding, CloseKind, JoinId, MembershipChange, MembershipLimits, MembershipOptions,
-    MembershipStart, ShareSession, TopicMembershipRecord, VisibleHistory, partition_of,
+    MembershipStart, ShareGroupId, ShareSession, TopicMembershipRecord, VisibleHistory,
+    partition_of,
 };
 
 const INDEX: u64 = 1 << 44;

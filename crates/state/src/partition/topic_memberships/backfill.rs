@@ -4,10 +4,10 @@
 
 use magpie_codec::Text;
 
-use super::TopicMemberships;
 use super::directory::{Backfill, Directory, entered_in};
 use super::member_partitions::MemberPartitions;
 use super::users::User;
+use super::{MembershipHandler, TopicMemberships};
 use crate::partition::{PartitionState, table};
 use crate::{FilterHash, PartitionId};
 
@@ -49,16 +49,13 @@ impl TopicMemberships {
     }
 }
 
-impl PartitionState {
+impl MembershipHandler<'_> {
     pub(in crate::partition) fn apply_backfill(&mut self, index: u64, step: &BackfillStep) {
-        let directory = &mut self.topic_memberships.directory;
+        let directory = &mut self.table.directory;
         directory.backfill = directory.backfill.max(step.stage);
         self.changed.insert(vec![table::DIRECTORY]);
         for user in &step.users {
-            let converted = self
-                .topic_memberships
-                .users
-                .convert(user, Some(&mut self.changed));
+            let converted = self.table.users.convert(user, Some(self.changed));
             for filter in Vec::from_iter(converted.into_iter().flat_map(filters).map(str::to_owned))
             {
                 self.send_member(&filter);

@@ -12,10 +12,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::TopicMemberships;
 use super::member_partitions::MemberPartitions;
 use super::session_partitions::SessionPartitions;
-use crate::partition::{PartitionState, table};
+use super::{MembershipHandler, TopicMemberships};
+use crate::partition::{Changed, table};
 use crate::record::read_position;
 use crate::wire::{finish, read_u8, read_u64};
 use crate::{
@@ -77,39 +77,10 @@ impl TopicMemberships {
     }
 }
 
-impl PartitionState {
-    pub(super) fn apply_directory_record(&mut self, record: DirectoryRecord) {
-        let (
-            Directory {
-                members, sessions, ..
-            },
-            changed,
-        ) = (&mut self.topic_memberships.directory, &mut self.changed);
-        match record {
-            DirectoryRecord::AddMembers(entries) => {
-                for (hash, partition) in entries {
-                    members.insert(hash, partition, changed);
-                }
-            }
-            DirectoryRecord::RemoveMembers(hash, partition) => {
-                members.remove(hash, partition, changed)
-            }
-            DirectoryRecord::AddSessions {
-                user,
-                partition,
-                at,
-            } => sessions.insert(user, partition, at, changed),
-            DirectoryRecord::RemoveSessions {
-                user,
-                partition,
-                at,
-            } => sessions.remove(user, partition, at, changed),
-        }
-    }
-
+impl MembershipHandler<'_> {
     /// Whether an entry still stands that was added after this partition's read index `registered`.
     pub(super) fn is_still_registered(&self, registered: u64) -> bool {
-        let table = &self.topic_memberships;
+        let table = &self.table;
         table.directory.last_removal <= table.confirmed
             && table.directory.removal_confirmed_at <= registered
     }
@@ -123,23 +94,21 @@ impl PartitionState {
 
     /// Tells them that this one has no member, if that is so for all filters that share an entry with this one. Returns whether it did.
     pub(super) fn send_absence(&mut self, filter: &str, revision: Position) -> bool {
-        let (hash, partitions) = (
-            FilterHash::of(filter),
-            self.configured.map_or(1, |(_, count)| count),
-        );
+        let hash = FilterHash::of(filter);
+        let partitions = self.outbox.configured().map_or(1, |(_, count)| count);
         let shares_entry = |other: &str| {
             let targets = entered_in(filter, partitions);
             FilterHash::of(other) == hash
                 && entered_in(other, partitions).any(|it| targets.contains(&it))
         };
-        let mut users = self.topic_memberships.users.with_hash(hash, "");
+        let mut users = self.table.users.with_hash(hash, "");
         if users.any(|user| {
             user.get(filter).is_some() || user.entries().any(|it| shares_entry(it.text()))
         }) {
             return false;
         }
         drop(users);
-        self.topic_memberships.directory.last_removal = revision;
+        self.table.directory.last_removal = revision;
         self.changed.insert(vec![table::DIRECTORY]);
         self.send_to_topics(filter, |here| DirectoryRecord::RemoveMembers(hash, here));
         true
@@ -151,18 +120,21 @@ impl PartitionState {
         filter: &str,
         record: impl FnOnce(PartitionId) -> DirectoryRecord,
     ) {
-        if let Some((here, partitions)) = self.configured {
+        if let Some((here, partitions)) = self.outbox.configured() {
             let record = Record::from(record(here));
-            entered_in(filter, partitions).for_each(|it| self.put_record(PartitionId(it), &record));
+            for it in entered_in(filter, partitions) {
+                self.outbox
+                    .put_record(PartitionId(it), &record, self.changed);
+            }
         }
     }
 
     /// Tells a user's partition whether this one has persistent sessions of the user after the entry `index`, if that is `expected`.
     pub(in crate::partition) fn send_sessions(&mut self, owner: &str, expected: bool, index: u64) {
-        let Some((partition, partitions)) = self.configured else {
+        let Some((partition, partitions)) = self.outbox.configured() else {
             return;
         };
-        if self.topic_memberships.directory.backfill == Backfill::NotBegun
+        if self.table.directory.backfill == Backfill::NotBegun
             || self.sessions.has_persistent(owner) != expected
         {
             return;
@@ -180,7 +152,8 @@ impl PartitionState {
                 at,
             },
         };
-        self.put_record(partition_of(owner, partitions), &Record::from(record));
+        let target = partition_of(owner, partitions);
+        self.outbox.put_record(target, &record.into(), self.changed);
     }
 }
 
@@ -195,6 +168,29 @@ pub(super) fn entered_in(filter: &str, partitions: u16) -> Range<u16> {
 }
 
 impl Directory {
+    pub(super) fn apply(&mut self, record: DirectoryRecord, changed: &mut Changed) {
+        match record {
+            DirectoryRecord::AddMembers(entries) => {
+                for (hash, partition) in entries {
+                    self.members.insert(hash, partition, changed);
+                }
+            }
+            DirectoryRecord::RemoveMembers(hash, partition) => {
+                self.members.remove(hash, partition, changed)
+            }
+            DirectoryRecord::AddSessions {
+                user,
+                partition,
+                at,
+            } => self.sessions.insert(user, partition, at, changed),
+            DirectoryRecord::RemoveSessions {
+                user,
+                partition,
+                at,
+            } => self.sessions.remove(user, partition, at, changed),
+        }
+    }
+
     /// Notes that the entry `index` has raised the confirmed revision. Returns whether the row has changed.
     pub(super) fn confirm(&mut self, before: Position, after: Position, index: u64) -> bool {
         let is_covered = before < self.last_removal && self.last_removal <= after;

@@ -2,10 +2,10 @@
 
 use magpie_codec::TopicFilter;
 
-use super::TopicMemberships;
 use super::page::{Entry, Terms};
 use super::users::User;
-use crate::partition::{NewestMessage, PartitionState};
+use super::{MembershipHandler, TopicMemberships};
+use crate::partition::NewestMessage;
 use crate::{FilterHash, PartitionId, Position, TopicMembership, Version};
 
 impl TopicMemberships {
@@ -65,7 +65,7 @@ impl TopicMemberships {
     }
 }
 
-impl PartitionState {
+impl MembershipHandler<'_> {
     /// Returns whether the marker has changed; `None` without the membership.
     pub(super) fn mark(
         &mut self,
@@ -75,7 +75,7 @@ impl PartitionState {
         read: Position,
         muted_until_ms: Option<u64>,
     ) -> Option<bool> {
-        let mut terms = self.topic_memberships.users.get(user)?.get(chat)?.terms();
+        let mut terms = self.table.users.get(user)?.get(chat)?.terms();
         let (before, marker) = (terms.marker, &mut terms.marker);
         // A position before the join changes no unread count, but it is a receipt.
         let known = if self.version >= Version::RECEIPTS_BEFORE_JOIN {
