@@ -250,6 +250,6 @@ fn nothing_names_a_machine() {
     fail_on(&found, "paths of one machine");
 }
 
-fn is_test(file: &File) -> bool {
+pub(super) fn is_test(file: &File) -> bool {
     file.path.contains("/tests/") || file.path.ends_with("tests.rs")
 }
