@@ -26,6 +26,7 @@ mod attach;
 mod fourth;
 mod history;
 mod json;
+mod layouts;
 mod order;
 mod replays;
 mod second;
