@@ -5,8 +5,7 @@ use bytes::{BufMut, Bytes};
 use magpie_codec::{TopicFilter, TopicName};
 use serde::{Deserialize, Serialize};
 
-use crate::DecodeError;
-use crate::wire::{put_list, put_text, read_filter, read_list, read_u64};
+use crate::wire::{Decoded, Wire, layout, read, read_compact, read_if, read_u64};
 
 /// The most rules in a cluster. Each has its own files in every partition.
 pub const HISTORY_RULES_MAX: usize = 32;
@@ -143,46 +142,38 @@ impl HistoryRules {
         self.revision += 1;
         Ok(())
     }
+}
 
-    pub(crate) fn encode(&self, out: &mut impl BufMut) {
-        out.put_u64_le(self.revision);
-        put_list(out, &self.rules, |out, rule| {
-            out.put_u64_le(rule.id);
-            put_text(out, rule.filter.as_str());
-            let retention = rule.retention_s | (u64::from(rule.announces_erasures) * ANNOUNCES);
-            match rule.edit_within_s {
-                0 => out.put_u64_le(retention),
-                seconds => {
-                    out.put_u64_le(retention | HAS_EDITS);
-                    out.put_u64_le(seconds);
-                }
-            }
-            out.put_u64_le(rule.bytes_max);
-            out.put_u64_le(rule.created_ms);
-        });
+layout! { struct HistoryRules { revision, rules } }
+
+impl Wire for HistoryRule {
+    fn put(&self, out: &mut impl BufMut) {
+        let has_edits = self.edit_within_s > 0;
+        let flags =
+            (u64::from(has_edits) * HAS_EDITS) | (u64::from(self.announces_erasures) * ANNOUNCES);
+        self.id.put(out);
+        self.filter.put(out);
+        (self.retention_s | flags).put(out);
+        if has_edits {
+            self.edit_within_s.put(out);
+        }
+        self.bytes_max.put(out);
+        self.created_ms.put(out);
     }
 
-    pub(crate) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        let revision = read_u64(buf, "revision of the history rules")?;
-        let rules = read_list(buf, "history rules", |buf| {
-            let id = read_u64(buf, "history rule")?;
-            let filter = read_filter(buf, "history rule")?.compact();
-            let retention = read_u64(buf, "history rule")?;
-            Ok(HistoryRule {
-                id,
-                filter,
-                retention_s: retention & !(HAS_EDITS | ANNOUNCES),
-                announces_erasures: retention & ANNOUNCES != 0,
-                edit_within_s: if retention & HAS_EDITS == 0 {
-                    0
-                } else {
-                    read_u64(buf, "history rule")?
-                },
-                bytes_max: read_u64(buf, "history rule")?,
-                created_ms: read_u64(buf, "history rule")?,
-            })
-        })?;
-        Ok(Self { revision, rules })
+    fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
+        let id = read(buf, what)?;
+        let filter = read_compact(buf, what)?;
+        let retention = read_u64(buf, what)?;
+        Ok(Self {
+            id,
+            filter,
+            retention_s: retention & !(HAS_EDITS | ANNOUNCES),
+            announces_erasures: retention & ANNOUNCES != 0,
+            edit_within_s: read_if(retention & HAS_EDITS != 0, buf, what)?.unwrap_or(0),
+            bytes_max: read(buf, what)?,
+            created_ms: read(buf, what)?,
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 mod archived;
 mod directory;
 mod encoded;
+mod encoding;
 mod erasure;
 mod key;
 mod lost;
@@ -11,7 +12,6 @@ mod publish;
 mod recorded_erasure;
 mod replay;
 mod scheduled;
-mod session;
 mod share;
 mod subscription;
 mod topic_membership;
@@ -19,7 +19,6 @@ mod topic_membership;
 mod version;
 mod will;
 
-use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{PacketId, QoS, Text, TopicFilter, TopicName};
 
 pub use archived::Archived;
@@ -28,20 +27,13 @@ pub use encoded::EncodedRecords;
 pub use erasure::{Erasure, Erasures};
 pub use key::PublishKey;
 pub use lost::LostTopic;
-pub(crate) use lost::{put_lost_topics, read_lost_topics};
 pub use progress::{Binding, Cursor, Inflight, Laggard, NOWHERE, SessionProgress, Stage};
-pub(crate) use progress::{
-    put_cursors, put_inflight, put_places, read_cursors, read_inflight, read_places,
-};
 pub use publish::{Condition, Dedup, Publish, PublishHead, encode_publish, published_ms};
 pub(crate) use publish::{is_publish, skim, stamp};
 pub use recorded_erasure::{NAME_DIGEST_CHARS, RecordedErasure, name_digest};
 pub use replay::{REPLAYED, Replay, ReplayChange, ReplayCursor, ReplayRecord, StoredReplays};
 pub use scheduled::{Permit, ScheduleLimits, ScheduleRecord, ScheduleSize};
 pub use share::ShareSession;
-pub(crate) use share::{
-    put_positions, put_session, read_join_id, read_position, read_positions, read_session,
-};
 pub(crate) use subscription::put_subscription;
 pub use subscription::{Basis, StoredSubscription};
 pub use topic_membership::{
@@ -51,8 +43,7 @@ pub use topic_membership::{
 pub(crate) use topic_membership::{put_terms, read_terms};
 pub use will::StoredWill;
 
-use crate::wire::{put_text, read_text, read_topic, read_u8, read_u64};
-use crate::{ClientId, DecodeError, Epoch, JoinId, NodeIncarnation, PartitionId, Position};
+use crate::{ClientId, Epoch, JoinId, NodeIncarnation, PartitionId, Position};
 
 /// The maximum number of records in a batch. An [`Epoch`] and a [`Position`] store a record's ordinal in 16 bits.
 pub const RECORDS_PER_BATCH_MAX: u32 = 1 << 16;
@@ -336,44 +327,6 @@ pub enum Record {
     },
 }
 
-/// The first byte of each record. Released values never change.
-mod kind {
-    pub(super) const PUBLISH: u8 = 1;
-    pub(super) const FENCE: u8 = 2;
-    pub(super) const UNFENCE: u8 = 3;
-    pub(super) const JOIN_SHARE: u8 = 4;
-    pub(super) const LEAVE_SHARE: u8 = 5;
-    pub(super) const ATTACH: u8 = 6;
-    pub(super) const DETACH: u8 = 7;
-    pub(super) const SUBSCRIBE: u8 = 8;
-    pub(super) const UNSUBSCRIBE: u8 = 9;
-    pub(super) const BIND: u8 = 10;
-    pub(super) const RECEIVED: u8 = 11;
-    pub(super) const PROGRESS: u8 = 12;
-    pub(super) const RELEASE: u8 = 13;
-    pub(super) const SETTLE_SHARE: u8 = 14;
-    pub(super) const DETACH_SHARE: u8 = 15;
-    pub(super) const SHARE_DONE: u8 = 16;
-    pub(super) const FENCE_STREAM: u8 = 17;
-    pub(super) const REPORT_LOST: u8 = 20;
-    pub(super) const JOIN_SHARE_IN_ORDER: u8 = 21;
-    pub(super) const SUBSCRIBE_OFFLINE: u8 = 22;
-    pub(super) const SET_EXPIRY: u8 = 23;
-    pub(super) const SHARE_TOO_LARGE: u8 = 24;
-    pub(super) const ERASE_RETAINED: u8 = 25;
-    pub(super) const BIND_COPIES: u8 = 26;
-    pub(super) const PAUSE_SHARE: u8 = 27;
-    pub(super) const RESUME_SHARE: u8 = 28;
-    pub(super) const CLIENT_SEEN: u8 = 40;
-    pub(super) const NODE_ALIVE: u8 = 41;
-    pub(super) const MARK_DELETED: u8 = 42;
-    pub(super) const TOPIC_MEMBERSHIP: u8 = 30;
-    pub(super) const COUNT_LOST: u8 = 31;
-    pub(super) const ERASE: u8 = 61;
-    pub(super) const REPLAY: u8 = 70;
-    pub(super) const SCHEDULE: u8 = 71;
-}
-
 impl Record {
     /// Whether the partition must decode the record to apply it. If so, its batch [has control](crate::partition::Append::has_control).
     #[must_use]
@@ -381,79 +334,6 @@ impl Record {
         match self {
             Self::Publish(publish) => publish.head().must_read(&publish.message),
             _ => true,
-        }
-    }
-
-    /// Appends the record's bytes to `out`.
-    pub fn encode(&self, out: &mut BytesMut) {
-        match self {
-            Self::Publish(publish) => publish.encode(out),
-            Self::ReportLost { partition, topics } => lost::encode(*partition, topics, out),
-            Self::JoinShare { .. }
-            | Self::LeaveShare { .. }
-            | Self::DetachShare { .. }
-            | Self::ShareDone { .. }
-            | Self::PauseShare { .. }
-            | Self::ResumeShare { .. }
-            | Self::ShareTooLarge { .. } => share::encode(self, out),
-            Self::EraseRetained { topic, owner } => {
-                out.put_u8(kind::ERASE_RETAINED);
-                put_text(out, topic.as_str());
-                put_text(out, owner);
-            }
-            Self::Erase { erasure, at_ms } => {
-                out.put_u8(kind::ERASE);
-                erasure.encode(out);
-                out.put_u64_le(*at_ms);
-            }
-            Self::Schedule(record) => {
-                out.put_u8(kind::SCHEDULE);
-                record.encode(out);
-            }
-            Self::Replay(record) => {
-                out.put_u8(kind::REPLAY);
-                record.encode(out);
-            }
-            Self::TopicMembership(record) => {
-                out.put_u8(kind::TOPIC_MEMBERSHIP);
-                record.encode(out);
-            }
-            _ => session::encode(self, out),
-        }
-    }
-
-    /// Decodes the first record of `buf`, and advances past it. Payloads and names are slices of `buf`.
-    ///
-    /// # Errors
-    /// The bytes are invalid, or of a newer data format.
-    pub fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        match read_u8(buf, "record kind")? {
-            kind::PUBLISH => Publish::decode_body(buf).map(Self::Publish),
-            kind @ (kind::JOIN_SHARE
-            | kind::JOIN_SHARE_IN_ORDER
-            | kind::LEAVE_SHARE
-            | kind::DETACH_SHARE
-            | kind::SHARE_DONE
-            | kind::PAUSE_SHARE
-            | kind::RESUME_SHARE
-            | kind::SHARE_TOO_LARGE) => share::decode(kind, buf),
-            kind::ERASE_RETAINED => Ok(Self::EraseRetained {
-                topic: read_topic(buf, "topic name")?,
-                owner: read_text(buf, "owner")?,
-            }),
-            kind::ERASE => Ok(Self::Erase {
-                erasure: Erasure::decode(buf)?,
-                at_ms: read_u64(buf, "time of an erasure")?,
-            }),
-            kind::SCHEDULE => ScheduleRecord::decode(buf).map(Self::from),
-            kind::REPLAY => ReplayRecord::decode(buf).map(|it| Self::Replay(Box::new(it))),
-            kind::TOPIC_MEMBERSHIP => {
-                TopicMembershipRecord::decode(buf).map(|it| Self::TopicMembership(Box::new(it)))
-            }
-            kind::REPORT_LOST => {
-                lost::decode(buf).map(|(partition, topics)| Self::ReportLost { partition, topics })
-            }
-            kind => session::decode(kind, buf),
         }
     }
 }

@@ -3,9 +3,8 @@
 
 use bytes::{BufMut, Bytes};
 
-use crate::record::read_position;
-use crate::wire::{put_list, read_flags, read_list, read_u64};
-use crate::{DecodeError, Position};
+use crate::Position;
+use crate::wire::{Decoded, Wire, layout, put_some, read, read_if};
 
 /// The terms of a replay in one partition. The default stands for unknown terms, as data format 4 stores none.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,43 +88,6 @@ impl ReplayTerms {
         }
         cut
     }
-
-    pub(crate) fn encode(&self, out: &mut impl BufMut) {
-        out.put_u8(u8::from(self.is_ended) | u8::from(self.oldest.is_some()) << 1);
-        out.put_u64_le(self.live_above.0);
-        put_list(out, &self.windows, |out, window| {
-            out.put_u64_le(window.above.0);
-            out.put_u64_le(window.from_ms);
-            out.put_u64_le(window.until_ms);
-        });
-        if let Some(oldest) = self.oldest {
-            out.put_u64_le(oldest.floors);
-            out.put_u64_le(oldest.from_ms);
-        }
-    }
-
-    pub(crate) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        const WHAT: &str = "replay terms";
-        let flags = read_flags(buf, WHAT, 3)?;
-        Ok(Self {
-            is_ended: flags & 1 != 0,
-            live_above: read_position(buf)?,
-            windows: read_list(buf, WHAT, |buf| {
-                Ok(ReplayWindow {
-                    above: read_position(buf)?,
-                    from_ms: read_u64(buf, WHAT)?,
-                    until_ms: read_u64(buf, WHAT)?,
-                })
-            })?,
-            oldest: match flags & 2 {
-                0 => None,
-                _ => Some(ReplayOldest {
-                    floors: read_u64(buf, WHAT)?,
-                    from_ms: read_u64(buf, WHAT)?,
-                }),
-            },
-        })
-    }
 }
 
 impl ReplayWindow {
@@ -150,5 +112,27 @@ impl ReplayWindow {
     #[must_use]
     pub fn is_within(self, others: &[Self]) -> bool {
         self.from_ms >= self.until_ms || others.iter().any(|it| it.intersect(self) == self)
+    }
+}
+
+layout! { struct ReplayWindow { above, from_ms, until_ms } }
+layout! { struct ReplayOldest { floors, from_ms } }
+
+impl Wire for ReplayTerms {
+    fn put(&self, out: &mut impl BufMut) {
+        [self.is_ended, self.oldest.is_some()].put(out);
+        self.live_above.put(out);
+        self.windows.put(out);
+        put_some(out, self.oldest.as_ref());
+    }
+
+    fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
+        let [is_ended, has_oldest] = read(buf, what)?;
+        Ok(Self {
+            is_ended,
+            live_above: read(buf, what)?,
+            windows: read(buf, what)?,
+            oldest: read_if(has_oldest, buf, what)?,
+        })
     }
 }

@@ -1,14 +1,38 @@
 //! Byte layouts of commands and rows: little-endian integers, lengths before contents, no alignment.
 //!
-//! The encoding is written by hand because it is on the hot path of every publish: a record is decoded in place, and its payload is a slice of the
-//! entry.
+//! A type states its layout once, with `layout!`. Layouts with flags or optional endings are
+//! written by hand, as are those of publishes and batches, which are on the hot path. Decoding is
+//! in place: names and payloads are slices of the entry.
+
+mod layout;
+mod values;
 
 use bytes::{Buf, BufMut, Bytes};
-use magpie_codec::{PacketId, QoS, Text, TopicFilter, TopicName};
+use magpie_codec::{PacketId, Text, TopicFilter, TopicName};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use crate::{ClientId, Epoch, Incarnation, NodeId, NodeIncarnation, PartitionId, Position};
+pub(crate) use layout::layout;
+
+use crate::{ClientId, Epoch, Position};
+
+/// A value with a byte layout. A released layout never changes.
+pub(crate) trait Wire: Sized {
+    /// Appends the value's bytes to `out`.
+    fn put(&self, out: &mut impl BufMut);
+
+    /// Takes a value off the front of `buf`. `what` names it in an error.
+    fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self>;
+
+    /// The bytes of a row that consists of this value.
+    fn to_row(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.put(&mut out);
+        out
+    }
+}
+
+pub(crate) type Decoded<T> = Result<T, DecodeError>;
 
 /// The bytes are no command or row that this version can read. Checksums were verified earlier, so the cause is a later version or a bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -26,12 +50,49 @@ impl DecodeError {
     }
 }
 
+/// [`Wire::read`], for a type that is inferred.
+#[inline]
+pub(crate) fn read<T: Wire>(buf: &mut Bytes, what: &'static str) -> Decoded<T> {
+    T::read(buf, what)
+}
+
+/// Reads a value that fills all of `buf`.
+pub(crate) fn read_whole<T: Wire>(mut buf: Bytes, what: &'static str) -> Decoded<T> {
+    let value = read(&mut buf, what)?;
+    finish(&buf, what)?;
+    Ok(value)
+}
+
+/// Reads an optional value whose presence is recorded elsewhere, usually in a byte of flags.
+pub(crate) fn read_if<T: Wire>(
+    is_present: bool,
+    buf: &mut Bytes,
+    what: &'static str,
+) -> Decoded<Option<T>> {
+    is_present.then(|| read(buf, what)).transpose()
+}
+
+/// The reverse of [`read_if`].
+pub(crate) fn put_some(out: &mut impl BufMut, value: Option<&impl Wire>) {
+    if let Some(value) = value {
+        value.put(out);
+    }
+}
+
+/// Reads a value and copies its names, so that it does not keep a log entry in memory.
+pub(crate) fn read_compact<T: Wire + values::Compact>(
+    buf: &mut Bytes,
+    what: &'static str,
+) -> Decoded<T> {
+    T::read(buf, what).map(T::into_compact)
+}
+
 const SHORT: &str = "too few bytes";
 
 macro_rules! readers {
     ($($name:ident -> $type:ty, $get:ident, $len:literal;)*) => {
         $(
-            pub(crate) fn $name(buf: &mut Bytes, what: &'static str) -> Result<$type, DecodeError> {
+            pub(crate) fn $name(buf: &mut Bytes, what: &'static str) -> Decoded<$type> {
                 if buf.remaining() < $len {
                     return Err(DecodeError::new(what, SHORT));
                 }
@@ -48,10 +109,7 @@ readers! {
     read_u64 -> u64, get_u64_le, 8;
 }
 
-pub(crate) fn read_array<const N: usize>(
-    buf: &mut Bytes,
-    what: &'static str,
-) -> Result<[u8; N], DecodeError> {
+pub(crate) fn read_array<const N: usize>(buf: &mut Bytes, what: &'static str) -> Decoded<[u8; N]> {
     let Some(bytes) = buf.first_chunk().copied() else {
         return Err(DecodeError::new(what, SHORT));
     };
@@ -60,11 +118,7 @@ pub(crate) fn read_array<const N: usize>(
 }
 
 /// Reads a byte of flags. Unknown flags are an error, because they may change the meaning of the other flags or of the following bytes.
-pub(crate) fn read_flags(
-    buf: &mut Bytes,
-    what: &'static str,
-    known: u8,
-) -> Result<u8, DecodeError> {
+pub(crate) fn read_flags(buf: &mut Bytes, what: &'static str, known: u8) -> Decoded<u8> {
     let flags = read_u8(buf, what)?;
     if flags & !known != 0 {
         return Err(DecodeError::new(what, "unknown flags"));
@@ -72,12 +126,12 @@ pub(crate) fn read_flags(
     Ok(flags)
 }
 
-pub(crate) fn read_bool(buf: &mut Bytes, what: &'static str) -> Result<bool, DecodeError> {
+pub(crate) fn read_bool(buf: &mut Bytes, what: &'static str) -> Decoded<bool> {
     read_flags(buf, what, 1).map(|flag| flag == 1)
 }
 
 /// Rejects trailing bytes, which could only come from a later version.
-pub(crate) fn finish(rest: &Bytes, what: &'static str) -> Result<(), DecodeError> {
+pub(crate) fn finish(rest: &Bytes, what: &'static str) -> Decoded<()> {
     if rest.is_empty() {
         return Ok(());
     }
@@ -88,7 +142,7 @@ pub(crate) fn finish(rest: &Bytes, what: &'static str) -> Result<(), DecodeError
 pub(crate) fn from_json<T: Serialize + DeserializeOwned>(
     json: &[u8],
     what: &'static str,
-) -> Result<T, DecodeError> {
+) -> Decoded<T> {
     let unknown = |_| DecodeError::new(what, "not valid in this version");
     let value: T = serde_json::from_slice(json).map_err(unknown)?;
     let whole: Value = serde_json::from_slice(json).map_err(unknown)?;
@@ -117,7 +171,7 @@ fn covers(read: &Value, whole: &Value) -> bool {
 }
 
 /// Reads a 32-bit length and that many bytes, as a slice of `buf`.
-pub(crate) fn read_bytes(buf: &mut Bytes, what: &'static str) -> Result<Bytes, DecodeError> {
+pub(crate) fn read_bytes(buf: &mut Bytes, what: &'static str) -> Decoded<Bytes> {
     let len = read_u32(buf, what)? as usize;
     if buf.remaining() < len {
         return Err(DecodeError::new(what, SHORT));
@@ -134,34 +188,6 @@ pub(crate) fn put_bytes(out: &mut impl BufMut, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
-pub(crate) fn put_node(out: &mut impl BufMut, id: NodeIncarnation) {
-    out.put_u64_le(id.node.0);
-    out.put_u64_le(id.incarnation.counter);
-    out.put_u64_le(id.incarnation.nonce);
-}
-
-pub(crate) fn read_node(
-    buf: &mut Bytes,
-    what: &'static str,
-) -> Result<NodeIncarnation, DecodeError> {
-    let node = NodeId(read_u64(buf, what)?);
-    Ok(NodeIncarnation {
-        node,
-        incarnation: read_incarnation(buf, what)?,
-    })
-}
-
-pub(crate) fn read_incarnation(
-    buf: &mut Bytes,
-    what: &'static str,
-) -> Result<Incarnation, DecodeError> {
-    let counter = read_u64(buf, what)?;
-    Ok(Incarnation {
-        counter,
-        nonce: read_u64(buf, what)?,
-    })
-}
-
 /// Writes the length of a list in 32 bits.
 ///
 /// # Panics
@@ -174,8 +200,8 @@ pub(crate) fn put_count(out: &mut impl BufMut, count: usize) {
 pub(crate) fn read_list<T>(
     buf: &mut Bytes,
     what: &'static str,
-    mut read: impl FnMut(&mut Bytes) -> Result<T, DecodeError>,
-) -> Result<Vec<T>, DecodeError> {
+    mut read: impl FnMut(&mut Bytes) -> Decoded<T>,
+) -> Decoded<Vec<T>> {
     let count = read_u32(buf, what)?;
     let mut list = Vec::new();
     for _ in 0..count {
@@ -185,27 +211,10 @@ pub(crate) fn read_list<T>(
 }
 
 /// The reverse of [`read_list`].
-pub(crate) fn put_list<B: BufMut, T>(out: &mut B, list: &[T], mut put: impl FnMut(&mut B, &T)) {
+pub(crate) fn put_list(out: &mut impl BufMut, list: &[impl Wire]) {
     put_count(out, list.len());
     for item in list {
-        put(out, item);
-    }
-}
-
-/// Reads a flag, and a value if the flag is set.
-pub(crate) fn read_option<T>(
-    buf: &mut Bytes,
-    what: &'static str,
-    read: impl FnOnce(&mut Bytes) -> Result<T, DecodeError>,
-) -> Result<Option<T>, DecodeError> {
-    read_bool(buf, what)?.then(|| read(buf)).transpose()
-}
-
-/// The reverse of [`read_option`].
-pub(crate) fn put_option<B: BufMut, T>(out: &mut B, value: Option<T>, put: impl FnOnce(&mut B, T)) {
-    out.put_u8(u8::from(value.is_some()));
-    if let Some(value) = value {
-        put(out, value);
+        item.put(out);
     }
 }
 
@@ -215,7 +224,7 @@ pub(crate) fn put_text(out: &mut impl BufMut, text: &str) {
     out.put_slice(text.as_bytes());
 }
 
-pub(crate) fn read_text(buf: &mut Bytes, what: &'static str) -> Result<Text, DecodeError> {
+pub(crate) fn read_text(buf: &mut Bytes, what: &'static str) -> Decoded<Text> {
     let len = usize::from(read_u16(buf, what)?);
     if buf.len() < len {
         return Err(DecodeError::new(what, SHORT));
@@ -223,44 +232,34 @@ pub(crate) fn read_text(buf: &mut Bytes, what: &'static str) -> Result<Text, Dec
     Text::try_from(buf.split_to(len)).map_err(|_| DecodeError::new(what, "not an MQTT string"))
 }
 
-pub(crate) fn read_topic(buf: &mut Bytes, what: &'static str) -> Result<TopicName, DecodeError> {
+pub(crate) fn read_topic(buf: &mut Bytes, what: &'static str) -> Decoded<TopicName> {
     TopicName::try_from(read_text(buf, what)?)
         .map_err(|_| DecodeError::new(what, "not a topic name"))
 }
 
-pub(crate) fn read_filter(buf: &mut Bytes, what: &'static str) -> Result<TopicFilter, DecodeError> {
+pub(crate) fn read_filter(buf: &mut Bytes, what: &'static str) -> Decoded<TopicFilter> {
     TopicFilter::try_from(read_text(buf, what)?)
         .map_err(|_| DecodeError::new(what, "not a topic filter"))
 }
 
-pub(crate) fn read_client(buf: &mut Bytes) -> Result<ClientId, DecodeError> {
+pub(crate) fn read_client(buf: &mut Bytes) -> Decoded<ClientId> {
     read_text(buf, "client id").map(ClientId)
 }
 
 /// Reads a row key that consists of a client id.
-pub(crate) fn client_of_key(key: Bytes) -> Result<ClientId, DecodeError> {
+pub(crate) fn client_of_key(key: Bytes) -> Decoded<ClientId> {
     let client = key.try_into().map(ClientId);
     client.map_err(|_| DecodeError::new("client id", "not an MQTT string"))
 }
 
-pub(crate) fn read_epoch(buf: &mut Bytes) -> Result<Epoch, DecodeError> {
+pub(crate) fn read_epoch(buf: &mut Bytes) -> Decoded<Epoch> {
     read_u64(buf, "epoch").map(Epoch)
 }
 
-pub(crate) fn read_packet_id(buf: &mut Bytes) -> Result<PacketId, DecodeError> {
+pub(crate) fn read_packet_id(buf: &mut Bytes) -> Decoded<PacketId> {
     PacketId::new(read_u16(buf, "packet id")?).ok_or(DecodeError::new("packet id", "zero"))
 }
 
-pub(crate) fn read_qos(buf: &mut Bytes, what: &'static str) -> Result<QoS, DecodeError> {
-    QoS::from_u8(read_u8(buf, what)?).ok_or_else(|| DecodeError::new(what, "QoS 3"))
-}
-
-pub(crate) fn put_place(out: &mut impl BufMut, (partition, position): (PartitionId, Position)) {
-    out.put_u16_le(partition.0);
-    out.put_u64_le(position.0);
-}
-
-pub(crate) fn read_place(buf: &mut Bytes) -> Result<(PartitionId, Position), DecodeError> {
-    let partition = PartitionId(read_u16(buf, "partition")?);
-    Ok((partition, Position(read_u64(buf, "position")?)))
+pub(crate) fn read_position(buf: &mut Bytes) -> Decoded<Position> {
+    read_u64(buf, "position").map(Position)
 }

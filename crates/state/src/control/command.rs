@@ -14,10 +14,8 @@ pub use version::Requirement;
 
 use super::member::{Member, Settings};
 use super::raise::Raise;
-use crate::wire::{
-    finish, from_json, put_node, put_text, read_filter, read_node, read_u8, read_u32,
-};
-use crate::{ClusterId, DecodeError, Incarnation, NodeId, NodeIncarnation, PartitionId, Version};
+use crate::wire::{Wire, finish, from_json, layout, read, read_u8};
+use crate::{ClusterId, DecodeError, Incarnation, NodeId, PartitionId, Version};
 
 /// A command of the control group's log. Each is idempotent. [`version`](Self::version) gives the data format that it needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,6 +166,8 @@ pub enum ControlAnswer {
 const JSON: u8 = 1;
 const ROUTES: u8 = 2;
 
+layout! { struct RouteChange { filter, members } }
+
 impl ControlCommand {
     /// Encodes the command as a log entry.
     #[must_use]
@@ -179,14 +179,10 @@ impl ControlCommand {
             changes,
         } = self
         {
-            let (node, incarnation) = (*node, *incarnation);
             out.put_u8(ROUTES);
-            put_node(&mut out, NodeIncarnation { node, incarnation });
-            out.put_u32_le(u32::try_from(changes.len()).expect("bounded by the batch"));
-            for RouteChange { filter, members } in changes {
-                put_text(&mut out, filter.as_str());
-                out.put_u32_le(*members);
-            }
+            node.put(&mut out);
+            incarnation.put(&mut out);
+            changes.put(&mut out);
         } else {
             out.put_u8(JSON);
             serde_json::to_writer((&mut out).writer(), self)
@@ -204,15 +200,8 @@ impl ControlCommand {
         match read_u8(buf, "command kind")? {
             JSON => from_json(buf.chunk(), "control command"),
             ROUTES => {
-                let NodeIncarnation { node, incarnation } = read_node(buf, "node")?;
-                let mut changes = Vec::new();
-                for _ in 0..read_u32(buf, "route changes")? {
-                    let filter = read_filter(buf, "route")?;
-                    changes.push(RouteChange {
-                        filter,
-                        members: read_u32(buf, "route members")?,
-                    });
-                }
+                let (node, incarnation) = read(buf, "node")?;
+                let changes = read(buf, "route changes")?;
                 finish(buf, "control command")?;
                 Ok(Self::Routes {
                     node,

@@ -6,7 +6,7 @@ use magpie_codec::TopicFilter;
 use serde::{Deserialize, Serialize};
 
 use super::{ControlState, Raise, Settings};
-use crate::wire::{from_json, read_u8, read_u16, read_u32, read_u64};
+use crate::wire::{Wire, from_json, read_u8, read_u16, read_u32, read_u64, read_whole};
 use crate::{ClusterId, DecodeError, NodeId, PartitionId, Row, RowValue, Version};
 
 /// The tables, by the first byte of a row's key. Part of the stored format.
@@ -165,11 +165,7 @@ impl ControlState {
             table::ROUTE => {
                 self.route_value(&TopicFilter::try_from(std::str::from_utf8(rest).ok()?).ok()?)
             }
-            table::HISTORY => (self.history.revision > 0).then(|| {
-                let mut out = Vec::new();
-                self.history.encode(&mut out);
-                out
-            }),
+            table::HISTORY => (self.history.revision > 0).then(|| self.history.to_row()),
             table::SINKS => serde_json::to_vec(&self.sinks)
                 .ok()
                 .filter(|_| self.sinks.revision > 0),
@@ -239,11 +235,7 @@ impl ControlState {
                     set.map_err(|_| DecodeError::new("route", "the route table is full"))?;
                 }
             }
-            table::HISTORY => {
-                let value = &mut Bytes::from(value);
-                self.history = crate::HistoryRules::decode(value)?;
-                crate::wire::finish(value, "history rules")?;
-            }
+            table::HISTORY => self.history = read_whole(value.into(), "history rules")?,
             table::SINKS => self.sinks = from_json(&value, "sinks")?,
             table::ACCESS => {
                 let loaded = Key::decode(&key).and_then(|key| self.access.load(key, &value));

@@ -2,10 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::record::read_position;
-use crate::wire::{
-    put_list, put_node, read_flags, read_list, read_node, read_u8, read_u32, read_u64,
-};
+use crate::wire::{Decoded, Wire, layout, put_some, read, read_if, read_u8, read_u64};
 use crate::{DecodeError, Epoch, NodeIncarnation, Position};
 
 /// The result of applying a command.
@@ -114,61 +111,38 @@ pub struct Superseded {
     pub holder: NodeIncarnation,
 }
 
-impl Superseded {
-    fn encode(&self, out: &mut impl BufMut) {
-        out.put_u64_le(self.epoch.0);
-        put_node(out, self.holder);
-    }
+layout! { struct Superseded { epoch, holder } }
 
-    fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        Ok(Self {
-            epoch: Epoch(read_u64(buf, "superseded epoch")?),
-            holder: read_node(buf, "superseded holder")?,
-        })
-    }
-}
-
-impl Attached {
-    fn encode(&self, out: &mut impl BufMut) {
-        out.put_u32_le(self.ordinal);
-        out.put_u64_le(self.epoch.0);
-        out.put_u8(
-            u8::from(self.session_present)
-                | u8::from(self.superseded.is_some()) << 1
-                | u8::from(self.owned > 0) << 2
-                | u8::from(!self.earlier.is_empty()) << 3,
-        );
-        if let Some(superseded) = self.superseded {
-            superseded.encode(out);
-        }
+impl Wire for Attached {
+    fn put(&self, out: &mut impl BufMut) {
+        self.ordinal.put(out);
+        self.epoch.put(out);
+        let flags = [
+            self.session_present,
+            self.superseded.is_some(),
+            self.owned > 0,
+            !self.earlier.is_empty(),
+        ];
+        flags.put(out);
+        put_some(out, self.superseded.as_ref());
         if self.owned > 0 {
-            out.put_u32_le(self.owned);
+            self.owned.put(out);
         }
         if !self.earlier.is_empty() {
-            put_list(out, &self.earlier, |out, it| it.encode(out));
+            self.earlier.put(out);
         }
     }
 
-    fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        let ordinal = read_u32(buf, "ordinal")?;
-        let epoch = Epoch(read_u64(buf, "epoch")?);
-        let flags = read_flags(buf, "attach flags", 1 | 2 | 4 | 8)?;
+    fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
+        let (ordinal, epoch) = read(buf, what)?;
+        let [session_present, has_superseded, has_owned, has_earlier] = read(buf, what)?;
         Ok(Self {
             ordinal,
             epoch,
-            session_present: flags & 1 != 0,
-            superseded: match flags & 2 {
-                0 => None,
-                _ => Some(Superseded::decode(buf)?),
-            },
-            owned: match flags & 4 {
-                0 => 0,
-                _ => read_u32(buf, "sessions of a user")?,
-            },
-            earlier: match flags & 8 {
-                0 => Vec::new(),
-                _ => read_list(buf, "earlier connections", Superseded::decode)?,
-            },
+            session_present,
+            superseded: read_if(has_superseded, buf, what)?,
+            owned: read_if(has_owned, buf, what)?.unwrap_or(0),
+            earlier: read_if(has_earlier, buf, what)?.unwrap_or_default(),
         })
     }
 }
@@ -204,46 +178,38 @@ impl Outcome {
 
     /// Encodes the fields of data format 1. [`encode_more`](Self::encode_more) encodes the others.
     pub(super) fn encode(&self, out: &mut impl BufMut) {
-        put_ordinals(out, &self.refused);
-        put_ordinals(out, &self.duplicates);
-        put_ordinals(out, &self.full);
-        put_ordinals(out, &self.foreign);
-        put_list(out, &self.attached, |out, attached| attached.encode(out));
+        self.refused.put(out);
+        self.duplicates.put(out);
+        self.full.put(out);
+        self.foreign.put(out);
+        self.attached.put(out);
     }
 
     pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
         Ok(Self {
-            refused: read_ordinals(buf)?,
-            duplicates: read_ordinals(buf)?,
-            full: read_ordinals(buf)?,
-            foreign: read_ordinals(buf)?,
-            attached: read_list(buf, "attach answers", Attached::decode)?,
+            refused: read(buf, "ordinals")?,
+            duplicates: read(buf, "ordinals")?,
+            full: read(buf, "ordinals")?,
+            foreign: read(buf, "ordinals")?,
+            attached: read(buf, "attach answers")?,
             ..Self::default()
         })
     }
 
     /// Encodes the fields that data format 2 added.
     pub(super) fn encode_more(&self, out: &mut impl BufMut) {
-        put_list(out, &self.originals, |out, (ordinal, position)| {
-            out.put_u32_le(*ordinal);
-            out.put_u64_le(position.0);
-        });
+        self.originals.put(out);
         // An ordinal has 16 bits, so a rejection is stored as a conflict with its reason above them.
         let rejected = self
             .rejected
             .iter()
             .map(|(ordinal, why)| (*why as u32) << 16 | ordinal);
-        put_ordinals(
-            out,
-            &Vec::from_iter(self.conflicting.iter().copied().chain(rejected)),
-        );
+        Vec::from_iter(self.conflicting.iter().copied().chain(rejected)).put(out);
     }
 
     pub(super) fn decode_more(&mut self, buf: &mut Bytes) -> Result<(), DecodeError> {
-        self.originals = read_list(buf, "original positions", |buf| {
-            Ok((read_u32(buf, "ordinal")?, read_position(buf)?))
-        })?;
-        self.conflicting = read_ordinals(buf)?;
+        self.originals = read(buf, "original positions")?;
+        self.conflicting = read(buf, "ordinals")?;
         for number in self.conflicting.extract_if(.., |it| *it >> 16 != 0) {
             let why = Rejection::ALL
                 .into_iter()
@@ -333,13 +299,4 @@ impl PartitionAnswer {
             _ => return Err(DecodeError::new("answer kind", "unknown")),
         })
     }
-}
-
-/// Encodes a count, followed by the ordinals.
-pub(super) fn put_ordinals(out: &mut impl BufMut, ordinals: &[u32]) {
-    put_list(out, ordinals, |out, ordinal| out.put_u32_le(*ordinal));
-}
-
-pub(super) fn read_ordinals(buf: &mut Bytes) -> Result<Vec<u32>, DecodeError> {
-    read_list(buf, "ordinals", |buf| read_u32(buf, "ordinal"))
 }

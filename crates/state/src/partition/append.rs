@@ -14,7 +14,7 @@ use super::share_groups::{Joining, ShareMemberId, TooLarge};
 use super::streams::Sequence;
 
 use crate::record::skim;
-use crate::wire::{finish, put_node, read_bool, read_node, read_u32, read_u64};
+use crate::wire::{Wire, finish, read, read_bool, read_u32, read_u64};
 use crate::{DecodeError, Epoch, NodeIncarnation, Position, Record, Version};
 
 /// A batch of records, number `seq` of its stream.
@@ -80,7 +80,7 @@ impl Append {
 
     /// Encodes the batch, without the command's kind byte.
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        put_node(out, self.stream);
+        self.stream.put(out);
         out.put_u64_le(self.seq);
         out.put_u8(u8::from(self.has_control));
         out.put_u32_le(self.count);
@@ -89,7 +89,7 @@ impl Append {
 
     /// Decodes a batch, consuming the rest of `buf`. The records stay encoded.
     pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        let stream = read_node(buf, "stream")?;
+        let stream = read(buf, "stream")?;
         let seq = read_u64(buf, "sequence number")?;
         let has_control = read_bool(buf, "batch flags")?;
         let count = read_u32(buf, "record count")?;

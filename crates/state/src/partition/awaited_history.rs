@@ -1,11 +1,8 @@
 //! The history that a restore has left in its backup, until `ctl restore-history` has copied it. See ADR 46. Since data format 6.
 
-use bytes::{BufMut as _, Bytes};
-
 use super::PartitionState;
-use crate::record::read_position;
-use crate::wire::{finish, read_u64};
-use crate::{ClusterId, DecodeError, Position};
+use crate::wire::layout;
+use crate::{ClusterId, Position};
 
 /// Identifies the backup that has a partition's history and sink backlogs up to a position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,25 +26,4 @@ impl PartitionState {
     }
 }
 
-impl AwaitedHistory {
-    pub(super) fn encode(&self) -> Vec<u8> {
-        let mut out = self.cluster.0.to_le_bytes().to_vec();
-        for field in [self.started_ms, self.nodes, self.upto.0, self.unrecorded.0] {
-            out.put_u64_le(field);
-        }
-        out
-    }
-
-    pub(super) fn decode(mut value: Bytes) -> Result<Self, DecodeError> {
-        const WHAT: &str = "awaited history";
-        let (low, high) = (read_u64(&mut value, WHAT)?, read_u64(&mut value, WHAT)?);
-        let this = Self {
-            cluster: ClusterId(u128::from(high) << 64 | u128::from(low)),
-            started_ms: read_u64(&mut value, WHAT)?,
-            nodes: read_u64(&mut value, WHAT)?,
-            upto: read_position(&mut value)?,
-            unrecorded: read_position(&mut value)?,
-        };
-        finish(&value, WHAT).map(|()| this)
-    }
-}
+layout! { struct AwaitedHistory { cluster, started_ms, nodes, upto, unrecorded } }

@@ -10,14 +10,8 @@ use super::append::Append;
 use super::limits::PartitionLimits;
 use super::push::PushStep;
 use super::sessions::{Loss, QueuedMessage};
-use super::{Backfill, BackfillStep, RecordLimits};
-use crate::record::{
-    put_lost_topics, put_positions, read_join_id, read_lost_topics, read_position, read_positions,
-};
-use crate::wire::{
-    finish, put_list, put_node, put_option, put_text, read_bool, read_epoch, read_list, read_node,
-    read_option, read_qos, read_text, read_topic, read_u8, read_u16, read_u32, read_u64,
-};
+use super::{BackfillStep, RecordLimits};
+use crate::wire::{Decoded, Wire, finish, layout, read_u8};
 use crate::{
     DecodeError, Epoch, JoinId, LostTopic, NodeIncarnation, PartitionId, Position, ShareGroupId,
     Version,
@@ -234,36 +228,49 @@ pub struct TopicAssignments {
 }
 
 const APPEND: u8 = 1;
-const END_STREAM: u8 = 2;
-const FORGET_SKIPPED: u8 = 3;
-const CONFIGURE: u8 = 4;
-const TICK: u8 = 5;
-const OUTBOX_DONE: u8 = 6;
-const TRIM: u8 = 7;
-const FORGET_KEPT: u8 = 8;
-const EVICT_UP_TO: u8 = 9;
-const SET_LIMITS: u8 = 20;
-const DROP_QUEUED: u8 = 21;
-const ASSIGN: u8 = 10;
-const DROP_MEMBERS: u8 = 11;
-const EVICT: u8 = 22;
-const RELEASE_ERASURES: u8 = 61;
-const FORGET_ERASURES: u8 = 62;
-const RAISE_VERSION: u8 = 23;
-const SET_EVENTS: u8 = 24;
-const EMIT_EVENTS: u8 = 25;
-const ANNOUNCE_QUEUED: u8 = 26;
-const COMPUTE_DIGEST: u8 = 27;
-const ASSIGN_IN_ORDER: u8 = 28;
-const EXPIRE_RETAINED: u8 = 29;
-const PUSH: u8 = 40;
-const HISTORY: u8 = 60;
-const SINKS: u8 = 65;
-const CONFIRM_MEMBERSHIPS: u8 = 30;
-const COMPLETE_ERASURES: u8 = 31;
-const TRIM_ERASURE_RECORD: u8 = 32;
-const BACKFILL: u8 = 33;
-const DEFER_ERASURES: u8 = 34;
+
+layout! {
+    enum PartitionCommand {
+        2 => EndStream { stream },
+        3 => ForgetSkipped { below },
+        4 => Configure { partition, partitions: read_nonzero },
+        5 => Tick { elapsed_ms },
+        6 => OutboxDone { target, upto },
+        7 => Trim { upto, keep },
+        8 => ForgetKept { positions },
+        9 => EvictUpTo { upto, lost },
+        10 => Assign { assignments },
+        11 => DropMembers { join_ids },
+        20 => SetLimits(limits),
+        21 => DropQueued { losses },
+        22 => Evict { positions, lost },
+        23 => RaiseVersion { to },
+        24 => SetEvents { is_on },
+        25 => EmitEvents,
+        26 => AnnounceQueued { partition, late, messages },
+        27 => ComputeDigest { part, parts: read_nonzero },
+        28 => AssignInOrder { assignments },
+        29 => ExpireRetained { now_ms },
+        30 => ConfirmMemberships { upto },
+        31 => CompleteErasures { upto, now_ms },
+        32 => TrimErasureRecord(limits),
+        33 => Backfill(step),
+        34 => DeferErasures { upto, cleared, now_ms },
+        40 => Push(step),
+        60 => History(command),
+        61 => ReleaseErasures { upto },
+        62 => ForgetErasures { upto },
+        65 => Sinks(command),
+    }
+    except { Append }
+}
+layout! { struct GroupAssignments { group, upto, assignments } }
+layout! { struct Assignment { position, member, qos } }
+layout! { struct OrderedAssignments { group, round, upto, topics } }
+layout! { struct TopicAssignments { topic, member, messages, behind } }
+layout! { struct QueuedMessage { topic, position } }
+layout! { struct RecordLimits { from_ms, bytes_max } }
+layout! { struct BackfillStep { stage, users, owners } }
 
 impl PartitionCommand {
     /// Encodes the command as a log entry.
@@ -276,154 +283,7 @@ impl PartitionCommand {
                 out.put_u8(APPEND);
                 append.encode(&mut out);
             }
-            Self::EndStream { stream } => {
-                out.put_u8(END_STREAM);
-                put_node(&mut out, *stream);
-            }
-            Self::ForgetSkipped { below } => {
-                out.put_u8(FORGET_SKIPPED);
-                out.put_u64_le(*below);
-            }
-            Self::Configure {
-                partition,
-                partitions,
-            } => {
-                out.put_u8(CONFIGURE);
-                out.put_u16_le(partition.0);
-                out.put_u16_le(*partitions);
-            }
-            Self::SetLimits(limits) => {
-                out.put_u8(SET_LIMITS);
-                limits.encode(&mut out);
-            }
-            Self::DropQueued { losses } => {
-                out.put_u8(DROP_QUEUED);
-                put_list(&mut out, losses, |out, loss| loss.encode(out));
-            }
-            Self::Tick { elapsed_ms } => {
-                out.put_u8(TICK);
-                out.put_u32_le(*elapsed_ms);
-            }
-            Self::OutboxDone { target, upto } => {
-                out.put_u8(OUTBOX_DONE);
-                out.put_u16_le(target.0);
-                out.put_u64_le(*upto);
-            }
-            Self::Trim { upto, keep } => {
-                out.put_u8(TRIM);
-                out.put_u64_le(*upto);
-                put_positions(&mut out, keep);
-            }
-            Self::EvictUpTo { upto, lost } => {
-                out.put_u8(EVICT_UP_TO);
-                out.put_u64_le(upto.0);
-                put_lost_topics(&mut out, lost);
-            }
-            Self::Evict { positions, lost } => {
-                out.put_u8(EVICT);
-                put_positions(&mut out, positions);
-                put_lost_topics(&mut out, lost);
-            }
-            Self::ForgetKept { positions } => {
-                out.put_u8(FORGET_KEPT);
-                put_positions(&mut out, positions);
-            }
-            Self::ReleaseErasures { upto } => {
-                out.put_u8(RELEASE_ERASURES);
-                out.put_u64_le(upto.0);
-            }
-            Self::ForgetErasures { upto } => {
-                out.put_u8(FORGET_ERASURES);
-                out.put_u64_le(upto.0);
-            }
-            Self::CompleteErasures { upto, now_ms } => {
-                out.put_u8(COMPLETE_ERASURES);
-                out.put_u64_le(upto.0);
-                out.put_u64_le(*now_ms);
-            }
-            Self::DeferErasures {
-                upto,
-                cleared,
-                now_ms,
-            } => {
-                out.put_u8(DEFER_ERASURES);
-                out.put_u64_le(upto.0);
-                out.put_u64_le(cleared.0);
-                out.put_u64_le(*now_ms);
-            }
-            Self::TrimErasureRecord(RecordLimits { from_ms, bytes_max }) => {
-                out.put_u8(TRIM_ERASURE_RECORD);
-                out.put_u64_le(*from_ms);
-                out.put_u64_le(*bytes_max);
-            }
-            Self::Assign { assignments } => {
-                out.put_u8(ASSIGN);
-                put_list(&mut out, assignments, put_group);
-            }
-            Self::AssignInOrder { assignments } => {
-                out.put_u8(ASSIGN_IN_ORDER);
-                put_list(&mut out, assignments, put_ordered);
-            }
-            Self::RaiseVersion { to } => {
-                out.put_u8(RAISE_VERSION);
-                out.put_u32_le(to.0);
-            }
-            Self::SetEvents { is_on } => {
-                out.put_u8(SET_EVENTS);
-                out.put_u8(u8::from(*is_on));
-            }
-            Self::History(command) => {
-                out.put_u8(HISTORY);
-                command.encode(&mut out);
-            }
-            Self::Sinks(command) => {
-                out.put_u8(SINKS);
-                command.encode(&mut out);
-            }
-            Self::EmitEvents => out.put_u8(EMIT_EVENTS),
-            Self::Push(step) => {
-                out.put_u8(PUSH);
-                step.encode(&mut out);
-            }
-            Self::ConfirmMemberships { upto } => {
-                out.put_u8(CONFIRM_MEMBERSHIPS);
-                out.put_u64_le(upto.0);
-            }
-            Self::Backfill(step) => {
-                out.put_slice(&[BACKFILL, step.stage as u8]);
-                for names in [&step.users, &step.owners] {
-                    put_list(&mut out, names, |out, name| put_text(out, name));
-                }
-            }
-            Self::ExpireRetained { now_ms } => {
-                out.put_u8(EXPIRE_RETAINED);
-                out.put_u64_le(*now_ms);
-            }
-            Self::AnnounceQueued {
-                partition,
-                late,
-                messages,
-            } => {
-                out.put_u8(ANNOUNCE_QUEUED);
-                out.put_u16_le(partition.0);
-                out.put_u8(u8::from(*late));
-                put_list(&mut out, messages, |out, queued| {
-                    put_text(out, queued.topic.as_str());
-                    out.put_u64_le(queued.position.0);
-                });
-            }
-            Self::ComputeDigest { part, parts } => {
-                out.put_u8(COMPUTE_DIGEST);
-                out.put_u32_le(*part);
-                out.put_u32_le(*parts);
-            }
-            Self::DropMembers { join_ids } => {
-                out.put_u8(DROP_MEMBERS);
-                put_list(&mut out, join_ids, |out, (join_id, epoch)| {
-                    out.put_u64_le(join_id.0.0);
-                    out.put_u64_le(epoch.0);
-                });
-            }
+            _ => self.put_listed(&mut out),
         }
         out.freeze()
     }
@@ -436,173 +296,17 @@ impl PartitionCommand {
         let buf = &mut bytes.clone();
         let command = match read_u8(buf, "command kind")? {
             APPEND => Self::Append(Append::decode(buf)?),
-            END_STREAM => Self::EndStream {
-                stream: read_node(buf, "stream")?,
-            },
-            FORGET_SKIPPED => Self::ForgetSkipped {
-                below: read_u64(buf, "index")?,
-            },
-            CONFIGURE => Self::Configure {
-                partition: PartitionId(read_u16(buf, "partition")?),
-                partitions: match read_u16(buf, "partitions")? {
-                    0 => return Err(DecodeError::new("partitions", "zero")),
-                    partitions => partitions,
-                },
-            },
-            SET_LIMITS => Self::SetLimits(PartitionLimits::decode(buf)?),
-            DROP_QUEUED => Self::DropQueued {
-                losses: read_list(buf, "losses", Loss::decode)?,
-            },
-            TICK => Self::Tick {
-                elapsed_ms: read_u32(buf, "elapsed time")?,
-            },
-            OUTBOX_DONE => Self::OutboxDone {
-                target: PartitionId(read_u16(buf, "partition")?),
-                upto: read_u64(buf, "sequence number")?,
-            },
-            TRIM => Self::Trim {
-                upto: read_u64(buf, "index")?,
-                keep: read_positions(buf)?,
-            },
-            EVICT_UP_TO => Self::EvictUpTo {
-                upto: Position(read_u64(buf, "position")?),
-                lost: read_lost_topics(buf)?,
-            },
-            EVICT => Self::Evict {
-                positions: read_positions(buf)?,
-                lost: read_lost_topics(buf)?,
-            },
-            FORGET_KEPT => Self::ForgetKept {
-                positions: read_positions(buf)?,
-            },
-            RELEASE_ERASURES => Self::ReleaseErasures {
-                upto: read_position(buf)?,
-            },
-            FORGET_ERASURES => Self::ForgetErasures {
-                upto: read_position(buf)?,
-            },
-            COMPLETE_ERASURES => Self::CompleteErasures {
-                upto: read_position(buf)?,
-                now_ms: read_u64(buf, "time of an erasure")?,
-            },
-            DEFER_ERASURES => Self::DeferErasures {
-                upto: read_position(buf)?,
-                cleared: read_position(buf)?,
-                now_ms: read_u64(buf, "time of an erasure")?,
-            },
-            TRIM_ERASURE_RECORD => Self::TrimErasureRecord(RecordLimits {
-                from_ms: read_u64(buf, "time of an erasure")?,
-                bytes_max: read_u64(buf, "size of the record")?,
-            }),
-            ASSIGN => Self::Assign {
-                assignments: read_list(buf, "assignments", read_group)?,
-            },
-            ASSIGN_IN_ORDER => Self::AssignInOrder {
-                assignments: read_list(buf, "assignments", read_ordered)?,
-            },
-            RAISE_VERSION => Self::RaiseVersion {
-                to: Version(read_u32(buf, "version")?),
-            },
-            SET_EVENTS => Self::SetEvents {
-                is_on: read_bool(buf, "events")?,
-            },
-            EMIT_EVENTS => Self::EmitEvents,
-            HISTORY => Self::History(super::HistoryCommand::decode(buf)?),
-            SINKS => Self::Sinks(Box::new(super::SinkCommand::decode(buf)?)),
-            PUSH => Self::Push(Box::new(PushStep::decode(buf)?)),
-            CONFIRM_MEMBERSHIPS => Self::ConfirmMemberships {
-                upto: read_position(buf)?,
-            },
-            BACKFILL => Self::Backfill(Box::new(BackfillStep {
-                stage: Backfill::decode(buf)?,
-                users: read_list(buf, "users", |buf| read_text(buf, "user name"))?,
-                owners: read_list(buf, "owners", |buf| read_text(buf, "user name"))?,
-            })),
-            EXPIRE_RETAINED => Self::ExpireRetained {
-                now_ms: read_u64(buf, "wall clock")?,
-            },
-            ANNOUNCE_QUEUED => Self::AnnounceQueued {
-                partition: PartitionId(read_u16(buf, "partition")?),
-                late: read_bool(buf, "queued messages")?,
-                messages: read_list(buf, "queued messages", |buf| {
-                    Ok(QueuedMessage {
-                        topic: read_topic(buf, "topic name")?,
-                        position: read_position(buf)?,
-                    })
-                })?,
-            },
-            COMPUTE_DIGEST => Self::ComputeDigest {
-                part: read_u32(buf, "part of the state")?,
-                parts: match read_u32(buf, "parts of the state")? {
-                    0 => return Err(DecodeError::new("parts of the state", "zero")),
-                    parts => parts,
-                },
-            },
-            DROP_MEMBERS => Self::DropMembers {
-                join_ids: read_list(buf, "share members", |buf| {
-                    Ok((read_join_id(buf)?, read_epoch(buf)?))
-                })?,
-            },
-            _ => return Err(DecodeError::new("command kind", "unknown")),
+            kind => Self::read_listed(kind, buf, "command kind")?,
         };
         finish(buf, "command")?;
         Ok(command)
     }
 }
 
-fn put_group(out: &mut BytesMut, group: &GroupAssignments) {
-    out.put_u64_le(group.group.0.0);
-    out.put_u64_le(group.upto.0);
-    put_list(out, &group.assignments, |out, assignment| {
-        out.put_u64_le(assignment.position.0);
-        out.put_u64_le(assignment.member.0.0);
-        out.put_u8(assignment.qos as u8);
-    });
-}
-
-fn read_group(buf: &mut Bytes) -> Result<GroupAssignments, DecodeError> {
-    Ok(GroupAssignments {
-        group: ShareGroupId(read_position(buf)?),
-        upto: read_position(buf)?,
-        assignments: read_list(buf, "assignments", |buf| {
-            Ok(Assignment {
-                position: read_position(buf)?,
-                member: read_join_id(buf)?,
-                qos: read_qos(buf, "assignment")?,
-            })
-        })?,
-    })
-}
-
-fn put_ordered(out: &mut BytesMut, group: &OrderedAssignments) {
-    out.put_u64_le(group.group.0.0);
-    out.put_u64_le(group.round);
-    out.put_u64_le(group.upto.0);
-    put_list(out, &group.topics, |out, assignments| {
-        put_text(out, assignments.topic.as_str());
-        out.put_u64_le(assignments.member.0.0);
-        put_list(out, &assignments.messages, |out, (position, qos)| {
-            out.put_u64_le(position.0);
-            out.put_u8(*qos as u8);
-        });
-        put_option(out, assignments.behind, |out, it| out.put_u64_le(it.0));
-    });
-}
-
-fn read_ordered(buf: &mut Bytes) -> Result<OrderedAssignments, DecodeError> {
-    Ok(OrderedAssignments {
-        group: ShareGroupId(read_position(buf)?),
-        round: read_u64(buf, "round")?,
-        upto: read_position(buf)?,
-        topics: read_list(buf, "assignments", |buf| {
-            Ok(TopicAssignments {
-                topic: read_topic(buf, "topic name")?,
-                member: read_join_id(buf)?,
-                messages: read_list(buf, "assignments", |buf| {
-                    Ok((read_position(buf)?, read_qos(buf, "assignment")?))
-                })?,
-                behind: read_option(buf, "assignment", read_position)?,
-            })
-        })?,
-    })
+fn read_nonzero<T: Wire + Copy + Into<u64>>(buf: &mut Bytes, what: &'static str) -> Decoded<T> {
+    let number = T::read(buf, what)?;
+    if number.into() == 0 {
+        return Err(DecodeError::new(what, "zero"));
+    }
+    Ok(number)
 }

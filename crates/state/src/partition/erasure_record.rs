@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use bytes::{BufMut as _, Bytes};
 
 use super::{Changed, PartitionState, table};
-use crate::record::read_position;
-use crate::wire::{finish, read_u8, read_u64};
+use crate::wire::{Wire, finish, layout, read, read_position, read_u64};
 use crate::{DecodeError, Erasure, Position, RecordedErasure, Version};
 
 /// The most erasures in one page. All replicas must use the same value.
@@ -50,6 +49,8 @@ struct Summary {
     /// Its newest erasure that names messages.
     last: Position,
 }
+
+layout! { struct Summary { kind, bytes, completed_ms, last } }
 
 impl PartitionState {
     /// The prefix of the keys of the rows that hold the record's pages. Each value is a [sequence](RecordedErasure::decode_all) of erasures.
@@ -252,17 +253,7 @@ impl ErasureRecord {
             }
             return Some(out);
         }
-        let Summary {
-            kind,
-            bytes,
-            completed_ms,
-            last,
-        } = *self.summaries.get(&number_of(key)?)?;
-        let mut out = vec![kind];
-        out.put_u64_le(bytes);
-        out.put_u64_le(completed_ms);
-        out.put_u64_le(last.0);
-        Some(out)
+        self.summaries.get(&number_of(key)?).map(Wire::to_row)
     }
 
     pub(super) fn load(&mut self, key: &[u8], mut value: Bytes) -> Result<(), DecodeError> {
@@ -273,12 +264,7 @@ impl ErasureRecord {
                 self.overflowed_ms = read_u64(&mut value, WHAT)?;
             }
         } else {
-            let summary = Summary {
-                kind: read_u8(&mut value, WHAT)?,
-                bytes: read_u64(&mut value, WHAT)?,
-                completed_ms: read_u64(&mut value, WHAT)?,
-                last: read_position(&mut value)?,
-            };
+            let summary = read(&mut value, WHAT)?;
             self.summaries.insert(
                 number_of(key).ok_or(DecodeError::new(WHAT, "not 8 bytes"))?,
                 summary,

@@ -15,8 +15,7 @@ use magpie_codec::Text;
 use sha2::{Digest as _, Sha256};
 
 use super::{Changed, table};
-use crate::record::read_position;
-use crate::wire::{finish, read_u64};
+use crate::wire::{finish, read_position, read_u64};
 use crate::{DecodeError, Erasure, Erasures, Position, RecordedErasure, Version};
 
 /// The limit on the [memory](Erasure::bytes) of a partition's pending erasures: about 100,000 of them. All replicas must use the same

@@ -12,7 +12,7 @@ use magpie_codec::Text;
 use serde_json::json;
 
 use super::{Changed, Outbox, PartitionState, QueuedMessage, table};
-use crate::wire::{client_of_key, finish, put_text, read_bool, read_flags, read_option, read_text};
+use crate::wire::{Wire, client_of_key, finish, read_bool, read_flags, read_whole};
 use crate::{ClientId, CloseKind, DecodeError, PartitionId};
 
 /// The payload size at which a message of events is complete.
@@ -207,25 +207,18 @@ impl Events {
         }
         let client = ClientId(std::str::from_utf8(key).ok()?.try_into().ok()?);
         let event = self.pending.get(&client)?;
-        let mut out = vec![event.kind as u8, u8::from(event.user.is_some())];
-        if let Some(user) = &event.user {
-            put_text(&mut out, user);
-        }
+        let mut out = vec![event.kind as u8];
+        event.user.put(&mut out);
         Some(out)
     }
 
     pub(super) fn waiting_value(&self, key: &[u8]) -> Option<Vec<u8>> {
         let client = ClientId(std::str::from_utf8(key).ok()?.try_into().ok()?);
-        let user = self.waiting.get(&client)?;
-        let mut out = vec![u8::from(user.is_some())];
-        if let Some(user) = user {
-            put_text(&mut out, user);
-        }
-        Some(out)
+        self.waiting.get(&client).map(Wire::to_row)
     }
 
-    pub(super) fn load_waiting(&mut self, key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
-        let user = read_user(&mut value)?;
+    pub(super) fn load_waiting(&mut self, key: Bytes, value: Bytes) -> Result<(), DecodeError> {
+        let user = read_whole(value, "user of an event")?;
         self.waiting.insert(client_of_key(key)?, user);
         Ok(())
     }
@@ -238,7 +231,7 @@ impl Events {
         let client = client_of_key(key)?;
         let kind = read_flags(&mut value, "event", 0b0000_0111)?;
         let kind = EventKind::from_u8(kind).ok_or(DecodeError::new("event", "unknown"))?;
-        let user = read_user(&mut value)?;
+        let user = read_whole(value, "user of an event")?;
         self.pending.insert(client, Event { user, kind });
         Ok(())
     }
@@ -276,14 +269,6 @@ impl PartitionState {
         let unannounced = self.sessions.unannounced(partition, queued, late);
         self.emits_events() && !unannounced.is_empty()
     }
-}
-
-/// Reads the user, which must be the last field of the row.
-fn read_user(value: &mut Bytes) -> Result<Option<Text>, DecodeError> {
-    const WHAT: &str = "user of an event";
-    let user = read_option(value, WHAT, |value| read_text(value, WHAT))?;
-    finish(value, "event")?;
-    Ok(user)
 }
 
 fn key(table: u8, client: &ClientId) -> Vec<u8> {

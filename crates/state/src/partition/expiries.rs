@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{Changed, PartitionState, table};
 use crate::DecodeError;
-use crate::wire::{finish, put_list, read_list, read_u64};
+use crate::wire::{Wire, finish, read};
 
 /// Beyond this many ranges, the two nearest are joined, which can only cause needless work.
 const RANGES_MAX: usize = 32;
@@ -62,17 +62,11 @@ impl Expiries {
     }
 
     pub(super) fn value(&self) -> Option<Vec<u8>> {
-        let mut out = Vec::new();
-        put_list(&mut out, &self.0, |out, (from, to)| {
-            out.extend([from.to_le_bytes(), to.to_le_bytes()].as_flattened())
-        });
-        self.key().map(|_| out)
+        self.key().map(|_| self.0.to_row())
     }
 
     pub(super) fn load(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
-        self.0 = read_list(&mut value, "expiries", |buf| {
-            Ok((read_u64(buf, "expiry")?, read_u64(buf, "expiry")?))
-        })?;
+        self.0 = read(&mut value, "expiries")?;
         finish(&value, "expiries")
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes};
 
 use super::{Changed, table};
-use crate::wire::{client_of_key, put_node, read_node, read_u64};
+use crate::wire::{Wire, client_of_key, layout, read};
 use crate::{ClientId, DecodeError, Epoch, NodeIncarnation};
 
 /// The fences of a partition. There are few, because only a takeover from an unresponsive node raises one.
@@ -21,6 +21,8 @@ struct Fence {
     /// The node incarnation that may still send them.
     against: NodeIncarnation,
 }
+
+layout! { struct Fence { epoch, against } }
 
 impl Fences {
     pub(super) fn is_empty(&self) -> bool {
@@ -99,8 +101,7 @@ impl Fences {
         let fences = self.by_client.get(&ClientId(client.try_into().ok()?))?;
         let mut out = Vec::new();
         for fence in fences {
-            out.put_u64_le(fence.epoch.0);
-            put_node(&mut out, fence.against);
+            fence.put(&mut out);
         }
         Some(out)
     }
@@ -109,10 +110,7 @@ impl Fences {
         let client = client_of_key(key)?;
         let mut fences = Vec::new();
         while !value.is_empty() {
-            fences.push(Fence {
-                epoch: Epoch(read_u64(&mut value, "epoch")?),
-                against: read_node(&mut value, "stream")?,
-            });
+            fences.push(read(&mut value, "fence")?);
         }
         self.by_client.insert(client, fences);
         Ok(())

@@ -3,11 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::{AwaitedHistory, Changed, table};
-use crate::record::read_position;
-use crate::wire::{finish, put_list, read_list, read_u8, read_u64};
+use crate::wire::{Wire, finish, layout, read, read_position};
 use crate::{DecodeError, HistoryRule, HistoryRules, Position};
 
 /// The most gaps of one rule. Beyond that the two oldest are joined, so readers between them get a needless notice.
@@ -169,30 +168,30 @@ impl HistoryState {
     pub(super) fn value(&self) -> Option<Vec<u8>> {
         self.key()?;
         let mut out = Vec::new();
-        self.rules.encode(&mut out);
+        self.rules.put(&mut out);
         for rule in &self.rules.rules {
-            self.extents[&rule.id].floor.encode(&mut out);
+            self.extents[&rule.id].floor.put(&mut out);
         }
         // Only the commands of data format 5 make an extent differ from its floor.
         if (self.extents.values()).any(|it| *it != HistoryExtent::above(it.floor)) {
             for extent in self.extents.values() {
-                out.put_u64_le(extent.last_missing.0);
-                put_list(&mut out, &extent.gaps, |out, gap| gap.encode(out));
+                extent.last_missing.put(&mut out);
+                extent.gaps.put(&mut out);
             }
         }
         Some(out)
     }
 
     pub(super) fn load(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
-        self.rules = HistoryRules::decode(&mut value)?;
+        self.rules = read(&mut value, "history rules")?;
         for rule in &self.rules.rules {
-            let floor = HistoryFloor::decode(&mut value)?;
+            let floor = read(&mut value, "history floor")?;
             self.extents.insert(rule.id, HistoryExtent::above(floor));
         }
         if !value.is_empty() {
             for extent in self.extents.values_mut() {
                 extent.last_missing = read_position(&mut value)?;
-                extent.gaps = read_list(&mut value, "history gaps", HistoryGap::decode)?;
+                extent.gaps = read(&mut value, "history gaps")?;
             }
         }
         finish(&value, "history rules")
@@ -271,91 +270,16 @@ impl HistoryGap {
             until_ms: self.until_ms.max(other.until_ms),
         }
     }
-
-    fn encode(self, out: &mut impl BufMut) {
-        out.put_u64_le(self.above.0);
-        out.put_u64_le(self.upto.0);
-        out.put_u64_le(self.until_ms);
-    }
-
-    fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        Ok(Self {
-            above: read_position(buf)?,
-            upto: read_position(buf)?,
-            until_ms: read_u64(buf, "history gap")?,
-        })
-    }
 }
 
-impl HistoryFloor {
-    fn encode(self, out: &mut impl BufMut) {
-        out.put_u64_le(self.index);
-        out.put_u64_le(self.time_ms);
-    }
-
-    fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        Ok(Self {
-            index: read_u64(buf, "history floor")?,
-            time_ms: read_u64(buf, "history floor")?,
-        })
-    }
-}
-
-const RULES: u8 = 1;
-const FLOOR: u8 = 2;
-const DROP: u8 = 3;
-const GAP: u8 = 4;
-const END_WAIT: u8 = 5;
-
-impl HistoryCommand {
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        match self {
-            Self::Rules(rules) => {
-                out.put_u8(RULES);
-                rules.encode(out);
-            }
-            Self::Floor { rule, floor } => {
-                out.put_u8(FLOOR);
-                out.put_u64_le(*rule);
-                floor.encode(out);
-            }
-            Self::Drop {
-                rule,
-                floor,
-                last_missing,
-            } => {
-                out.put_u8(DROP);
-                out.put_u64_le(*rule);
-                floor.encode(out);
-                out.put_u64_le(last_missing.0);
-            }
-            Self::Gap { rule, gap } => {
-                out.put_u8(GAP);
-                out.put_u64_le(*rule);
-                gap.encode(out);
-            }
-            Self::EndWait => out.put_u8(END_WAIT),
-        }
-    }
-
-    pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        match read_u8(buf, "history command")? {
-            RULES => HistoryRules::decode(buf).map(Self::Rules),
-            FLOOR => Ok(Self::Floor {
-                rule: read_u64(buf, "history rule")?,
-                floor: HistoryFloor::decode(buf)?,
-            }),
-            DROP => Ok(Self::Drop {
-                rule: read_u64(buf, "history rule")?,
-                floor: HistoryFloor::decode(buf)?,
-                last_missing: read_position(buf)?,
-            }),
-            GAP => Ok(Self::Gap {
-                rule: read_u64(buf, "history rule")?,
-                gap: HistoryGap::decode(buf)?,
-            }),
-            END_WAIT => Ok(Self::EndWait),
-            _ => Err(DecodeError::new("history command", "unknown")),
-        }
+layout! { struct HistoryFloor { index, time_ms } }
+layout! { struct HistoryGap { above, upto, until_ms } }
+layout! {
+    enum HistoryCommand {
+        1 => Rules(rules),
+        2 => Floor { rule, floor },
+        3 => Drop { rule, floor, last_missing },
+        4 => Gap { rule, gap },
+        5 => EndWait,
     }
 }

@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes};
 use hashbrown::HashTable;
 
 use super::{Changed, table};
-use crate::wire::{finish, read_u32, read_u64};
+use crate::wire::{Wire, finish, layout, read, read_u32, read_u64};
 use crate::{DecodeError, Position, PublishKey};
 
 /// The time during which a generation takes keys, which is also the minimum lifetime of a key.
@@ -43,6 +43,8 @@ struct Entry {
     key: PublishKey,
     position: Position,
 }
+
+layout! { struct Entry { key, position } }
 
 /// The result of looking up a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -167,9 +169,7 @@ impl Keys {
         let entries = self.generations.get(&number)?.rows.get(row as usize)?;
         let mut out = Vec::with_capacity(entries.len() * ENTRY_BYTES);
         for entry in entries {
-            out.put_slice(&entry.key.name);
-            out.put_u64_le(entry.key.content);
-            out.put_u64_le(entry.position.0);
+            entry.put(&mut out);
         }
         Some(out)
     }
@@ -180,10 +180,7 @@ impl Keys {
         let generation = self.generations.entry(number).or_default();
         let mut entries = Vec::with_capacity(value.len() / ENTRY_BYTES);
         while !value.is_empty() {
-            entries.push(Entry {
-                key: PublishKey::decode(&mut value)?,
-                position: Position(read_u64(&mut value, "position of a key")?),
-            });
+            entries.push(read(&mut value, "idempotency key")?);
         }
         if entries.len() > ROW_KEYS {
             return Err(DecodeError::new("row of keys", "too long"));

@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes};
 
 use super::{PartitionState, table};
 use crate::DecodeError;
-use crate::wire::read_u64;
+use crate::wire::{Decoded, Wire, read, read_if, read_u64};
 
 /// The limits of one partition. `u64::MAX` means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,8 +37,8 @@ impl Default for PartitionLimits {
     }
 }
 
-impl PartitionLimits {
-    pub(super) fn encode(&self, out: &mut impl BufMut) {
+impl Wire for PartitionLimits {
+    fn put(&self, out: &mut impl BufMut) {
         out.put_u64_le(self.sessions_max);
         out.put_u64_le(self.retained_max);
         out.put_u64_le(self.retained_bytes_max);
@@ -48,16 +48,13 @@ impl PartitionLimits {
         }
     }
 
-    pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+    fn read(buf: &mut Bytes, _: &'static str) -> Decoded<Self> {
         Ok(Self {
             sessions_max: read_u64(buf, "session limit")?,
             retained_max: read_u64(buf, "retained message limit")?,
             retained_bytes_max: read_u64(buf, "retained bytes limit")?,
             outbox_bytes_max: read_u64(buf, "outbox bytes limit")?,
-            keys_max: match buf.is_empty() {
-                true => u64::MAX,
-                false => read_u64(buf, "idempotency key limit")?,
-            },
+            keys_max: read_if(!buf.is_empty(), buf, "idempotency key limit")?.unwrap_or(u64::MAX),
         })
     }
 }
@@ -77,12 +74,12 @@ impl PartitionState {
 
     pub(super) fn limits_value(&self) -> Option<Vec<u8>> {
         let mut out = Vec::with_capacity(40);
-        self.limits.encode(&mut out);
+        self.limits.put(&mut out);
         (self.limits != PartitionLimits::default()).then_some(out)
     }
 
     pub(super) fn load_limits(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
-        self.limits = PartitionLimits::decode(&mut value)?;
+        self.limits = read(&mut value, "partition limits")?;
         Ok(())
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes};
 
 use super::{Changed, Superseded, table};
-use crate::wire::{client_of_key, finish, put_node, read_epoch, read_node};
+use crate::wire::{Wire, client_of_key, finish, read, read_epoch};
 use crate::{ClientId, DecodeError, Epoch, NodeIncarnation};
 
 #[derive(Debug, Default)]
@@ -67,13 +67,11 @@ impl Predecessors {
 
     pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         let key = read_key(Bytes::copy_from_slice(key)).ok()?;
-        let mut out = Vec::new();
-        put_node(&mut out, *self.holders.get(&key)?);
-        Some(out)
+        self.holders.get(&key).map(Wire::to_row)
     }
 
     pub(super) fn load(&mut self, key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
-        let holder = read_node(&mut value, "holder")?;
+        let holder = read(&mut value, "holder")?;
         self.holders.insert(read_key(key)?, holder);
         finish(&value, "predecessor")
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{PartitionState, table};
-use crate::wire::{finish, read_u8, read_u32};
+use crate::wire::{Wire, finish, read_u8, read_u32, read_whole};
 use crate::{DecodeError, Row, RowValue, Version};
 
 impl PartitionState {
@@ -69,7 +69,7 @@ impl PartitionState {
             table::KEY_CLOCK => self.keys.clock_value(),
             table::FENCE => self.fences.value(key),
             table::PREDECESSOR => self.predecessors.value(key),
-            table::AWAITED_HISTORY => self.history.awaited.map(|it| it.encode()),
+            table::AWAITED_HISTORY => self.history.awaited.map(|it| it.to_row()),
             table::ERASURE => self.erasures.value(key),
             table::ERASURE_RECORD => self.erasure_record.value(key),
             table::ERASURE_PAGE => self.erasure_record.page(key),
@@ -127,7 +127,7 @@ impl PartitionState {
             table::FENCE => self.fences.load(key, value),
             table::PREDECESSOR => self.predecessors.load(key, value),
             table::AWAITED_HISTORY => {
-                super::AwaitedHistory::decode(value).map(|it| self.history.awaited = Some(it))
+                read_whole(value, "awaited history").map(|it| self.history.awaited = Some(it))
             }
             table::ERASURE => self.erasures.load(key, value),
             table::ERASURE_RECORD => self.erasure_record.load(&key, value),

@@ -7,8 +7,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Changed, Rejection, table};
-use crate::record::read_position;
-use crate::wire::read_u64;
+use crate::wire::{read, read_position, read_u64};
 use crate::{
     Archived, DecodeError, Erasure, Permit, Position, Publish, PublishHead, ScheduleLimits,
     ScheduleSize, encode_publish,
@@ -217,7 +216,7 @@ impl Schedule {
     pub(super) fn load(&mut self, mut key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
         let (due_ms, permit) = (
             read_u64(&mut value, "due time")?,
-            Permit::decode(&mut value)?,
+            read(&mut value, "permit")?,
         );
         Publish::decode(&mut value.clone())?;
         self.insert(

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes};
 
-use super::answer::{put_ordinals, read_ordinals};
 use super::{Changed, table};
 use crate::DecodeError;
-use crate::wire::read_u64;
+use crate::wire::{Wire, read, read_u64};
 
 /// The records that a reader must skip in a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,9 +79,7 @@ impl Skipped {
         let ordinals = self
             .by_index
             .get(&u64::from_le_bytes(key.try_into().ok()?))?;
-        let mut out = Vec::new();
-        put_ordinals(&mut out, ordinals);
-        Some(out)
+        Some(ordinals.to_row())
     }
 
     pub(super) fn load(&mut self, mut key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
@@ -91,7 +88,7 @@ impl Skipped {
             return Ok(());
         }
         let index = read_u64(&mut key, "log index")?;
-        self.by_index.insert(index, read_ordinals(&mut value)?);
+        self.by_index.insert(index, read(&mut value, "ordinals")?);
         Ok(())
     }
 }

@@ -5,10 +5,8 @@ use std::collections::HashSet;
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{QoS, Text};
 
-use crate::record::{put_cursors, put_inflight, read_cursors, read_inflight};
 use crate::wire::{
-    put_list, put_node, put_text, read_epoch, read_list, read_node, read_text, read_u8, read_u32,
-    read_u64,
+    Wire, put_some, put_text, read, read_epoch, read_if, read_text, read_u8, read_u32, read_u64,
 };
 use crate::{
     ClientId, Cursor, DecodeError, Epoch, Inflight, NodeIncarnation, StoredReplays,
@@ -87,24 +85,19 @@ impl StoredSession {
                 | u8::from(self.is_restored) << 1
                 | u8::from(has_replays) << 2,
         );
-        if let Some((epoch, holder)) = self.attached {
-            out.put_u64_le(epoch.0);
-            put_node(&mut out, holder);
-        }
-        put_list(&mut out, &self.subscriptions, |out, it| it.encode(out));
+        put_some(&mut out, self.attached.as_ref());
+        self.subscriptions.put(&mut out);
         if has_replays {
-            self.replays.encode(&mut out);
+            self.replays.put(&mut out);
         }
-        put_cursors(&mut out, &self.cursors);
-        put_inflight(&mut out, &self.inflight);
+        self.cursors.put(&mut out);
+        self.inflight.put(&mut out);
         out.put_u64_le(self.lost);
         put_text(&mut out, self.owner.as_deref().unwrap_or_default());
         if !self.earlier.is_empty() || self.last_seen_ms.is_some() {
-            put_list(&mut out, &self.earlier, |out, it| it.encode(out));
+            self.earlier.put(&mut out);
         }
-        if let Some(last_seen_ms) = self.last_seen_ms {
-            out.put_u64_le(last_seen_ms);
-        }
+        put_some(&mut out, self.last_seen_ms.as_ref());
         out.freeze()
     }
 
@@ -120,27 +113,15 @@ impl StoredSession {
             session,
             session_expiry_s,
             is_restored: flags & 2 != 0,
-            attached: match flags & 1 {
-                0 => None,
-                _ => Some((read_epoch(buf)?, read_node(buf, "holder")?)),
-            },
-            subscriptions: read_list(buf, "subscriptions", StoredSubscription::decode)?,
-            replays: match flags & 4 {
-                0 => StoredReplays::default(),
-                _ => StoredReplays::decode(buf)?,
-            },
-            cursors: read_cursors(buf)?,
-            inflight: read_inflight(buf)?,
+            attached: read_if(flags & 1 != 0, buf, "attachment")?,
+            subscriptions: read(buf, "subscriptions")?,
+            replays: read_if(flags & 4 != 0, buf, "replays")?.unwrap_or_default(),
+            cursors: read(buf, "cursors")?,
+            inflight: read(buf, "inflight")?,
             lost: read_u64(buf, "lost messages")?,
             owner: Some(read_text(buf, "owner")?).filter(|owner| !owner.is_empty()),
-            earlier: match buf.is_empty() {
-                true => Vec::new(),
-                false => read_list(buf, "earlier options", StoredSubscription::decode)?,
-            },
-            last_seen_ms: match buf.is_empty() {
-                true => None,
-                false => Some(read_u64(buf, "last seen")?),
-            },
+            earlier: read_if(!buf.is_empty(), buf, "earlier options")?.unwrap_or_default(),
+            last_seen_ms: read_if(!buf.is_empty(), buf, "last seen")?,
         })
     }
 }

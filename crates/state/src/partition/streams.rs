@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes};
 
 use super::answer::Outcome;
 use super::{Changed, table};
-use crate::wire::{finish, put_count, read_incarnation, read_list, read_u8, read_u32, read_u64};
+use crate::wire::{Wire, finish, put_count, read, read_list, read_u8, read_u32, read_u64};
 use crate::{DecodeError, Incarnation, NodeId, NodeIncarnation};
 
 /// The number of recent batches whose answers a stream keeps, to answer retries. A sender must have fewer batches in flight.
@@ -178,8 +178,7 @@ impl Streams {
         let node = NodeId(u64::from_le_bytes(key.try_into().ok()?));
         let stream = self.by_node.get(&node)?;
         let mut out = Vec::new();
-        out.put_u64_le(stream.incarnation.counter);
-        out.put_u64_le(stream.incarnation.nonce);
+        stream.incarnation.put(&mut out);
         out.put_u8(u8::from(stream.ended));
         out.put_u64_le(stream.last);
         out.put_u32_le(u32::try_from(stream.outcomes.len()).expect("bounded by ANSWERS_KEPT"));
@@ -212,7 +211,7 @@ impl Streams {
     pub(super) fn load(&mut self, mut key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
         let node = NodeId(read_u64(&mut key, "node")?);
         let value = &mut value;
-        let mut stream = Stream::new(read_incarnation(value, "incarnation")?);
+        let mut stream = Stream::new(read(value, "incarnation")?);
         stream.ended = read_u8(value, "ended")? != 0;
         stream.last = read_u64(value, "sequence number")?;
         for _ in 0..read_u32(value, "outcomes")? {

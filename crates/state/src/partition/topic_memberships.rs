@@ -27,8 +27,7 @@ use self::users::{User, Users};
 use super::answer::Outcome;
 use super::split::Children;
 use super::{Changed, Outbox, PartitionLimits, PartitionState, Sessions, table};
-use crate::record::read_position;
-use crate::wire::finish;
+use crate::wire::{finish, read_position};
 use crate::{
     DecodeError, Marker, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart,
     NodeIncarnation, Position, Record, TopicMembership, TopicMembershipRecord, Version,

@@ -1,13 +1,10 @@
 //! The records that tell a chat's partition where it has members, and a user's partition where the user has persistent sessions. Since data
 //! format 6.
 
-use bytes::{BufMut, Bytes, BytesMut};
 use sha2::{Digest as _, Sha256};
 
-use crate::wire::{
-    put_list, put_place, read_array, read_list, read_place, read_u8, read_u16, read_u32,
-};
-use crate::{DecodeError, PartitionId, Position, Record, TopicMembershipRecord};
+use crate::wire::layout;
+use crate::{PartitionId, Position, Record, TopicMembershipRecord};
 
 /// The CRC-32 of a filter, in which all from the first wildcard on counts as `#`. Filters with the same hash cost each other some work, and are never confused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,11 +43,6 @@ pub enum DirectoryRecord {
 
 /// A topic may have thousands of levels. A wildcard after more than this many is not found.
 const PREFIX_LEVELS_MAX: usize = 32;
-
-const ADD_MEMBERS: u8 = 1;
-const REMOVE_MEMBERS: u8 = 2;
-const ADD_SESSIONS: u8 = 3;
-const REMOVE_SESSIONS: u8 = 4;
 
 impl FilterHash {
     /// The function is part of the stored format.
@@ -95,68 +87,13 @@ impl From<DirectoryRecord> for Record {
     }
 }
 
-impl DirectoryRecord {
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        let put_members = |out: &mut BytesMut, (hash, partition): &(FilterHash, PartitionId)| {
-            out.put_u32_le(hash.0);
-            out.put_u16_le(partition.0);
-        };
-        match self {
-            Self::AddMembers(entries) => {
-                out.put_u8(ADD_MEMBERS);
-                put_list(out, entries, put_members);
-            }
-            Self::RemoveMembers(hash, partition) => {
-                out.put_u8(REMOVE_MEMBERS);
-                put_members(out, &(*hash, *partition));
-            }
-            Self::AddSessions {
-                user,
-                partition,
-                at,
-            }
-            | Self::RemoveSessions {
-                user,
-                partition,
-                at,
-            } => {
-                let is_added = matches!(self, Self::AddSessions { .. });
-                out.put_u8(if is_added {
-                    ADD_SESSIONS
-                } else {
-                    REMOVE_SESSIONS
-                });
-                out.put_slice(&user.0);
-                put_place(out, (*partition, *at));
-            }
-        }
-    }
-
-    pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        const WHAT: &str = "directory record";
-        let members = |buf: &mut Bytes| {
-            Ok((
-                FilterHash(read_u32(buf, WHAT)?),
-                PartitionId(read_u16(buf, WHAT)?),
-            ))
-        };
-        let sessions = |buf: &mut Bytes| Ok((UserDigest(read_array(buf, WHAT)?), read_place(buf)?));
-        match read_u8(buf, WHAT)? {
-            ADD_MEMBERS => read_list(buf, WHAT, members).map(Self::AddMembers),
-            REMOVE_MEMBERS => {
-                members(buf).map(|(hash, partition)| Self::RemoveMembers(hash, partition))
-            }
-            ADD_SESSIONS => sessions(buf).map(|(user, (partition, at))| Self::AddSessions {
-                user,
-                partition,
-                at,
-            }),
-            REMOVE_SESSIONS => sessions(buf).map(|(user, (partition, at))| Self::RemoveSessions {
-                user,
-                partition,
-                at,
-            }),
-            _ => Err(DecodeError::new(WHAT, "unknown")),
-        }
+layout! { struct FilterHash(u32) }
+layout! { struct UserDigest([u8; 16]) }
+layout! {
+    enum DirectoryRecord {
+        1 => AddMembers(entries),
+        2 => RemoveMembers(hash, partition),
+        3 => AddSessions { user, partition, at },
+        4 => RemoveSessions { user, partition, at },
     }
 }

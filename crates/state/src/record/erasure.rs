@@ -6,8 +6,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 use magpie_codec::{Message, Text, TopicName};
 
-use super::read_position;
-use crate::wire::{put_text, read_bool, read_text, read_topic, read_u8, read_u64};
+use crate::wire::{Wire, layout, read, read_compact};
 use crate::{Archived, DecodeError, Position};
 
 /// The messages to erase. An erasure covers only those that precede it in the partition's log.
@@ -64,35 +63,20 @@ struct Index {
     senders: BTreeMap<Bytes, Position>,
 }
 
-const MESSAGE: u8 = 1;
-const TOPIC: u8 = 2;
-const SENDER: u8 = 3;
-const LEFTOVERS: u8 = 4;
-const EXPIRED: u8 = 5;
+layout! {
+    enum Erasure {
+        1 => Message(topic: read_compact, position),
+        2 => Topic(topic: read_compact),
+        3 => Sender(user: read_compact),
+        4 => Leftovers { is_urgent },
+        5 => Expired { until_ms },
+    }
+}
 
 impl Erasure {
     /// Appends its bytes to `out`.
     pub fn encode(&self, out: &mut impl BufMut) {
-        match self {
-            Self::Message(topic, position) => {
-                out.put_u8(MESSAGE);
-                put_text(out, topic.as_str());
-                out.put_u64_le(position.0);
-            }
-            Self::Topic(topic) => {
-                out.put_u8(TOPIC);
-                put_text(out, topic.as_str());
-            }
-            Self::Sender(user) => {
-                out.put_u8(SENDER);
-                put_text(out, user);
-            }
-            Self::Expired { until_ms } => {
-                out.put_u8(EXPIRED);
-                out.put_u64_le(*until_ms);
-            }
-            Self::Leftovers { is_urgent } => out.put_slice(&[LEFTOVERS, u8::from(*is_urgent)]),
-        }
+        self.put(out);
     }
 
     /// Takes one off the front of `buf`. Names are copied, so that a pending erasure does not keep a log entry in memory.
@@ -100,19 +84,7 @@ impl Erasure {
     /// # Errors
     /// Bytes that no version up to this one writes.
     pub fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        let topic = |buf: &mut Bytes| read_topic(buf, "erased topic").map(|it| it.compact());
-        Ok(match read_u8(buf, "erasure")? {
-            MESSAGE => Self::Message(topic(buf)?, read_position(buf)?),
-            TOPIC => Self::Topic(topic(buf)?),
-            SENDER => Self::Sender(read_text(buf, "erased sender")?.compact()),
-            EXPIRED => Self::Expired {
-                until_ms: read_u64(buf, "expiry time")?,
-            },
-            LEFTOVERS => Self::Leftovers {
-                is_urgent: read_bool(buf, "erasure")?,
-            },
-            _ => return Err(DecodeError::new("erasure", "unknown")),
-        })
+        read(buf, "erasure")
     }
 
     /// Whether it can hide a message that would be visible otherwise.

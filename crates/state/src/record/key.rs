@@ -1,12 +1,12 @@
 //! The stored form of a publisher's idempotency key.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::BytesMut;
 use magpie_codec::{Message, MessageProperties};
 use sha2::{Digest as _, Sha256};
 
 use super::publish::encode_properties;
-use crate::wire::{read_array, read_u64};
-use crate::{ClientId, DecodeError};
+use crate::ClientId;
+use crate::wire::layout;
 
 /// An idempotency key, by which a retry is recognized. Its scope is one publisher and one topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,6 +16,8 @@ pub struct PublishKey {
     /// Digest of the message. Using the same key for a different message is an error.
     pub content: u64,
 }
+
+layout! { struct PublishKey { name, content } }
 
 impl PublishKey {
     /// Computes the digests, which are part of the stored format.
@@ -53,18 +55,6 @@ impl PublishKey {
             content: content_digest(retain, &message.payload, others),
             ..self
         }
-    }
-
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_slice(&self.name);
-        out.put_u64_le(self.content);
-    }
-
-    pub(crate) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        Ok(Self {
-            name: read_array(buf, "idempotency key")?,
-            content: read_u64(buf, "content of a key")?,
-        })
     }
 }
 

@@ -3,11 +3,7 @@
 use bytes::{BufMut, Bytes};
 use magpie_codec::{PacketId, QoS};
 
-use super::share::{put_positions, read_join_id, read_positions};
-use crate::wire::{
-    put_list, put_place, put_text, read_client, read_epoch, read_list, read_packet_id, read_place,
-    read_u8, read_u32,
-};
+use crate::wire::{Decoded, Wire, layout, put_count, put_some, read, read_if, read_list, read_u8};
 use crate::{ClientId, DecodeError, Epoch, JoinId, PartitionId, Position};
 
 /// A session's progress in one partition.
@@ -109,8 +105,7 @@ pub struct Laggard {
 impl SessionProgress {
     /// Appends the bytes to `out`.
     pub fn encode(&self, out: &mut impl BufMut) {
-        put_cursors(out, &self.cursors);
-        put_inflight(out, &self.inflight);
+        self.put(out);
     }
 
     /// The reverse of [`encode`](Self::encode).
@@ -118,31 +113,13 @@ impl SessionProgress {
     /// # Errors
     /// Bytes that no version up to this one writes.
     pub fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        Ok(Self {
-            cursors: read_cursors(buf)?,
-            inflight: read_inflight(buf)?,
-        })
+        read(buf, "progress")
     }
 }
 
-pub(crate) fn put_cursors(out: &mut impl BufMut, cursors: &[Cursor]) {
-    put_list(out, cursors, |out, cursor| {
-        put_place(out, (cursor.partition, cursor.floor));
-        put_positions(out, &cursor.done);
-    });
-}
-
-pub(crate) fn read_cursors(buf: &mut Bytes) -> Result<Vec<Cursor>, DecodeError> {
-    read_list(buf, "cursors", |buf| {
-        let (partition, floor) = read_place(buf)?;
-        let done = read_positions(buf)?;
-        Ok(Cursor {
-            partition,
-            floor,
-            done,
-        })
-    })
-}
+layout! { struct SessionProgress { cursors, inflight } }
+layout! { struct Cursor { partition, floor, done } }
+layout! { struct Laggard { client, epoch, progress } }
 
 /// Flags in the byte that also holds the QoS.
 const RELEASED: u8 = 0x80;
@@ -150,113 +127,70 @@ const DONE: u8 = 0x40;
 const SHARED: u8 = 0x20;
 const COPY: u8 = 0x10;
 
-pub(crate) fn put_inflight(out: &mut impl BufMut, inflight: &[Inflight]) {
-    put_list(out, inflight, |out, inflight| {
-        let stage = match inflight.stage {
+impl Wire for Inflight {
+    fn put(&self, out: &mut impl BufMut) {
+        let stage = match self.stage {
             Stage::Published => 0,
             Stage::Released => RELEASED,
             Stage::Done => DONE,
         };
-        let shared = if inflight.share.is_some() { SHARED } else { 0 };
-        let copy = if inflight.copy != 0 { COPY } else { 0 };
-        out.put_u8(inflight.qos as u8 | stage | shared | copy);
-        out.put_u16_le(inflight.packet_id.number());
-        put_place(out, (inflight.partition, inflight.position));
-        if let Some(share) = inflight.share {
-            out.put_u64_le(share.0.0);
+        let shared = if self.share.is_some() { SHARED } else { 0 };
+        let copy = if self.copy != 0 { COPY } else { 0 };
+        out.put_u8(self.qos as u8 | stage | shared | copy);
+        self.packet_id.put(out);
+        self.partition.put(out);
+        self.position.put(out);
+        put_some(out, self.share.as_ref());
+        if self.copy != 0 {
+            self.copy.put(out);
         }
-        if inflight.copy != 0 {
-            out.put_u32_le(inflight.copy);
-        }
-    });
-}
+    }
 
-pub(crate) fn read_inflight(buf: &mut Bytes) -> Result<Vec<Inflight>, DecodeError> {
-    read_list(buf, "inflight", |buf| {
+    fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
         let flags = read_u8(buf, "inflight flags")?;
-        let qos = QoS::from_u8(flags & !(RELEASED | DONE | SHARED | COPY))
-            .ok_or(DecodeError::new("inflight flags", "unknown QoS"))?;
-        let packet_id = read_packet_id(buf)?;
-        let (partition, position) = read_place(buf)?;
-        Ok(Inflight {
-            packet_id,
-            partition,
-            position,
-            qos,
+        Ok(Self {
+            qos: QoS::from_u8(flags & !(RELEASED | DONE | SHARED | COPY))
+                .ok_or(DecodeError::new("inflight flags", "unknown QoS"))?,
             stage: match flags & (RELEASED | DONE) {
                 0 => Stage::Published,
                 RELEASED => Stage::Released,
                 _ => Stage::Done,
             },
-            share: match flags & SHARED {
-                0 => None,
-                _ => Some(read_join_id(buf)?),
-            },
-            copy: match flags & COPY {
-                0 => 0,
-                _ => read_u32(buf, "copy")?,
-            },
+            packet_id: read(buf, what)?,
+            partition: read(buf, what)?,
+            position: read(buf, what)?,
+            share: read_if(flags & SHARED != 0, buf, what)?,
+            copy: read_if(flags & COPY != 0, buf, what)?.unwrap_or(0),
         })
-    })
+    }
 }
 
 pub(super) fn put_bindings(out: &mut impl BufMut, bindings: &[Binding], with_copies: bool) {
-    put_list(out, bindings, |out, binding| {
-        out.put_u16_le(binding.packet_id.number());
-        put_place(out, (binding.partition, binding.position));
+    put_count(out, bindings.len());
+    for binding in bindings {
+        binding.packet_id.put(out);
+        binding.partition.put(out);
+        binding.position.put(out);
         // 0 means none, because no member joins at the start of the log.
-        out.put_u64_le(binding.share.map_or(0, |share| share.0.0));
+        binding.share.unwrap_or_default().put(out);
         if with_copies {
-            out.put_u32_le(binding.copy);
+            binding.copy.put(out);
         }
-    });
+    }
 }
 
 pub(super) fn read_bindings(
     buf: &mut Bytes,
     with_copies: bool,
 ) -> Result<Vec<Binding>, DecodeError> {
-    read_list(buf, "bindings", |buf| {
-        let packet_id = read_packet_id(buf)?;
-        let (partition, position) = read_place(buf)?;
-        let share = read_join_id(buf)?;
+    const WHAT: &str = "bindings";
+    read_list(buf, WHAT, |buf| {
         Ok(Binding {
-            packet_id,
-            partition,
-            position,
-            share: (share.0 > Position::START).then_some(share),
-            copy: match with_copies {
-                true => read_u32(buf, "copy")?,
-                false => 0,
-            },
+            packet_id: read(buf, WHAT)?,
+            partition: read(buf, WHAT)?,
+            position: read(buf, WHAT)?,
+            share: Some(JoinId::read(buf, WHAT)?).filter(|it| it.0 > Position::START),
+            copy: read_if(with_copies, buf, WHAT)?.unwrap_or(0),
         })
     })
-}
-
-pub(super) fn put_laggards(out: &mut impl BufMut, laggards: &[Laggard]) {
-    put_list(out, laggards, |out, laggard| {
-        put_text(out, &laggard.client.0);
-        out.put_u64_le(laggard.epoch.0);
-        put_cursors(out, &laggard.progress);
-    });
-}
-
-pub(super) fn read_laggards(buf: &mut Bytes) -> Result<Vec<Laggard>, DecodeError> {
-    read_list(buf, "laggards", |buf| {
-        Ok(Laggard {
-            client: read_client(buf)?,
-            epoch: read_epoch(buf)?,
-            progress: read_cursors(buf)?,
-        })
-    })
-}
-
-/// Writes one position per partition, such as `since` or floors.
-pub(crate) fn put_places(out: &mut impl BufMut, places: &[(PartitionId, Position)]) {
-    put_list(out, places, |out, place| put_place(out, *place));
-}
-
-/// The reverse of [`put_places`].
-pub(crate) fn read_places(buf: &mut Bytes) -> Result<Vec<(PartitionId, Position)>, DecodeError> {
-    read_list(buf, "positions by partition", read_place)
 }

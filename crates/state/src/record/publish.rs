@@ -8,10 +8,11 @@ use magpie_codec::{
     Amendment, AmendmentKind, Message, MessageProperties, PacketId, PayloadFormat, QoS, Text,
 };
 
-use super::{PublishKey, kind, read_position};
+use super::PublishKey;
+use super::encoding::PUBLISH;
 use crate::wire::{
-    put_bytes, put_text, read_bytes, read_client, read_epoch, read_flags, read_packet_id,
-    read_text, read_topic, read_u8, read_u32, read_u64,
+    Decoded, Wire, put_bytes, put_text, read, read_bytes, read_client, read_epoch, read_flags,
+    read_packet_id, read_position, read_text, read_topic, read_u8, read_u32, read_u64,
 };
 use crate::{ClientId, DecodeError, Epoch, Position};
 
@@ -231,7 +232,7 @@ impl Publish {
     /// As [`Record::decode`](super::Record::decode).
     pub fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
         match read_u8(buf, "record kind")? {
-            kind::PUBLISH => Self::decode_body(buf),
+            PUBLISH => Self::decode_body(buf),
             _ => Err(DecodeError::new("record kind", "not a publish")),
         }
     }
@@ -260,7 +261,7 @@ impl Publish {
         };
         let key = match more & KEY {
             0 => None,
-            _ => Some(PublishKey::decode(buf)?),
+            _ => Some(read(buf, "idempotency key")?),
         };
         let original = match more & ORIGINAL {
             0 => None,
@@ -311,6 +312,23 @@ impl Publish {
 
 /// Like [`Publish::encode`], but from borrowed parts. The publish path calls it for every message.
 pub fn encode_publish(head: &PublishHead<'_>, message: &Message, out: &mut BytesMut) {
+    out.reserve(64 + head.client.0.len() + message.bytes());
+    put_publish(head, message, out);
+}
+
+/// A whole record, including its kind, as it is nested in other records and in commands.
+impl Wire for Publish {
+    fn put(&self, out: &mut impl BufMut) {
+        put_publish(&self.head(), &self.message, out);
+    }
+
+    fn read(buf: &mut Bytes, _: &'static str) -> Decoded<Self> {
+        Self::decode(buf)
+    }
+}
+
+#[inline]
+fn put_publish(head: &PublishHead<'_>, message: &Message, out: &mut impl BufMut) {
     let PublishHead {
         client,
         epoch,
@@ -324,9 +342,8 @@ pub fn encode_publish(head: &PublishHead<'_>, message: &Message, out: &mut Bytes
         original,
         condition,
     } = head;
-    out.reserve(64 + client.0.len() + message.bytes());
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
-    out.put_u8(kind::PUBLISH);
+    out.put_u8(PUBLISH);
     out.put_u8(
         *qos as u8
             | flag(*retain, RETAIN)
@@ -356,7 +373,7 @@ pub fn encode_publish(head: &PublishHead<'_>, message: &Message, out: &mut Bytes
         );
     }
     if let Some(key) = key {
-        key.encode(out);
+        key.put(out);
     }
     if let Some(original) = original {
         out.put_u64_le(*original);
@@ -396,7 +413,7 @@ pub(crate) fn skim(bytes: &[u8]) -> Option<Skimmed> {
         Some(usize::from(u16::from_le_bytes(length.try_into().ok()?)))
     };
     let (&kind, &flags) = (bytes.first()?, bytes.get(1)?);
-    if kind != kind::PUBLISH || flags & (PROPERTIES | MORE) != 0 {
+    if kind != PUBLISH || flags & (PROPERTIES | MORE) != 0 {
         return None;
     }
     let client = PUBLISHED_MS_AT + 8;
@@ -434,11 +451,11 @@ pub(crate) fn stamp(record: &mut [u8], published_ms: u64) {
 
 /// Whether the bytes of a record are those of a publish.
 pub(crate) fn is_publish(record: &[u8]) -> bool {
-    record.first() == Some(&kind::PUBLISH)
+    record.first() == Some(&PUBLISH)
 }
 
 /// Appends the properties of a message.
-pub(crate) fn encode_properties(properties: &MessageProperties, out: &mut BytesMut) {
+pub(crate) fn encode_properties(properties: &MessageProperties, out: &mut impl BufMut) {
     let MessageProperties {
         payload_format,
         expiry_interval_s,

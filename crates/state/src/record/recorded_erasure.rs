@@ -4,8 +4,7 @@ use bytes::{BufMut, Bytes};
 use magpie_codec::{Text, TopicName};
 use sha2::{Digest as _, Sha256};
 
-use super::read_position;
-use crate::wire::read_u64;
+use crate::wire::{read_position, read_u64};
 use crate::{DecodeError, Erasure, Position};
 
 /// The length of a digest, in hexadecimal digits.

@@ -3,15 +3,11 @@
 //! A connection sends history in steps of a few pages. It commits each step before it sends it, and begins the next one when the client has
 //! acknowledged everything. So the next connection reads the open step again, and skips what the session lists as sent.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use magpie_codec::{Text, TopicFilter, TopicName};
 
-use super::read_position;
-use crate::wire::{
-    put_list, put_place, put_text, read_bool, read_client, read_epoch, read_filter, read_flags,
-    read_list, read_place, read_text, read_topic, read_u8, read_u32, read_u64,
-};
-use crate::{ClientId, DecodeError, Epoch, PartitionId, Position, ReplayTerms};
+use crate::wire::{Decoded, Wire, layout, put_some, read, read_compact, read_if};
+use crate::{ClientId, Epoch, PartitionId, Position, ReplayTerms};
 
 /// Marks the partition number of a replayed message in a session's inflight list and cursors.
 pub const REPLAYED: u16 = 0x4000;
@@ -88,49 +84,16 @@ pub enum ReplayChange {
     End(Vec<u32>),
 }
 
-const BEGIN: u8 = 1;
-const STEP: u8 = 2;
-const END: u8 = 3;
-
-impl ReplayRecord {
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        put_text(out, &self.client.0);
-        out.put_u64_le(self.epoch.0);
-        match &self.change {
-            ReplayChange::Begin(replays) => {
-                out.put_u8(BEGIN);
-                put_replays(out, replays);
-            }
-            ReplayChange::Step { parity, cursors } => {
-                out.put_slice(&[STEP, u8::from(*parity)]);
-                put_list(out, cursors, |out, (number, cursor)| {
-                    out.put_u32_le(*number);
-                    cursor.encode(out);
-                });
-            }
-            ReplayChange::End(numbers) => {
-                out.put_u8(END);
-                put_list(out, numbers, |out, it| out.put_u32_le(*it));
-            }
-        }
-    }
-
-    pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        Ok(Self {
-            client: read_client(buf)?,
-            epoch: read_epoch(buf)?,
-            change: match read_u8(buf, "replay record")? {
-                BEGIN => ReplayChange::Begin(read_replays(buf)?),
-                STEP => ReplayChange::Step {
-                    parity: read_bool(buf, "replay step")?,
-                    cursors: read_list(buf, "replay cursors", |buf| {
-                        Ok((read_u32(buf, "replay")?, ReplayCursor::decode(buf)?))
-                    })?,
-                },
-                END => ReplayChange::End(read_list(buf, "replays", |buf| read_u32(buf, "replay"))?),
-                _ => return Err(DecodeError::new("replay record", "unknown")),
-            },
-        })
+layout! { struct StoredReplays { parity, all } }
+layout! {
+    struct Replay { number, filter: read_compact, start: read_compact, from_ms, rules, cursors }
+}
+layout! { struct ReplayRecord { client, epoch, change } }
+layout! {
+    enum ReplayChange {
+        1 => Begin(replays),
+        2 => Step { parity, cursors },
+        3 => End(numbers),
     }
 }
 
@@ -166,18 +129,6 @@ impl StoredReplays {
         }
         self.all
             .retain(|it| !(it.is_ended() && it.cursors.iter().all(ReplayCursor::is_finished)));
-    }
-
-    pub(crate) fn encode(&self, out: &mut impl BufMut) {
-        out.put_u8(self.parity.into());
-        put_replays(out, &self.all);
-    }
-
-    pub(crate) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        Ok(Self {
-            parity: read_bool(buf, "replay step")?,
-            all: read_replays(buf)?,
-        })
     }
 }
 
@@ -242,71 +193,40 @@ impl ReplayCursor {
     fn has_terms(&self) -> bool {
         self.terms != ReplayTerms::default()
     }
+}
 
-    fn encode(&self, out: &mut impl BufMut) {
-        put_place(out, (self.partition, self.above));
-        out.put_u32_le(self.open);
-        out.put_u8(
-            u8::from(self.upto.is_some())
-                | u8::from(self.after.is_some()) << 1
-                | u8::from(self.is_last) << 2
-                | u8::from(self.has_terms()) << 3,
-        );
-        if let Some(upto) = self.upto {
-            out.put_u64_le(upto.0);
-        }
-        if let Some((topic, position)) = &self.after {
-            put_text(out, topic.as_str());
-            out.put_u64_le(position.0);
-        }
+impl Wire for ReplayCursor {
+    fn put(&self, out: &mut impl BufMut) {
+        self.partition.put(out);
+        self.above.put(out);
+        self.open.put(out);
+        let flags = [
+            self.upto.is_some(),
+            self.after.is_some(),
+            self.is_last,
+            self.has_terms(),
+        ];
+        flags.put(out);
+        put_some(out, self.upto.as_ref());
+        put_some(out, self.after.as_ref());
         if self.has_terms() {
-            self.terms.encode(out);
+            self.terms.put(out);
         }
     }
 
-    fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        const WHAT: &str = "replay cursor";
-        let (partition, above) = read_place(buf)?;
-        let (open, flags) = (read_u32(buf, WHAT)?, read_flags(buf, WHAT, 15)?);
+    fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
+        let (partition, above) = read(buf, what)?;
+        let open = read(buf, what)?;
+        let [has_upto, has_after, is_last, has_terms] = read(buf, what)?;
         Ok(Self {
             partition,
             above,
-            upto: (flags & 1 != 0).then(|| read_position(buf)).transpose()?,
-            after: match flags & 2 {
-                0 => None,
-                _ => Some((read_topic(buf, WHAT)?.compact(), read_position(buf)?)),
-            },
-            is_last: flags & 4 != 0,
             open,
-            terms: match flags & 8 {
-                0 => ReplayTerms::default(),
-                _ => ReplayTerms::decode(buf)?,
-            },
+            is_last,
+            upto: read_if(has_upto, buf, what)?,
+            after: read_if(has_after, buf, what)?
+                .map(|(topic, position)| (TopicName::compact(&topic), position)),
+            terms: read_if(has_terms, buf, what)?.unwrap_or_default(),
         })
     }
-}
-
-fn put_replays(out: &mut impl BufMut, replays: &[Replay]) {
-    put_list(out, replays, |out, replay| {
-        out.put_u32_le(replay.number);
-        put_text(out, replay.filter.as_str());
-        put_text(out, &replay.start);
-        out.put_u64_le(replay.from_ms);
-        put_list(out, &replay.rules, |out, id| out.put_u64_le(*id));
-        put_list(out, &replay.cursors, |out, it| it.encode(out));
-    });
-}
-
-fn read_replays(buf: &mut Bytes) -> Result<Vec<Replay>, DecodeError> {
-    const WHAT: &str = "replay";
-    read_list(buf, WHAT, |buf| {
-        Ok(Replay {
-            number: read_u32(buf, WHAT)?,
-            filter: read_filter(buf, WHAT)?.compact(),
-            start: read_text(buf, WHAT)?.compact(),
-            from_ms: read_u64(buf, WHAT)?,
-            rules: read_list(buf, WHAT, |buf| read_u64(buf, WHAT))?,
-            cursors: read_list(buf, WHAT, ReplayCursor::decode)?,
-        })
-    })
 }

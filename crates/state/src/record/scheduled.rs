@@ -1,11 +1,10 @@
 //! The records that schedule a message for later, or cancel that. Since data format 5.
 
-use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{Text, TopicName};
 
-use super::{Publish, Record, read_position};
-use crate::wire::{put_option, put_text, read_option, read_text, read_topic, read_u8, read_u64};
-use crate::{DecodeError, Position};
+use super::{Publish, Record};
+use crate::Position;
+use crate::wire::layout;
 
 /// A change of a partition's scheduled messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,100 +74,20 @@ pub struct ScheduleSize {
     pub bytes: u64,
 }
 
-const ADD: u8 = 1;
-const CANCEL: u8 = 2;
-const CANCEL_USER: u8 = 3;
-const ERASE: u8 = 4;
-
-impl ScheduleRecord {
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        match self {
-            Self::Add {
-                due_ms,
-                permit,
-                limits: ScheduleLimits { all, user },
-                publish,
-            } => {
-                out.put_slice(&[ADD, *permit as u8]);
-                for number in [*due_ms, all.messages, all.bytes, user.messages, user.bytes] {
-                    out.put_u64_le(number);
-                }
-                publish.encode(out);
-            }
-            Self::Cancel(position) => {
-                out.put_u8(CANCEL);
-                out.put_u64_le(position.0);
-            }
-            Self::CancelUser(user) => {
-                out.put_u8(CANCEL_USER);
-                put_text(out, user);
-            }
-            Self::Erase {
-                topic,
-                position,
-                user,
-                at_ms,
-            } => {
-                out.put_u8(ERASE);
-                put_text(out, topic.as_str());
-                out.put_u64_le(position.0);
-                put_option(out, user.as_deref(), put_text);
-                out.put_u64_le(*at_ms);
-            }
-        }
-    }
-
-    pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        let size = |buf: &mut Bytes| {
-            Ok(ScheduleSize {
-                messages: read_u64(buf, "limit")?,
-                bytes: read_u64(buf, "limit")?,
-            })
-        };
-        Ok(match read_u8(buf, "schedule record")? {
-            ADD => Self::Add {
-                permit: Permit::decode(buf)?,
-                due_ms: read_u64(buf, "due time")?,
-                limits: ScheduleLimits {
-                    all: size(buf)?,
-                    user: size(buf)?,
-                },
-                publish: Publish::decode(buf)?,
-            },
-            CANCEL => Self::Cancel(read_position(buf)?),
-            CANCEL_USER => Self::CancelUser(read_text(buf, "user name")?),
-            ERASE => Self::Erase {
-                topic: read_topic(buf, "erased topic")?,
-                position: read_position(buf)?,
-                user: read_option(buf, "user name", |buf| read_text(buf, "user name"))?,
-                at_ms: read_u64(buf, "time of an erasure")?,
-            },
-            _ => return Err(DecodeError::new("schedule record", "unknown")),
-        })
+layout! {
+    enum ScheduleRecord {
+        1 => Add { permit, due_ms, limits, publish },
+        2 => Cancel(position),
+        3 => CancelUser(user),
+        4 => Erase { topic, position, user, at_ms },
     }
 }
+layout! { enum Permit as u8 { Unrestricted, User, Client, RestrictedClient, OwnRules, Member } }
+layout! { struct ScheduleLimits { all, user } }
+layout! { struct ScheduleSize { messages, bytes } }
 
 impl From<ScheduleRecord> for Record {
     fn from(record: ScheduleRecord) -> Self {
         Self::Schedule(Box::new(record))
-    }
-}
-
-impl Permit {
-    pub(crate) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        let (number, all) = (
-            read_u8(buf, "permit")?,
-            [
-                Self::Unrestricted,
-                Self::User,
-                Self::Client,
-                Self::RestrictedClient,
-                Self::OwnRules,
-                Self::Member,
-            ],
-        );
-        all.into_iter()
-            .find(|it| *it as u8 == number)
-            .ok_or(DecodeError::new("permit", "unknown"))
     }
 }

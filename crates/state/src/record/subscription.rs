@@ -3,8 +3,9 @@
 use bytes::{BufMut, Bytes};
 use magpie_codec::{QoS, RetainHandling, SubscriptionOptions, TopicFilter};
 
-use super::progress::{put_places, read_places};
-use crate::wire::{put_text, read_filter, read_flags, read_qos, read_u8, read_u32};
+use crate::wire::{
+    Decoded, Wire, layout, put_list, put_some, put_text, read, read_filter, read_flags, read_if,
+};
 use crate::{DecodeError, PartitionId, Position};
 
 /// A subscription, as it is stored in its session.
@@ -102,9 +103,10 @@ impl StoredSubscription {
     }
 }
 
-impl StoredSubscription {
-    /// Appends the bytes to `out`.
-    pub fn encode(&self, out: &mut impl BufMut) {
+layout! { enum RetainHandling as u8 { Send, SendIfNew, DoNotSend } }
+
+impl Wire for StoredSubscription {
+    fn put(&self, out: &mut impl BufMut) {
         put_subscription(
             out,
             self.filter.as_str(),
@@ -115,20 +117,14 @@ impl StoredSubscription {
         );
     }
 
-    /// The reverse of [`encode`](Self::encode).
-    ///
-    /// # Errors
-    /// Bytes that no version up to this one writes.
-    pub fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+    fn read(buf: &mut Bytes, _: &'static str) -> Decoded<Self> {
         let filter = read_filter(buf, "topic filter")?;
         let (options, has_id, basis) = read_options(buf)?;
         Ok(Self {
             filter,
             options,
-            id: has_id
-                .then(|| read_u32(buf, "subscription id"))
-                .transpose()?,
-            since: read_places(buf)?,
+            id: read_if(has_id, buf, "subscription id")?,
+            since: read(buf, "start of a subscription")?,
             basis,
         })
     }
@@ -150,8 +146,8 @@ pub(crate) fn put_subscription(
         retain_handling,
         in_order,
     } = options;
-    out.put_u8(qos as u8);
-    out.put_u8(retain_handling as u8);
+    qos.put(out);
+    retain_handling.put(out);
     out.put_u8(
         u8::from(no_local)
             | u8::from(retain_as_published) << 1
@@ -160,22 +156,15 @@ pub(crate) fn put_subscription(
             | u8::from(in_order) << 3
             | basis.bits() << 4,
     );
-    if let Some(id) = id {
-        out.put_u32_le(id);
-    }
-    put_places(out, since);
+    put_some(out, id.as_ref());
+    put_list(out, since);
 }
 
 /// The options, whether an identifier follows, and the basis.
 fn read_options(buf: &mut Bytes) -> Result<(SubscriptionOptions, bool, Basis), DecodeError> {
     const WHAT: &str = "subscription options";
-    let qos = read_qos(buf, WHAT)?;
-    let retain_handling = match read_u8(buf, WHAT)? {
-        0 => RetainHandling::Send,
-        1 => RetainHandling::SendIfNew,
-        2 => RetainHandling::DoNotSend,
-        _ => return Err(DecodeError::new(WHAT, "unknown retain handling")),
-    };
+    let qos = read(buf, WHAT)?;
+    let retain_handling = read(buf, WHAT)?;
     let flags = read_flags(buf, WHAT, 0x7f)?;
     let basis = Basis::from_bits(flags >> 4).ok_or(DecodeError::new(WHAT, "unknown flags"))?;
     let options = SubscriptionOptions {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::{Bytes, BytesMut};
 use magpie_codec::{
     Message, MessageProperties, PayloadFormat, QoS, RetainHandling, SubscriptionOptions, Text,
     TopicName, Will,

@@ -6,11 +6,9 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{QoS, Text, TopicFilter, TopicName};
 
-use super::session::{put_filters, put_subscriptions, read_filters, read_subscriptions};
-use super::{put_places, read_places, read_position};
 use crate::wire::{
-    finish, put_list, put_option, put_text, read_bool, read_client, read_epoch, read_filter,
-    read_flags, read_list, read_option, read_qos, read_text, read_topic, read_u8, read_u64,
+    Decoded, Wire, layout, put_list, put_some, read, read_flags, read_if, read_position, read_u8,
+    read_u64, read_whole,
 };
 use crate::{
     ClientId, DecodeError, DirectoryRecord, Epoch, PartitionId, Position, StoredSubscription,
@@ -177,14 +175,23 @@ pub enum TopicMembershipRecord {
     },
 }
 
+layout! { struct MembershipChange { user, filter, options } }
+layout! { struct MembershipStart { at_ms, since } }
+layout! { struct MembershipLimits { user_max, partition_max } }
+layout! {
+    enum TopicMembershipRecord {
+        2 => Changed { change, start, revision },
+        3 => Synchronize { client, epoch, revision, memberships, covered, since },
+        4 => Started { client, epoch, revision, subscriptions },
+        5 => Mark { user, chat, read, muted_until_ms },
+        7 => Directory(record),
+        8 => ErasedChats { user, chats, is_pending },
+    }
+    except { Change }
+}
+
 const CHANGE: u8 = 1;
-const CHANGED: u8 = 2;
-const SYNCHRONIZE: u8 = 3;
-const STARTED: u8 = 4;
-const MARK: u8 = 5;
 const REGISTERED_CHANGE: u8 = 6;
-const DIRECTORY: u8 = 7;
-const ERASED_CHATS: u8 = 8;
 
 // The flags of a membership's options.
 const MAY_PUBLISH: u8 = 1;
@@ -194,8 +201,8 @@ const HAS_MARKER: u8 = 4;
 /// The index of the last change follows.
 const HAS_CHANGE: u8 = 8;
 
-impl TopicMembershipRecord {
-    pub(super) fn encode(&self, out: &mut BytesMut) {
+impl Wire for TopicMembershipRecord {
+    fn put(&self, out: &mut impl BufMut) {
         match self {
             Self::Change {
                 change,
@@ -205,134 +212,46 @@ impl TopicMembershipRecord {
                 registered,
             } => {
                 out.put_u8(registered.map_or(CHANGE, |_| REGISTERED_CHANGE));
-                change.encode(out);
-                start.encode(out);
-                out.put_u64_le(*based_on);
-                out.put_u64_le(limits.user_max);
-                out.put_u64_le(limits.partition_max);
-                if let Some(index) = registered {
-                    out.put_u64_le(*index);
-                }
+                change.put(out);
+                start.put(out);
+                based_on.put(out);
+                limits.put(out);
+                put_some(out, registered.as_ref());
             }
-            Self::Directory(record) => {
-                out.put_u8(DIRECTORY);
-                record.encode(out);
-            }
-            Self::Changed {
-                change,
-                start,
-                revision,
-            } => {
-                out.put_u8(CHANGED);
-                change.encode(out);
-                start.encode(out);
-                out.put_u64_le(revision.0);
-            }
-            Self::Synchronize {
-                client,
-                epoch,
-                revision,
-                memberships,
-                covered,
-                since,
-            } => {
-                out.put_u8(SYNCHRONIZE);
-                put_text(out, &client.0);
-                out.put_u64_le(epoch.0);
-                out.put_u64_le(revision.0);
-                put_list(out, memberships, |out, (filter, qos)| {
-                    put_text(out, filter.as_str());
-                    out.put_u8(*qos as u8);
-                });
-                put_filters(out, covered);
-                put_places(out, since);
-            }
-            Self::Started {
-                client,
-                epoch,
-                revision,
-                subscriptions,
-            } => {
-                out.put_u8(STARTED);
-                put_text(out, &client.0);
-                out.put_u64_le(epoch.0);
-                out.put_u64_le(revision.0);
-                put_subscriptions(out, subscriptions);
-            }
-            Self::Mark {
-                user,
-                chat,
-                read,
-                muted_until_ms,
-            } => {
-                out.put_u8(MARK);
-                put_text(out, user);
-                put_text(out, chat.as_str());
-                out.put_u64_le(read.0);
-                put_option(out, *muted_until_ms, BufMut::put_u64_le);
-            }
-            Self::ErasedChats {
-                user,
-                chats,
-                is_pending,
-            } => {
-                out.put_u8(ERASED_CHATS);
-                put_text(out, user);
-                put_list(out, chats, |out, it| put_text(out, it.as_str()));
-                out.put_u8(u8::from(*is_pending));
-            }
+            _ => self.put_listed(out),
         }
     }
 
-    pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        Ok(match read_u8(buf, "membership record")? {
-            kind @ (CHANGE | REGISTERED_CHANGE) => Self::Change {
-                change: MembershipChange::decode(buf)?,
-                start: MembershipStart::decode(buf)?,
-                based_on: read_u64(buf, "index")?,
-                limits: MembershipLimits {
-                    user_max: read_u64(buf, "membership limit")?,
-                    partition_max: read_u64(buf, "membership limit")?,
-                },
-                registered: (kind == REGISTERED_CHANGE)
-                    .then(|| read_u64(buf, "index"))
-                    .transpose()?,
-            },
-            DIRECTORY => Self::Directory(DirectoryRecord::decode(buf)?),
-            CHANGED => Self::Changed {
-                change: MembershipChange::decode(buf)?,
-                start: MembershipStart::decode(buf)?,
-                revision: read_position(buf)?,
-            },
-            SYNCHRONIZE => Self::Synchronize {
-                client: read_client(buf)?,
-                epoch: read_epoch(buf)?,
-                revision: read_position(buf)?,
-                memberships: read_list(buf, "memberships", |buf| {
-                    let filter = read_filter(buf, "topic filter")?;
-                    Ok((filter, read_qos(buf, "membership")?))
-                })?,
-                covered: read_filters(buf)?,
-                since: read_places(buf)?,
-            },
-            STARTED => Self::Started {
-                client: read_client(buf)?,
-                epoch: read_epoch(buf)?,
-                revision: read_position(buf)?,
-                subscriptions: read_subscriptions(buf)?,
-            },
-            MARK => Self::Mark {
-                user: read_text(buf, "user name")?,
-                chat: read_filter(buf, "topic filter")?,
-                read: read_position(buf)?,
-                muted_until_ms: read_option(buf, "mute", |buf| read_u64(buf, "mute"))?,
-            },
-            ERASED_CHATS => Self::ErasedChats {
-                user: read_text(buf, "user name")?,
-                chats: read_list(buf, "chats", |buf| read_topic(buf, "chat"))?,
-                is_pending: read_bool(buf, "erased chats")?,
-            },
-            _ => return Err(DecodeError::new("membership record", "unknown")),
+    fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
+        match read_u8(buf, what)? {
+            kind @ (CHANGE | REGISTERED_CHANGE) => Ok(Self::Change {
+                change: read(buf, what)?,
+                start: read(buf, what)?,
+                based_on: read(buf, what)?,
+                limits: read(buf, what)?,
+                registered: read_if(kind == REGISTERED_CHANGE, buf, what)?,
+            }),
+            kind => Self::read_listed(kind, buf, what),
+        }
+    }
+}
+
+impl Wire for TopicMembership {
+    fn put(&self, out: &mut impl BufMut) {
+        self.user.put(out);
+        self.filter.put(out);
+        put_terms(out, self.options, &self.start, self.marker);
+    }
+
+    fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
+        let (user, filter) = read(buf, what)?;
+        let (options, start, marker) = read_terms(buf)?;
+        Ok(Self {
+            user,
+            filter,
+            options,
+            start,
+            marker,
         })
     }
 }
@@ -354,16 +273,7 @@ impl TopicMembership {
     #[must_use]
     pub fn encode_list(list: &[Self]) -> Bytes {
         let mut out = BytesMut::new();
-        put_list(&mut out, list, |out, membership| {
-            put_text(out, &membership.user);
-            put_text(out, membership.filter.as_str());
-            put_terms(
-                out,
-                membership.options,
-                &membership.start,
-                membership.marker,
-            );
-        });
+        put_list(&mut out, list);
         out.freeze()
     }
 
@@ -371,22 +281,8 @@ impl TopicMembership {
     ///
     /// # Errors
     /// Bytes that no version up to this one writes.
-    pub fn decode_list(mut buf: Bytes) -> Result<Vec<Self>, DecodeError> {
-        let list = read_list(&mut buf, "memberships", |buf| {
-            let (user, filter) = (
-                read_text(buf, "user name")?,
-                read_filter(buf, "topic filter")?,
-            );
-            let (options, start, marker) = read_terms(buf)?;
-            Ok(Self {
-                user,
-                filter,
-                options,
-                start,
-                marker,
-            })
-        })?;
-        finish(&buf, "memberships").map(|()| list)
+    pub fn decode_list(buf: Bytes) -> Result<Vec<Self>, DecodeError> {
+        read_whole(buf, "memberships")
     }
 }
 
@@ -421,7 +317,7 @@ pub(crate) fn put_terms(
         (u8::from(has_marker) * HAS_MARKER) | (u8::from(has_change) * HAS_CHANGE),
         out,
     );
-    start.encode(out);
+    start.put(out);
     if has_marker {
         out.put_u64_le(marker.read.0);
         out.put_u64_le(marker.muted_until_ms);
@@ -435,7 +331,7 @@ pub(crate) fn read_terms(
     buf: &mut Bytes,
 ) -> Result<(MembershipOptions, MembershipStart, Marker), DecodeError> {
     let (options, flags) = MembershipOptions::decode(buf, HAS_MARKER | HAS_CHANGE)?;
-    let (start, mut marker) = (MembershipStart::decode(buf)?, Marker::default());
+    let (start, mut marker) = (read(buf, "membership start")?, Marker::default());
     if flags & HAS_MARKER != 0 {
         (marker.read, marker.muted_until_ms) = (read_position(buf)?, read_u64(buf, "mute")?);
     }
@@ -455,7 +351,7 @@ impl MembershipOptions {
     /// Also returns the flags.
     fn decode(buf: &mut Bytes, other_flags: u8) -> Result<(Self, u8), DecodeError> {
         const WHAT: &str = "membership options";
-        let qos = read_qos(buf, WHAT)?;
+        let qos = read(buf, WHAT)?;
         let flags = read_flags(buf, WHAT, MAY_PUBLISH | RECEIPTS | other_flags)?;
         let options = Self {
             qos,
@@ -468,34 +364,12 @@ impl MembershipOptions {
     }
 }
 
-impl MembershipStart {
-    pub(crate) fn encode(&self, out: &mut impl BufMut) {
-        out.put_u64_le(self.at_ms);
-        put_places(out, &self.since);
+impl Wire for MembershipOptions {
+    fn put(&self, out: &mut impl BufMut) {
+        self.encode(0, out);
     }
 
-    pub(crate) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        Ok(Self {
-            at_ms: read_u64(buf, "wall clock")?,
-            since: read_places(buf)?.into(),
-        })
-    }
-}
-
-impl MembershipChange {
-    fn encode(&self, out: &mut BytesMut) {
-        put_text(out, &self.user);
-        put_text(out, self.filter.as_str());
-        put_option(out, self.options, |out, it| it.encode(0, out));
-    }
-
-    fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        Ok(Self {
-            user: read_text(buf, "user name")?,
-            filter: read_filter(buf, "topic filter")?,
-            options: read_option(buf, "membership change", |buf| {
-                Ok(MembershipOptions::decode(buf, 0)?.0)
-            })?,
-        })
+    fn read(buf: &mut Bytes, _: &'static str) -> Decoded<Self> {
+        Ok(Self::decode(buf, 0)?.0)
     }
 }

@@ -1,12 +1,12 @@
 //! A Will Message, as it is stored with its connection.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use magpie_codec::Will;
 
 use super::publish::{decode_properties, encode_properties};
-use crate::DecodeError;
 use crate::wire::{
-    put_bytes, put_text, read_bytes, read_flags, read_qos, read_topic, read_u32, read_u64,
+    Decoded, Wire, put_bytes, put_text, read, read_bytes, read_flags, read_topic, read_u32,
+    read_u64,
 };
 
 /// A Will Message, as it is stored with its connection.
@@ -18,8 +18,8 @@ pub struct StoredWill {
     pub publish_ms: u64,
 }
 
-impl StoredWill {
-    pub(super) fn encode(&self, out: &mut BytesMut) {
+impl Wire for StoredWill {
+    fn put(&self, out: &mut impl BufMut) {
         let Will {
             topic,
             payload,
@@ -39,9 +39,9 @@ impl StoredWill {
         put_bytes(out, payload);
     }
 
-    pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+    fn read(buf: &mut Bytes, _: &'static str) -> Decoded<Self> {
         let publish_ms = read_u64(buf, "publish time")?;
-        let qos = read_qos(buf, "will QoS")?;
+        let qos = read(buf, "will QoS")?;
         let flags = read_flags(buf, "will flags", 1 | 2)?;
         let delay_interval_s = read_u32(buf, "will delay")?;
         let topic = read_topic(buf, "will topic")?;

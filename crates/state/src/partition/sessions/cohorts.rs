@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{BufMut, Bytes};
 
 use super::super::{Changed, table};
-use crate::record::{put_places, read_places};
-use crate::wire::{put_node, read_node, read_u64};
+use crate::wire::{Wire, put_list, read, read_u64};
 use crate::{DecodeError, Epoch, NodeIncarnation, PartitionId, Position};
 
 #[derive(Debug, Default)]
@@ -132,10 +131,10 @@ impl Cohorts {
     }
 
     pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
-        let stream = read_node(&mut Bytes::copy_from_slice(key), "cohort").ok()?;
+        let stream = read(&mut Bytes::copy_from_slice(key), "cohort").ok()?;
         let floors = self.floors(stream);
         let mut out = Vec::new();
-        put_places(&mut out, floors);
+        put_list(&mut out, floors);
         if self.alive_ms(stream) > 0 {
             out.put_u64_le(self.alive_ms(stream));
         }
@@ -143,9 +142,9 @@ impl Cohorts {
     }
 
     pub(super) fn load(&mut self, mut key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
-        let stream = read_node(&mut key, "cohort")?;
+        let stream = read(&mut key, "cohort")?;
         let cohort = self.by_stream.entry(stream).or_default();
-        cohort.floors = read_places(&mut value)?;
+        cohort.floors = read(&mut value, "floors")?;
         if !value.is_empty() {
             cohort.alive_ms = read_u64(&mut value, "time of a report")?;
         }
@@ -156,6 +155,6 @@ impl Cohorts {
 fn key(stream: NodeIncarnation) -> Vec<u8> {
     let mut key = Vec::with_capacity(25);
     key.put_u8(table::COHORT);
-    put_node(&mut key, stream);
+    stream.put(&mut key);
     key
 }

@@ -2,15 +2,12 @@
 
 use std::collections::HashMap;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 
 use super::super::Changed;
 use super::{Sessions, cursors, key};
-use crate::wire::{
-    put_list, put_place, put_text, read_client, read_epoch, read_list, read_place, read_u8,
-    read_u64,
-};
-use crate::{ClientId, Cursor, DecodeError, Epoch, LostTopic, PartitionId, Position};
+use crate::wire::{Decoded, Wire, read, read_u8};
+use crate::{ClientId, Cursor, Epoch, LostTopic, PartitionId, Position};
 
 /// The queued messages that one session loses to its size limit. Other sessions still receive them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,27 +28,26 @@ pub struct Loss {
 /// A topic's loss is counted per session only if at most this many subscriptions match. All replicas must use the same value.
 const COUNTED_MAX: usize = 10_000;
 
-impl Loss {
-    pub(in super::super) fn encode(&self, out: &mut BytesMut) {
-        put_text(out, &self.client.0);
-        out.put_u64_le(self.session.0);
-        out.put_u8(u8::from(self.epoch.is_some()));
-        out.put_u64_le(self.epoch.unwrap_or_default().0);
-        put_list(out, &self.upto, |out, place| put_place(out, *place));
-        out.put_u64_le(self.messages);
+impl Wire for Loss {
+    fn put(&self, out: &mut impl BufMut) {
+        self.client.put(out);
+        self.session.put(out);
+        self.epoch.is_some().put(out);
+        self.epoch.unwrap_or_default().put(out);
+        self.upto.put(out);
+        self.messages.put(out);
     }
 
-    pub(in super::super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+    fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
         Ok(Self {
-            client: read_client(buf)?,
-            session: read_epoch(buf)?,
+            client: read(buf, what)?,
+            session: read(buf, what)?,
             epoch: {
-                let is_attached = read_u8(buf, "attached")? != 0;
-                let epoch = read_epoch(buf)?;
-                is_attached.then_some(epoch)
+                let is_attached = read_u8(buf, what)? != 0;
+                is_attached.then_some(read(buf, what)?)
             },
-            upto: read_list(buf, "places", read_place)?,
-            messages: read_u64(buf, "messages")?,
+            upto: read(buf, what)?,
+            messages: read(buf, what)?,
         })
     }
 }

@@ -3,13 +3,10 @@
 use bytes::{BufMut, Bytes};
 
 use super::session::{Attachment, DelayedWill, Expiry, Rare, Session, Subscription, Will};
-use crate::record::{
-    StoredReplays, StoredSubscription, put_cursors, put_inflight, put_subscription, read_cursors,
-    read_inflight,
-};
+use crate::record::{StoredReplays, StoredSubscription, put_subscription};
 use crate::wire::{
-    finish, put_bytes, put_list, put_node, put_text, read_bytes, read_epoch, read_flags, read_list,
-    read_node, read_text, read_u8, read_u32, read_u64,
+    Decoded, Wire, finish, layout, put_bytes, put_list, put_some, put_text, read, read_bytes,
+    read_epoch, read_flags, read_if, read_text, read_u8, read_u32, read_u64,
 };
 use crate::{ClientId, DecodeError, Position};
 
@@ -56,7 +53,7 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
     out.put_u64_le(session.ends_at);
     if let Some(attachment) = attachment {
         out.put_u64_le(attachment.epoch.0);
-        put_node(&mut out, attachment.holder);
+        attachment.holder.put(&mut out);
     }
     if let Some(will) = will {
         out.put_u32_le(will.delay_s);
@@ -72,11 +69,9 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
     if let Some(owner) = &session.owner {
         put_text(&mut out, owner);
     }
-    put_list(&mut out, &session.subscriptions, |out, it| {
-        put_subscription(out, &it.filter, it.options, it.id, &it.since, it.basis)
-    });
-    put_cursors(&mut out, &session.cursors);
-    put_inflight(&mut out, session.inflight());
+    session.subscriptions.put(&mut out);
+    session.cursors.put(&mut out);
+    put_list(&mut out, session.inflight());
     let previous = attachment.and_then(|attachment| attachment.previous);
     let earlier = session.earlier_subscriptions();
     let revision = attachment.map_or(Position::START, |it| it.membership_revision);
@@ -93,18 +88,15 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
     if session.last_seen_ms > 0 {
         out.put_u64_le(session.last_seen_ms);
     }
-    if let Some(previous) = previous {
-        out.put_u32_le(previous.interval_s);
-        out.put_u64_le(previous.ends_at);
-    }
+    put_some(&mut out, previous.as_ref());
     if revision > Position::START {
         out.put_u64_le(revision.0);
     }
     if !earlier.is_empty() {
-        put_list(&mut out, &earlier, |out, it| it.encode(out));
+        earlier.put(&mut out);
     }
     if let Some(replays) = session.replays() {
-        replays.encode(&mut out);
+        replays.put(&mut out);
     }
     out
 }
@@ -119,7 +111,7 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
     if flags & ATTACHED != 0 {
         session.attachment = Some(Box::new(Attachment {
             epoch: read_epoch(buf)?,
-            holder: read_node(buf, "holder")?,
+            holder: read(buf, "holder")?,
             is_joined: flags & JOINED != 0,
             will: match flags & WILL {
                 0 => None,
@@ -134,19 +126,13 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
         }));
     }
     let delayed = read_delayed(buf, flags & DELAYED_WILL != 0)?;
-    let lost = match flags & LOST {
-        0 => 0,
-        _ => read_u64(buf, "lost messages")?,
-    };
+    let lost = read_if(flags & LOST != 0, buf, "lost messages")?.unwrap_or(0);
     if flags & OWNED != 0 {
         session.owner = Some((&*read_text(buf, "owner")?).into());
     }
-    let subscriptions = read_list(buf, "subscriptions", |buf| {
-        StoredSubscription::decode(buf).map(|stored| Subscription::new(&stored))
-    })?;
-    session.subscriptions = subscriptions.into();
-    session.cursors = read_cursors(buf)?.into();
-    let mut inflight = read_inflight(buf)?;
+    session.subscriptions = read(buf, "subscriptions")?;
+    session.cursors = read(buf, "cursors")?;
+    let mut inflight: Vec<_> = read(buf, "inflight")?;
     inflight.shrink_to_fit();
     if delayed.is_some() || !inflight.is_empty() || lost > 0 {
         session.rare = Some(Box::new(Rare {
@@ -180,10 +166,7 @@ fn decode_more(session: &mut Session, buf: &mut Bytes) -> Result<(), DecodeError
     if flags & PREVIOUS_EXPIRY != 0 {
         let attachment = session.attachment.as_mut();
         let attachment = attachment.ok_or(DecodeError::new("previous expiry", "no attachment"))?;
-        attachment.previous = Some(Expiry {
-            interval_s: read_u32(buf, "previous expiry")?,
-            ends_at: read_u64(buf, "previous expiry")?,
-        });
+        attachment.previous = Some(read(buf, "previous expiry")?);
     }
     if flags & MEMBERSHIP_REVISION != 0 {
         let attachment = session.attachment.as_mut();
@@ -192,14 +175,14 @@ fn decode_more(session: &mut Session, buf: &mut Bytes) -> Result<(), DecodeError
         attachment.membership_revision = Position(read_u64(buf, "membership revision")?);
     }
     if flags & EARLIER_OPTIONS != 0 {
-        for earlier in read_list(buf, "earlier options", StoredSubscription::decode)? {
+        for earlier in Vec::<StoredSubscription>::read(buf, "earlier options")? {
             let at = session.position_of(earlier.filter.as_str());
             let at = at.map_err(|_| DecodeError::new("earlier options", "no subscription"))?;
             session.subscriptions[at].earlier.push(&earlier);
         }
     }
     if flags & REPLAYS != 0 {
-        session.rare.get_or_insert_default().replays = StoredReplays::decode(buf)?;
+        session.rare.get_or_insert_default().replays = read(buf, "stored replays")?;
     }
     finish(buf, "session")
 }
@@ -212,4 +195,23 @@ fn read_delayed(buf: &mut Bytes, is_there: bool) -> Result<Option<DelayedWill>, 
         due: read_u64(buf, "will delay")?,
         record: read_bytes(buf, "will")?[..].into(),
     }))
+}
+
+layout! { struct Expiry { interval_s, ends_at } }
+
+impl Wire for Subscription {
+    fn put(&self, out: &mut impl BufMut) {
+        put_subscription(
+            out,
+            &self.filter,
+            self.options,
+            self.id,
+            &self.since,
+            self.basis,
+        );
+    }
+
+    fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
+        read(buf, what).map(|stored| Self::new(&stored))
+    }
 }

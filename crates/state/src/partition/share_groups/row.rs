@@ -12,10 +12,9 @@ use super::ShareMemberId;
 use super::derived::Derived;
 use super::group::{Open, ShareGroup, ShareMember};
 use crate::partition::table;
-use crate::record::{put_session, read_join_id, read_position, read_session};
 use crate::wire::{
-    put_node, put_text, read_bool, read_filter, read_node, read_qos, read_topic, read_u8, read_u32,
-    read_u64,
+    Wire, layout, put_text, read, read_bool, read_filter, read_if, read_position, read_topic,
+    read_u8, read_u32, read_u64,
 };
 use crate::{DecodeError, JoinId, Position, ShareGroupId};
 
@@ -23,6 +22,8 @@ const GROUP: u8 = 0;
 const MEMBER: u8 = 1;
 const OPEN: u8 = 2;
 const BEHIND: u8 = 3;
+
+layout! { struct ShareMemberId { stream, member } }
 
 type Groups = BTreeMap<ShareGroupId, ShareGroup>;
 
@@ -88,14 +89,12 @@ pub(super) fn value(groups: &Groups, key: &[u8]) -> Option<Vec<u8>> {
             }
         }
         MEMBER => {
-            let member = group.members.get(&read_join_id(&mut key).ok()?)?;
-            out.put_u8(member.qos as u8);
-            put_session(&mut out, member.session.as_ref());
-            out.put_u8(u8::from(member.at.is_some()));
-            if let Some(at) = member.at {
-                put_node(&mut out, at.stream);
-                out.put_u64_le(at.member);
-            }
+            let member = group
+                .members
+                .get(&JoinId::read(&mut key, "share member").ok()?)?;
+            member.qos.put(&mut out);
+            member.session.put(&mut out);
+            member.at.put(&mut out);
             if member.packet_bytes_max.is_some() || member.is_paused {
                 out.put_u32_le(member.packet_bytes_max.unwrap_or(0));
             }
@@ -145,16 +144,11 @@ pub(super) fn load(
             derived.add_group(group);
         }
         MEMBER => {
-            let member = read_join_id(&mut key)?;
-            let qos = read_qos(&mut value, "share member")?;
-            let session = read_session(&mut value)?;
-            let at = match read_u8(&mut value, "share member")? {
-                0 => None,
-                _ => Some(ShareMemberId {
-                    stream: read_node(&mut value, "share member")?,
-                    member: read_u64(&mut value, "share member")?,
-                }),
-            };
+            let member = JoinId::read(&mut key, "share member")?;
+            let qos = read(&mut value, "share member")?;
+            let session = read(&mut value, "session")?;
+            let is_connected = read_u8(&mut value, "share member")? != 0;
+            let at = read_if(is_connected, &mut value, "share member")?;
             let mut loaded = ShareMember::new(member, qos, session, at);
             if !value.is_empty() {
                 let max = read_u32(&mut value, "share member")?;
@@ -171,10 +165,10 @@ pub(super) fn load(
         }
         OPEN => {
             let position = read_position(&mut key)?;
-            let published = read_qos(&mut value, "open message")?;
-            let qos = read_qos(&mut value, "open message")?;
+            let published = read(&mut value, "open message")?;
+            let qos = read(&mut value, "open message")?;
             let assigned = read_u64(&mut value, "open message")?;
-            let owner = read_join_id(&mut value)?;
+            let owner = JoinId::read(&mut value, "share member")?;
             let owner = (owner.0 > Position::START).then_some(owner);
             let open = Open {
                 owner,

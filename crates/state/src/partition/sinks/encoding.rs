@@ -1,79 +1,49 @@
 //! Encodes the sinks' commands and row. Decoding copies names, so that the state does not keep a command's buffer alive.
 
-use std::sync::Arc;
-
-use bytes::{BufMut, Bytes, BytesMut};
-use magpie_codec::TopicFilter;
+use bytes::{BufMut, Bytes};
 
 use super::{
-    SinkCommand, SinkCursor, SinkProgress, SinkRule, SinkRules, SinkStep, SinkWindow, Sinks,
-    dead_letter_record, table,
+    SinkCommand, SinkCursor, SinkProgress, SinkRule, SinkRules, SinkStep, SinkWindow, Sinks, table,
 };
-use crate::record::read_position;
-use crate::wire::{
-    finish, put_list, put_option, put_text, read_bool, read_filter, read_list, read_option,
-    read_topic, read_u8, read_u64,
-};
-use crate::{DecodeError, Record};
+use crate::wire::{Decoded, Wire, layout, read, read_compact, read_whole};
+use crate::{DecodeError, Publish};
 
-const RULES: u8 = 1;
-const STEP: u8 = 2;
+layout! {
+    enum SinkCommand {
+        1 => Rules(rules),
+        2 => Step(step),
+    }
+}
+layout! { struct SinkRules { revision, rules } }
+layout! { struct SinkRule { id, filters: read_compact, reads_history, is_suspended } }
+layout! { struct SinkCursor { done, window } }
+layout! { struct SinkWindow { upto, topic: read_compact, position } }
+layout! { struct Sinks { revision, sinks } }
+layout! {
+    struct SinkProgress {
+        id, start, cursor, delivered, dead_letters, missed, filters: read_compact, gaps,
+    }
+}
 
-impl SinkCommand {
-    pub(in crate::partition) fn encode(&self, out: &mut BytesMut) {
-        match self {
-            Self::Rules(SinkRules { revision, rules }) => {
-                out.put_u8(RULES);
-                out.put_u64_le(*revision);
-                put_list(out, rules, |out, rule| {
-                    out.put_u64_le(rule.id);
-                    put_filters(out, &rule.filters);
-                    out.put_u8(u8::from(rule.reads_history));
-                    out.put_u8(u8::from(rule.is_suspended));
-                });
-            }
-            Self::Step(step) => {
-                out.put_u8(STEP);
-                out.put_u64_le(step.sink);
-                put_cursor(out, &step.from);
-                put_cursor(out, &step.to);
-                out.put_u64_le(step.delivered);
-                out.put_u64_le(step.rejected);
-                out.put_u8(u8::from(step.dead_letter.is_some()));
-                if let Some(message) = &step.dead_letter {
-                    dead_letter_record(Arc::clone(message)).encode(out);
-                }
-            }
-        }
+impl Wire for SinkStep {
+    fn put(&self, out: &mut impl BufMut) {
+        self.sink.put(out);
+        self.from.put(out);
+        self.to.put(out);
+        self.delivered.put(out);
+        self.rejected.put(out);
+        self.dead_letter.clone().map(Publish::from_broker).put(out);
     }
 
-    pub(in crate::partition) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        match read_u8(buf, "sink command")? {
-            RULES => Ok(Self::Rules(SinkRules {
-                revision: read_u64(buf, "revision of the sinks")?,
-                rules: read_list(buf, "sinks", |buf| {
-                    Ok(SinkRule {
-                        id: read_u64(buf, "sink")?,
-                        filters: read_filters(buf)?,
-                        reads_history: read_bool(buf, "sink")?,
-                        is_suspended: read_bool(buf, "sink")?,
-                    })
-                })?,
-            })),
-            STEP => Ok(Self::Step(SinkStep {
-                sink: read_u64(buf, "sink")?,
-                from: read_cursor(buf)?,
-                to: read_cursor(buf)?,
-                delivered: read_u64(buf, "sink counter")?,
-                rejected: read_u64(buf, "sink counter")?,
-                dead_letter: match read_bool(buf, "dead letter")?.then(|| Record::decode(buf)) {
-                    None => None,
-                    Some(Ok(Record::Publish(publish))) => Some(publish.message),
-                    Some(_) => return Err(DecodeError::new("dead letter", "not a message")),
-                },
-            })),
-            _ => Err(DecodeError::new("sink command", "unknown")),
-        }
+    fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
+        Ok(Self {
+            sink: read(buf, what)?,
+            from: read(buf, what)?,
+            to: read(buf, what)?,
+            delivered: read(buf, what)?,
+            rejected: read(buf, what)?,
+            dead_letter: Option::<Publish>::read(buf, "dead letter")?.map(|it| it.message),
+        })
     }
 }
 
@@ -83,72 +53,11 @@ impl Sinks {
     }
 
     pub(in crate::partition) fn value(&self) -> Option<Vec<u8>> {
-        self.key()?;
-        let mut out = Vec::new();
-        out.put_u64_le(self.revision);
-        put_list(&mut out, &self.sinks, |out, sink| {
-            out.put_u64_le(sink.id);
-            out.put_u64_le(sink.start);
-            put_cursor(out, &sink.cursor);
-            out.put_u64_le(sink.delivered);
-            out.put_u64_le(sink.dead_letters);
-            out.put_u64_le(sink.missed);
-            put_filters(out, &sink.filters);
-            put_list(out, &sink.gaps, |out, gap| {
-                out.put_u64_le(gap.start);
-                out.put_u64_le(gap.end);
-            });
-        });
-        Some(out)
+        self.key().map(|_| self.to_row())
     }
 
-    pub(in crate::partition) fn load(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
-        self.revision = read_u64(&mut value, "revision of the sinks")?;
-        self.sinks = read_list(&mut value, "sinks", |buf| {
-            Ok(SinkProgress {
-                id: read_u64(buf, "sink")?,
-                start: read_u64(buf, "sink")?,
-                cursor: read_cursor(buf)?,
-                delivered: read_u64(buf, "sink counter")?,
-                dead_letters: read_u64(buf, "sink counter")?,
-                missed: read_u64(buf, "sink counter")?,
-                filters: read_filters(buf)?,
-                gaps: read_list(buf, "gaps of a sink", |buf| {
-                    Ok(read_u64(buf, "gap")?..read_u64(buf, "gap")?)
-                })?,
-            })
-        })?;
-        finish(&value, "sinks")
+    pub(in crate::partition) fn load(&mut self, value: Bytes) -> Result<(), DecodeError> {
+        *self = read_whole(value, "sinks")?;
+        Ok(())
     }
-}
-
-fn put_filters(out: &mut impl BufMut, filters: &[TopicFilter]) {
-    put_list(out, filters, |out, it| put_text(out, it.as_str()));
-}
-
-fn read_filters(buf: &mut Bytes) -> Result<Vec<TopicFilter>, DecodeError> {
-    read_list(buf, "filters of a sink", |buf| {
-        Ok(read_filter(buf, "filter of a sink")?.compact())
-    })
-}
-
-fn put_cursor(out: &mut impl BufMut, cursor: &SinkCursor) {
-    out.put_u64_le(cursor.done);
-    put_option(out, cursor.window.as_ref(), |out, window| {
-        out.put_u64_le(window.upto);
-        put_text(out, window.topic.as_str());
-        out.put_u64_le(window.position.0);
-    });
-}
-
-fn read_cursor(buf: &mut Bytes) -> Result<SinkCursor, DecodeError> {
-    let done = read_u64(buf, "sink cursor")?;
-    let window = read_option(buf, "sink window", |buf| {
-        Ok(SinkWindow {
-            upto: read_u64(buf, "sink window")?,
-            topic: read_topic(buf, "topic name")?.compact(),
-            position: read_position(buf)?,
-        })
-    })?;
-    Ok(SinkCursor { done, window })
 }

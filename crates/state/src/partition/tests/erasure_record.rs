@@ -1,6 +1,7 @@
 //! The record of completed erasures, its limits, and its application to an older state.
 
 use super::*;
+use crate::wire::{Wire, read_whole};
 use crate::{Erasure, RecordedErasure, name_digest};
 
 fn erase(replica: &mut Replica, erasure: Erasure) -> Position {
@@ -165,7 +166,7 @@ fn the_record_is_not_trimmed_while_history_is_awaited() {
         upto: at,
         unrecorded,
     };
-    assert_eq!(AwaitedHistory::decode(awaited.encode().into()), Ok(awaited));
+    assert_eq!(read_whole(awaited.to_row().into(), "row"), Ok(awaited));
     replica.state.await_history(Some(awaited));
     let limits = RecordLimits {
         from_ms: 10,

@@ -16,8 +16,7 @@ use super::member_partitions::MemberPartitions;
 use super::session_partitions::SessionPartitions;
 use super::{MembershipHandler, TopicMemberships};
 use crate::partition::{Changed, table};
-use crate::record::read_position;
-use crate::wire::{finish, read_u8, read_u64};
+use crate::wire::{finish, layout, read, read_position, read_u64};
 use crate::{
     DecodeError, DirectoryRecord, FilterHash, PartitionId, Position, Record, UserDigest,
     partition_of,
@@ -211,19 +210,11 @@ impl Directory {
     }
 
     pub(super) fn load(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
-        self.backfill = Backfill::decode(&mut value)?;
+        self.backfill = read(&mut value, "backfill")?;
         self.last_removal = read_position(&mut value)?;
         self.removal_confirmed_at = read_u64(&mut value, "index")?;
         finish(&value, "directory of memberships")
     }
 }
 
-impl Backfill {
-    pub(in crate::partition) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        let all = [Self::NotBegun, Self::Sending, Self::Sent, Self::Complete];
-        let found = all.get(usize::from(read_u8(buf, "backfill")?));
-        found
-            .copied()
-            .ok_or(DecodeError::new("backfill", "unknown stage"))
-    }
-}
+layout! { enum Backfill as u8 { NotBegun, Sending, Sent, Complete } }

@@ -9,8 +9,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use crate::partition::{Changed, table};
-use crate::record::{put_places, read_places};
-use crate::wire::{finish, read_array};
+use crate::wire::{Wire, finish, put_list, read_array};
 use crate::{DecodeError, PartitionId, Position, UserDigest};
 
 #[derive(Debug, Default)]
@@ -73,7 +72,7 @@ impl SessionPartitions {
 
     pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         let mut out = Vec::new();
-        put_places(
+        put_list(
             &mut out,
             self.by_user.get(&UserDigest(key.try_into().ok()?))?,
         );
@@ -82,8 +81,8 @@ impl SessionPartitions {
 
     pub(super) fn load(&mut self, mut key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
         let user = UserDigest(read_array(&mut key, "user digest")?);
-        self.by_user
-            .insert(user, read_places(&mut value)?.into_iter().collect());
+        let places = Vec::read(&mut value, "partitions of sessions")?;
+        self.by_user.insert(user, places.into_iter().collect());
         finish(&value, "partitions of sessions")
     }
 }
