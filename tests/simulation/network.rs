@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Mutex;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use magpie_dial::simulated::{Network, Stream};
+use magpie_dial::simulated::{Network, Received, Stream};
 use tokio::io::{copy_bidirectional, duplex};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
+use tokio_util::io::InspectReader;
 use turmoil::net::{TcpListener, TcpStream};
 
 use crate::os::{lock, threads};
@@ -117,11 +118,28 @@ async fn connect(address: String, mut done: oneshot::Sender<io::Result<Stream>>)
     }
 }
 
-async fn carry(mut socket: TcpStream, hand_over: impl FnOnce(Stream)) {
+async fn carry(socket: TcpStream, hand_over: impl FnOnce(Stream)) {
     let (mut pipe, other_end) = duplex(PIPE_BYTES);
-    hand_over(Stream::new(other_end, socket.peer_addr().expect("known")));
+    let received = watch::Sender::new(Received {
+        bytes: 0,
+        last_at: Instant::now(),
+        is_closed: false,
+    });
+    let peer = socket.peer_addr().expect("known");
+    hand_over(Stream::new(other_end, peer, received.subscribe()));
+    let mut socket = InspectReader::new(socket, |bytes: &[u8]| {
+        received.send_modify(|it| {
+            if bytes.is_empty() {
+                it.is_closed = true;
+            } else {
+                it.bytes += bytes.len();
+                it.last_at = Instant::now();
+            }
+        });
+    });
     // An error resets the connection.
     let _ = copy_bidirectional(&mut socket, &mut pipe).await;
+    received.send_modify(|it| it.is_closed = true);
 }
 
 /// The links that faults have cut. Faults overlap, so a link heals when the last of them ends.

@@ -233,6 +233,7 @@ pub(crate) struct Push {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Trouble {
     Isolated(usize),
+    Frozen(usize),
     WrongClock,
     /// It does not affect the nodes.
     Outside,

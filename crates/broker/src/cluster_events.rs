@@ -3,9 +3,9 @@
 //! For a direct message, this is the step between the peer link and `delivery::fan_out`. Replicated messages come through `delivery::tail` instead.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use magpie_cluster::{Attach, Cluster, Direct, Event, Events};
+use magpie_cluster::{Cluster, Direct, Event, Events};
 use magpie_router::CacheLimits;
 use magpie_session::Eviction;
 use magpie_state::ClientId;
@@ -21,7 +21,7 @@ use crate::mailbox::MailboxEvent;
 use crate::operator::clients::is_online;
 use crate::registry::Registry;
 use crate::sessions::{attach, memberships};
-use crate::{clock, task};
+use crate::{abandoned, task};
 
 /// The cache of subscriber lookups is large, because the direct messages of all nodes pass through it.
 const CACHE: CacheLimits = CacheLimits {
@@ -108,10 +108,7 @@ async fn leaving(
     waited: Duration,
     left: oneshot::Sender<bool>,
 ) {
-    let is_newer = |it: &Arc<Handle>| {
-        let age = magpie_failpoint::wall_clock().duration_since(it.accepted_at);
-        !it.mailbox.is_evicted() && age.is_ok_and(|age| age + Attach::GIVES_UP_AFTER <= waited)
-    };
+    let is_newer = |it: &Arc<Handle>| abandoned::is_retry(it, waited);
     let has_newer = registry.of(&client).iter().any(is_newer);
     if !has_newer {
         until_closed(&registry, &client, || left.is_closed()).await;
@@ -121,12 +118,8 @@ async fn leaving(
 
 /// Waits until no connection of the client is in the middle of closing.
 async fn until_closed(registry: &Registry, client: &ClientId, is_cancelled: impl Fn() -> bool) {
-    // The connection task checks whether its client has given up when it gets the result of a slow attach.
-    let may_be_abandoned = |it: &Arc<Handle>| {
-        let silent_ms = clock::wall_ms_at(Instant::now()).saturating_sub(it.heard_ms());
-        it.is_starting() && Duration::from_millis(silent_ms) >= Attach::GIVES_UP_AFTER
-    };
-    while registry.of(client).iter().any(may_be_abandoned) && !is_cancelled() {
+    let is_undecided = |it: &Arc<Handle>| abandoned::is_undecided(it);
+    while registry.of(client).iter().any(is_undecided) && !is_cancelled() {
         tokio::time::sleep(POLL_EVERY).await;
     }
     let mut connections = registry.of(client);
@@ -170,6 +163,7 @@ mod tests {
     use std::future::poll_fn;
     use std::task::{Context, Waker};
 
+    use magpie_cluster::Attach;
     use magpie_codec::Text;
     use magpie_state::Epoch;
 

@@ -7,6 +7,7 @@
 //! publisher gets its PUBACK. `auth` and `limits` guard the path, `sessions` and `subscribe` set it up, and `operator` inspects it.
 //! [`chats`] serves chat lists, read markers and watches.
 
+mod abandoned;
 mod auth;
 pub mod chats;
 mod clock;

@@ -5,7 +5,6 @@
 mod admission;
 mod certificate;
 mod refusal;
-mod stalls;
 pub(crate) mod ticket_sharing;
 
 use std::io;
@@ -13,7 +12,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use magpie_cluster::Attach;
 use magpie_codec::ReasonCode;
 use magpie_dial::TcpStream;
 use magpie_task::Backoff;
@@ -30,7 +28,7 @@ use crate::config::Config;
 use crate::connection::{self, Opened, Shared};
 use crate::limits::connect_rate::ConnectRates;
 use crate::limits::slots::{HalfOpen, Slots};
-use crate::task;
+use crate::{abandoned, task};
 
 /// The state that a node's listeners share.
 pub(crate) struct Acceptor {
@@ -71,7 +69,7 @@ pub(crate) async fn run(listener: Listener, acceptor: Arc<Acceptor>, stop: Cance
         cluster.memberships.are_used()
     });
     let accepting = accept_all(&listener, &admission, &acceptor);
-    let work = async { tokio::join!(renewing, accepting, admission.stalls.watch()) };
+    let work = async { tokio::join!(renewing, accepting) };
     stop.run_until_cancelled(work).await;
 }
 
@@ -227,7 +225,7 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
     }
     let mut turn = None;
     if refusal.is_none() {
-        match wait_for_turn(acceptor, &socket, remote, kind, &admission, opened_at).await {
+        match wait_for_turn(acceptor, &mut socket, remote, kind, &admission, opened_at).await {
             Ok(taken) => turn = taken,
             Err(NoTurn::Busy) if can_send_refusal(kind.transport, acceptor) => {
                 refusal = Some(ReasonCode::ServerBusy);
@@ -280,7 +278,7 @@ enum NoTurn {
 /// Waits for the client's first bytes, and then for its turn. A silent client on plain TCP needs none: its session times out at once.
 async fn wait_for_turn(
     acceptor: &Acceptor,
-    socket: &TcpStream,
+    socket: &mut TcpStream,
     remote: SocketAddr,
     kind: Kind,
     admission: &Arc<Admission>,
@@ -296,14 +294,7 @@ async fn wait_for_turn(
     } else if timeout_at(deadline.into(), begun).await.is_err() {
         return Ok(None);
     }
-    let (queued_at, follows_stall) = (Instant::now(), admission.stalls.is_recent());
-    if follows_stall {
-        // The runtime assumes that an accepted socket is readable, and learns of its close only when it next polls for I/O. It does so
-        // between any two rounds of timers.
-        for _ in 0..2 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    }
+    let queued_at = Instant::now();
     // A client that is admitted has at least half of its remaining time left, so the work is not wasted.
     let remaining = deadline.saturating_duration_since(queued_at);
     let Some(turn) = admission.turn(queued_at + remaining / 2).await else {
@@ -312,9 +303,7 @@ async fn wait_for_turn(
         gate.refuse(&gate.metrics.refused_busy, remote, why);
         return Err(NoTurn::Busy);
     };
-    // An earlier end of stream may be a half-close by a client that sent everything at once.
-    let has_waited = follows_stall || queued_at.elapsed() >= Attach::GIVES_UP_AFTER;
-    if has_waited && magpie_transport::has_closed(socket).await {
+    if abandoned::before_reading(socket, queued_at.elapsed()) {
         acceptor.gate.metrics.refused_abandoned.increment(1);
         return Err(NoTurn::Ended);
     }

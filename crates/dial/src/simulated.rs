@@ -4,10 +4,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::OnceLock;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use tokio::io::{AsyncBufReadExt as _, BufReader, DuplexStream};
-use tokio::sync::{Mutex, mpsc};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader, DuplexStream, ReadBuf};
+use tokio::sync::{Mutex, mpsc, watch};
 
 use crate::TcpStream;
 
@@ -31,19 +33,46 @@ pub(crate) fn network() -> Option<&'static dyn Network> {
     NETWORK.get().copied()
 }
 
+/// The input of a connection as the simulated kernel knows it, even while the node is frozen.
+#[derive(Debug)]
+pub struct Received {
+    /// The total, including the bytes that the node has read.
+    pub bytes: usize,
+    /// When the last bytes arrived, or else the connection.
+    pub last_at: Instant,
+    /// The peer has closed or reset the connection.
+    pub is_closed: bool,
+}
+
 /// The node's end of a simulated connection.
 #[derive(Debug)]
 pub struct Stream {
     pipe: BufReader<DuplexStream>,
     peer: SocketAddr,
+    received: watch::Receiver<Received>,
+    read_bytes: usize,
 }
 
 impl Stream {
     /// The simulation carries the bytes between the other end of `pipe` and `peer`.
     #[must_use]
-    pub fn new(pipe: DuplexStream, peer: SocketAddr) -> Self {
+    pub fn new(pipe: DuplexStream, peer: SocketAddr, received: watch::Receiver<Received>) -> Self {
         let pipe = BufReader::new(pipe);
-        Self { pipe, peer }
+        Self {
+            pipe,
+            peer,
+            received,
+            read_bytes: 0,
+        }
+    }
+
+    pub(crate) fn has_unread_bytes(&self) -> bool {
+        self.received.borrow().bytes > self.read_bytes
+    }
+
+    pub(crate) fn silence_if_closed(&self) -> Option<Duration> {
+        let received = self.received.borrow();
+        received.is_closed.then(|| received.last_at.elapsed())
     }
 
     pub(crate) async fn peek(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -56,6 +85,19 @@ impl Stream {
 
     pub(crate) const fn pinned(&mut self) -> Pin<&mut BufReader<DuplexStream>> {
         Pin::new(&mut self.pipe)
+    }
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let read = self.pinned().poll_read(cx, buffer);
+        self.read_bytes += buffer.filled().len() - before;
+        read
     }
 }
 

@@ -1,11 +1,14 @@
 //! The TCP sockets of a node. In a release they are tokio's; in a debug build they may belong to the simulation.
 
 use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use hyper_util::client::legacy::connect::{Connected, Connection};
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 #[cfg(debug_assertions)]
@@ -51,6 +54,30 @@ impl TcpStream {
         either!(self, it => it.peek(buffer).await)
     }
 
+    /// Whether the kernel has bytes for it. A read finds them only after the runtime has reported
+    /// the socket as readable, which may be later.
+    #[must_use]
+    pub fn has_unread_bytes(&self) -> bool {
+        match self {
+            Self::Real(it) => {
+                let peeked = SockRef::from(it).peek(&mut [MaybeUninit::uninit()]);
+                matches!(peeked, Ok(1..))
+            }
+            #[cfg(debug_assertions)]
+            Self::Simulated(it) => it.has_unread_bytes(),
+        }
+    }
+
+    /// See [`magpie_platform::net::silence_if_closed`].
+    #[must_use]
+    pub fn silence_if_closed(&self) -> Option<Duration> {
+        match self {
+            Self::Real(it) => magpie_platform::net::silence_if_closed(it),
+            #[cfg(debug_assertions)]
+            Self::Simulated(it) => it.silence_if_closed(),
+        }
+    }
+
     /// The address of the other end.
     ///
     /// # Errors
@@ -82,7 +109,7 @@ impl AsyncRead for TcpStream {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        either!(self.get_mut(), it => it.pinned().poll_read(cx, buffer))
+        either!(self.get_mut(), it => Pin::new(it).poll_read(cx, buffer))
     }
 }
 

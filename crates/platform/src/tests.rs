@@ -2,9 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use std::io::ErrorKind;
-use std::net::TcpListener;
+use std::io::{ErrorKind, Write as _};
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::MetadataExt as _;
+use std::thread::sleep;
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
@@ -32,6 +33,27 @@ fn a_listener_on_all_addresses_takes_the_port_on_loopback() {
     let error = net::check_free(("127.0.0.1", port)).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::AddrInUse);
     net::check_free("127.0.0.1:0").unwrap();
+}
+
+#[test]
+fn a_close_is_seen_behind_unread_bytes() {
+    for linger in [None, Some(Duration::ZERO)] {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        client.write_all(b"unread").unwrap();
+        let (socket, _) = listener.accept().unwrap();
+        socket.peek(&mut [0]).unwrap();
+        assert_eq!(net::silence_if_closed(&socket), None);
+
+        // A linger time of zero turns the close into a reset.
+        socket2::SockRef::from(&client).set_linger(linger).unwrap();
+        drop(client);
+        let is_closed = |_| {
+            sleep(Duration::from_millis(10));
+            net::silence_if_closed(&socket).is_some()
+        };
+        assert!((0..3000).any(is_closed), "{linger:?}");
+    }
 }
 
 /// Each system counts in its own unit.

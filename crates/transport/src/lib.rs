@@ -18,7 +18,7 @@ pub use https::Https;
 pub use listener_config::{ClientCertificate, ListenerConfig};
 pub use magpie_framing::upgrade::Refusal as UpgradeRefusal;
 pub use network::TrustedNetwork;
-pub use opening::{OpeningError, begun, has_closed, open, proxy_header};
+pub use opening::{OpeningError, begun, open, proxy_header};
 pub use peer::{Peer, Transport};
 pub use sockets::{BindError, Kind, Listener, Listening, bind, check_can_bind};
 pub use stream::{InMemory, Stream};

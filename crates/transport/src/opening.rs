@@ -14,7 +14,7 @@ use magpie_framing::forwarded;
 use magpie_framing::proxy_header::{self, ProxyHeader};
 use magpie_framing::upgrade::{self, HEAD_BYTES_MAX, Refusal};
 use magpie_tls::CertificateNames;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest, Ready};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
@@ -136,7 +136,7 @@ pub async fn open(
 /// # Errors
 /// The ClientHello is too long, or the socket failed.
 pub async fn begun(
-    socket: &TcpStream,
+    socket: &mut TcpStream,
     kind: Kind,
     config: &WebSocketConfig,
 ) -> Result<(), OpeningError> {
@@ -160,17 +160,6 @@ pub async fn begun(
             let waiting = waiting::wait_for::<HEAD_BYTES_MAX>(socket, is_enough);
             waiting.await.map_err(|_| OpeningError::Ended)
         }
-    }
-}
-
-/// Whether a client that has [`begun`] has since closed the connection, even if its bytes are still unread. It makes no system call.
-pub async fn has_closed(socket: &TcpStream) -> bool {
-    match socket.real() {
-        Some(socket) => socket
-            .ready(Interest::READABLE | Interest::WRITABLE)
-            .await
-            .is_ok_and(Ready::is_read_closed),
-        None => false,
     }
 }
 

@@ -1,13 +1,11 @@
 //! The byte stream of a connection, over any transport.
 
 use std::io::{self, IoSlice};
-use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use magpie_dial::TcpStream;
 use magpie_framing::frames::Violation;
-use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::rustls::HandshakeKind;
 use tokio_rustls::server::TlsStream;
@@ -40,17 +38,21 @@ impl Stream {
         }
     }
 
-    /// Whether the kernel has bytes for it. A read finds them only after the runtime has reported the socket as readable, which may be later.
+    /// The socket below all layers; `None` for a client within this process.
+    #[must_use]
+    pub fn socket(&self) -> Option<&TcpStream> {
+        match self {
+            Self::Tcp(it) => Some(it),
+            Self::Tls(it) => Some(it.get_ref().0),
+            Self::Ws(it) => it.stream.socket(),
+            Self::InMemory(_) => None,
+        }
+    }
+
+    /// Whether its socket [has unread bytes](TcpStream::has_unread_bytes).
     #[must_use]
     pub fn has_unread_bytes(&self) -> bool {
-        let socket = match self {
-            Self::Tcp(it) => it,
-            Self::Tls(it) => it.get_ref().0,
-            Self::Ws(it) => return it.stream.has_unread_bytes(),
-            Self::InMemory(_) => return false,
-        };
-        let peek = |it| SockRef::from(it).peek(&mut [MaybeUninit::uninit()]);
-        socket.real().is_some_and(|it| matches!(peek(it), Ok(1..)))
+        self.socket().is_some_and(TcpStream::has_unread_bytes)
     }
 
     /// Whether its TLS session was resumed; `None` without TLS.

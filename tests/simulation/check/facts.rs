@@ -11,6 +11,8 @@ use crate::record::{
 const RECOVERY_S: u32 = 15;
 /// How long a healthy cluster may take for what it does in the background.
 pub(super) const SLACK_S: u32 = 3;
+/// The second after which a closed CONNECT counts as abandoned, and one more for the network.
+const OVERDUE_S: u32 = 2;
 
 pub(super) fn group_of(topic: &str) -> Option<usize> {
     GROUPS.iter().position(|it| it.0 == topic)
@@ -129,6 +131,22 @@ impl Record {
             .iter()
             .filter(|it| it.0 != Trouble::Outside)
             .map(|it| &it.1)
+    }
+
+    /// Whether the device sent its CONNECT and gave up while the node was frozen. Another fault
+    /// could have thawed or replaced the node's process.
+    pub(super) fn is_abandoned_unread(&self, connection: &Connection) -> bool {
+        let mut faults = self.faults.iter().filter(|(trouble, it)| {
+            *trouble != Trouble::Outside
+                && it.sent < connection.ended.plus_s(OVERDUE_S)
+                && connection.span.sent < it.answered.plus_s(RECOVERY_S)
+        });
+        let (Some((trouble, freeze)), None) = (faults.next(), faults.next()) else {
+            return false;
+        };
+        *trouble == Trouble::Frozen(connection.node)
+            && freeze.sent < connection.span.sent
+            && connection.ended.plus_s(OVERDUE_S) < freeze.answered
     }
 
     /// Whether a fault or a revocation may have affected what began between these moments.

@@ -35,10 +35,10 @@ fn expected(record: &Record, this: &Connection) -> Option<bool> {
     }) {
         return last.span.is_answered().then_some(false);
     }
-    // An abandoned CONNECT with Clean Start may commit late.
+    // An abandoned CONNECT with Clean Start may commit late, if its node has read it.
     let may_be_deleted = earlier
         .clone()
-        .any(|it| it.clean_start && !it.span.is_answered())
+        .any(|it| it.clean_start && !it.span.is_answered() && !record.is_abandoned_unread(it))
         || record.may_be_signed_out(this.device, previous.span.sent, this.span.answered);
     let expiry_s = record.plan.profile(this.device).expiry_s;
     let is_calm = last.left.is_some() && !record.is_disturbed(last.ended, this.span.answered);

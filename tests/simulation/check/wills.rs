@@ -49,6 +49,7 @@ pub(super) fn none_is_undue(record: &Record, found: &mut Found) {
         );
         let is_undue = match it.left {
             _ if published == At::NEVER => false,
+            _ if record.is_abandoned_unread(it) => true,
             _ if record.is_disturbed(
                 it.ended.min(published),
                 it.ended.min(published).max(due.min(published)),

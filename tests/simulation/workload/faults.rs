@@ -53,6 +53,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
     count(format_args!("fault: {}", kind(&fault)));
     let trouble = match fault {
         Fault::Isolate(node) => Trouble::Isolated(node),
+        Fault::Freeze(node) => Trouble::Frozen(node),
         Fault::WrongClock { .. } => Trouble::WrongClock,
         Fault::FailReceiver => Trouble::Outside,
         _ => Trouble::Other,

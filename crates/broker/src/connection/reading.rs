@@ -4,7 +4,7 @@
 //! The meaning of the packets is left to the session.
 
 use std::pin::Pin;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::BytesMut;
@@ -15,7 +15,7 @@ use tokio_util::io::poll_read_buf;
 
 use super::Driver;
 use super::buffer_pool;
-use crate::clock;
+use crate::abandoned;
 use crate::limits::publish_rate::RateVerdict;
 use crate::packet_trace::From;
 
@@ -25,9 +25,6 @@ const COPIED_BYTES_MAX: usize = 16 * 1024;
 /// The most bytes of messages held behind a pending SUBSCRIBE or UNSUBSCRIBE. At the limit, reading pauses until that completes. One packet may
 /// exceed it.
 const HELD_BYTES_MAX: u32 = 256 * 1024;
-
-/// No client times out sooner than this. An earlier end of stream may be a half-close by a client that still waits for CONNACK.
-const GIVES_UP_AFTER_MS: u64 = 1000;
 
 impl Driver {
     /// Reads once, and handles all complete packets. Returns whether it made progress.
@@ -126,24 +123,15 @@ impl Driver {
         true
     }
 
-    /// Whether the client closed the connection while it waited for CONNACK, when the socket is not read. Such a connection must not
-    /// take over from the one that the client has opened since, nor replace that one's will with its own.
+    /// Whether the client has abandoned its CONNECT. The socket is not read while that is pending.
     pub(super) fn has_given_up(&mut self, now: Instant) -> bool {
-        if self.session.is_connected()
-            || !self.unread.is_empty()
-            || clock::wall_ms_at(now) < self.handle.heard_ms() + GIVES_UP_AFTER_MS
-        {
+        if self.session.is_connected() {
             return false;
         }
-        let mut buffer = buffer_pool::take_read();
-        let cx = &mut Context::from_waker(Waker::noop());
-        let read = poll_read_buf(Pin::new(&mut self.socket), cx, &mut buffer);
-        if matches!(read, Poll::Ready(Ok(1..))) {
-            // The client sent more packets without waiting for CONNACK.
-            self.is_stalled = true;
-        }
-        self.keep_unread(buffer);
-        matches!(read, Poll::Ready(Ok(0) | Err(_)))
+        let is_abandoned =
+            abandoned::after_reading(&mut self.socket, &mut self.unread, &self.handle, now);
+        self.is_stalled |= !self.unread.is_empty();
+        is_abandoned
     }
 
     /// Keeps the undecoded bytes. If they are few, they are copied and the buffer returns to the pool.

@@ -10,8 +10,6 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Semaphore;
 
-use super::stalls::Stalls;
-
 /// The connections per CPU that begin in one round. Their work is what an established client may have to wait for.
 const TURNS_MIN: usize = 4;
 const TURNS_MAX: usize = 64;
@@ -28,8 +26,6 @@ pub(super) struct Admission {
     turns_min: usize,
     free: Semaphore,
     used: Semaphore,
-    /// During a stall, connections wait in the kernel's queue instead of this one.
-    pub(super) stalls: Stalls,
 }
 
 /// The right to begin a connection. Drop it before waiting for the client.
@@ -43,7 +39,6 @@ impl Admission {
             turns_min,
             free: Semaphore::new(turns_min),
             used: Semaphore::new(0),
-            stalls: Stalls::new(),
         })
     }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{TcpListener, TcpStream, ToSocketAddrs};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd as _};
 use std::os::unix::net::SocketAddr;
 use std::time::Duration;
 
@@ -28,6 +28,19 @@ pub fn inherit_keepalive(listener: &impl AsFd, accepted: &impl AsFd) {
         // If this fails, the connection is already broken.
         let _ = SockRef::from(accepted).set_tcp_keepalive(&TcpKeepalive::new().with_time(idle));
     }
+}
+
+/// The time is always zero, because the kernel does not report when data arrived.
+#[must_use]
+pub fn silence_if_closed(socket: &impl AsFd) -> Option<Duration> {
+    let mut entry = libc::pollfd {
+        fd: socket.as_fd().as_raw_fd(),
+        events: libc::POLLIN,
+        revents: 0,
+    };
+    // SAFETY: The address is that of one entry.
+    let ready = unsafe { libc::poll(&raw mut entry, 1, 0) };
+    (ready == 1 && entry.revents & libc::POLLHUP != 0).then_some(Duration::ZERO)
 }
 
 /// Also tries to connect. With `SO_REUSEADDR`, a bind to 127.0.0.1 succeeds although another

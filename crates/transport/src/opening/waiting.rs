@@ -13,11 +13,12 @@ use tokio::io::{Interest, ReadBuf};
 /// # Errors
 /// The socket or `is_enough` failed.
 pub(super) async fn wait_for<const BYTES_MAX: usize>(
-    socket: &TcpStream,
+    socket: &mut TcpStream,
     mut is_enough: impl FnMut(&[u8]) -> io::Result<bool>,
 ) -> io::Result<()> {
     let Some(socket) = socket.real() else {
-        return Ok(());
+        // The simulation has only plain MQTT, for which one byte is enough.
+        return socket.peek(&mut [0]).await.map(drop);
     };
     loop {
         let is_last = socket.ready(Interest::READABLE).await?.is_read_closed();

@@ -148,6 +148,7 @@ async fn is_session_present(connection: &mut Connection) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(target_os = "macos", ignore = "needs TCP_INFO")]
 async fn a_connect_that_is_abandoned_during_a_stall_has_no_effect() {
     let node = Node::anonymous();
     let connect = async |id, clean_start| begin_connect(open(&node).await, id, clean_start).await;
@@ -162,7 +163,8 @@ async fn a_connect_that_is_abandoned_during_a_stall_has_no_effect() {
         connect("phone", true).await,
     );
     let mut patient = connect("tablet", true).await;
-    sleep(Duration::from_secs(1)).await;
+    // The kernel counts in ticks, so exactly one second could appear shorter.
+    sleep(Duration::from_millis(1100)).await;
     drop(abandoned);
     node.thaw();
 

@@ -33,7 +33,7 @@ impl Takeover {
         loop {
             let known = self.wait_for_closing(client, began, index).await?;
             let is_conditional = parts.control.allows(Version::CONDITIONAL_ATTACH)
-                && (conflicts < CONFLICTS_MAX || began.elapsed() >= Attach::GIVES_UP_AFTER);
+                && (conflicts < CONFLICTS_MAX || Attach::is_overdue(began.elapsed()));
             let attaching = self.inner.pending.begin(client, began);
             let replaces = is_conditional.then_some(known);
             match self.propose(attach.clone(), replaces, note.clone()).await? {

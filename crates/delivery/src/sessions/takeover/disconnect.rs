@@ -61,7 +61,7 @@ impl Takeover {
     async fn until_unreachable(&self, holder: NodeIncarnation, began: Instant) {
         let control = &self.inner.control;
         // The attach may have been delayed by a network partition, after which the pings take a moment to succeed again.
-        if began.elapsed() >= Attach::GIVES_UP_AFTER && !control.has_ended(holder) {
+        if Attach::is_overdue(began.elapsed()) && !control.has_ended(holder) {
             tokio::time::sleep(CONFIRM_WITHIN).await;
         }
         while self.inner.members.is_reachable(holder) {
@@ -115,9 +115,7 @@ impl Takeover {
         let asked = Instant::now();
         // The broker closes a slow attach that turns out to be abandoned. A takeover before that would publish its will.
         let pending = &self.inner.pending;
-        pending
-            .wait_for_slow(client, Attach::GIVES_UP_AFTER, self.closing_wait())
-            .await;
+        pending.wait_for_overdue(client, self.closing_wait()).await;
         let (left, has_left) = oneshot::channel();
         let event = Event::Leaving {
             client: client.clone(),

@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magpie_partitions::Attach;
 use magpie_state::{ClientId, Epoch};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -102,10 +103,10 @@ impl Pending {
         .await
     }
 
-    /// Waits, for at most `within`, until no proposed attach of `client` has been in progress for `age`.
-    pub(super) async fn wait_for_slow(&self, client: &ClientId, age: Duration, within: Duration) {
-        self.wait_for_all(client, |entry| entry.began.elapsed() >= age, within)
-            .await;
+    /// Waits, for at most `within`, until no proposed attach of `client` is overdue.
+    pub(super) async fn wait_for_overdue(&self, client: &ClientId, within: Duration) {
+        let is_overdue = |entry: &Entry| Attach::is_overdue(entry.began.elapsed());
+        self.wait_for_all(client, is_overdue, within).await;
     }
 
     /// Waits until `which` holds for no attach of `client`; false if that takes longer than `within`.
