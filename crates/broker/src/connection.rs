@@ -3,8 +3,11 @@
 //! The task waits for input from the socket, its mailbox and its timer, and for capacity in the socket and in the cluster's queues. Each round feeds
 //! the input to the session, executes the session's outputs, and writes once. The task knows no protocol rules and no other connection.
 //!
-//! A message passes through here twice: inbound by `reading` and `outputs` to `publish`, and outbound by `deliver` to `write_buffer`. The result
-//! that triggers the publisher's PUBACK arrives in `events`.
+//! A message passes through here twice: inbound by `reading`, `outputs` and `publishing`, and
+//! outbound by `deliver` to `writer`. The result that triggers its PUBACK arrives in `events`.
+//!
+//! The driver's parts own or borrow only the state of their subject. They may feed the session, but
+//! only the driver executes its outputs, so no part is entered again while it runs.
 
 mod attach;
 mod auth;
@@ -20,14 +23,17 @@ mod notices;
 mod outputs;
 mod oversized;
 mod pacing;
+mod publishing;
 mod reading;
 mod replay;
+mod requester;
 mod share_pause;
 mod shared;
 mod subscription_change;
 mod timer;
 mod watches;
 mod write_buffer;
+mod writer;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -59,12 +65,12 @@ use crate::subscribe::Subscribing;
 use crate::task;
 use auth::AuthExchange;
 use history::HistoryRequests;
-use pacing::{AckWindow, WriteAhead};
+use pacing::AckWindow;
 pub(crate) use shared::Shared;
 use subscription_change::BackendChanges;
 use timer::Timer;
 pub(crate) use timer::coarse::CoarseTimers;
-use write_buffer::WriteBuffer;
+use writer::Writer;
 
 /// The most rounds in one poll before the task yields.
 const ROUNDS_MAX: usize = 16;
@@ -136,8 +142,7 @@ struct Driver {
     oversized: Option<Box<Oversized>>,
     /// Bytes that were read while the client was throttled. They follow `unread`.
     overtaking: Option<Box<Overtaking>>,
-    out: WriteBuffer,
-    write_ahead: WriteAhead,
+    out: Writer,
     ack_window: AckWindow,
     /// A write failed, so output is discarded. Packets that the client has already sent are still read.
     write_failed: bool,
@@ -163,7 +168,6 @@ struct Driver {
     /// The Keep Alive of the CONNECT.
     keep_alive_s: u16,
     received: Tally,
-    sent: Tally,
     timer: Timer,
     active_at: Instant,
     /// When to check next whether the connection is idle.
@@ -215,8 +219,7 @@ impl Driver {
             oversized: None,
             overtaking: None,
             unread: BytesMut::new(),
-            out: WriteBuffer::default(),
-            write_ahead: WriteAhead::new(),
+            out: Writer::new(),
             ack_window: AckWindow::new(now),
             write_failed: false,
             taken: Taken::default(),
@@ -233,7 +236,6 @@ impl Driver {
             history: None,
             keep_alive_s: 0,
             received: Tally::default(),
-            sent: Tally::default(),
             timer: Timer::new(),
             active_at: now,
             idle_check_at: None,
@@ -253,7 +255,7 @@ impl Driver {
             self.resume_shares();
             has_progress |= self.hand_over_deliveries(now);
             self.start_reads();
-            has_progress |= self.poll_history(cx);
+            has_progress |= self.history.is_some() && self.poll_history(cx);
             self.end_burst();
             has_progress |= self.poll_submitting(cx);
             has_progress |= self.end_for_rate(now);
@@ -278,7 +280,7 @@ impl Driver {
     /// Wakes the client's newer connections if all received packets are processed. Call it only when the task is idle. A closing connection wakes
     /// them in `end` instead, after the detach.
     fn notify_waiters(&mut self, now: Instant) {
-        let may_read = self.can_write() && self.throttled_until(now).is_none();
+        let may_read = self.out.can_write(&self.node) && self.throttled_until(now).is_none();
         let Some(waiters) = &mut self.waiters else {
             return;
         };
@@ -294,7 +296,7 @@ impl Driver {
     }
 
     fn poll_mailbox(&mut self, cx: &Context<'_>, now: Instant) -> bool {
-        let can_deliver = self.can_deliver();
+        let can_deliver = self.out.can_deliver(&self.node);
         if self
             .handle
             .mailbox
@@ -446,7 +448,7 @@ impl Driver {
             traffic.received.fetch_add(messages, Ordering::Relaxed);
             traffic.received_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
-        if let Some((messages, bytes)) = self.sent.report(&self.node.metrics.sent) {
+        if let Some((messages, bytes)) = self.out.sent.report(&self.node.metrics.sent) {
             traffic.sent.fetch_add(messages, Ordering::Relaxed);
             traffic.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
@@ -462,38 +464,36 @@ impl Driver {
 
     fn poll_flush(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
         if self.write_failed {
-            self.out.clear();
+            self.out.buffer.clear();
             return false;
         }
-        if self.out.is_empty() && !self.socket.needs_flush() && self.can_deliver() {
+        if self.out.buffer.is_empty()
+            && !self.socket.needs_flush()
+            && self.out.can_deliver(&self.node)
+        {
             return false;
         }
-        let (could_write, could_deliver) = (self.can_write(), self.can_deliver());
-        let bytes_before = self.out.len();
-        let flushed = self.out.poll_flush(cx, &mut self.socket);
-        self.write_ahead
+        let could_write = self.out.can_write(&self.node);
+        let could_deliver = self.out.can_deliver(&self.node);
+        let bytes_before = self.out.buffer.len();
+        let flushed = self.out.buffer.poll_flush(cx, &mut self.socket);
+        self.out
+            .ahead
             .handle_write(bytes_before, flushed.is_ready());
         if let Poll::Ready(Err(_)) = flushed {
             // The client's last packets may still be unread. The connection closes when reading reaches the end of the stream.
             self.write_failed = true;
-            self.out.clear();
+            self.out.buffer.clear();
             return true;
         }
-        if !could_write && self.out.len() < bytes_before {
+        if !could_write && self.out.buffer.len() < bytes_before {
             // Reading is paused by a full write buffer, but the client is consuming our writes, so its Keep Alive restarts. A client that consumes
             // nothing for that long times out.
             self.session.set_reading_paused(true, now);
         }
         // Work that waited for the write buffer can continue.
-        (!could_write && self.can_write()) || (!could_deliver && self.can_deliver())
-    }
-
-    fn can_deliver(&self) -> bool {
-        self.write_ahead.allows(self.out.len()) && self.can_write()
-    }
-
-    fn can_write(&self) -> bool {
-        self.out.len() < self.node.config.connection.write_bytes_max()
+        (!could_write && self.out.can_write(&self.node))
+            || (!could_deliver && self.out.can_deliver(&self.node))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Authorizes one connection: evaluates the ACL and the topic memberships for its identity, and caches the decisions for the topics that it publishes to.
 //!
-//! Every PUBLISH passes here before `publish`. The cache follows ACL changes by itself. Refusals are answered and audited by `connection::auth`.
+//! Every PUBLISH passes here before `publish`. The cache follows ACL changes by itself. `connection` answers refusals.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -8,15 +8,18 @@ use std::time::Instant;
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 use magpie_access::{Action, Modes, Policy};
+use magpie_audit::What;
 use magpie_auth::Identity;
 use magpie_cluster::{HistoryWindow, Watch};
 use magpie_codec::{QoS, Text, TopicFilter, TopicName, Will};
 use magpie_failpoint::wall_clock;
+use magpie_session::Subscription;
 use magpie_state::{Basis, PartitionId, Position, ReplayWindow, StoredSubscription};
 
 use crate::auth::access::Access;
 use crate::auth::memberships::{UserMemberships, basis_of};
 use crate::auth::reserved_topics;
+use crate::handle::Handle;
 
 /// The most topics in the cache. A full cache is cleared.
 const CACHED_TOPICS_MAX: usize = 256;
@@ -145,6 +148,28 @@ impl Permissions {
         self.follow(access);
         self.is_open && !magpie_access::needs_a_rule(filter.filter())
             || self.basis(filter, qos).is_some()
+    }
+
+    /// Removes the unauthorized filters from a SUBSCRIBE, and returns their indexes in the packet.
+    pub(crate) fn refuse_filters(
+        &mut self,
+        access: &Access,
+        handle: &Handle,
+        subscriptions: &mut Vec<Subscription>,
+    ) -> Vec<usize> {
+        let (mut denied, mut place) = (Vec::new(), 0);
+        subscriptions.retain(|subscription| {
+            let filter = &subscription.filter;
+            let is_allowed = self.may_subscribe(access, filter, subscription.options.qos);
+            if !is_allowed {
+                denied.push(place);
+                let (why, filter) = ("no rule allows it", Some(filter.as_str()));
+                access.refused(What::Subscribe, why, handle, filter);
+            }
+            place += 1;
+            is_allowed
+        });
+        denied
     }
 
     /// The windows of a partition's history in which the client may read a topic, or all topics of a filter. Empty if it may read none,

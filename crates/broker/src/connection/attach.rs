@@ -16,6 +16,7 @@ use magpie_session::{Answer, Eviction, Ticket};
 use magpie_state::{ClientId, ShareSession, StoredWill, Version};
 
 use super::Driver;
+use crate::auth::access::Access;
 use crate::auth::reserved_topics::bridge_of;
 use crate::handle::ConnectInfo;
 use crate::mailbox::AttachResult;
@@ -126,7 +127,11 @@ impl Driver {
         // A newer connection may have attached in the meantime.
         let registry = &self.node.clients.registry;
         let eviction_reason = match registry.attached(&client, &self.handle, epoch) {
-            true => self.recheck_access(),
+            // This catches changes since authentication; `auth::revocation` catches later ones.
+            true => self.permissions.as_ref().and_then(|it| {
+                let policy = self.node.access.policy();
+                Access::eviction_reason(&policy, it.identity(), self.handle.peer.remote)
+            }),
             false => Some(Eviction::TakenOver),
         };
         if eviction_reason.is_some() || self.has_given_up(now) {
@@ -173,7 +178,9 @@ impl Driver {
         // The filters of new memberships had to stay watched until now.
         drop(outcome);
         self.update_memberships(now);
-        self.change_early(now);
+        if let Some(waiters) = &mut self.waiters {
+            waiters.changes.begin_early(&mut self.session, now);
+        }
     }
 
     /// Sets up the state of a persistent session. Returns the restored session if an earlier connection left one.
@@ -248,6 +255,7 @@ impl Driver {
         let session = self.persistent.as_ref().map(|it| it.incarnation);
         let deliverer = self.node.clients.deliverer(CACHE);
         let publisher = Publisher::new(client, epoch, session, &self.handle, deliverer);
-        Some(Box::new(publisher.with_user(self.user())))
+        let user = self.permissions.as_ref().and_then(|it| it.username());
+        Some(Box::new(publisher.with_user(user.cloned())))
     }
 }

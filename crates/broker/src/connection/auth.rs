@@ -1,4 +1,4 @@
-//! Authenticates the connection's client, and authorizes its PUBLISH and SUBSCRIBE packets before they have any effect.
+//! Authenticates the connection's client, and rechecks its subscriptions when permissions change.
 //!
 //! The decisions come from `crate::auth`; this module turns them into answers for the session. Slow authenticators run in a task of their own and
 //! reply through the mailbox.
@@ -11,8 +11,8 @@ use bytes::Bytes;
 use magpie_access::Policy;
 use magpie_audit::What;
 use magpie_auth::{By, Identity, JWT_METHOD, Request, SCRAM_METHOD, Scram};
-use magpie_codec::{ProtocolVersion, ReasonCode};
-use magpie_session::{Answer, Credentials, Eviction, Subscription, Ticket};
+use magpie_codec::ReasonCode;
+use magpie_session::{Answer, Credentials, Eviction, Ticket};
 use tracing::Span;
 
 use super::Driver;
@@ -22,8 +22,6 @@ use crate::auth::permissions::Permissions;
 use crate::auth::rehash;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
-use crate::publish::refusal::{Cause, HELD_BACK};
-use crate::publish::{Outgoing, StrictOrder};
 use crate::{clock, task};
 
 /// The state of an authentication in progress. It is kept afterwards if the client can re-authenticate.
@@ -253,79 +251,6 @@ impl Driver {
         Ok(())
     }
 
-    /// Authorizes a PUBLISH. A denied message is acknowledged here (PUBACK or PUBREC) and not delivered.
-    pub(super) fn may_publish(&mut self, outgoing: &Outgoing, now: Instant) -> bool {
-        let is_permitted = self.is_permitted(outgoing, now);
-        let Some(order) = self.strict_order() else {
-            return is_permitted;
-        };
-        if !is_permitted {
-            order.deny();
-        } else if let Some(ticket) = outgoing.ticket.filter(|_| order.is_refusing()) {
-            magpie_failpoint::case!("an allowed message follows a refused one");
-            self.session.handle_answer(ticket, HELD_BACK.answer(), now);
-            return false;
-        }
-        is_permitted
-    }
-
-    /// The part of [`may_publish`](Self::may_publish) that the ACL and the memberships decide.
-    pub(super) fn is_permitted(&mut self, outgoing: &Outgoing, now: Instant) -> bool {
-        let topic = &outgoing.message.topic;
-        let Some(permissions) = &mut self.permissions else {
-            return false;
-        };
-        if permissions.may_publish(&self.node.access, topic, outgoing.qos, outgoing.retain) {
-            return true;
-        }
-        self.audit(What::Publish, "no rule allows it", topic.as_str());
-        self.node.metrics.publishes_denied.increment(1);
-        if let Some(ticket) = outgoing.ticket {
-            let answer = match self.session.version() {
-                ProtocolVersion::V5 => Cause::Forbidden
-                    .because("no ACL rule or membership allows it")
-                    .answer(),
-                // These versions have no negative acknowledgement [MQTT-3.3.5-2 v3.1.1], so the message is acknowledged and dropped.
-                ProtocolVersion::V3_1 | ProtocolVersion::V3_1_1 => {
-                    Answer::Published(Ok(ReasonCode::Success))
-                }
-            };
-            self.session.handle_answer(ticket, answer, now);
-        }
-        false
-    }
-
-    /// Records that this client was refused a topic or a filter.
-    pub(super) fn audit(&self, what: What, why: &'static str, topic: &str) {
-        let access = &self.node.access;
-        access.refused(what, why, &self.handle, Some(topic));
-    }
-
-    pub(super) fn strict_order(&self) -> Option<&StrictOrder> {
-        self.publisher.as_ref()?.strict_order.as_deref()
-    }
-
-    /// Removes the unauthorized filters from a SUBSCRIBE, and returns their indexes in the packet.
-    pub(super) fn refuse_filters(&mut self, subscriptions: &mut Vec<Subscription>) -> Vec<usize> {
-        let Some(permissions) = &mut self.permissions else {
-            return Vec::new();
-        };
-        let access = &self.node.access;
-        let (mut denied, mut place) = (Vec::new(), 0);
-        subscriptions.retain(|subscription| {
-            let filter = &subscription.filter;
-            let is_allowed = permissions.may_subscribe(access, filter, subscription.options.qos);
-            if !is_allowed {
-                denied.push(place);
-                let (why, filter) = ("no rule allows it", Some(filter.as_str()));
-                access.refused(What::Subscribe, why, &self.handle, filter);
-            }
-            place += 1;
-            is_allowed
-        });
-        denied
-    }
-
     /// Call after a SUBACK: rechecks the subscriptions if the ACL changed while the SUBSCRIBE was pending.
     pub(super) fn check_subscribed(&mut self, now: Instant) {
         let is_last = self.subscribing.is_idle();
@@ -351,22 +276,17 @@ impl Driver {
             .map(|(filter, _)| filter.clone());
         if let Some(denied) = denied {
             let why = "no rule allows a subscription any more";
-            self.audit(What::Stay, why, denied.as_str());
+            access.refused(What::Stay, why, &self.handle, Some(denied.as_str()));
             self.session.handle_close(Eviction::NotAuthorized, now);
         } else if permissions.may_reactivate(access) {
             self.session.handle_close(Eviction::Busy, now);
         } else if !self.subscribing.is_half_done() {
             // A rule may have stopped denying a membership.
-            self.start_allowed_memberships(now);
+            let is_accepted = self.is_accepted;
+            if let Some(mut memberships) = self.memberships() {
+                memberships.start_allowed(is_accepted, now);
+            }
         }
-    }
-
-    /// Rechecks bans and the user once the connection is in the registry. This catches changes since authentication; `auth::revocation` catches later
-    /// ones.
-    pub(super) fn recheck_access(&self) -> Option<Eviction> {
-        let policy = self.node.access.policy();
-        let identity = self.permissions.as_ref()?.identity();
-        Access::eviction_reason(&policy, identity, self.handle.peer.remote)
     }
 }
 

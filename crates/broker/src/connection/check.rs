@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::task::Context;
 use std::time::Instant;
 
-use magpie_audit::What;
 use magpie_codec::{ReasonCode, Text};
 use magpie_session::{Answer, Eviction};
 
 use super::Driver;
+use super::publishing::Publishing;
 use crate::publish::amendment::Claim;
 use crate::publish::check::{Check, Checked, replaced};
 use crate::publish::refusal::{Cause, HELD_BACK, Refusal};
@@ -19,6 +19,19 @@ use crate::publish::scheduled;
 use crate::publish::{Outgoing, Purpose};
 
 impl Driver {
+    /// Releases the messages whose turn has come. Returns whether that made progress.
+    #[inline]
+    pub(super) fn poll_check(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
+        let is_ready = self.subscribing.poll_check(cx);
+        if is_ready {
+            self.advance_subscribing(now);
+            self.drain(now);
+        }
+        is_ready
+    }
+}
+
+impl Publishing<'_> {
     /// Gives a message to `$delayed/` its real topic, to which permissions and checks apply.
     #[cold]
     pub(super) fn take_delay(&self, outgoing: &mut Outgoing) -> Result<(), Refusal> {
@@ -28,11 +41,8 @@ impl Driver {
             return Err(Cause::InvalidDelay
                 .because("a request to $history/ or $chats/ cannot be scheduled"));
         }
-        // Without permissions, the message is denied next.
-        if let Some(permissions) = &self.permissions {
-            let permit = scheduled::permit(permissions.identity(), outgoing);
-            outgoing.purpose = Purpose::scheduled(&self.node.cluster, seconds, permit);
-        }
+        let permit = scheduled::permit(self.permissions.identity(), outgoing);
+        outgoing.purpose = Purpose::scheduled(&self.node.cluster, seconds, permit);
         Ok(())
     }
 
@@ -44,15 +54,10 @@ impl Driver {
         refusal @ Refusal { cause, why }: Refusal,
         now: Instant,
     ) {
-        let (Some(publisher), is_v5) =
-            (&mut self.publisher, self.session.version().has_properties())
-        else {
-            return;
-        };
-        let is_bridge = publisher.strict_order.is_some();
+        let is_v5 = self.session.version().has_properties();
+        let is_bridge = self.publisher.strict_order.is_some();
         if cause == Cause::Forbidden {
-            let (access, topic) = (&self.node.access, outgoing.message.topic.as_str());
-            access.refused(What::Publish, why, &self.handle, Some(topic));
+            self.audit(why, outgoing);
         }
         let answer = match (cause.is_permanent(), is_v5) {
             // MQTT 3 has no negative acknowledgement, and a client would retry for ever after a close.
@@ -73,7 +78,7 @@ impl Driver {
             (false, _) => {
                 // An MQTT 3 client learns of no later message's fate, and a bridge sends them all again.
                 if outgoing.ticket.is_some() && (!is_v5 || is_bridge) {
-                    publisher.hold_back();
+                    self.publisher.hold_back();
                 }
                 refusal.answer()
             }
@@ -86,25 +91,11 @@ impl Driver {
     /// Starts the check of an authorized message, and queues it.
     #[cold]
     pub(super) fn check(&mut self, outgoing: Outgoing, claim: Option<Claim>) {
-        let Some(publisher) = &self.publisher else {
-            return;
-        };
         let mut outgoing = outgoing.compact();
-        let (subject, retry) = publisher.to_check(&self.node.cluster, &outgoing);
+        let (subject, retry) = self.publisher.to_check(&self.node.cluster, &outgoing);
         let check = Check::start(&self.node.checker, subject, claim, retry);
         outgoing.check = Some(Box::new(check));
         self.subscribing.hold(outgoing);
-    }
-
-    /// Releases the messages whose turn has come. Returns whether that made progress.
-    #[inline]
-    pub(super) fn poll_check(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
-        let is_ready = self.subscribing.poll_check(cx);
-        if is_ready {
-            self.advance_subscribing(now);
-            self.drain(now);
-        }
-        is_ready
     }
 
     /// Waits for the verdicts on the last messages of a connection that has closed. Each task has a deadline.
@@ -125,12 +116,8 @@ impl Driver {
 
     /// Publishes a message that has waited for its turn, unless its check says otherwise.
     pub(super) fn publish_held(&mut self, mut outgoing: Outgoing, now: Instant) {
-        let (Some(publisher), is_v5) =
-            (&mut self.publisher, self.session.version().has_properties())
-        else {
-            return;
-        };
-        let order = publisher.strict_order.clone();
+        let is_v5 = self.session.version().has_properties();
+        let order = self.publisher.strict_order.clone();
         let checked = match outgoing.check.take().map(|it| *it) {
             Some(Check::Done(checked)) => Some(checked),
             Some(Check::Waiting(_)) => Some(Checked::Unknown),
@@ -144,14 +131,14 @@ impl Driver {
         );
         let answer = match checked {
             Some(Checked::Repeated(partition, position)) => {
-                publisher.note_repeated(outgoing.packet_id, partition);
+                self.publisher.note_repeated(outgoing.packet_id, partition);
                 Answer::PublishedAt {
                     partition: partition.0,
                     position: position.0,
                 }
             }
             Some(Checked::Unknown) => {
-                publisher.hold_back();
+                self.publisher.hold_back();
                 Answer::PublishUnknown
             }
             _ if is_held_back => HELD_BACK.answer(),
@@ -168,9 +155,8 @@ impl Driver {
             }
             Some(Checked::Needless) => Answer::Published(Ok(ReasonCode::Success)),
             Some(Checked::Denied(reason)) => {
-                let topic = outgoing.message.topic.as_str();
                 let why = "the publish check denies it";
-                self.audit(What::Publish, why, topic);
+                self.audit(why, &outgoing);
                 let reason = reason.unwrap_or_else(|| Text::from_static(why));
                 match (is_v5, order) {
                     // MQTT 3 has no negative acknowledgement, and a client would retry for ever after a close.
@@ -193,7 +179,7 @@ impl Driver {
     fn publish_checked(&mut self, outgoing: Outgoing, now: Instant) {
         if self.is_permitted(&outgoing, now) {
             self.publish(outgoing);
-        } else if let Some(order) = self.strict_order() {
+        } else if let Some(order) = &self.publisher.strict_order {
             order.hold_back();
         }
     }

@@ -35,7 +35,7 @@ impl Driver {
         let cause = end.cause;
         self.node.metrics.closed(cause);
         debug!(?cause, "connection closed");
-        self.log_close(cause);
+        self.notices().log_close(cause, self.socket.violation());
         let traces = &self.node.access.traces;
         if traces.is_on() {
             traces.closed(&self.handle, cause);
@@ -45,7 +45,9 @@ impl Driver {
             self.node.spent_budgets.keep(subject, *rate, Instant::now());
         }
         if !matches!(cause, CloseCause::Evicted(_)) {
-            self.finish_checks().await;
+            if let Some(mut publishing) = self.publishing() {
+                publishing.finish_checks().await;
+            }
             if self
                 .handle
                 .memberships()
@@ -129,7 +131,7 @@ impl Driver {
             _ => true,
         };
         if is_graceful {
-            let closing = close_gracefully(&node.metrics, socket, &mut out);
+            let closing = close_gracefully(&node.metrics, socket, &mut out.buffer);
             tokio::join!(leaving, closing);
         } else {
             drop(socket);

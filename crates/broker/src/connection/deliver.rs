@@ -25,7 +25,7 @@ impl Driver {
         }
         while self.end.is_none()
             && !self.write_failed
-            && self.can_deliver()
+            && self.out.can_deliver(&self.node)
             && !self.subscribing.holds_deliveries()
         {
             let is_paced = self.ack_window.is_full();

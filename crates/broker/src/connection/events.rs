@@ -55,15 +55,27 @@ impl Driver {
             }
             MailboxEvent::ChangeSubscription(change) => {
                 let (change, reply_to) = *change;
-                self.change_subscription(change, reply_to, now);
+                let changes = &mut self.waiters.get_or_insert_default().changes;
+                if self.append.is_some() {
+                    changes.begin(&mut self.session, change, reply_to, now);
+                } else {
+                    changes.early.push((change, reply_to));
+                }
             }
-            MailboxEvent::Memberships(update) => self.queue_memberships(update, now),
+            MailboxEvent::Memberships(update) => {
+                let changes = &mut self.waiters.get_or_insert_default().changes;
+                changes.queue_memberships(update);
+                self.update_memberships(now);
+            }
             MailboxEvent::StartsStored => {
                 if let Some(persistent) = &mut self.persistent {
                     persistent.unstored_starts -= 1;
                 }
             }
-            MailboxEvent::ChatNotice(notice) => self.send_chat_notice(&notice),
+            MailboxEvent::ChatNotice(notice) => {
+                self.out
+                    .send_chat_notice(&self.node, &self.handle, &self.session, &notice);
+            }
             MailboxEvent::RulesChanged => {
                 self.check_subscriptions(now);
                 self.check_watches();
@@ -214,7 +226,9 @@ impl Driver {
                 self.check_subscribed(now);
             }
             Next::Publish(outgoing) => {
-                self.publish_held(outgoing, now);
+                if let Some(mut publishing) = self.publishing() {
+                    publishing.publish_held(outgoing, now);
+                }
                 self.settle_retained();
             }
             Next::Noted => {}

@@ -7,29 +7,47 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use magpie_codec::{QoS, RetainHandling, SubscriptionOptions, TopicFilter};
-use magpie_session::{Eviction, Subscription, SubscriptionChange, SubscriptionState};
+use magpie_inbox::Inbox;
+use magpie_session::{Connection, Eviction, Subscription, SubscriptionChange, SubscriptionState};
 use magpie_state::{Position, Record, StoredSubscription, TopicMembershipRecord};
 
-use super::Driver;
+use super::writer::Writer;
+use super::{Driver, Shared};
 use crate::auth::memberships::UserMemberships;
+use crate::auth::permissions::Permissions;
 use crate::chats::request::plain_notice;
-use crate::mailbox::{MailboxEvent, MembershipUpdate};
+use crate::handle::Handle;
+use crate::mailbox::MailboxEvent;
 use crate::sessions::memberships::start_allowed;
+use crate::sessions::persistent::PersistentSession;
 use crate::task;
 
 /// The most subscriptions in one record. Each may have a position in every partition.
 const STARTED_MAX: usize = 64;
 
+/// The state that a change of memberships may touch.
+pub(super) struct Memberships<'a> {
+    node: &'a Shared,
+    handle: &'a Arc<Handle>,
+    session: &'a mut Connection,
+    permissions: &'a mut Permissions,
+    persistent: Option<&'a mut PersistentSession>,
+    inbox: &'a mut Inbox,
+    out: &'a mut Writer,
+}
+
 impl Driver {
-    /// Queues an update. Of two, the older one is dropped, which makes its sender retry.
-    pub(super) fn queue_memberships(&mut self, update: Box<MembershipUpdate>, now: Instant) {
-        let queued = &mut self.waiters.get_or_insert_default().changes.memberships;
-        let is_newer =
-            |it: &MembershipUpdate| it.memberships.revision > update.memberships.revision;
-        if !queued.as_deref().is_some_and(is_newer) {
-            *queued = Some(update);
-        }
-        self.update_memberships(now);
+    /// `None` before authentication.
+    pub(super) fn memberships(&mut self) -> Option<Memberships<'_>> {
+        Some(Memberships {
+            node: &self.node,
+            handle: &self.handle,
+            session: &mut self.session,
+            permissions: self.permissions.as_mut()?,
+            persistent: self.persistent.as_deref_mut(),
+            inbox: &mut self.inbox,
+            out: &mut self.out,
+        })
     }
 
     /// Applies the queued update, unless the client is not attached yet or one of its own subscription changes is half done.
@@ -41,50 +59,64 @@ impl Driver {
             .waiters
             .as_mut()
             .and_then(|it| it.changes.memberships.take());
-        let (Some(update), Some(permissions)) = (queued, &mut self.permissions) else {
+        let (Some(update), Some(mut memberships)) = (queued, self.memberships()) else {
             return;
         };
-        let before = permissions.memberships().cloned();
+        let before = memberships.permissions.memberships().cloned();
         if before
             .as_ref()
             .is_none_or(|it| it.revision < update.memberships.revision)
         {
-            permissions.set_memberships(Arc::clone(&update.memberships));
-            self.handle.set_memberships(Arc::clone(&update.memberships));
-            if let Some(before) = &before {
-                self.end_memberships(before, &update.memberships, now);
-            }
-            self.send_membership_notices(before.as_deref(), &update.memberships);
+            memberships.replace(before.as_deref(), &update.memberships, now);
             self.check_watches();
         }
-        self.start_memberships(before.as_deref(), now);
+        if let Some(mut memberships) = self.memberships() {
+            memberships.start_all(before.as_deref(), now);
+        }
         if let (Some(permissions), None) = (&self.permissions, self.session.close_cause()) {
             // The sender may have stopped waiting.
             let _ = update.reply_to.send(permissions.membership_watch);
         }
     }
+}
+
+impl Memberships<'_> {
+    fn replace(
+        &mut self,
+        before: Option<&UserMemberships>,
+        after: &Arc<UserMemberships>,
+        now: Instant,
+    ) {
+        self.permissions.set_memberships(Arc::clone(after));
+        self.handle.set_memberships(Arc::clone(after));
+        if let Some(before) = before {
+            self.end(before, after, now);
+        }
+        self.send_notices(before, after);
+    }
 
     /// Subscribes to the memberships that the client lacks, if no rule denies them any more.
-    pub(super) fn start_allowed_memberships(&mut self, now: Instant) {
-        let (Some(permissions), Some(session)) = (&mut self.permissions, self.session.session())
-        else {
+    pub(super) fn start_allowed(&mut self, is_accepted: bool, now: Instant) {
+        let Some(session) = self.session.session() else {
             return;
         };
-        let Some(memberships) = permissions.memberships().cloned() else {
+        let Some(memberships) = self.permissions.memberships().cloned() else {
             return;
         };
         let cluster = &self.node.cluster;
         // The attach has watched the filters of a connection that is not accepted yet.
-        if !self.is_accepted || cluster.subscriptions.has_unfiltered_tails() {
-            return self.start_memberships(Some(&memberships), now);
+        if !is_accepted || cluster.subscriptions.has_unfiltered_tails() {
+            return self.start_all(Some(&memberships), now);
         }
         let is_any_allowed = memberships.subscriptions().any(|(filter, qos)| {
             session.subscription(filter).is_none()
-                && !permissions.is_suspended(filter)
-                && permissions.may_subscribe(&self.node.access, filter, qos)
+                && !self.permissions.is_suspended(filter)
+                && self
+                    .permissions
+                    .may_subscribe(&self.node.access, filter, qos)
         });
-        if let (true, Some(user)) = (is_any_allowed, permissions.username()) {
-            let handle = Arc::clone(&self.handle);
+        if let (true, Some(user)) = (is_any_allowed, self.permissions.username()) {
+            let handle = Arc::clone(self.handle);
             task::spawn(start_allowed(
                 cluster.clone(),
                 self.node.clients.clone(),
@@ -96,34 +128,35 @@ impl Driver {
 
     /// Subscribes to the memberships that no rule denies, if the client lacks them or their QoS has changed since `before`. The tails must
     /// already offer their messages.
-    fn start_memberships(&mut self, before: Option<&UserMemberships>, now: Instant) {
-        let permissions = self.permissions.as_ref();
-        let Some(memberships) = permissions.and_then(|it| it.memberships().cloned()) else {
+    fn start_all(&mut self, before: Option<&UserMemberships>, now: Instant) {
+        let Some(memberships) = self.permissions.memberships().cloned() else {
             return;
         };
         let mut started = Vec::new();
         for (filter, qos) in memberships.subscriptions() {
-            let (Some(permissions), Some(session)) =
-                (&mut self.permissions, self.session.session())
-            else {
+            let Some(session) = self.session.session() else {
                 return;
             };
             let present = session.subscription(filter).copied();
             let is_changed = before.and_then(|it| it.qos_of(filter)) != Some(qos);
             if is_changed {
                 // The change has also reactivated the stored subscription.
-                permissions.unsubscribed(std::slice::from_ref(filter));
-            } else if present.is_some() || permissions.is_suspended(filter) {
+                self.permissions.unsubscribed(std::slice::from_ref(filter));
+            } else if present.is_some() || self.permissions.is_suspended(filter) {
                 continue;
             }
-            if permissions.may_subscribe(&self.node.access, filter, qos) {
-                started.extend(self.start_membership(filter, qos, present, now));
+            if self
+                .permissions
+                .may_subscribe(&self.node.access, filter, qos)
+            {
+                started.extend(self.start(filter, qos, present, now));
                 // A rule has denied it until now, so the client has missed messages.
                 if let Some(notice) = (!is_changed)
                     .then(|| plain_notice(filter.as_str(), "joined"))
                     .flatten()
                 {
-                    self.send_chat_notice(&notice);
+                    self.out
+                        .send_chat_notice(self.node, self.handle, self.session, &notice);
                 }
             }
         }
@@ -147,7 +180,7 @@ impl Driver {
                 revision,
                 subscriptions: some.to_vec(),
             }));
-            let (cluster, handle) = (self.node.cluster.clone(), Arc::clone(&self.handle));
+            let (cluster, handle) = (self.node.cluster.clone(), Arc::clone(self.handle));
             task::spawn(async move {
                 match cluster.sessions.commit(&client, record).await {
                     // A closed connection needs no result.
@@ -160,7 +193,7 @@ impl Driver {
     }
 
     /// Returns the subscription with its start on this connection, if the stored session may have an earlier one.
-    fn start_membership(
+    fn start(
         &mut self,
         filter: &TopicFilter,
         qos: QoS,
@@ -185,13 +218,10 @@ impl Driver {
 
         let context = self
             .node
-            .subscribe_context(&self.handle, self.persistent.as_deref());
-        match (
-            context.insert_now(&subscription, &mut self.inbox),
-            &mut self.permissions,
-        ) {
-            (Some((watch, mut new)), Some(permissions)) => {
-                permissions.membership_watch = permissions.membership_watch.and(watch);
+            .subscribe_context(self.handle, self.persistent.as_deref());
+        match context.insert_now(&subscription, self.inbox) {
+            Some((watch, mut new)) => {
+                self.permissions.membership_watch = self.permissions.membership_watch.and(watch);
                 self.session.set_subscription(filter, Some(state));
                 if present.is_some_and(|it| it.options.qos > QoS::AtMostOnce) {
                     // The client may have subscribed after the join reached the stored session.
@@ -200,17 +230,37 @@ impl Driver {
                 (qos > QoS::AtMostOnce).then_some(new)
             }
             // Messages that are not offered would count as done. They stay queued until a connection can insert all subscriptions.
-            _ => {
+            None => {
                 self.session.handle_close(Eviction::QuotaExceeded, now);
                 None
             }
         }
     }
 
+    /// Tells a listening client of the chats that its user has joined and left. Another part of history counts as a join, because a
+    /// device must then fetch its copy again.
+    fn send_notices(&mut self, before: Option<&UserMemberships>, now: &UserMemberships) {
+        if !self.session.listens_to_chats() {
+            return;
+        }
+        let (earlier, current) = (
+            before.into_iter().flat_map(UserMemberships::subscriptions),
+            now.subscriptions(),
+        );
+        let left = earlier.filter(|(filter, _)| now.qos_of(filter).is_none());
+        let joined = current.filter(|(filter, _)| {
+            before.and_then(|it| it.history_of(filter.as_str())) != now.history_of(filter.as_str())
+        });
+        let events = (left.map(|it| (it.0, "left"))).chain(joined.map(|it| (it.0, "joined")));
+        for notice in events.filter_map(|(filter, event)| plain_notice(filter.as_str(), event)) {
+            self.out
+                .send_chat_notice(self.node, self.handle, self.session, &notice);
+        }
+    }
+
     /// Removes the subscriptions of the memberships that have ended, and those that only they allowed.
-    fn end_memberships(&mut self, before: &UserMemberships, after: &UserMemberships, now: Instant) {
-        let (Some(permissions), Some(session)) = (&mut self.permissions, self.session.session())
-        else {
+    fn end(&mut self, before: &UserMemberships, after: &UserMemberships, now: Instant) {
+        let Some(session) = self.session.session() else {
             return;
         };
         let left = before
@@ -220,18 +270,20 @@ impl Driver {
         if left.is_empty() {
             return;
         }
-        permissions.unsubscribed(&left);
+        self.permissions.unsubscribed(&left);
         let own = session.subscriptions().filter(|(filter, state)| {
             before.covers(filter)
                 && before.qos_of(filter).is_none()
-                && !permissions.may_subscribe(&self.node.access, filter, state.options.qos)
+                && !self
+                    .permissions
+                    .may_subscribe(&self.node.access, filter, state.options.qos)
         });
         let own: Vec<_> = own.map(|(filter, _)| filter.clone()).collect();
         let context = self
             .node
-            .subscribe_context(&self.handle, self.persistent.as_deref());
+            .subscribe_context(self.handle, self.persistent.as_deref());
         for filter in left.iter().chain(&own) {
-            context.remove(filter, false, &mut self.inbox);
+            context.remove(filter, false, self.inbox);
             self.session.set_subscription(filter, None);
         }
         if let Some(session) = self.session.session() {

@@ -3,14 +3,34 @@
 
 use magpie_audit::{Refusal, What};
 use magpie_codec::ReasonCode;
-use magpie_session::{CloseCause, Eviction};
+use magpie_session::{CloseCause, Connection, Eviction};
 
 use super::Driver;
+use crate::auth::access::Access;
+use crate::handle::Handle;
+
+/// Logs about one client, and changes nothing.
+pub(super) struct Notices<'a> {
+    access: &'a Access,
+    handle: &'a Handle,
+    session: &'a Connection,
+}
 
 impl Driver {
-    /// Logs a close that the broker caused.
-    pub(super) fn log_close(&self, cause: CloseCause) {
-        if let Some(why) = self.socket.violation() {
+    #[inline]
+    pub(super) fn notices(&self) -> Notices<'_> {
+        Notices {
+            access: &self.node.access,
+            handle: &self.handle,
+            session: &self.session,
+        }
+    }
+}
+
+impl Notices<'_> {
+    /// Logs a close that the broker caused. `violation` is the WebSocket rule that was broken.
+    pub(super) fn log_close(&self, cause: CloseCause, violation: Option<&'static str>) {
+        if let Some(why) = violation {
             return self.notice(What::Stay, why, None);
         }
         let Some((why, reason)) = explain(cause) else {
@@ -39,14 +59,25 @@ impl Driver {
         self.notice(what, why, Some(topic));
     }
 
+    /// Audits the final refusal of a subscription that came with the credentials.
+    pub(super) fn refused_subscription(&self, reason: ReasonCode) {
+        // An ACL denial is already in the audit log.
+        if reason != ReasonCode::NotAuthorized {
+            let why = "a subscription from the client's credentials exceeds a limit";
+            self.access.refused(What::Subscribe, why, self.handle, None);
+        }
+    }
+
     #[cold]
     fn notice(&self, what: What, why: &'static str, detail: Option<&str>) {
-        let identity = self.permissions.as_ref().map(|it| it.identity());
-        self.node.access.audit.notice(&Refusal {
+        let identity = self.handle.identity();
+        self.access.audit.notice(&Refusal {
             what,
             why,
             client: self.session.client_id().map_or("", |id| id.as_str()),
-            user: identity.and_then(|it| it.subject.username.as_deref()),
+            user: identity
+                .as_ref()
+                .and_then(|it| it.subject.username.as_deref()),
             remote: Some(self.handle.peer.remote),
             topic: detail,
         });

@@ -2,11 +2,10 @@
 //!
 //! The session has already validated the packets. An inbound message is authorized here, and then goes to the `Publisher`.
 
-use std::num::NonZeroU32;
 use std::time::Instant;
 
 use magpie_audit::What;
-use magpie_codec::{Connect, EncodeError, Message, Packet, PacketId, PublishHeader, ReasonCode};
+use magpie_codec::{Connect, Packet, PacketId, ReasonCode};
 use magpie_failpoint::fail_point;
 use magpie_inbox::{Done, Inbox, ShareDone};
 use magpie_session::{Answer, Note, Outcome, Output, Ticket, Token};
@@ -16,7 +15,6 @@ use tracing::{debug, trace};
 use super::{Driver, End};
 use crate::metrics::DropCause;
 use crate::packet_trace::{From, Head};
-use crate::publish::amendment::Claim;
 use crate::publish::scheduled::is_scheduled;
 use crate::publish::{Outgoing, Purpose};
 use crate::sessions::persistent::Holders;
@@ -40,11 +38,13 @@ impl Driver {
                         persistent.accept(&self.node.cluster);
                     }
                 }
-                self.send(&packet);
+                self.out
+                    .send(&self.node, &self.handle, &self.session, &packet);
             }
             Output::Deliver { header, message } => {
                 fail_point!("send.publish", self.handle.about());
-                self.send_message(&header, &message);
+                self.out
+                    .send_message(&self.node, &self.handle, &self.session, &header, &message);
             }
             Output::Authenticate {
                 ticket,
@@ -75,7 +75,7 @@ impl Driver {
                     };
                     traces.message(&self.handle, From::Client, head, &message);
                 }
-                let mut outgoing = Outgoing {
+                let outgoing = Outgoing {
                     ticket,
                     qos,
                     retain,
@@ -89,13 +89,14 @@ impl Driver {
                 if self.node.history.reserves(outgoing.message.topic.as_str()) {
                     return self.request_history(&outgoing, now);
                 }
-                if !is_scheduled(&self.node.cluster, &outgoing.message.topic) {
-                    self.hint_at_foreign_prefix(What::Publish, outgoing.message.topic.as_str());
-                } else if let Err(refusal) = self.take_delay(&mut outgoing) {
-                    return self.refuse(&outgoing, refusal, now);
+                let topic = &outgoing.message.topic;
+                let is_scheduled = is_scheduled(&self.node.cluster, topic);
+                if !is_scheduled {
+                    self.notices()
+                        .hint_at_foreign_prefix(What::Publish, topic.as_str());
                 }
-                if self.may_publish(&outgoing, now) {
-                    self.publish_in_turn(outgoing, now);
+                if let Some(mut publishing) = self.publishing() {
+                    publishing.accept(outgoing, is_scheduled, now);
                 }
             }
             Output::Release {
@@ -128,9 +129,12 @@ impl Driver {
                 mut subscriptions,
             } => {
                 for subscription in &subscriptions {
-                    self.hint_at_foreign_prefix(What::Subscribe, subscription.filter.as_str());
+                    self.notices()
+                        .hint_at_foreign_prefix(What::Subscribe, subscription.filter.as_str());
                 }
-                let denied = self.refuse_filters(&mut subscriptions);
+                let denied = self.permissions.as_mut().map_or_else(Vec::new, |it| {
+                    it.refuse_filters(&self.node.access, &self.handle, &mut subscriptions)
+                });
                 if subscriptions.is_empty() {
                     let reasons = vec![ReasonCode::NotAuthorized; denied.len()];
                     let answer = Answer::Subscribed(reasons);
@@ -145,7 +149,9 @@ impl Driver {
                 self.subscribing.unsubscribe(ticket, filters);
             }
             Output::SubscriptionChanged { number, outcome } => {
-                self.subscription_changed(number, outcome)
+                if let Some(waiters) = &mut self.waiters {
+                    waiters.changes.finish(number, outcome);
+                }
             }
             Output::Delivered { token, outcome } => {
                 match outcome {
@@ -166,9 +172,11 @@ impl Driver {
             } => {
                 self.history = None;
                 // Otherwise `end` waits for the verdicts.
-                if !self.subscribing.has_checks() {
-                    for outgoing in self.subscribing.take_held() {
-                        self.publish_held(outgoing, now);
+                if !self.subscribing.has_checks()
+                    && let Some(mut publishing) = self.publishing()
+                {
+                    for outgoing in publishing.subscribing.take_held() {
+                        publishing.publish_held(outgoing, now);
                     }
                 }
                 let access = &self.node.access;
@@ -189,42 +197,6 @@ impl Driver {
         }
     }
 
-    fn send(&mut self, packet: &Packet) {
-        trace!(?packet, "send");
-        let traces = &self.node.access.traces;
-        if traces.is_on() {
-            traces.packet(&self.handle, From::Broker, packet);
-        }
-        let packet_bytes_max = self.session.packet_bytes_max().and_then(NonZeroU32::new);
-        let version = self.session.version();
-        if let Err(error) = magpie_codec::encode(version, packet, packet_bytes_max, self.out.end())
-        {
-            // [MQTT-3.1.2-24]: a packet above the client's Maximum Packet Size is not sent, even if the client waits for it.
-            debug!(%error, packet = ?packet.packet_type(), "packet not sent");
-        }
-    }
-
-    pub(super) fn send_message(&mut self, header: &PublishHeader, message: &Message) {
-        if self.node.cluster.history.edit_window_s(message).is_some() {
-            return self.send_message(header, &message.without_amendment());
-        }
-        let traces = &self.node.access.traces;
-        if traces.is_on() {
-            let head = Head {
-                qos: header.qos,
-                retain: header.retain,
-                dup: header.dup,
-                packet_id: header.packet_id,
-            };
-            traces.message(&self.handle, From::Broker, head, message);
-        }
-        match self.out.publish(self.session.version(), header, message) {
-            Ok(()) => self.sent.count(header.qos, message.payload.len()),
-            Err(EncodeError::TooLarge) => self.node.metrics.dropped.count(DropCause::TooLarge, 1),
-            Err(error) => debug!(%error, "message not sent"),
-        }
-    }
-
     /// Records what the task needs of a CONNECT, and releases the half-open slot.
     pub(super) fn note_connect(&mut self, connect: &Connect) {
         self.keep_alive_s = connect.keep_alive_s;
@@ -237,28 +209,6 @@ impl Driver {
         let has_chosen = stated.is_some_and(|it| it.get() < u16::MAX);
         if has_chosen || !self.node.config.session.adaptive_inflight {
             self.ack_window.disable();
-        }
-    }
-
-    fn publish_in_turn(&mut self, outgoing: Outgoing, now: Instant) {
-        let claim = match Claim::of(&self.node.cluster, &outgoing).transpose() {
-            Ok(claim) => claim,
-            Err(refusal) => return self.refuse(&outgoing, refusal, now),
-        };
-        if claim.is_some() || self.node.checker.covers(&outgoing.message.topic) {
-            self.check(outgoing, claim);
-        } else if self.subscribing.holds_publishes() {
-            self.subscribing.hold(outgoing.compact());
-        } else {
-            self.publish(outgoing);
-        }
-    }
-
-    pub(super) fn publish(&mut self, outgoing: Outgoing) {
-        // The publisher exists here: it is created for each PUBLISH, and stays while one is held.
-        if let Some(publisher) = &mut self.publisher {
-            self.unanswered += u32::from(outgoing.ticket.is_some());
-            publisher.publish(&self.node.cluster, outgoing);
         }
     }
 
@@ -327,7 +277,7 @@ impl Driver {
                     self.node.dropped_publishes.note(client, reason);
                 }
             }
-            Note::SubscriptionRefused(reason) => self.note_refused_subscription(reason),
+            Note::SubscriptionRefused(reason) => self.notices().refused_subscription(reason),
             Note::QoS0TooLarge => self.node.metrics.dropped.count(DropCause::TooLarge, 1),
             Note::QoS0Expired => self.node.metrics.dropped.count(DropCause::Expired, 1),
             Note::UnknownPacketId => trace!("acknowledgement of an unknown packet id"),

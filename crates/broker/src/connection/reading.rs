@@ -29,7 +29,7 @@ const HELD_BYTES_MAX: u32 = 256 * 1024;
 impl Driver {
     /// Reads once, and handles all complete packets. Returns whether it made progress.
     pub(super) fn poll_read(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
-        if self.end.is_some() || self.submitting.is_some() || !self.can_write() {
+        if self.end.is_some() || self.submitting.is_some() || !self.out.can_write(&self.node) {
             return false;
         }
         if !self.session.wants_packets() {

@@ -22,6 +22,6 @@ impl Driver {
     }
 
     fn client_has_capacity(&self) -> bool {
-        self.session.can_accept(QoS::AtLeastOnce) && self.can_deliver()
+        self.session.can_accept(QoS::AtLeastOnce) && self.out.can_deliver(&self.node)
     }
 }

@@ -3,8 +3,7 @@
 use std::time::Instant;
 
 use magpie_audit::What;
-use magpie_codec::ReasonCode;
-use magpie_session::{SubscriptionChange, WantedOptions};
+use magpie_session::{Connection, SubscriptionChange, WantedOptions};
 
 use super::Driver;
 use crate::mailbox::{MembershipUpdate, Outcome, OutcomeSender};
@@ -16,7 +15,7 @@ pub(super) struct BackendChanges {
     number: u32,
     asked: Vec<(u32, OutcomeSender)>,
     /// Changes that arrived before the client was attached.
-    early: Vec<(SubscriptionChange, OutcomeSender)>,
+    pub(super) early: Vec<(SubscriptionChange, OutcomeSender)>,
     /// The newest update of the topic memberships that could not be applied yet.
     pub(super) memberships: Option<Box<MembershipUpdate>>,
 }
@@ -25,50 +24,47 @@ impl BackendChanges {
     pub(super) const fn is_empty(&self) -> bool {
         self.asked.is_empty() && self.early.is_empty() && self.memberships.is_none()
     }
-}
 
-impl Driver {
-    pub(super) fn change_subscription(
+    pub(super) fn begin(
         &mut self,
+        session: &mut Connection,
         change: SubscriptionChange,
         reply_to: OutcomeSender,
         now: Instant,
     ) {
-        let changes = &mut self.waiters.get_or_insert_default().changes;
-        if self.append.is_none() {
-            return changes.early.push((change, reply_to));
-        }
-        changes.number = changes.number.wrapping_add(1);
+        self.number = self.number.wrapping_add(1);
         // If the connection is closing, the sender is dropped, which makes the caller look for the session again.
-        if self
-            .session
-            .change_subscription(changes.number, change, now)
-        {
-            changes.asked.push((changes.number, reply_to));
+        if session.change_subscription(self.number, change, now) {
+            self.asked.push((self.number, reply_to));
         }
     }
 
     /// Applies the changes that arrived before the attach.
-    pub(super) fn change_early(&mut self, now: Instant) {
-        let waiters = self.waiters.as_mut();
-        let early = waiters.map(|it| std::mem::take(&mut it.changes.early));
-        for (change, reply_to) in early.into_iter().flatten() {
-            self.change_subscription(change, reply_to, now);
+    pub(super) fn begin_early(&mut self, session: &mut Connection, now: Instant) {
+        for (change, reply_to) in std::mem::take(&mut self.early) {
+            self.begin(session, change, reply_to, now);
         }
     }
 
-    pub(super) fn subscription_changed(&mut self, number: u32, outcome: Outcome) {
-        let Some(waiters) = &mut self.waiters else {
-            return;
-        };
-        let asked = &mut waiters.changes.asked;
-        if let Some(at) = asked.iter().position(|(of, _)| *of == number) {
-            let (_, reply_to) = asked.swap_remove(at);
+    pub(super) fn finish(&mut self, number: u32, outcome: Outcome) {
+        if let Some(at) = self.asked.iter().position(|(of, _)| *of == number) {
+            let (_, reply_to) = self.asked.swap_remove(at);
             // The caller may have stopped waiting.
             let _ = reply_to.send(outcome);
         }
     }
 
+    /// Queues an update. Of two, the older one is dropped, which makes its sender retry.
+    pub(super) fn queue_memberships(&mut self, update: Box<MembershipUpdate>) {
+        let is_newer =
+            |it: &MembershipUpdate| it.memberships.revision > update.memberships.revision;
+        if !self.memberships.as_deref().is_some_and(is_newer) {
+            self.memberships = Some(update);
+        }
+    }
+}
+
+impl Driver {
     /// The subscriptions that come with the client's credentials.
     pub(super) fn first_subscriptions(&self) -> Vec<SubscriptionChange> {
         let Some(permissions) = &self.permissions else {
@@ -87,15 +83,5 @@ impl Driver {
             }),
         });
         first.collect()
-    }
-
-    /// Audits the final refusal of a subscription that came with the credentials.
-    pub(super) fn note_refused_subscription(&self, reason: ReasonCode) {
-        // An ACL denial is already in the audit log.
-        if reason != ReasonCode::NotAuthorized {
-            let why = "a subscription from the client's credentials exceeds a limit";
-            let access = &self.node.access;
-            access.refused(What::Subscribe, why, &self.handle, None);
-        }
     }
 }

@@ -3,12 +3,9 @@
 use std::task::{Context, Poll};
 
 use futures::stream::{self, BoxStream, StreamExt as _};
-use magpie_access::{Action, Modes};
 use magpie_codec::{QoS, TopicName};
 
-use super::Driver;
-use super::chats::denied;
-use crate::chats::markers::require_receipts;
+use super::requester::Requester;
 use crate::chats::request::{Live, plain_notice};
 use crate::chats::watches::{Batch, Notices};
 use crate::delivery::history::{Code, Failure};
@@ -16,34 +13,45 @@ use crate::delivery::history::{Code, Failure};
 /// The most watches of one connection.
 const WATCHES_MAX: usize = 16;
 
-/// One watched chat.
-pub(super) struct Watch {
+/// The watches of one connection.
+#[derive(Default)]
+pub(super) struct Watches(Vec<Watch>);
+
+struct Watch {
     chat: TopicName,
     /// It ends when the watch has missed notices.
     notices: BoxStream<'static, Batch>,
 }
 
-impl Driver {
+impl Watches {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Checks a request when its turn has come. A watch replaces an earlier one of its chat.
-    pub(super) fn begin_live(&mut self, live: Live, chat: &TopicName) -> Result<(), Failure> {
-        self.node.chats.require_live_chats()?;
-        if let (Live::Watch | Live::Unwatch, Some(history)) = (live, &mut self.history) {
-            history.watches.retain(|it| it.chat != *chat);
+    pub(super) fn begin_live(
+        &mut self,
+        client: &mut Requester<'_>,
+        live: Live,
+        chat: &TopicName,
+    ) -> Result<(), Failure> {
+        client.node.chats.require_live_chats()?;
+        if let Live::Watch | Live::Unwatch = live {
+            self.0.retain(|it| it.chat != *chat);
             if live == Live::Unwatch {
                 return Ok(());
             }
-            if history.watches.len() >= WATCHES_MAX {
+            if self.0.len() >= WATCHES_MAX {
                 let error = format!(
                     "a connection may watch at most {WATCHES_MAX} chats: end a watch first"
                 );
                 return Err(Failure::new(Code::RateLimited, error));
             }
         }
-        self.may_watch(chat)?;
-        let (access, permissions) = (&self.node.access, self.permissions.as_mut());
-        if live == Live::Typing
-            && !permissions.is_some_and(|it| it.may_publish(access, chat, QoS::AtLeastOnce, false))
-        {
+        client.may_watch(chat)?;
+        let access = &client.node.access;
+        let permissions = &mut client.permissions;
+        if live == Live::Typing && !permissions.may_publish(access, chat, QoS::AtLeastOnce, false) {
             return Err(Failure::new(
                 Code::NotAuthorized,
                 "the user may not publish to this chat",
@@ -53,78 +61,57 @@ impl Driver {
     }
 
     /// Begins to forward notices, unless the permission has ended during the read of the members.
-    pub(super) fn add_watch(&mut self, chat: &TopicName, notices: Notices) -> Result<(), Failure> {
-        self.may_watch(chat)?;
+    pub(super) fn add(
+        &mut self,
+        client: &Requester<'_>,
+        chat: &TopicName,
+        notices: Notices,
+    ) -> Result<(), Failure> {
+        client.may_watch(chat)?;
         let notices =
             stream::unfold(notices, async |mut it| Some((it.recv().await.ok()?, it))).boxed();
-        if let Some(history) = &mut self.history {
-            history.watches.push(Watch {
-                chat: chat.compact(),
-                notices,
-            });
-        }
+        let chat = chat.compact();
+        self.0.push(Watch { chat, notices });
         Ok(())
     }
 
     /// Forwards one batch of notices, and returns whether there was one. A client that does not read falls behind.
-    pub(super) fn poll_watches(&mut self, cx: &mut Context<'_>) -> bool {
-        let can_write = self.can_write();
-        let Some(history) = self.history.as_mut().filter(|_| can_write) else {
+    pub(super) fn poll(&mut self, client: &mut Requester<'_>, cx: &mut Context<'_>) -> bool {
+        if !client.out.can_write(client.node) {
             return false;
-        };
-        let ready =
-            history
-                .watches
-                .iter_mut()
-                .find_map(|it| match it.notices.poll_next_unpin(cx) {
-                    Poll::Ready(batch) => Some((it.chat.clone(), batch)),
-                    Poll::Pending => None,
-                });
+        }
+        let mut watches = self.0.iter_mut();
+        let ready = watches.find_map(|it| match it.notices.poll_next_unpin(cx) {
+            Poll::Ready(batch) => Some((it.chat.clone(), batch)),
+            Poll::Pending => None,
+        });
         let Some((chat, batch)) = ready else {
             return false;
         };
-        let Some(batch) = batch.filter(|_| self.may_watch(&chat).is_ok()) else {
-            self.end_watch(&chat);
+        let Some(batch) = batch.filter(|_| client.may_watch(&chat).is_ok()) else {
+            self.end(client, &chat);
             return true;
         };
-        let user = self.user();
+        let user = client.permissions.username().cloned();
         for (notice, _) in batch.iter().filter(|(_, typist)| *typist != user) {
-            self.send_notice(notice);
+            client.send_notice(notice);
         }
         true
     }
 
     /// Ends the watches whose permission has ended.
-    pub(super) fn check_watches(&mut self) {
-        let chats = self
-            .history
-            .iter()
-            .flat_map(|it| &it.watches)
-            .map(|it| it.chat.clone());
-        for chat in Vec::from_iter(chats.filter(|it| self.may_watch(it).is_err())) {
-            self.end_watch(&chat);
+    pub(super) fn check(&mut self, client: &mut Requester<'_>) {
+        let chats = self.0.iter().map(|it| it.chat.clone());
+        for chat in Vec::from_iter(chats.filter(|it| client.may_watch(it).is_err())) {
+            self.end(client, &chat);
         }
     }
 
-    fn end_watch(&mut self, chat: &TopicName) {
-        if let Some(history) = &mut self.history {
-            history.watches.retain(|it| it.chat != *chat);
-        }
+    fn end(&mut self, client: &mut Requester<'_>, chat: &TopicName) {
+        self.0.retain(|it| it.chat != *chat);
         metrics::counter!("magpie_chat_watches_ended_total").increment(1);
         if let Some(notice) = plain_notice(chat.as_str(), "stale") {
-            self.send_notice(&notice);
+            client.send_notice(&notice);
         }
-    }
-
-    fn may_watch(&self, chat: &TopicName) -> Result<(), Failure> {
-        let permissions = self.permissions.as_ref().ok_or_else(denied)?;
-        require_receipts(
-            permissions
-                .memberships()
-                .and_then(|it| it.has_receipts(chat.as_str())),
-        )?;
-        let (policy, subject) = (self.node.access.policy(), &permissions.identity().subject);
-        let is_allowed = policy.undenied(subject, Action::Subscribe, chat.as_str()) != Modes::NONE;
-        is_allowed.then_some(()).ok_or_else(denied)
     }
 }

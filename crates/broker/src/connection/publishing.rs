@@ -1,0 +1,123 @@
+//! Authorizes a client's message, and passes it to its `Publisher` when its turn has come.
+
+use std::time::Instant;
+
+use magpie_audit::What;
+use magpie_codec::{ProtocolVersion, ReasonCode};
+use magpie_session::{Answer, Connection};
+
+use super::{Driver, Shared};
+use crate::auth::permissions::Permissions;
+use crate::handle::Handle;
+use crate::publish::amendment::Claim;
+use crate::publish::refusal::{Cause, HELD_BACK};
+use crate::publish::{Outgoing, Publisher};
+use crate::subscribe::Subscribing;
+
+/// The state that an inbound message may touch. `check` has the methods for one that must wait.
+pub(super) struct Publishing<'a> {
+    pub(super) node: &'a Shared,
+    pub(super) handle: &'a Handle,
+    pub(super) session: &'a mut Connection,
+    pub(super) permissions: &'a mut Permissions,
+    pub(super) publisher: &'a mut Publisher,
+    pub(super) subscribing: &'a mut Subscribing,
+    unanswered: &'a mut u32,
+}
+
+impl Driver {
+    /// `None` without a publisher. That is created for each PUBLISH, and stays while one is held.
+    #[inline]
+    pub(super) fn publishing(&mut self) -> Option<Publishing<'_>> {
+        Some(Publishing {
+            node: &self.node,
+            handle: &self.handle,
+            session: &mut self.session,
+            permissions: self.permissions.as_mut()?,
+            publisher: self.publisher.as_mut()?,
+            subscribing: &mut self.subscribing,
+            unanswered: &mut self.unanswered,
+        })
+    }
+}
+
+impl Publishing<'_> {
+    /// Publishes, holds or refuses a message that the client has just sent.
+    #[inline]
+    pub(super) fn accept(&mut self, mut outgoing: Outgoing, is_scheduled: bool, now: Instant) {
+        if is_scheduled && let Err(refusal) = self.take_delay(&mut outgoing) {
+            return self.refuse(&outgoing, refusal, now);
+        }
+        if self.may_publish(&outgoing, now) {
+            self.publish_in_turn(outgoing, now);
+        }
+    }
+
+    /// Authorizes a PUBLISH. A denied message is acknowledged here (PUBACK or PUBREC) and not delivered.
+    fn may_publish(&mut self, outgoing: &Outgoing, now: Instant) -> bool {
+        let is_permitted = self.is_permitted(outgoing, now);
+        let Some(order) = &self.publisher.strict_order else {
+            return is_permitted;
+        };
+        if !is_permitted {
+            order.deny();
+        } else if let Some(ticket) = outgoing.ticket.filter(|_| order.is_refusing()) {
+            magpie_failpoint::case!("an allowed message follows a refused one");
+            self.session.handle_answer(ticket, HELD_BACK.answer(), now);
+            return false;
+        }
+        is_permitted
+    }
+
+    /// The part of [`may_publish`](Self::may_publish) that the ACL and the memberships decide.
+    pub(super) fn is_permitted(&mut self, outgoing: &Outgoing, now: Instant) -> bool {
+        let topic = &outgoing.message.topic;
+        if self
+            .permissions
+            .may_publish(&self.node.access, topic, outgoing.qos, outgoing.retain)
+        {
+            return true;
+        }
+        self.audit("no rule allows it", outgoing);
+        self.node.metrics.publishes_denied.increment(1);
+        if let Some(ticket) = outgoing.ticket {
+            let answer = match self.session.version() {
+                ProtocolVersion::V5 => Cause::Forbidden
+                    .because("no ACL rule or membership allows it")
+                    .answer(),
+                // These versions have no negative acknowledgement [MQTT-3.3.5-2 v3.1.1], so the message is acknowledged and dropped.
+                ProtocolVersion::V3_1 | ProtocolVersion::V3_1_1 => {
+                    Answer::Published(Ok(ReasonCode::Success))
+                }
+            };
+            self.session.handle_answer(ticket, answer, now);
+        }
+        false
+    }
+
+    fn publish_in_turn(&mut self, outgoing: Outgoing, now: Instant) {
+        let claim = match Claim::of(&self.node.cluster, &outgoing).transpose() {
+            Ok(claim) => claim,
+            Err(refusal) => return self.refuse(&outgoing, refusal, now),
+        };
+        if claim.is_some() || self.node.checker.covers(&outgoing.message.topic) {
+            self.check(outgoing, claim);
+        } else if self.subscribing.holds_publishes() {
+            self.subscribing.hold(outgoing.compact());
+        } else {
+            self.publish(outgoing);
+        }
+    }
+
+    pub(super) fn publish(&mut self, outgoing: Outgoing) {
+        *self.unanswered += u32::from(outgoing.ticket.is_some());
+        self.publisher.publish(&self.node.cluster, outgoing);
+    }
+
+    pub(super) fn audit(&self, why: &'static str, refused: &Outgoing) {
+        let topic = Some(refused.message.topic.as_str());
+        self.node
+            .access
+            .refused(What::Publish, why, self.handle, topic);
+    }
+}

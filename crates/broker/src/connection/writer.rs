@@ -1,0 +1,124 @@
+//! Encodes, traces and counts the packets for the client, and limits how many bytes wait for it.
+
+use std::num::NonZeroU32;
+
+use magpie_codec::{EncodeError, Message, Packet, PublishHeader, publish_bytes};
+use magpie_session::Connection;
+use tracing::{debug, trace};
+
+use super::Shared;
+use super::pacing::WriteAhead;
+use super::write_buffer::WriteBuffer;
+use crate::handle::Handle;
+use crate::metrics::{DropCause, Tally};
+use crate::packet_trace::{From, Head};
+
+const LOG_TARGET: &str = "magpie_broker::connection::outputs";
+
+/// The output of a connection, until the task flushes it to the socket.
+pub(super) struct Writer {
+    pub(super) buffer: WriteBuffer,
+    pub(super) ahead: WriteAhead,
+    pub(super) sent: Tally,
+}
+
+impl Writer {
+    pub(super) fn new() -> Self {
+        Self {
+            buffer: WriteBuffer::default(),
+            ahead: WriteAhead::new(),
+            sent: Tally::default(),
+        }
+    }
+
+    pub(super) fn can_write(&self, node: &Shared) -> bool {
+        self.buffer.len() < node.config.connection.write_bytes_max()
+    }
+
+    pub(super) fn can_deliver(&self, node: &Shared) -> bool {
+        self.ahead.allows(self.buffer.len()) && self.can_write(node)
+    }
+
+    pub(super) fn send(
+        &mut self,
+        node: &Shared,
+        handle: &Handle,
+        session: &Connection,
+        packet: &Packet,
+    ) {
+        trace!(target: LOG_TARGET, ?packet, "send");
+        let traces = &node.access.traces;
+        if traces.is_on() {
+            traces.packet(handle, From::Broker, packet);
+        }
+        let packet_bytes_max = session.packet_bytes_max().and_then(NonZeroU32::new);
+        let version = session.version();
+        if let Err(error) =
+            magpie_codec::encode(version, packet, packet_bytes_max, self.buffer.end())
+        {
+            // [MQTT-3.1.2-24]: a packet above the client's Maximum Packet Size is not sent, even if the client waits for it.
+            debug!(target: LOG_TARGET, %error, packet = ?packet.packet_type(), "packet not sent");
+        }
+    }
+
+    pub(super) fn send_message(
+        &mut self,
+        node: &Shared,
+        handle: &Handle,
+        session: &Connection,
+        header: &PublishHeader,
+        message: &Message,
+    ) {
+        if node.cluster.history.edit_window_s(message).is_some() {
+            return self.send_message(node, handle, session, header, &message.without_amendment());
+        }
+        let traces = &node.access.traces;
+        if traces.is_on() {
+            let head = Head {
+                qos: header.qos,
+                retain: header.retain,
+                dup: header.dup,
+                packet_id: header.packet_id,
+            };
+            traces.message(handle, From::Broker, head, message);
+        }
+        match self.buffer.publish(session.version(), header, message) {
+            Ok(()) => self.sent.count(header.qos, message.payload.len()),
+            Err(EncodeError::TooLarge) => node.metrics.dropped.count(DropCause::TooLarge, 1),
+            Err(error) => debug!(target: LOG_TARGET, %error, "message not sent"),
+        }
+    }
+
+    /// A client that does not read misses notices.
+    pub(super) fn send_chat_notice(
+        &mut self,
+        node: &Shared,
+        handle: &Handle,
+        session: &Connection,
+        notice: &Message,
+    ) {
+        if session.listens_to_chats() && self.can_write(node) {
+            self.send_notice(node, handle, session, notice);
+        }
+    }
+
+    pub(super) fn send_notice(
+        &mut self,
+        node: &Shared,
+        handle: &Handle,
+        session: &Connection,
+        notice: &Message,
+    ) {
+        let header = PublishHeader::default();
+        let bytes = publish_bytes(session.version(), &header, notice);
+        // [MQTT-3.1.2-24]
+        let fits = bytes.is_ok_and(|bytes| {
+            session
+                .packet_bytes_max()
+                .is_none_or(|max| bytes <= max as usize)
+        });
+        if fits {
+            self.send_message(node, handle, session, &header, notice);
+        }
+    }
+}
