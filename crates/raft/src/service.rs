@@ -102,7 +102,7 @@ impl Registry {
         // All groups of a node have the same interval.
         self.timer.get_or_init(|| {
             let groups = Arc::downgrade(&self.groups);
-            magpie_task::spawn(run_timer(groups, self.heartbeats(), config.heartbeat_every));
+            magpie_task::spawn(run_timer(groups, self.heartbeats(), Arc::clone(&config)));
         });
         let handler = GroupHandler {
             raft,
@@ -130,7 +130,7 @@ impl Registry {
     async fn reply_to(&self, batch: HeartbeatsRequest) -> HeartbeatsReply {
         let reply_to = async |Heartbeat { group, request }| {
             let group = self.get(group).ok()?;
-            // A stalled group must not cost the others their replies, for which the leader waits one interval.
+            // A stalled group must not cost the others their replies, or delay their next heartbeats.
             let within = group.heartbeat_every() * 3 / 4;
             let reply = group.heartbeat(request?).instrument(group.span());
             tokio::time::timeout(within, reply).await.ok()?.ok()
@@ -167,14 +167,14 @@ impl Registry {
 }
 
 /// Starts a round of heartbeats at each interval, until the registry is dropped.
-async fn run_timer(groups: Weak<Handlers>, heartbeats: Arc<Heartbeats>, every: Duration) {
+async fn run_timer(groups: Weak<Handlers>, heartbeats: Arc<Heartbeats>, config: Arc<Config>) {
     loop {
-        magpie_task::tick(every).await;
+        magpie_task::tick(config.heartbeat_every).await;
         let Some(groups) = groups.upgrade() else {
             return;
         };
         let start = || groups.read().values().for_each(|group| group.on_timer());
-        heartbeats.round(every, start).await;
+        heartbeats.round(config.call_within, start).await;
     }
 }
 

@@ -187,15 +187,16 @@ impl NetStreamAppend<Types> for MemberClient {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _: RPCOption,
     ) -> BoxFuture<'s, Result<AppendResults<'s>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         if self.follower.is_some() {
             // openraft sends each heartbeat as a stream of one request, for which a unary call is enough.
-            // It sends no other heartbeat until this one has ended, so a lost reply must not be awaited beyond the deadline.
-            let (this, within) = (&*self, option.hard_ttl());
+            // It sends no other heartbeat until this one has ended, so a lost reply must be given up well within the lease.
+            // openraft's own deadline of one interval would fail every heartbeat on a slower link.
+            let (this, within) = (&*self, self.config.call_within);
             let results = input.then(move |request| async move {
                 let reply = tokio::time::timeout(within, this.heartbeat(wire::append(request)))
                     .await
