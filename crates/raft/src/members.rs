@@ -171,12 +171,24 @@ impl<M: StateMachine> RaftGroup<M> {
     /// Ends the lease of the leader `gone`, whose process is known to have exited. This follower can then vote or start an election without
     /// waiting for the lease to expire. It has no effect if the node has since voted for another leader.
     pub async fn give_up_lease_of(&self, gone: NodeId) {
+        // A follower's only reaction to a transfer to another node is to end the lease.
+        self.assume_transfer(gone, gone).await;
+    }
+
+    /// Starts an election that overrides the lease of `leader`, as if that had handed over to this
+    /// voter. It is an ordinary election otherwise, which a follower with a short log loses.
+    pub async fn take_over_from(&self, leader: NodeId) {
+        if !self.inner.candidacy.is_suspended() {
+            self.assume_transfer(leader, self.inner.node).await;
+        }
+    }
+
+    async fn assume_transfer(&self, from: NodeId, to: NodeId) {
         let vote = self.inner.raft.metrics().borrow_watched().vote;
-        if vote.leader_id.voted_for != gone.0 {
+        if vote.leader_id.voted_for != from.0 {
             return;
         }
-        // Simulate a leadership transfer to a node other than this one. A follower's only reaction to that is to end the lease.
-        let transfer = TransferLeaderRequest::new(vote, gone.0, None);
+        let transfer = TransferLeaderRequest::new(vote, to.0, None);
         // An error means that the group is stopped.
         let _ = self.inner.raft.handle_transfer_leader(transfer).await;
     }
