@@ -281,6 +281,12 @@ impl Log {
         })
     }
 
+    /// Calls `done` after as long as a small append would take now. It changes no group.
+    pub fn probe(&self, done: impl FnOnce() + Send + 'static) {
+        // A log that has stopped drops `done`, and reports its error to the groups.
+        let _ = self.push(Action::Probe, Box::new(|_| done()));
+    }
+
     /// Saves the group's commit index without causing a sync. It becomes durable with the next sync, so recovery may find an older value.
     ///
     /// # Errors

@@ -223,6 +223,7 @@ impl Committer {
             Action::Drop(first) => {
                 self.encode(record(Kind::Drop, 0, u64::from(*first), 0), &[])?;
             }
+            Action::Probe => self.encode(record(Kind::Watermark, 0, 0, 0), &[])?,
             Action::Seal if self.shared.spares.count() > 0 => self.begin_segment()?,
             Action::Seal => {}
         }
@@ -414,7 +415,7 @@ impl Committer {
                 self.complete_register(group, places, true, |g| &mut g.committed);
                 self.complete_register(group, places, true, |g| &mut g.purged);
             }
-            Action::Drop(_) => {
+            Action::Drop(_) | Action::Probe => {
                 take_front(places, 1);
             }
             Action::Seal => {}

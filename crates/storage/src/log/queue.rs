@@ -61,6 +61,8 @@ pub(super) enum Action {
     Drop(u32),
     /// Seals the active segment and continues in a spare one, if there is one.
     Seal,
+    /// Writes and syncs a watermark, to measure the disk.
+    Probe,
 }
 
 impl Action {
@@ -88,7 +90,7 @@ impl Action {
     fn may_overtake(&self, waiting: &mut HashSet<GroupId>) -> bool {
         let group = match self {
             Self::Drop(_) | Self::MoveRegisters(..) => return true,
-            Self::Seal => return false,
+            Self::Seal | Self::Probe => return false,
             Self::Purge {
                 is_durable: true, ..
             } => return true,
