@@ -8,6 +8,7 @@ mod raise;
 mod restore;
 mod routes;
 mod rows;
+mod service;
 mod zones;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -21,6 +22,7 @@ pub use command::{ControlAnswer, ControlCommand, Requirement, RouteChange};
 pub use member::{Member, MemberState, Settings};
 pub use placement::{Moves, plan};
 pub use raise::Raise;
+pub use service::{Service, Slowness};
 pub use zones::Zones;
 
 use crate::machine::CHANGED_MAX;
@@ -51,6 +53,8 @@ pub struct ControlState {
     /// Members that were removed or replaced. Their ids can never join again.
     former: BTreeSet<NodeId>,
     zones: Zones,
+    /// The members whose current incarnation has ever left service.
+    services: BTreeMap<NodeId, Service>,
     /// Replicas of each partition, the preferred leader first.
     placement: BTreeMap<PartitionId, Vec<NodeId>>,
     /// The initial replicas of each partition that is not known to have had a leader. Only they may bootstrap its Raft group.
@@ -77,6 +81,7 @@ impl Default for ControlState {
             members: BTreeMap::new(),
             former: BTreeSet::new(),
             zones: Zones::default(),
+            services: BTreeMap::new(),
             placement: BTreeMap::new(),
             founders: BTreeMap::new(),
             routes: RouteTable::with_limits(ROUTE_LIMITS),
@@ -238,6 +243,11 @@ impl StateMachine for ControlState {
             }
             Ok(ControlCommand::Announce { member, previous }) => self.announce(member, previous),
             Ok(ControlCommand::MarkDown { node, incarnation }) => self.mark_down(node, incarnation),
+            Ok(ControlCommand::SetService {
+                node,
+                incarnation,
+                service,
+            }) => self.set_service(node, incarnation, service),
             Ok(ControlCommand::Remove { node }) => self.remove(node),
             Ok(ControlCommand::SetZone { node, zone }) => self.set_zone(node, zone),
             Ok(ControlCommand::SetReplicas {
@@ -384,7 +394,7 @@ impl ControlState {
         }
         let known = self.members.get(&member.id);
         if known.is_some_and(|known| known.incarnation != member.incarnation) {
-            self.drop_routes(member.id);
+            self.end_incarnation(member.id);
         }
         self.changed.insert(rows::member_key(member.id));
         self.members.insert(
@@ -405,7 +415,7 @@ impl ControlState {
         {
             member.state = MemberState::Down;
             self.changed.insert(rows::member_key(node));
-            self.drop_routes(node);
+            self.end_incarnation(node);
         }
         ControlAnswer::Done
     }
@@ -430,7 +440,7 @@ impl ControlState {
     }
 
     fn forget_member(&mut self, node: NodeId) {
-        self.drop_routes(node);
+        self.end_incarnation(node);
         self.members.remove(&node);
         self.former.insert(node);
         if self.zones.0.remove(&node).is_some() {

@@ -14,6 +14,7 @@ pub use version::Requirement;
 
 use super::member::{Member, Settings};
 use super::raise::Raise;
+use super::service::Service;
 use crate::wire::{Wire, finish, from_json, layout, read, read_u8};
 use crate::{ClusterId, DecodeError, Incarnation, NodeId, PartitionId, Version};
 
@@ -107,6 +108,15 @@ pub enum ControlCommand {
     Access(Change),
     /// Makes every CONNECT read its user's topic memberships from now on.
     UseTopicMemberships,
+    /// Takes a member out of service, or returns it.
+    SetService {
+        /// The member.
+        node: NodeId,
+        /// The command is refused unless this incarnation is up.
+        incarnation: Incarnation,
+        /// The new state, with the revision that it replaces. Any other revision refuses it.
+        service: Service,
+    },
     /// Records that a backup was stored.
     RecordBackup {
         /// The time at which the backup began, in Unix milliseconds.

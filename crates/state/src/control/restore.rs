@@ -46,6 +46,7 @@ impl ControlState {
             raise,
             members,
             zones,
+            services,
             former,
             placement,
             founders,
@@ -78,6 +79,7 @@ impl ControlState {
         };
         *members = [(node, member)].into();
         zones.0.clear();
+        services.clear();
         former.clear();
         let partitions = (0..settings.partitions).map(PartitionId);
         *placement = partitions.map(|id| (id, vec![node])).collect();

@@ -15,6 +15,7 @@ mod table {
     pub(super) const MEMBER: u8 = b'm';
     pub(super) const FORMER: u8 = b'x';
     pub(super) const ZONE: u8 = b'z';
+    pub(super) const SERVICE: u8 = b'v';
     pub(super) const PLACEMENT: u8 = b'p';
     pub(super) const FOUNDERS: u8 = b'f';
     pub(super) const LAST_BACKUP: u8 = b'b';
@@ -74,6 +75,10 @@ pub(super) fn zone_key(node: NodeId) -> Vec<u8> {
     node_key(table::ZONE, node)
 }
 
+pub(super) fn service_key(node: NodeId) -> Vec<u8> {
+    node_key(table::SERVICE, node)
+}
+
 pub(super) fn placement_key(partition: PartitionId) -> Vec<u8> {
     partition_key(table::PLACEMENT, partition)
 }
@@ -123,6 +128,7 @@ impl ControlState {
             .chain(self.members.keys().map(|node| member_key(*node)))
             .chain(self.former.iter().map(|node| former_key(*node)))
             .chain(self.zones.0.keys().map(|node| zone_key(*node)))
+            .chain(self.services.keys().map(|node| service_key(*node)))
             .chain(
                 self.placement
                     .keys()
@@ -159,6 +165,7 @@ impl ControlState {
             table::MEMBER => self.members.get(&node()?).map(to_json),
             table::FORMER => self.former.contains(&node()?).then(Vec::new),
             table::ZONE => self.zones.0.get(&node()?).map(to_json),
+            table::SERVICE => self.services.get(&node()?).map(to_json),
             table::PLACEMENT => self.placement.get(&partition()?).map(to_json),
             table::FOUNDERS => self.founders.get(&partition()?).map(to_json),
             table::LAST_BACKUP => self.last_backup_ms.as_ref().map(to_json),
@@ -211,6 +218,10 @@ impl ControlState {
             table::ZONE => {
                 let node = NodeId(read_u64(&mut key, "zone")?);
                 self.zones.0.insert(node, from_json(&value, "zone")?);
+            }
+            table::SERVICE => {
+                let node = NodeId(read_u64(&mut key, "service")?);
+                self.services.insert(node, from_json(&value, "service")?);
             }
             table::PLACEMENT => {
                 let partition = PartitionId(read_u16(&mut key, "partition")?);

@@ -174,8 +174,11 @@ impl Version {
     pub const SINK_RATE: Self = Self(6);
 }
 
-/// Release 0.6.0: data format 7, which has no feature yet.
+/// Release 0.6.0: data format 7.
 impl Version {
+    /// A node that is slow or drained can be taken out of service.
+    pub const SERVICE_STATES: Self = Self(7);
+
     /// The newest format that this release reads and writes.
     pub const NEWEST: Self = Self(7);
 }

@@ -33,6 +33,7 @@ impl Requirement {
     pub const LIVE_CHATS: Self = Self::new(Version::LIVE_CHATS, None, "since, watch and typing need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const ERASURE_NOTICES: Self =
         Self::new(Version::ERASURE_NOTICES, Some("announce_erasures"), "notices of erasures need data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    const SERVICE: Self = Self::new(Version::SERVICE_STATES, None, "taking a node out of service needs data format {}");
     const ZONES: Self = Self::new(Version::ZONES, None, "zones need data format {}");
     const HISTORY: Self = Self::new(Version::HISTORY, None, "history needs data format {}: run `magpie ctl upgrade` once all nodes have this version");
     const EDITS: Self = Self::new(Version::EDITS, Some("edit_within_s"), "edits need data format {}: run `magpie ctl upgrade` once all nodes have this release");
@@ -81,6 +82,7 @@ impl ControlCommand {
             | Self::MarkFounded { partitions: _ }
             | Self::Routes { node: _, incarnation: _, changes: _ }
             | Self::SetDirect { filters: _ } => Vec::new(),
+            Self::SetService { node: _, incarnation: _, service: _ } => vec![Requirement::SERVICE],
             Self::SetZone { node: _, zone: _ } => vec![Requirement::ZONES],
             Self::UseTopicMemberships => vec![Requirement::MEMBERSHIPS],
             Self::RecordBackup { started_ms: _ } => vec![Requirement::BACKUP_TIME],

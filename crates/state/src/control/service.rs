@@ -1,0 +1,150 @@
+//! Which members are out of service, although they are up and vote (ADR 52).
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ControlAnswer, ControlState, refused, rows};
+use crate::{Incarnation, NodeId};
+
+/// Whether one incarnation of a member serves clients. Each begins with the default, in service.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    /// Counts the changes, so that a delayed command cannot undo a later one.
+    pub revision: u64,
+    /// Why the node must not serve. Only the control group's leader changes it.
+    pub set_aside: Option<Slowness>,
+    /// The node delivers nothing, so no operation waits for it. Only the node itself clears this.
+    pub is_withdrawn: bool,
+}
+
+/// The part of a node that is slow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Slowness {
+    /// Writes to its log are slow, or hang.
+    Disk,
+    /// Its links to the other nodes are slow, congested or flapping.
+    Network,
+    /// Its process gets too little CPU time.
+    Cpu,
+}
+
+impl fmt::Display for Slowness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Disk => "disk",
+            Self::Network => "network",
+            Self::Cpu => "cpu",
+        })
+    }
+}
+
+impl ControlState {
+    /// The service state of a member's current incarnation.
+    #[must_use]
+    pub fn service(&self, node: NodeId) -> Service {
+        self.services.get(&node).copied().unwrap_or_default()
+    }
+
+    /// Whether a member may be delivering messages: it is up, and not withdrawn.
+    #[must_use]
+    pub fn is_serving(&self, node: NodeId) -> bool {
+        self.is_up(node) && !self.service(node).is_withdrawn
+    }
+
+    /// The member that is set aside. There is at most one.
+    #[must_use]
+    pub fn set_aside(&self) -> Option<NodeId> {
+        let mut services = self.services.iter();
+        services.find_map(|(node, service)| service.set_aside.map(|_| *node))
+    }
+
+    pub(super) fn set_service(
+        &mut self,
+        node: NodeId,
+        incarnation: Incarnation,
+        mut service: Service,
+    ) -> ControlAnswer {
+        if !self.is_up(node) || self.members[&node].incarnation != incarnation {
+            return refused("the incarnation is not up");
+        }
+        if service.revision != self.service(node).revision {
+            return refused("the node's service state has changed");
+        }
+        if service.set_aside.is_some() && self.set_aside().is_some_and(|other| other != node) {
+            return refused("another node is set aside");
+        }
+        service.revision += 1;
+        self.services.insert(node, service);
+        self.changed.insert(rows::service_key(node));
+        ControlAnswer::Done
+    }
+
+    /// Drops what belongs to a member's incarnation, which has ended.
+    pub(super) fn end_incarnation(&mut self, node: NodeId) {
+        self.drop_routes(node);
+        if self.services.remove(&node).is_some() {
+            self.changed.insert(rows::service_key(node));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::StateMachine as _;
+
+    const A: NodeId = NodeId(1);
+    const B: NodeId = NodeId(2);
+    const ASIDE: Service = Service {
+        revision: 0,
+        set_aside: Some(Slowness::Disk),
+        is_withdrawn: true,
+    };
+
+    fn two_members() -> ControlState {
+        let mut state = ControlState::default();
+        state.restore(A, 0);
+        let mut other = state.members[&A].clone();
+        other.id = B;
+        state.members.insert(B, other);
+        state
+    }
+
+    fn set(state: &mut ControlState, node: NodeId, service: Service) -> bool {
+        state.set_service(node, Incarnation::default(), service) == ControlAnswer::Done
+    }
+
+    #[test]
+    fn a_delayed_withdrawal_does_not_undo_a_return() {
+        let mut state = two_members();
+        assert!(set(&mut state, A, Service::default()));
+        assert!(!set(&mut state, A, ASIDE));
+        assert!(state.is_serving(A));
+    }
+
+    #[test]
+    fn one_node_is_set_aside_until_its_incarnation_ends() {
+        let mut state = two_members();
+        assert!(set(&mut state, A, ASIDE));
+        let mut loaded = ControlState::default();
+        for row in state.rows() {
+            loaded.load(row).expect("its own row");
+        }
+        assert_eq!(
+            loaded.service(A),
+            Service {
+                revision: 1,
+                ..ASIDE
+            }
+        );
+        assert!(!set(&mut state, B, ASIDE));
+        let mut restarted = state.members[&A].clone();
+        restarted.incarnation.counter += 1;
+        state.announce(restarted, Incarnation::default());
+        assert!(state.is_serving(A));
+        assert!(!set(&mut state, A, ASIDE));
+        assert!(set(&mut state, B, ASIDE));
+    }
+}
