@@ -28,6 +28,7 @@ use magpie_delivery::sessions::outbox::OutboxProgress;
 use magpie_failpoint::wall_ms;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::query::{here_or_leader, partition_id, replica, unavailable};
+use magpie_partitions::replica_task::outbox_drained;
 use magpie_partitions::stream::Done;
 use magpie_partitions::{Error, Event, Exception, Partitions, proto};
 use magpie_rpc::Purpose;
@@ -389,7 +390,8 @@ impl TopicMemberships {
             }
             if open.is_empty() {
                 let index = self.index_of(partition, committed.first).await?;
-                self.confirmed(partition, index).await;
+                let users = outcomes.iter().map(|(at, _)| changes[*at].user.clone());
+                self.confirmed(partition, index, users.collect()).await;
                 return Ok(outcomes);
             }
             Backoff::Prompt.pause().await;
@@ -431,24 +433,6 @@ impl TopicMemberships {
                 .config
                 .membership_limits(self.partitions.count()),
         }))
-    }
-
-    /// Waits until the changes up to the log entry `index` are in effect everywhere.
-    async fn confirmed(&self, partition: PartitionId, index: u64) {
-        let request = proto::TopicMembershipsRequest {
-            partition: u32::from(partition.0),
-            at_least: index,
-            confirmed: true,
-            ..Default::default()
-        };
-        let asking = self.partitions.asking();
-        while asking
-            .leader(partition, request.clone(), ANSWER_WITHIN)
-            .await
-            .is_none()
-        {
-            Backoff::Prompt.pause().await;
-        }
     }
 
     /// Lists up to `limit` memberships of a user, ordered by filter, after the filter `after`. The list includes every change that was
@@ -602,7 +586,11 @@ async fn serve(
     // The changes of one log entry are confirmed together.
     let revision = group.with_state(|state| state.memberships().revision());
     let revision = revision.min(Position::at(request.at_least, 0));
+    if request.skips_connections {
+        outbox_drained(&group).await;
+    }
     while request.confirmed
+        && !request.skips_connections
         && group.with_state(|state| state.memberships().confirmed_revision()) < revision
     {
         applied

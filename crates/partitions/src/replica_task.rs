@@ -66,3 +66,12 @@ pub async fn propose(group: &Partition, command: &PartitionCommand) -> Option<u6
     let proposal = tokio::time::timeout(PROPOSE_WITHIN, group.propose(command.encode()));
     proposal.await.ok()?.ok().map(|(index, _)| index)
 }
+
+/// Resolves when the batches that are in a replica's outbox now have reached their targets.
+pub async fn outbox_drained(group: &Partition) {
+    for (target, seq) in group.with_state(|state| state.outbox().ends()) {
+        while group.with_state(|state| state.outbox().contains(target, seq)) {
+            magpie_task::Backoff::Prompt.pause().await;
+        }
+    }
+}

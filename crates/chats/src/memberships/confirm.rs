@@ -3,6 +3,7 @@
 //! The stored sessions come first, and then the connections. So a connection that a node's update misses, because it begins later, loads a
 //! session that already has the change.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use magpie_task::Backoff;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::TopicMemberships;
+use super::{ANSWER_WITHIN, TopicMemberships};
 
 /// The minimum interval between checks of a partition, so that a stream of messages wakes the task only so often.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
@@ -27,10 +28,56 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 const UNUSED_LOOK_EVERY: Duration = Duration::from_secs(5);
 /// The most user names in one call.
 const USERS_MAX: usize = 2048;
+/// A request for more users only waits for the leader. Its own calls would add to an overload.
+const OWN_USERS_MAX: usize = 64;
 
 const GAUGES: [&str; 2] = ["magpie_memberships", "magpie_membership_users_unconfirmed"];
 
 impl TopicMemberships {
+    /// Waits until the changes of `users` up to the log entry `index` are in effect everywhere.
+    ///
+    /// The leader confirms all users of a partition together, so one stuck connection delays them
+    /// all. If that takes long, the request updates the connections of its own users itself.
+    pub(super) async fn confirmed(
+        &self,
+        partition: PartitionId,
+        index: u64,
+        users: BTreeSet<Text>,
+    ) {
+        let users = Vec::from_iter(users);
+        let own = async {
+            tokio::time::sleep(self.partitions.config.election_timeout).await;
+            self.ask_confirmed(partition, index, true).await;
+            self.control
+                .on_every_node(|node| self.update_node(node, &users))
+                .await;
+            magpie_failpoint::case!("a membership change is confirmed for its own users");
+        };
+        tokio::select! {
+            biased;
+            () = self.ask_confirmed(partition, index, false) => {}
+            () = own, if users.len() <= OWN_USERS_MAX => {}
+        }
+    }
+
+    async fn ask_confirmed(&self, partition: PartitionId, index: u64, skips_connections: bool) {
+        let request = proto::TopicMembershipsRequest {
+            partition: u32::from(partition.0),
+            at_least: index,
+            confirmed: true,
+            skips_connections,
+            ..Default::default()
+        };
+        let asking = self.partitions.asking();
+        while asking
+            .leader(partition, request.clone(), ANSWER_WITHIN)
+            .await
+            .is_none()
+        {
+            Backoff::Prompt.pause().await;
+        }
+    }
+
     /// Confirms a partition's changes during one term.
     pub(super) async fn lead(self: Arc<Self>, partition: PartitionId, group: Partition) {
         let gauges = LeaderGauges::new(partition, &GAUGES);

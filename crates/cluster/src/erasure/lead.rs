@@ -18,7 +18,7 @@ use magpie_partitions::groups::Groups;
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::proto;
 use magpie_partitions::query::{QueryContext, partition_id, replica, unavailable};
-use magpie_partitions::replica_task::{Partition, propose, rounds};
+use magpie_partitions::replica_task::{Partition, outbox_drained, propose, rounds};
 use magpie_state::partition::{PartitionCommand, PartitionState};
 use magpie_state::{NodeId, PartitionId, Position, Version};
 use tokio::time::Instant;
@@ -32,8 +32,6 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// How long a batch waits for nodes to report their clients' acknowledgements. A node reports no further than the last message that it
 /// has received, so the wait needs a bound.
 const REPORTED_WITHIN: Duration = Duration::from_secs(10);
-/// The interval at which a report checks an outbox that it waits for.
-const OUTBOX_LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// The interval at which replicas are asked about a pass over old history, which may take days.
 const DEFERRED_ASK_EVERY: Duration = Duration::from_secs(5);
@@ -224,11 +222,7 @@ async fn serve_status(
         group.catch_up().await.map_err(unavailable)?;
     }
     if request.drains_outbox {
-        for (target, seq) in group.with_state(|it| it.outbox().ends()) {
-            while group.with_state(|state| state.outbox().contains(target, seq)) {
-                tokio::time::sleep(OUTBOX_LOOK_EVERY).await;
-            }
-        }
+        outbox_drained(&group).await;
     }
     let (backlog, progress) =
         group.with_state(|state| (Backlog::of(state), state.pending_erasures().progress()));

@@ -7,6 +7,7 @@ mod backup;
 mod data_path;
 mod erasure;
 mod history;
+mod memberships;
 mod node;
 mod reconnect;
 mod sessions;

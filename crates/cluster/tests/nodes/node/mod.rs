@@ -19,6 +19,9 @@ pub(crate) mod sessions;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
+/// No node confirms that it has updated the connections of this user.
+pub(crate) const STUCK_USER: &str = "stuck";
+
 /// A node whose broker is this test.
 pub(crate) struct Node {
     pub(crate) cluster: Cluster,
@@ -238,7 +241,11 @@ async fn run_broker(
                     let answer = Arc::clone(&answer);
                     tokio::spawn(async move { left.send(*answer.lock().await) });
                 }
-                Event::MembershipsChanged { updated, .. } => drop(updated.send(())),
+                Event::MembershipsChanged { users, updated } => {
+                    if users.iter().all(|user| &**user != STUCK_USER) {
+                        let _ = updated.send(());
+                    }
+                }
                 Event::Marked(_)
                 | Event::ChatActivity(_)
                 | Event::ChatActivityLost
