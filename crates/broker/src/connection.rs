@@ -23,6 +23,7 @@ mod notices;
 mod outputs;
 mod oversized;
 mod pacing;
+mod pause;
 mod publishing;
 mod reading;
 mod replay;
@@ -47,6 +48,7 @@ use magpie_inbox::{Inbox, SLICE_BYTES_MIN};
 use magpie_session as session;
 use magpie_session::{CloseCause, Eviction};
 use magpie_state::{CloseKind, SessionProgress};
+use magpie_task::Backoff;
 use magpie_transport::{Peer, Stream};
 use tokio::sync::oneshot;
 use tracing::{Span, debug_span, field};
@@ -66,6 +68,8 @@ use crate::task;
 use auth::AuthExchange;
 use history::HistoryRequests;
 use pacing::AckWindow;
+use pause::Pause;
+pub(crate) use pause::wake_paused;
 pub(crate) use shared::Shared;
 use subscription_change::BackendChanges;
 use timer::Timer;
@@ -148,6 +152,7 @@ struct Driver {
     write_failed: bool,
     taken: Taken,
     is_evicted: bool,
+    pause: Pause,
     /// Present from a PUBLISH or PUBREL until the connection is idle, or longer if it has state to keep.
     publisher: Option<Box<Publisher>>,
     /// Present once attached, if the session is persistent.
@@ -224,6 +229,7 @@ impl Driver {
             write_failed: false,
             taken: Taken::default(),
             is_evicted: false,
+            pause: Pause::Off,
             publisher: None,
             persistent: None,
             inbox: Inbox::default(),
@@ -250,12 +256,17 @@ impl Driver {
         for _ in 0..ROUNDS_MAX {
             let now = Instant::now();
             let mut has_progress = self.poll_mailbox(cx, now);
+            if self.pause != Pause::Off || !self.node.lease.is_valid(now) {
+                self.follow_lease(now);
+            }
             has_progress |= self.poll_read(cx, now);
-            has_progress |= self.poll_check(cx, now);
-            self.resume_shares();
-            has_progress |= self.hand_over_deliveries(now);
-            self.start_reads();
-            has_progress |= self.history.is_some() && self.poll_history(cx);
+            if self.pause == Pause::Off {
+                has_progress |= self.poll_check(cx, now);
+                self.resume_shares();
+                has_progress |= self.hand_over_deliveries(now);
+                self.start_reads();
+                has_progress |= self.history.is_some() && self.poll_history(cx);
+            }
             self.end_burst();
             has_progress |= self.poll_submitting(cx);
             has_progress |= self.end_for_rate(now);
@@ -346,11 +357,26 @@ impl Driver {
     }
 
     fn poll_time(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
-        let session_at = self.session.poll_timeout();
-        if session_at.is_some_and(|at| at <= now) {
-            self.session.handle_timeout(now);
-            self.drain(now);
-            return true;
+        // Whatever has paused this node may also have held up the client's pings.
+        let mut session_at = self
+            .session
+            .poll_timeout()
+            .filter(|_| self.pause == Pause::Off);
+        if let Some(at) = session_at.filter(|at| *at <= now) {
+            // After a stall of the process, timers can fire before the runtime polls the sockets.
+            let may_have_ping = self.active_at < at
+                && self.out.can_write(&self.node)
+                && self.session.wants_packets()
+                && self.submitting.is_none()
+                && self.may_take(now)
+                && self.socket.has_unread_bytes();
+            if !may_have_ping {
+                self.session.handle_timeout(now);
+                self.drain(now);
+                return true;
+            }
+            // The socket wakes the task, unless its bytes are only a part of a TLS record.
+            session_at = Some(now + Backoff::Prompt.first());
         }
         let expires_at = self
             .permissions

@@ -172,6 +172,11 @@ impl Mailbox {
         }
     }
 
+    /// Adds the connection's task to `wakes`, without an event.
+    pub(crate) fn wake_among(&self, wakes: &mut Wakes) {
+        wakes.add(self.contents.lock().waker.clone());
+    }
+
     /// Whether the connection is closing or closed.
     pub(crate) fn is_evicted(&self) -> bool {
         let contents = self.contents.lock();

@@ -26,7 +26,7 @@ use crate::auth::access::Access;
 use crate::auth::{password_sharing, revocation};
 use crate::chats::Chats;
 use crate::config::CLOSE_TIMEOUT;
-use crate::connection::{CoarseTimers, Shared};
+use crate::connection::{CoarseTimers, Shared, wake_paused};
 use crate::delivery::clients::Clients;
 use crate::delivery::history::Reader;
 use crate::delivery::progress::{self, ProgressTracker};
@@ -515,6 +515,7 @@ fn build_shared(
         spent_budgets: SpentBudgets::default(),
         has_ignored_retain: AtomicBool::new(false),
         refuses_clients: AtomicBool::new(false),
+        lease: cluster.health.lease.clone(),
         config: Arc::new(config),
         cluster,
         metrics,
@@ -546,6 +547,11 @@ fn spawn_tasks(shared: &Shared, acceptor: &Acceptor, events: Events, stop: &Canc
     task::spawn(Arc::clone(&shared.coarse_timers).run(stop()));
     let policy = shared.cluster.access.policy();
     task::spawn(revocation::run(access(), registry(), policy, stop()));
+    let stop_waking = stop();
+    let waking = wake_paused(shared.lease.clone(), registry());
+    task::spawn(async move {
+        stop_waking.run_until_cancelled(waking).await;
+    });
     let sharing = shared.config.auth.password_sharing;
     let passwords = password_sharing::run(access(), registry(), cluster(), sharing, stop());
     task::spawn(passwords);

@@ -169,7 +169,7 @@ impl ChatNotices {
                     self.receive(call).await;
                 }
             };
-            let others = join_all(self.members.reachable_others().into_iter().map(to_node));
+            let others = join_all(self.members.serving_others().into_iter().map(to_node));
             let _ = tokio::join!(
                 tokio::time::timeout(NOTIFY_WITHIN, async { tokio::join!(here, others) }),
                 tokio::time::sleep(NOTIFY_EVERY)

@@ -23,6 +23,7 @@ mod operator;
 mod scheduled;
 mod services;
 mod start;
+mod withdrawal;
 
 pub use api::{Cluster, Features};
 pub use backup::{Backup, BackupBase, BackupError, BackupStatus, Backups, HistoryPart, WantedPart};
@@ -37,7 +38,7 @@ pub use magpie_archive::{
 };
 pub use magpie_chats::{Hurry, MembershipOutcome, TopicMemberships};
 pub use magpie_control::{
-    Access, Disk, Formats, Health, Load, Loads, Members, NodeLoad, Removal, StoredIdentity,
+    Access, Disk, Formats, Health, Lease, Load, Loads, Members, NodeLoad, Removal, StoredIdentity,
     history_dir,
 };
 pub use magpie_delivery::{

@@ -53,9 +53,7 @@ impl Access {
             let _round = round.lock().await;
             if !is_confirmed() {
                 let began = Instant::now();
-                self.control
-                    .wait_applied(self.control.read_index().await)
-                    .await;
+                self.control.until_current().await;
                 *as_of.lock() = Some(began);
             }
         })

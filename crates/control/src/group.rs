@@ -15,7 +15,9 @@ use bytes::Bytes;
 use magpie_codec::ClusterMark;
 use magpie_partitions::Error;
 use magpie_raft::{ClusterFormat, Observer};
-use magpie_state::control::{ControlAnswer, ControlCommand, ControlState, MemberState, Settings};
+use magpie_state::control::{
+    ControlAnswer, ControlCommand, ControlState, MemberState, Service, Settings,
+};
 use magpie_state::{Incarnation, NodeId, NodeIncarnation, Version};
 use magpie_task::OpaqueArc;
 use tokio::sync::watch;
@@ -170,6 +172,14 @@ impl ControlGroup {
         self.state(|state| {
             let member = state.members().get(&node);
             member.map_or_else(|| node.to_string(), |member| member.name.clone())
+        })
+    }
+
+    /// The service state of an incarnation; the default unless it is the current one.
+    pub fn service_of(&self, id: NodeIncarnation) -> Service {
+        self.state(|state| match state.members().get(&id.node) {
+            Some(member) if member.incarnation == id.incarnation => state.service(id.node),
+            _ => Service::default(),
         })
     }
 

@@ -1,7 +1,10 @@
 //! Decides whether this node may accept clients. Only recently confirmed leaders count.
 
 pub(crate) mod drain;
+pub(crate) mod lease;
+mod outage;
 pub(crate) mod restart_safety;
+mod withdrawal;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -16,6 +19,8 @@ use magpie_task::OpaqueArc;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use self::lease::Lease;
+use self::outage::{Contact, Outage};
 use crate::access::Access;
 use crate::disk::Disk;
 use crate::formation::announce::Announcer;
@@ -28,8 +33,8 @@ use crate::throttled_log::ThrottledLog;
 
 const LOG: &str = "magpie_cluster::control::readiness";
 
-/// A node that resumes after a stall briefly looks isolated, so isolation must last this long to count.
-const ALONE_FOR: Duration = Duration::from_millis(300);
+/// The rest of a lease then outlasts an election.
+const RENEWALS_PER_LEASE: u32 = 5;
 
 const READY_LOOK_EVERY: Duration = Duration::from_millis(200);
 
@@ -50,6 +55,8 @@ pub(crate) struct Facts<'a> {
     /// Whether this incarnation is committed to the control state and applied locally.
     pub(crate) is_announced: bool,
     pub(crate) is_draining: bool,
+    pub(crate) is_set_aside: bool,
+    pub(crate) has_lease: bool,
     /// Why the seeds keep a cluster of one from being ready.
     pub(crate) seeds_objection: Option<String>,
     /// By how much this node's clock is off, and what is allowed.
@@ -66,6 +73,11 @@ pub(crate) struct Facts<'a> {
 /// Ready, or the first reason why not.
 fn readiness(facts: &Facts<'_>) -> Readiness {
     let not = |why: String| Readiness::NotReady(why);
+    if facts.is_set_aside {
+        return not(String::from(
+            "the node is set aside because it is slow: magpie ctl nodes shows the cause",
+        ));
+    }
     if facts.is_draining {
         return not(String::from(DRAINING));
     }
@@ -107,6 +119,11 @@ fn readiness(facts: &Facts<'_>) -> Readiness {
             facts.clock_off.as_secs()
         ));
     }
+    if !facts.has_lease {
+        return not(String::from(
+            "the node is catching up with the control group; if this lasts, check its disk and its network",
+        ));
+    }
     Readiness::Ready
 }
 
@@ -125,17 +142,29 @@ pub struct Health {
     pub(crate) is_draining: Arc<AtomicBool>,
     /// Whether this incarnation has been seen to count towards all its majorities.
     pub(crate) has_synced: Arc<AtomicBool>,
+    /// Whether this node's connections may be served.
+    pub lease: Lease,
+    /// The local control state has everything that was committed before this time.
+    pub(crate) renewed: watch::Sender<Option<Instant>>,
+    /// Whether other nodes may have stopped waiting for this one, and it has not rejoined since.
+    pub(crate) is_out: watch::Sender<bool>,
 }
 
 impl Health {
-    /// Keeps [`readiness`](Self::readiness) up to date, and disconnects all clients when another node would serve them better. That happens
-    /// at once if this node reaches no other node or is split off from its seeds, and otherwise before the cluster can declare it down.
+    /// Keeps [`readiness`](Self::readiness) and the lease up to date. Disconnects all clients if
+    /// the node is split off from its seeds, and before the cluster can declare it down.
     pub(crate) async fn watch_readiness(self) {
         let mut is_closed = false;
-        let mut alone_since = None;
+        let mut outage = Outage::default();
+        let mut looked = Instant::now();
+        let mut renewed = self.renewed.subscribe();
         let mut quorum_lost_at = None;
         let advised = ThrottledLog::default();
         loop {
+            self.review_lease(
+                &mut outage,
+                std::mem::replace(&mut looked, Instant::now()).elapsed(),
+            );
             let has_quorum =
                 |group| self.node.is_confirmed(group) || self.members.is_electing(group);
             let mut now = readiness(&self.facts(&|| self.members.missing_names(), &has_quorum));
@@ -154,17 +183,12 @@ impl Health {
                 Readiness::NotReady(_) => self.look_every(),
             };
             self.set_readiness(now);
-            let cut_off = self.node.cut_off_for();
-            let limit = self.node.config.down_after / 2;
-            let now = Instant::now();
-            alone_since = self.members.is_alone().then(|| alone_since.unwrap_or(now));
-            let is_alone = alone_since.is_some_and(|since| now - since > ALONE_FOR);
-            let has_lost_majority = is_alone || cut_off.is_some_and(|time| time > limit);
+            let is_lasting = outage.is_lasting(&self.node.config);
             let why = match self.seed_check.is_split_off() {
                 true => Some("a seed of this node belongs to another cluster"),
-                false => {
-                    has_lost_majority.then_some("this node has lost the majority of the cluster")
-                }
+                false => is_lasting.then_some(
+                    "this node has lost the majority of the cluster, or cannot keep up with it",
+                ),
             };
             if let Some(why) = why.filter(|_| !is_closed) {
                 is_closed = true;
@@ -175,17 +199,62 @@ impl Health {
                     // Sending fails only if the broker has stopped, and then there are no clients.
                     _ = sent => {}
                 }
-            } else if why.is_none()
-                && alone_since.is_none()
-                && cut_off.is_some_and(|time| time <= limit)
-            {
+            } else if why.is_none() {
                 is_closed = false;
             }
             tokio::select! {
                 () = self.node.stop.cancelled() => return,
                 () = magpie_task::tick(pause) => {}
+                _ = renewed.changed() => {}
             }
         }
+    }
+
+    /// Confirms periodically that the local control state is current, until the node stops.
+    pub(crate) async fn renew_lease(self) {
+        let renewals = async {
+            // The sender is in `self`.
+            let _ = self
+                .announcer
+                .announced
+                .subscribe()
+                .wait_for(Option::is_some)
+                .await;
+            loop {
+                let began = Instant::now();
+                let next = magpie_task::tick(self.node.config.lease() / RENEWALS_PER_LEASE);
+                if !self.control.is_only_member() {
+                    self.control.until_current().await;
+                }
+                self.renewed.send_replace(Some(began));
+                next.await;
+            }
+        };
+        self.node.stop.run_until_cancelled(renewals).await;
+    }
+
+    fn review_lease(&self, outage: &mut Outage, elapsed: Duration) {
+        let config = &self.node.config;
+        // This is read before the state, which is therefore at least as new.
+        let Some(renewed) = *self.renewed.borrow() else {
+            return;
+        };
+        if self.is_set_aside() || self.service().is_withdrawn {
+            self.is_out.send_replace(true);
+        }
+        let contact = Contact {
+            is_alone: self.members.is_alone(),
+            reaches_majority: self.members.reaches_majority(),
+            is_current: renewed.elapsed() < config.lease() && !self.members.has_hung_disk(),
+        };
+        let was_isolated = outage.is_isolated(config);
+        outage.advance(elapsed, contact, config);
+        let is_isolated = outage.is_isolated(config);
+        let may_serve =
+            !is_isolated && !self.is_out() && !self.control.has_ended(self.node.local());
+        magpie_failpoint::case!("a paused node resumes", was_isolated && may_serve);
+        let until = may_serve.then(|| (renewed + config.lease()).into_std());
+        self.lease.set(until, is_isolated);
     }
 
     /// Whether this node may accept clients.
@@ -216,6 +285,8 @@ impl Health {
             is_announced: self.announcer.announced.borrow().is_some()
                 && self.access.is_policy_current(),
             is_draining: self.is_draining(),
+            is_set_aside: self.is_set_aside(),
+            has_lease: self.lease.is_valid(Instant::now().into_std()),
             seeds_objection: self.seed_check.seeds_objection(),
             clock_off: self.members.peers.clock_off(age),
             clock_off_max: CLOCK_DIFFERENCE_MAX,
@@ -261,6 +332,8 @@ mod tests {
             partitions: Some(4),
             is_announced: true,
             is_draining: false,
+            is_set_aside: false,
+            has_lease: true,
             seeds_objection: None,
             clock_off: Duration::from_millis(40),
             clock_off_max: Duration::from_secs(5),

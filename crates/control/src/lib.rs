@@ -12,7 +12,8 @@
 //! | `placement` | [`Removal`] | local replicas, the leaders' periodic tasks, failover and consistency checks |
 //! | `follow` | | passes each change of the state on to the parts above |
 //! | `formation` | | forms or joins a cluster, announces each incarnation, and detects foreign seeds |
-//! | `health` | [`Health`] | readiness, draining, and whether the node may stop |
+//! | `health` | [`Health`], [`Lease`] | readiness, pauses, draining, and whether the node may stop |
+//! | `slowness` | | finds a slow node, and sets it aside |
 //! | `ping`, `formation_service`, `membership_service`, `status` | | the calls of other nodes, and the reports of all parts |
 //!
 //! A member is its data directory, not its address:
@@ -42,6 +43,7 @@ mod ping;
 mod placement;
 mod plane;
 mod proto;
+mod slowness;
 mod status;
 mod this_node;
 mod throttled_log;
@@ -52,6 +54,7 @@ pub use disk::Disk;
 pub use formats::Formats;
 pub use group::ControlGroup;
 pub use health::Health;
+pub use health::lease::Lease;
 pub use identity_file::StoredIdentity;
 pub use members::Members;
 pub use members::load::{Load, Loads, NodeLoad};

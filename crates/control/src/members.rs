@@ -3,11 +3,14 @@
 //! [`peers`](peers) has their latest ping replies, and [`reports`](reports) the groups that they lead.
 //! [`addresses`](addresses) finds members that have moved, and [`relay`](relay) routes around a partial network partition.
 //! [`secrets`](secrets), [`zones`](zones) and [`load`](load) track what else they report.
+//! [`probes`](probes) measures this node and its links, and [`delays`](delays) rates the results.
 
 pub(crate) mod addresses;
+pub(crate) mod delays;
 pub(crate) mod hello;
 pub(crate) mod load;
 pub(crate) mod peers;
+pub(crate) mod probes;
 pub(crate) mod relay;
 pub(crate) mod reports;
 pub(crate) mod secrets;
@@ -20,12 +23,14 @@ use std::sync::Arc;
 use addresses::AddressBook;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_raft::{GroupId, Metrics};
-use magpie_state::control::Member;
+use magpie_state::control::{Member, Slowness};
 use magpie_state::{NodeId, NodeIncarnation, PartitionId};
 use magpie_task::OpaqueArc;
+use parking_lot::Mutex;
 use peers::{CLOCK_DIFFERENCE_MAX, Peers};
 use secrets::SecretCheck;
 
+use self::probes::Measured;
 use crate::group::ControlGroup;
 use crate::this_node::ThisNode;
 
@@ -37,6 +42,9 @@ pub struct Members {
     pub(crate) peers: Peers,
     pub(crate) address_book: Arc<AddressBook>,
     pub(crate) secret_check: Arc<SecretCheck>,
+    pub(crate) measured: Arc<Measured>,
+    /// The member that is slow now. Only the watchdog writes it.
+    pub(crate) verdict: Arc<Mutex<Option<(NodeId, Slowness)>>>,
 }
 
 impl Members {
@@ -47,6 +55,8 @@ impl Members {
             peers: Peers::default(),
             address_book: Arc::default(),
             secret_check: Arc::default(),
+            measured: Arc::default(),
+            verdict: Arc::default(),
         }
     }
 
@@ -66,6 +76,27 @@ impl Members {
         })
     }
 
+    /// The reachable other members that may have clients. Waits for all nodes include only these.
+    pub fn serving_others(&self) -> Vec<NodeId> {
+        let mut others = self.reachable_others();
+        self.control
+            .state(|state| others.retain(|node| !state.service(*node).is_withdrawn));
+        others
+    }
+
+    /// Why a member is slow, or is still set aside.
+    pub fn slowness(&self, node: NodeId) -> Option<Slowness> {
+        let verdict = self.verdict.lock().filter(|(slow, _)| *slow == node);
+        let set_aside = self.control.state(|state| state.service(node).set_aside);
+        set_aside.or_else(|| verdict.map(|(_, cause)| cause))
+    }
+
+    /// Whether another member responds, and is neither draining nor slow.
+    pub(crate) fn is_dependable(&self, node: NodeId) -> bool {
+        let age = self.node.config.quorum_lost_after;
+        self.peers.can_lead(node, age) && self.slowness(node).is_none()
+    }
+
     /// Whether a node may lead a partition: the placement gives it a replica or, while replicas move, it reports that it still has one.
     pub fn may_lead(&self, partition: PartitionId, node: NodeId) -> bool {
         let is_placed = self.control.state(|state| {
@@ -82,8 +113,7 @@ impl Members {
 
     /// Whether `node` could lead a group with these metrics at once.
     pub(crate) fn can_take(&self, metrics: &Metrics, node: NodeId) -> bool {
-        let age = self.node.config.quorum_lost_after;
-        metrics.has_caught_up(node) && self.peers.can_lead(node, age)
+        metrics.has_caught_up(node) && self.is_dependable(node)
     }
 
     /// Whether this node's wall clock is so far from the others' that the node is not ready.
@@ -101,9 +131,11 @@ impl Members {
     /// `quorum_lost_after`, and no other node would serve the clients better meanwhile.
     pub(crate) fn is_electing(&self, group: GroupId) -> bool {
         let age = 2 * self.node.config.quorum_lost_after;
-        self.node.leaders.confirmed_within(group, age)
-            && 2 * (1 + self.reachable_others().len())
-                > self.control.state(|state| state.members().len())
+        self.node.leaders.confirmed_within(group, age) && self.reaches_majority()
+    }
+
+    pub(crate) fn reaches_majority(&self) -> bool {
+        2 * (1 + self.reachable_others().len()) > self.control.state(|state| state.members().len())
     }
 
     /// Every member with its best known address.

@@ -1,6 +1,7 @@
 //! The gRPC service for members: pings, proposals and tunnels.
 
 use magpie_rpc::Peer;
+use magpie_state::NodeIncarnation;
 use magpie_task::OpaqueArc;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -28,10 +29,17 @@ impl Calls for MembershipService {
         &self,
         request: Request<proto::PingRequest>,
     ) -> Result<Response<proto::PingReply>, Status> {
-        let node = Peer::of(&request)?.node;
-        self.node.channels.heard_from(node);
-        self.members.compare_secrets(node, &request);
-        Ok(Response::new(self.pinger.answer_ping()))
+        let caller = caller_of(&request)?;
+        self.node.channels.heard_from(caller.node);
+        self.members.compare_secrets(caller.node, &request);
+        Ok(Response::new(self.pinger.answer_ping(caller)))
+    }
+
+    async fn probe(
+        &self,
+        _: Request<proto::ProbeRequest>,
+    ) -> Result<Response<proto::ProbeReply>, Status> {
+        Ok(Response::new(proto::ProbeReply {}))
     }
 
     async fn propose(
@@ -44,8 +52,14 @@ impl Calls for MembershipService {
 
     async fn control_index(
         &self,
-        _: Request<proto::ControlIndexRequest>,
+        request: Request<proto::ControlIndexRequest>,
     ) -> Result<Response<proto::ControlIndexReply>, Status> {
+        // The index renews the caller's lease, which must end before it can be declared down.
+        let config = &self.node.config;
+        let heard = self.members.peers.heard(caller_of(&request)?);
+        if heard.is_none_or(|at| at.elapsed() + config.lease() > config.down_after) {
+            return Err(Status::unavailable("the caller does not answer pings"));
+        }
         let index = self.control.read_index_here().await.unwrap_or(0);
         Ok(Response::new(proto::ControlIndexReply { index }))
     }
@@ -61,4 +75,11 @@ impl Calls for MembershipService {
             .await
             .map(Response::new)
     }
+}
+
+fn caller_of<T>(request: &Request<T>) -> Result<NodeIncarnation, Status> {
+    let Peer {
+        node, incarnation, ..
+    } = Peer::of(request)?;
+    Ok(NodeIncarnation { node, incarnation })
 }

@@ -115,6 +115,9 @@ impl Pinger {
                 None
             }
         };
+        if let Some(answer) = &answer {
+            self.members.measure_ping(answer.id, asked);
+        }
         self.members.peers.answered(node, answer);
     }
 
@@ -143,12 +146,16 @@ impl Pinger {
             digests: reply.digests.iter().map(read_digest).collect(),
             build: reply.build.clone(),
             zone: Zones::is_name(&reply.zone).then(|| reply.zone.clone()),
+            vitals: reply.vitals.clone(),
+            control_applied: reply.control_applied,
+            is_caller_set_aside: reply.is_caller_set_aside,
             former: None,
         }
     }
 
     /// Builds the reply to another member's ping.
-    pub(crate) fn answer_ping(&self) -> proto::PingReply {
+    pub(crate) fn answer_ping(&self, caller: NodeIncarnation) -> proto::PingReply {
+        let control_applied = *self.control.applied().borrow();
         let incarnation = self.node.identity.incarnation;
         let groups = &self.node.groups;
         let partitions = groups.partitions();
@@ -177,6 +184,9 @@ impl Pinger {
             digests: digests.collect(),
             build: self.node.config.build.clone(),
             zone: self.node.config.zone.clone().unwrap_or_default(),
+            vitals: Some(self.members.vitals()),
+            control_applied,
+            is_caller_set_aside: self.control.service_of(caller).set_aside.is_some(),
         }
     }
 }

@@ -10,6 +10,7 @@ pub(crate) mod failover;
 pub(crate) mod failure_detector;
 mod moves;
 pub(crate) mod partition_leader;
+pub(crate) mod probation;
 pub(crate) mod removal;
 pub(crate) mod replicas;
 

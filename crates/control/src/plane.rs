@@ -24,9 +24,11 @@ use crate::formation_service::FormationService;
 use crate::formats::Formats;
 use crate::group::ControlGroup;
 use crate::health::Health;
+use crate::health::lease::Lease;
 use crate::identity_file::IdentityFile;
 use crate::members::Members;
 use crate::members::load::Loads;
+use crate::members::probes::Prober;
 use crate::members::relay::Relays;
 use crate::membership_service::MembershipService;
 use crate::ping::Pinger;
@@ -38,6 +40,7 @@ use crate::placement::removal::Removal;
 use crate::placement::replicas::{FeedOf, Replicas};
 use crate::proto::formation_server::FormationServer;
 use crate::proto::membership_server::MembershipServer;
+use crate::slowness::Watchdog;
 use crate::this_node::ThisNode;
 
 /// The dependencies of [`ControlPlane`].
@@ -214,6 +217,9 @@ impl ControlPlane {
             readiness: watch::Sender::new(Readiness::NotReady(String::from("starting"))),
             is_draining: Arc::default(),
             has_synced: Arc::default(),
+            lease: Lease::new(),
+            renewed: watch::Sender::default(),
+            is_out: watch::Sender::default(),
         };
         let pinger = Pinger {
             node: node.clone(),
@@ -239,6 +245,11 @@ impl ControlPlane {
             checker: checker.clone(),
             partitions: partitions.clone(),
             refused: Arc::default(),
+            handed: Arc::default(),
+        };
+        let prober = Prober {
+            members: members.clone(),
+            log: disk.log.clone(),
         };
         let failover = Failover {
             node: node.clone(),
@@ -285,6 +296,13 @@ impl ControlPlane {
             PartitionLeader::lead_partition,
         );
         spawn(health.clone().watch_readiness());
+        spawn(health.clone().renew_lease());
+        spawn(prober.run());
+        spawn(
+            node.stop
+                .clone()
+                .run_until_cancelled_owned(Watchdog::new(&health).run()),
+        );
         spawn(failover.run_failover());
         spawn(formats.clone().keep_format());
         spawn(disk.clone().compare_with_disk());

@@ -7,7 +7,7 @@ use magpie_partitions::{
     GroupStatus, LogStatus, MemberStatus, PartitionContents, Readiness, Status,
 };
 use magpie_raft::RaftGroup;
-use magpie_state::control::MemberState;
+use magpie_state::control::{ControlState, MemberState};
 use magpie_state::{NodeId, PartitionId, StateMachine};
 
 use crate::members::peers::SupportedVersions;
@@ -28,6 +28,9 @@ impl ControlPlane {
             .filter_map(|(node, supported_versions)| Some((node, supported_versions?)))
             .collect();
         let zones = self.members.reported_zones();
+        let verdict = *self.members.verdict.lock();
+        let own = self.health.is_set_aside().then(|| self.node.id());
+        let set_aside = own.or_else(|| self.control.state(ControlState::set_aside));
         let (members, routes) = self.control.state(|state| {
             let members = state.members().values().map(|member| MemberStatus {
                 cluster_secret: self.members.secrets_of(member.id).0,
@@ -45,13 +48,20 @@ impl ControlPlane {
                     .relays
                     .of(member.id)
                     .and_then(|relay| Some(state.members().get(&relay)?.name.clone())),
-                draining: match member.id == self.node.id() {
-                    true => self.health.is_draining(),
-                    false => self
-                        .members
-                        .peers
-                        .is_draining(member.id, self.node.config.quorum_lost_after),
-                },
+                slow: state.service(member.id).set_aside.or_else(|| {
+                    verdict
+                        .filter(|(node, _)| *node == member.id)
+                        .map(|(_, cause)| cause)
+                }),
+                set_aside: set_aside == Some(member.id),
+                draining: set_aside != Some(member.id)
+                    && match member.id == self.node.id() {
+                        true => self.health.is_draining(),
+                        false => self
+                            .members
+                            .peers
+                            .is_draining(member.id, self.node.config.quorum_lost_after),
+                    },
                 incarnation: member.incarnation.to_string(),
                 cluster_addr: member.cluster_addr.clone(),
                 mqtt_addr: member.mqtt_addr.clone(),

@@ -161,7 +161,7 @@ impl Retained {
     /// that begins afterwards receives them only as retained messages.
     pub fn arrived(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let others = self.members.reachable_others();
+            let others = self.members.serving_others();
             if !self.arrivals.wait(&others).await {
                 count_given_up();
             }
@@ -181,7 +181,7 @@ impl Retained {
                 .collect();
             partitions.sort_unstable();
             partitions.dedup();
-            let others = self.members.reachable_others();
+            let others = self.members.serving_others();
             let here = self.settle_here(&partitions, filters);
             let elsewhere = self.settle_calls.ask(&others, &partitions, filters);
             let (mut indexes, elsewhere) = tokio::join!(here, elsewhere);

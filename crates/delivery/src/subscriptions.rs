@@ -38,7 +38,7 @@ impl Subscriptions {
     pub fn new(partitions: &Partitions, plane: &ControlPlane, feeds: Feeds) -> Self {
         Self {
             partitions: partitions.clone(),
-            routes: Routes::start(partitions, plane.control.clone()),
+            routes: Routes::start(partitions, plane),
             feeds,
             tails: Arc::default(),
         }

@@ -33,6 +33,8 @@ const CLIENTS_DEADLINE: Duration = Duration::from_secs(4);
 const CLIENTS_PER_SECOND: f64 = 2000.0;
 /// Time for committing the sessions of disconnected clients, so that other nodes resume them from their latest state.
 const DETACH_DEADLINE: Duration = Duration::from_secs(5);
+/// Time for the commit that spares the others from waiting until this node is declared down.
+const WITHDRAW_DEADLINE: Duration = Duration::from_millis(500);
 /// Time for each stage of the shutdown after a fatal error: a failed disk may block for ever.
 const FATAL_DEADLINE: Duration = Duration::from_secs(2);
 /// Time for a clean stop of the cluster's groups and log.
@@ -158,8 +160,12 @@ impl Node {
                 if stop == Stop::Drain {
                     info!("stopping; once more to stop at once");
                     server.begin_stop();
+                    let leaving = async {
+                        drain(&broker, cluster).await;
+                        timeout(WITHDRAW_DEADLINE, cluster.withdraw()).await
+                    };
                     tokio::select! {
-                        () = drain(&broker, cluster) => {}
+                        _ = leaving => {}
                         fatal = cluster.fatal() => return Err(fatal.into()),
                         _ = channels.stops.next() => {}
                     }
@@ -224,7 +230,7 @@ async fn start_cluster(
     }
 }
 
-/// Serves clients, except while an operator has the node drained. Returns only if the listeners cannot be opened for the first time.
+/// Serves clients, except while the node is drained or set aside. Returns only if the listeners cannot be opened for the first time.
 async fn serve(
     broker: &Broker,
     cluster: &Cluster,
@@ -233,17 +239,38 @@ async fn serve(
 ) -> Error {
     loop {
         tokio::select! {
-            error = listen_when_ready(broker, cluster, server, addresses) => return error,
+            biased;
             () = server.drain_asked() => info!("the operator drains this node"),
+            () = cluster.health.taken_out() => warn!("this node is set aside because it is slow"),
+            error = listen_when_ready(broker, cluster, server, addresses) => return error,
         }
+        let undrained = async {
+            server.undrain_asked().await;
+            !cluster.health.is_out()
+        };
         tokio::select! {
-            () = drain(broker, cluster) => info!("drained"),
-            () = server.undrain_asked() => {}
+            () = drain(broker, cluster) => {
+                info!("drained");
+                stay_out(cluster, server).await;
+            }
+            // The remaining clients may stay, unless they can have missed a change.
+            true = undrained => cluster.health.undrain(),
         }
-        server.undrain_asked().await;
-        info!("the operator ends the drain of this node");
-        cluster.health.undrain();
+        info!("the drain of this node has ended");
     }
+}
+
+/// Keeps a drained node out of service until both the operator and the cluster allow its return.
+async fn stay_out(cluster: &Cluster, server: &Server) {
+    let allowed = || async {
+        cluster.health.cleared().await;
+        server.undrain_asked().await;
+    };
+    tokio::select! {
+        () = cluster.withdraw() => allowed().await,
+        () = allowed() => {}
+    }
+    cluster.rejoin().await;
 }
 
 async fn accept_in_memory(broker: &Broker, streams: &mut mpsc::Receiver<Stream>) -> Infallible {

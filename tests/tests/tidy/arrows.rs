@@ -58,6 +58,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "failpoint",
             "history",
             "partitions",
+            "platform",
             "raft",
             "router",
             "rpc",

@@ -203,6 +203,7 @@ async fn publish(
         return Err(ApiError::unavailable(&why));
     }
     let header = key_of(&headers)?;
+    node.cluster().confirm_routes().await?;
     let (status, response) = match PublishRequest::parse(&body)? {
         PublishRequest::One(message) => {
             let published = publish_one(node, &identity, *message, header).await?;

@@ -61,7 +61,7 @@ impl Access {
 
     /// Publishes a new ACL revision, which invalidates the decisions that connections have cached.
     pub(crate) fn note_rules(&self, revision: u64) {
-        self.rules_revision.store(revision, Ordering::Relaxed);
+        self.rules_revision.fetch_max(revision, Ordering::Relaxed);
     }
 
     /// Whether decisions made under ACL revision `revision` are stale.

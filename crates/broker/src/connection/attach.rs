@@ -16,7 +16,6 @@ use magpie_session::{Answer, Eviction, Ticket};
 use magpie_state::{ClientId, ShareSession, StoredWill, Version};
 
 use super::Driver;
-use crate::auth::access::Access;
 use crate::auth::reserved_topics::bridge_of;
 use crate::handle::ConnectInfo;
 use crate::mailbox::AttachResult;
@@ -128,10 +127,7 @@ impl Driver {
         let registry = &self.node.clients.registry;
         let eviction_reason = match registry.attached(&client, &self.handle, epoch) {
             // This catches changes since authentication; `auth::revocation` catches later ones.
-            true => self.permissions.as_ref().and_then(|it| {
-                let policy = self.node.access.policy();
-                Access::eviction_reason(&policy, it.identity(), self.handle.peer.remote)
-            }),
+            true => self.lost_access(),
             false => Some(Eviction::TakenOver),
         };
         if eviction_reason.is_some() || self.has_given_up(now) {

@@ -148,6 +148,10 @@ impl Driver {
 }
 
 impl HistoryRequests {
+    pub(super) fn has_unanswered(&self) -> bool {
+        !self.queue.is_empty() || self.marks.open() > 0
+    }
+
     /// Whether dropping this loses nothing.
     pub(super) fn is_unused(&self, now: Instant) -> bool {
         self.queue.is_empty()

@@ -13,8 +13,8 @@ use magpie_failpoint::fail_point;
 use magpie_session::Eviction;
 use tokio_util::io::poll_read_buf;
 
-use super::Driver;
 use super::buffer_pool;
+use super::{Driver, Pause};
 use crate::abandoned;
 use crate::limits::publish_rate::RateVerdict;
 use crate::packet_trace::From;
@@ -152,7 +152,7 @@ impl Driver {
             return;
         }
         while self.end.is_none() {
-            if !self.session.wants_packets() || !self.may_take(now) {
+            if !self.session.wants_packets() || !self.may_take(now) || self.pause.holds(buffer) {
                 self.is_stalled = !buffer.is_empty();
                 return;
             }
@@ -220,9 +220,10 @@ impl Driver {
         is_due
     }
 
-    /// Whether the rate limits, and the limits on held messages and open marks, allow another packet.
+    /// Whether a pause, the rate limits, and the limits on held messages and open marks, allow another packet.
     pub(super) fn may_take(&self, now: Instant) -> bool {
         !self.was_too_fast
+            && self.pause != Pause::Holding
             && self.throttled_until(now).is_none()
             && self.subscribing.held_bytes() < HELD_BYTES_MAX
             && (self.history.as_ref())

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use magpie_cluster::Cluster;
+use magpie_cluster::{Cluster, Lease};
 use tracing::warn;
 
 use super::timer::coarse::CoarseTimers;
@@ -30,6 +30,7 @@ use crate::subscribe::replay::PageReader;
 pub(crate) struct Shared {
     pub(crate) config: Arc<Config>,
     pub(crate) cluster: Cluster,
+    pub(crate) lease: Lease,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) access: Arc<Access>,
     pub(crate) sessions: Arc<Sessions>,

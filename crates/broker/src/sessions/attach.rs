@@ -28,6 +28,8 @@ use crate::watched_filters::WatchedFilters;
 
 /// How long a new connection waits for an older one of the same client to process the packets that it has already received.
 const FINISHED_WITHIN: Duration = Duration::from_secs(1);
+/// How long a CONNECT waits for a paused node. Its client has not given up and reconnected by then.
+const RESUMED_WITHIN: Duration = Duration::from_millis(500);
 
 /// Attaches the connection and posts the result. If the connection has closed by then, it is detached again. `older` are the client's other
 /// connections on this node.
@@ -39,6 +41,14 @@ pub(crate) async fn run(
     will_needs_membership: bool,
     ticket: Ticket,
 ) {
+    let lease = &sessions.cluster.health.lease;
+    if tokio::time::timeout(RESUMED_WITHIN, lease.valid())
+        .await
+        .is_err()
+    {
+        let result = Err(refusal(&Error::NotProposed("the node is paused")));
+        return handle.notify(MailboxEvent::Attached { ticket, result });
+    }
     if will_needs_membership {
         let reason = match memberships::allows_will(&sessions, &handle, &attach).await {
             Ok(is_allowed) => (!is_allowed).then_some(ReasonCode::NotAuthorized),

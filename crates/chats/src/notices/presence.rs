@@ -6,7 +6,6 @@ use futures::future::{BoxFuture, join_all};
 use magpie_codec::Text;
 use magpie_partitions::{Event, proto};
 use magpie_state::NodeId;
-use magpie_state::control::MemberState;
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -32,7 +31,7 @@ impl ChatNotices {
                 let up = state
                     .members()
                     .values()
-                    .filter(|it| it.state == MemberState::Up);
+                    .filter(|it| state.is_serving(it.id));
                 Vec::from_iter(up.map(|it| it.id))
             });
             let replies = join_all(nodes.iter().map(|it| self.ask_all(*it, users))).await;

@@ -1,10 +1,10 @@
-//! Has every member of the cluster confirm a change. A member that is down is left out: it restarts before it accepts clients again.
+//! Has every member of the cluster confirm a change. A member that is down or withdrawn is left
+//! out: it catches up before it accepts clients again.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use magpie_state::NodeId;
-use magpie_state::control::MemberState;
 use magpie_task::Backoff;
 
 use super::ControlGroup;
@@ -13,31 +13,36 @@ use super::ControlGroup;
 const UPDATE_WITHIN: Duration = Duration::from_secs(6);
 
 impl ControlGroup {
-    /// Repeats `call` for each member of the cluster until it succeeds, or the member is down.
+    /// Repeats `call` for each member until it succeeds, or the member is out of service. The
+    /// change must be committed already.
     pub async fn on_every_node<F: Future<Output = bool>>(&self, call: impl Fn(NodeId) -> F) {
-        let is_up = |node| {
-            self.state(|state| {
-                state
-                    .members()
-                    .get(&node)
-                    .is_some_and(|it| it.state == MemberState::Up)
-            })
-        };
         let nodes: Vec<NodeId> = self.state(|state| state.members().keys().copied().collect());
-        let (call, is_up) = (&call, &is_up);
+        let call = &call;
         let calls = nodes.into_iter().map(|node| async move {
-            let down = async {
-                while is_up(node) {
-                    Backoff::Prompt.pause().await;
-                }
-            };
             tokio::select! {
                 biased;
-                () = down => {}
+                () = self.until_out_of_service(node) => {}
                 () = until_done(|| call(node)) => {}
             }
         });
         join_all(calls).await;
+    }
+
+    /// Resolves if `node` is out of service at some time after this call.
+    async fn until_out_of_service(&self, node: NodeId) {
+        let until_seen = async || {
+            while self.state(|state| state.is_serving(node)) {
+                Backoff::Prompt.pause().await;
+            }
+        };
+        until_seen().await;
+        // The node may have returned before the change, without this replica knowing yet.
+        self.until_current().await;
+        until_seen().await;
+        magpie_failpoint::case!(
+            "a wait skips a withdrawn node",
+            self.state(|state| state.is_up(node))
+        );
     }
 }
 

@@ -1,15 +1,14 @@
 //! Proposes commands to the control group and gets its read index from any node, by forwarding to the leader.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use magpie_partitions::Error;
 use magpie_partitions::interface::group_ids::CONTROL;
 use magpie_raft::ProposeError;
 use magpie_rpc::{MESSAGE_BYTES_MAX, Purpose};
-use magpie_state::NodeId;
-use magpie_state::control::{ControlAnswer, ControlCommand};
+use magpie_state::control::{ControlAnswer, ControlCommand, Service};
+use magpie_state::{NodeId, NodeIncarnation};
 use magpie_task::Backoff;
 
 use super::ControlGroup;
@@ -52,8 +51,7 @@ impl ControlGroup {
     async fn attempt(&self, command: Bytes, was_sent: &AtomicBool) -> Option<(u64, ControlAnswer)> {
         if let Some(control) = self.node.groups.control().filter(|group| group.is_leader()) {
             was_sent.store(true, Ordering::Relaxed);
-            let proposal = tokio::time::timeout(self.attempt_within(), control.propose(command));
-            return proposal.await.ok()?.ok();
+            return self.bounded(control.propose(command)).await?.ok();
         }
         let leader = self
             .control_leader()
@@ -63,8 +61,7 @@ impl ControlGroup {
         let mut client =
             MembershipClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX);
         let call = client.propose(proto::ProposeRequest { command });
-        let reply = tokio::time::timeout(self.attempt_within(), call).await;
-        let reply = reply.ok()?.ok()?.into_inner();
+        let reply = self.bounded(call).await?.ok()?.into_inner();
         if reply.answer.is_empty() {
             if reply.leader != 0 {
                 self.node.leaders.hint(CONTROL, NodeId(reply.leader));
@@ -91,10 +88,10 @@ impl ControlGroup {
                     .filter(|leader| *leader != self.node.id()),
             );
         };
-        match tokio::time::timeout(self.attempt_within(), control.propose(command)).await {
-            Ok(Ok((index, answer))) => reply_of(index, &answer),
-            Ok(Err(ProposeError::NotLeader { leader: other })) => leader(other),
-            Ok(Err(_)) | Err(_) => leader(None),
+        match self.bounded(control.propose(command)).await {
+            Some(Ok((index, answer))) => reply_of(index, &answer),
+            Some(Err(ProposeError::NotLeader { leader: other })) => leader(other),
+            Some(Err(_)) | None => leader(None),
         }
     }
 
@@ -122,16 +119,36 @@ impl ControlGroup {
 
     /// Waits until the local control state has everything that was committed before this call.
     pub async fn catch_up(&self) -> Result<(), Error> {
-        let applied = async { self.wait_applied(self.read_index().await).await };
-        let done = tokio::time::timeout(self.node.config.publish_deadline, applied).await;
+        let done =
+            tokio::time::timeout(self.node.config.publish_deadline, self.until_current()).await;
         done.map_err(|_| Error::NotProposed("the control group has no leader"))
+    }
+
+    /// As [`catch_up`](Self::catch_up), without a timeout.
+    pub(crate) async fn until_current(&self) {
+        self.wait_applied(self.read_index().await).await;
+    }
+
+    /// Replaces the service state of the same revision. Returns true if that is known to have
+    /// happened. An answer, also a refusal, is applied locally first.
+    pub(crate) async fn set_service(&self, id: NodeIncarnation, service: Service) -> bool {
+        let NodeIncarnation { node, incarnation } = id;
+        let command = ControlCommand::SetService {
+            node,
+            incarnation,
+            service,
+        };
+        let Ok((index, answer)) = self.propose(command).await else {
+            return false;
+        };
+        self.wait_applied(index).await;
+        answer == ControlAnswer::Done
     }
 
     /// Returns an index of the control log that covers everything committed before this call. Retries until a leader with a quorum responds.
     pub async fn read_index(&self) -> u64 {
         loop {
-            let attempt = tokio::time::timeout(self.attempt_within(), self.attempt_read_index());
-            if let Ok(Some(index)) = attempt.await {
+            if let Some(Some(index)) = self.bounded(self.attempt_read_index()).await {
                 return index;
             }
             Backoff::Prompt.pause().await;
@@ -164,8 +181,21 @@ impl ControlGroup {
             .or_else(|| self.node.leaders.leader(CONTROL))
     }
 
-    fn attempt_within(&self) -> Duration {
-        self.node.config.election_timeout * 2
+    /// Gives up an attempt as soon as there is a new leader, and otherwise only late: a slow leader
+    /// would never finish if it always had to start over.
+    async fn bounded<T>(&self, attempt: impl Future<Output = T>) -> Option<T> {
+        let mut changes = self.node.leaders.changes();
+        let leader = self.control_leader();
+        let replaced = async {
+            while self.control_leader() == leader {
+                changes.next().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            outcome = attempt => Some(outcome),
+            _ = tokio::time::timeout(self.node.config.leaderless_max(), replaced) => None,
+        }
     }
 }
 

@@ -18,7 +18,9 @@ impl Health {
     pub fn hand_over(&self, deadline: Duration) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.is_draining.store(true, Ordering::Relaxed);
-            self.set_readiness(Readiness::NotReady(super::DRAINING.into()));
+            if !self.is_out() {
+                self.set_readiness(Readiness::NotReady(super::DRAINING.into()));
+            }
             let partitions = self.node.groups.partitions();
             let moves = || {
                 futures::future::join_all(partitions.iter().map(|(_, group)| self.give_away(group)))
@@ -46,7 +48,7 @@ impl Health {
         self.is_draining.load(Ordering::Relaxed)
     }
 
-    async fn give_away<M: StateMachine>(&self, group: &RaftGroup<M>) {
+    pub(super) async fn give_away<M: StateMachine>(&self, group: &RaftGroup<M>) {
         while group.is_leader() {
             let members = group.members();
             let metrics = group.metrics();

@@ -48,10 +48,10 @@ impl Health {
             // An outdated report counts too, because the group may be electing a leader.
             let report = peers.report_of(group)?;
             let responds = |node| peers.hears(node, age);
-            let stays = |node| peers.can_lead(node, age);
+            let stays = |node| self.members.is_dependable(node);
             is_needed(&report, self.node.id(), responds, stays).then(|| {
                 format!(
-                    "{} needs this node for its majority: another node is down, draining or catching up. Run magpie ctl nodes",
+                    "{} needs this node for its majority: another node is down, slow, draining or catching up. Run magpie ctl nodes",
                     name_of(group)
                 )
             })

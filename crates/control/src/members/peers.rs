@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::load::Load;
+use crate::proto::Vitals;
 
 /// Clocks that differ by more make messages expire too early or too late.
 pub(crate) const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(5);
@@ -54,6 +55,12 @@ pub(crate) struct Answer {
     pub(crate) build: String,
     /// Its configured zone.
     pub(crate) zone: Option<String>,
+    /// The results of its probes; `None` before release 0.6.0.
+    pub(crate) vitals: Option<Vitals>,
+    /// An index of the control log that it has applied.
+    pub(crate) control_applied: u64,
+    /// Whether its control state has this node set aside.
+    pub(crate) is_caller_set_aside: bool,
     /// The previous incarnation, and the time of its last reply. Set by [`Peers::answered`].
     pub(crate) former: Option<(NodeIncarnation, Instant)>,
 }
@@ -224,6 +231,24 @@ impl Peers {
         self.recent(id.node, age, |it| (it.id == id).then_some(it.load))?
     }
 
+    /// The vitals of this incarnation, if it answered within the last `age`.
+    pub(crate) fn vitals(&self, id: NodeIncarnation, age: Duration) -> Option<Vitals> {
+        self.recent(id.node, age, |it| it.vitals.clone().filter(|_| it.id == id))?
+    }
+
+    /// An index of the control log that `node` is known to have applied.
+    pub(crate) fn control_applied(&self, node: NodeId) -> u64 {
+        self.recent(node, Duration::MAX, |it| it.control_applied)
+            .unwrap_or(0)
+    }
+
+    /// Whether a control state that is newer than `index` has this node set aside.
+    pub(crate) fn has_set_aside_after(&self, index: u64) -> bool {
+        let known = self.known.lock();
+        let mut answers = known.answers.values();
+        answers.any(|it| it.is_caller_set_aside && it.control_applied > index)
+    }
+
     /// The zone that `node` last reported, or `assumed` if it has never answered.
     pub(crate) fn zone_of(&self, node: NodeId, assumed: Option<&str>) -> Option<String> {
         let known = self.known.lock();
@@ -329,6 +354,9 @@ mod tests {
             digests: HashMap::new(),
             build: String::new(),
             zone: None,
+            vitals: None,
+            control_applied: 0,
+            is_caller_set_aside: false,
             former: None,
         };
         let start = Instant::now();

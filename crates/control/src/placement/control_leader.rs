@@ -106,8 +106,8 @@ impl ControlLeader {
         let (peers, config) = (&self.members.peers, &self.node.config);
         let heard = |id| peers.heard(id);
         let asks_since = peers.asks_since(config.quorum_lost_after);
-        // By then a node without a confirmed leader has disconnected its clients; see `watch_readiness`.
-        let grace = config.down_after / 2 + config.quorum_lost_after;
+        // By then a node without a confirmed leader has lost its lease.
+        let grace = config.lease() + config.quorum_lost_after;
         for id in detector.unresponsive(&incarnations, heard, asks_since, grace, config.down_after)
         {
             tracing::warn!(target: LOG, node = %id.node, life = %id.incarnation, "member declared down");

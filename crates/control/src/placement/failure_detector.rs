@@ -28,7 +28,7 @@ impl FailureDetector {
     /// The incarnations in `incarnations` that have not responded for `down_after`.
     ///
     /// Returns none until this node has both led, and pinged without interruption (`asks_since`), for `grace`. It may have been stalled or
-    /// partitioned itself, and needs time to reach the others again. A node that only this leader cannot reach disconnects its clients in
+    /// partitioned itself, and needs time to reach the others again. A node that only this leader cannot reach stops serving clients in
     /// that time, because it cannot confirm a leader.
     pub(crate) fn unresponsive(
         &mut self,

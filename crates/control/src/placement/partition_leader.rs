@@ -1,7 +1,7 @@
 //! The periodic tasks of a partition's leader: it configures the state, keeps the Raft members in step with the placement, transfers
 //! leadership to the preferred node, and ends the streams of ended incarnations.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::consistency_check::{self, ConsistencyChecker};
+use super::probation::Probation;
 use crate::group::ControlGroup;
 use crate::members::Members;
 use crate::this_node::ThisNode;
@@ -54,6 +55,8 @@ pub(crate) struct PartitionLeader {
     pub(crate) partitions: Partitions,
     /// Incarnations that every partition is known to refuse.
     pub(crate) refused: Arc<Mutex<BTreeSet<NodeIncarnation>>>,
+    /// The incarnation to which this node last handed each partition, and when it may again.
+    pub(crate) handed: Arc<Mutex<BTreeMap<PartitionId, (NodeIncarnation, Probation)>>>,
 }
 
 impl PartitionLeader {
@@ -252,19 +255,28 @@ impl PartitionLeader {
         term: &mut Term,
     ) {
         let preferred = placed[0];
-        let is_up = self.control.state(|state| {
-            let member = state.members().get(&preferred);
-            member.is_some_and(|member| member.state == MemberState::Up)
-        });
-        if preferred == self.node.id()
-            || !is_up
-            || !self.members.can_take(&group.metrics(), preferred)
+        if self
+            .members
+            .peers
+            .is_draining(preferred, self.node.config.quorum_lost_after)
         {
+            // It has given the partition up on purpose.
+            self.handed.lock().remove(&partition);
+        }
+        let up = self.control.state(|state| {
+            let member = state.members().get(&preferred)?;
+            (member.state == MemberState::Up).then(|| member.node_incarnation())
+        });
+        let Some(heir) = up.filter(|_| {
+            preferred != self.node.id() && self.members.can_take(&group.metrics(), preferred)
+        }) else {
             term.preferable = None;
             return;
-        }
+        };
         let since = *term.preferable.get_or_insert_with(Instant::now);
-        if since.elapsed() < self.node.config.election_timeout * 3 {
+        if since.elapsed() < self.node.config.election_timeout * 3
+            || !self.begin_transfer(partition, heir)
+        {
             return;
         }
         term.preferable = None;
@@ -275,6 +287,20 @@ impl PartitionLeader {
             outcome.ok()
         })
         .await;
+    }
+
+    /// Returns false during a back-off. Each transfer to an incarnation after the first means that
+    /// the previous one has failed, or that the node has lost the partition again.
+    fn begin_transfer(&self, partition: PartitionId, heir: NodeIncarnation) -> bool {
+        let mut handed = self.handed.lock();
+        let earlier = handed.remove(&partition).filter(|(to, _)| *to == heir);
+        let mut probation = earlier.map(|(_, probation)| probation).unwrap_or_default();
+        let is_due = probation.is_over();
+        if is_due {
+            probation.fail(1, self.node.config.election_timeout);
+        }
+        handed.insert(partition, (heir, probation));
+        is_due
     }
 
     /// Ends the streams of ended incarnations, which releases everything that they hold. One with many connections takes many commands.

@@ -105,7 +105,7 @@ impl Forwarder {
             targets.extend(
                 nodes
                     .into_iter()
-                    .filter(|node| *node != ours && state.is_up(*node))
+                    .filter(|node| *node != ours && state.is_serving(*node))
                     .map(|node| (node, true)),
             );
         }
@@ -191,8 +191,10 @@ impl Forwarder {
         node == self.node
             || state.members().get(&node).is_some_and(|member| {
                 let incarnation = member.incarnation;
-                self.members
-                    .is_reachable(NodeIncarnation { node, incarnation })
+                state.is_serving(node)
+                    && self
+                        .members
+                        .is_reachable(NodeIncarnation { node, incarnation })
             })
     }
 

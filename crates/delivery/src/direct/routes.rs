@@ -12,12 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_codec::TopicFilter;
-use magpie_control::ControlGroup;
+use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_partitions::{Partitions, proto};
 use magpie_rpc::{Channels, Purpose};
-use magpie_state::control::{
-    ControlAnswer, ControlCommand, ControlState, MemberState, RouteChange,
-};
+use magpie_state::control::{ControlAnswer, ControlCommand, ControlState, RouteChange};
 use magpie_state::{NodeId, NodeIncarnation};
 use magpie_task::Backoff;
 use parking_lot::Mutex;
@@ -32,7 +30,7 @@ const LOG: &str = "magpie_cluster::direct::routes";
 const CHANGES_MAX: usize = 1000;
 /// Approximate limit on the filter bytes in one command: a filter may have 64 KiB, and a command 16 MiB.
 const CHANGES_BYTES: usize = 1 << 20;
-/// Timeout for other nodes to apply a route. The direct class guarantees no more than this wait.
+/// Timeout for other nodes to apply a route, beyond the cluster's latency. The direct class guarantees no more than this wait.
 const VISIBLE_WITHIN: Duration = Duration::from_millis(200);
 /// The pause between pages of a previous incarnation's routes.
 const LEFTOVERS_EVERY: Duration = Duration::from_millis(50);
@@ -46,6 +44,7 @@ pub(crate) struct Routes {
 struct RouteAnnouncer {
     local: NodeIncarnation,
     control: ControlGroup,
+    members: Members,
     channels: Channels,
     linger: Duration,
     /// The setting `membership_routes_max`.
@@ -86,10 +85,11 @@ struct Route {
 }
 
 impl Routes {
-    pub(crate) fn start(partitions: &Partitions, control: ControlGroup) -> Self {
+    pub(crate) fn start(partitions: &Partitions, plane: &ControlPlane) -> Self {
         let inner = RouteAnnouncer {
             local: partitions.local,
-            control,
+            control: plane.control.clone(),
+            members: plane.members.clone(),
             channels: partitions.channels.clone(),
             linger: partitions.config.settings.route_linger,
             covered_from: partitions.config.settings.membership_routes_max,
@@ -166,9 +166,16 @@ impl Routes {
     /// Resolves when a ticket's route is applied on every live node, or after a timeout.
     pub(crate) async fn visible(&self, ticket: u64) {
         let mut visible = self.inner.visible.subscribe();
+        if *visible.borrow() >= ticket {
+            return;
+        }
         let reached = visible.wait_for(|upto| *upto >= ticket);
         // After a timeout, the route is still announced.
-        let _ = tokio::time::timeout(2 * VISIBLE_WITHIN, reached).await;
+        let _ = tokio::time::timeout(2 * self.visible_within(), reached).await;
+    }
+
+    fn visible_within(&self) -> Duration {
+        VISIBLE_WITHIN + self.inner.members.idle_commit_time()
     }
 
     async fn run(&self) {
@@ -231,7 +238,8 @@ impl Routes {
         // The sender is in `self`.
         while announced.changed().await.is_ok() {
             let (index, ticket) = *announced.borrow_and_update();
-            let _ = tokio::time::timeout(VISIBLE_WITHIN, self.applied_everywhere(index)).await;
+            let _ =
+                tokio::time::timeout(self.visible_within(), self.applied_everywhere(index)).await;
             self.inner.visible.send_replace(ticket);
         }
     }
@@ -307,7 +315,7 @@ impl Routes {
             let live = state
                 .members()
                 .values()
-                .filter(|member| member.state == MemberState::Up);
+                .filter(|member| state.is_serving(member.id));
             live.map(|member| member.id)
                 .filter(|node| *node != ours)
                 .collect()

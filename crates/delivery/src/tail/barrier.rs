@@ -9,7 +9,6 @@ use magpie_control::{ControlGroup, Members};
 use magpie_partitions::query::partition_id;
 use magpie_partitions::{Partitions, proto};
 use magpie_rpc::Purpose;
-use magpie_state::control::MemberState;
 use magpie_state::{NodeId, NodeIncarnation, PartitionId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -95,7 +94,7 @@ impl TailBarrier {
     ) {
         let members: Vec<_> = self.control.state(|state| {
             let up = state.members().values();
-            let up = up.filter(|it| it.state == MemberState::Up);
+            let up = up.filter(|it| state.is_serving(it.id));
             up.map(|it| (it.id, it.incarnation, it.name.clone()))
                 .collect()
         });

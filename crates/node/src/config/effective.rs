@@ -121,6 +121,7 @@ pub(super) fn with_derived(settings: &Settings, config: &NodeConfig) -> Settings
     settings.cluster.election_timeout = Some(cluster.election_timeout);
     settings.cluster.quorum_lost_after = Some(cluster.quorum_lost_after);
     settings.cluster.down_after = Some(cluster.down_after);
+    settings.cluster.slow_after = Some(cluster.slow_after());
     settings
 }
 

@@ -134,6 +134,7 @@ fn default(key: Key) -> String {
         ("election_timeout", _) => "derived: `\"500ms\"`".to_owned(),
         ("quorum_lost_after", _) => "derived: `\"1500ms\"`".to_owned(),
         ("down_after", _) => "derived: `\"10s\"`".to_owned(),
+        ("slow_after", _) => "derived: `\"50ms\"`".to_owned(),
         (_, None) => "off".to_owned(),
         (_, Some(Value::Array(elements))) if elements.is_empty() => "none".to_owned(),
         (_, Some(Value::String(text))) => format!("`\"{}\"`", plain_size(&text)),

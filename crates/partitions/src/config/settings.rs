@@ -24,10 +24,15 @@ pub struct ClusterSettings {
     /// that reaches a majority of the nodes waits twice as long, which covers an election.
     #[serde(with = "humantime_serde")]
     pub quorum_lost_after: Option<Duration>,
-    /// A node that is unresponsive for this time is declared down, and its clients count as disconnected. The node closes their connections itself
-    /// after half of this time.
+    /// A node that is unresponsive for this time is declared down, and its clients count as disconnected. The node stops serving them after at most
+    /// half of this time, and closes their connections shortly before its end.
     #[serde(with = "humantime_serde")]
     pub down_after: Option<Duration>,
+    /// This node is set aside if its disk or its round trips keep taking this long, and four times
+    /// as long as those of the other nodes. By default a tenth of `pause_max`. Raise it on a node
+    /// that is far away on purpose; with `0s`, the node never counts as slow.
+    #[serde(with = "humantime_serde")]
+    pub slow_after: Option<Duration>,
     /// How long a reconnecting client's CONNACK waits for each node to deliver the will of its earlier connection, so that its next QoS 0 messages
     /// cannot overtake the will. 10ms to 1m; above 2s, at most half of `session.publish_deadline`. A node that misses it gets a tenth of this time
     /// until it has kept up for five times this time. `magpie_will_waits_failed_total` counts the timeouts.
@@ -164,6 +169,7 @@ impl Default for ClusterSettings {
             election_timeout: None,
             quorum_lost_after: None,
             down_after: None,
+            slow_after: None,
             will_wait: WILL_WAIT,
             log_retain_bytes: ByteSize::mib(64),
             log_retain: Duration::from_secs(60),

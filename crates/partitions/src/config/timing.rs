@@ -53,7 +53,7 @@ impl Config {
             election * 3,
             (heartbeat * 5).max(election * 2),
         );
-        // Clients are disconnected after half of `down_after`, and replacing an unresponsive leader takes up to four election timeouts.
+        // A node pauses after half of `down_after`, and replacing an unresponsive leader takes up to four election timeouts.
         let down = time(
             "down_after",
             self.settings.down_after,
@@ -65,6 +65,20 @@ impl Config {
         self.quorum_lost_after = quorum_lost;
         self.down_after = down;
         longer
+    }
+
+    /// How long a node may serve clients after it has requested the current control state.
+    #[must_use]
+    pub fn lease(&self) -> Duration {
+        self.down_after / 2
+    }
+
+    /// The delay from which this node may count as slow; zero if it never does.
+    #[must_use]
+    pub fn slow_after(&self) -> Duration {
+        self.settings
+            .slow_after
+            .unwrap_or(self.election_timeout / 10)
     }
 
     /// The longest time that a partition may be without a leader after its leader becomes unresponsive. An operation with a shorter

@@ -166,6 +166,10 @@ pub struct MemberStatus {
     pub relay: Option<String>,
     /// Whether it is reachable, and has reported that it is draining or stopping.
     pub draining: bool,
+    /// The part of it that is much slower than on the other nodes, or was when it was set aside.
+    pub slow: Option<magpie_state::control::Slowness>,
+    /// Whether the cluster has taken it out of service because it is slow.
+    pub set_aside: bool,
     /// Its current incarnation, which changes with every start.
     pub incarnation: String,
     /// `HOST:PORT` at which other nodes connect to it.

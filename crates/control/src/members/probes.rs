@@ -1,0 +1,245 @@
+//! Measures this node's disk, its scheduler, and its links to the other members.
+//!
+//! A probe waits in the queues that real work uses: that of the log, and the connections for Raft
+//! entries and for messages. So it finds a congested link, which pings miss, and an idle hung disk.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_rpc::Purpose;
+use magpie_state::NodeIncarnation;
+use magpie_state::control::{Member, Slowness};
+use magpie_storage::{Log, Space};
+use magpie_task::Backoff;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, Sleep, timeout};
+use tonic::Code;
+
+use super::delays::{Delays, WEIGHT_MAX, millis};
+use crate::members::Members;
+use crate::proto::membership_client::MembershipClient;
+use crate::proto::{LinkVitals, ProbeRequest, Vitals};
+
+/// A call waits for a node's scheduler up to this many times.
+pub(crate) const LAGS_PER_CALL: u32 = 8;
+/// The share of the newest sample in the average CPU usage.
+const CPU_SMOOTHING: f32 = 0.25;
+
+/// The results of this node's probes.
+#[derive(Default)]
+pub(crate) struct Measured {
+    disk: Mutex<Delays>,
+    scheduler: Mutex<Delays>,
+    cpu_cores: Mutex<f32>,
+    /// The other members that are up. One that restarts begins with a clean record.
+    links: Mutex<BTreeMap<NodeIncarnation, Arc<Link>>>,
+}
+
+#[derive(Default)]
+struct Link {
+    calls: Mutex<Delays>,
+    pings: Mutex<Delays>,
+}
+
+impl Members {
+    /// This node's report for its ping replies.
+    pub(crate) fn vitals(&self) -> Vitals {
+        let config = &self.node.config;
+        let rate = |delays: &Mutex<Delays>| {
+            Some(
+                delays
+                    .lock()
+                    .rating(Instant::now(), config.election_timeout),
+            )
+        };
+        let links = self.measured.links.lock();
+        let links = links.iter().map(|(id, link)| LinkVitals {
+            node: id.node.0,
+            calls: rate(&link.calls),
+            pings: rate(&link.pings),
+        });
+        Vitals {
+            slow_after_ms: millis(config.slow_after()),
+            disk: rate(&self.measured.disk),
+            scheduler: rate(&self.measured.scheduler),
+            cpu_cores: *self.measured.cpu_cores.lock(),
+            links: links.collect(),
+        }
+    }
+
+    pub(crate) fn measure_ping(&self, id: NodeIncarnation, asked: Instant) {
+        if let Some(link) = self.measured.links.lock().get(&id) {
+            link.pings
+                .lock()
+                .finish(asked, Instant::now(), self.node.config.election_timeout);
+        }
+    }
+
+    /// Whether this node's disk hangs while the others' work. Its replicas then apply nothing.
+    pub(crate) fn has_hung_disk(&self) -> bool {
+        *self.verdict.lock() == Some((self.node.id(), Slowness::Disk))
+            && self.measured.disk.lock().last() >= self.node.config.election_timeout * WEIGHT_MAX
+    }
+
+    /// About how long the slowest commit would take on idle nodes: two round trips and a sync.
+    /// Load does not raise it, because the time that probes waited for a CPU is left out.
+    pub fn idle_commit_time(&self) -> Duration {
+        let lag = self.measured.scheduler.lock().least();
+        let serving = self.serving_others();
+        let links = self.measured.links.lock();
+        let links = links.iter().filter(|(id, _)| serving.contains(&id.node));
+        let round_trip = links.map(|(_, link)| link.pings.lock().least()).max();
+        let measured = 2 * round_trip.unwrap_or_default() + self.measured.disk.lock().least();
+        // Anything longer is a fault, and no reason to wait longer.
+        measured
+            .saturating_sub(lag * LAGS_PER_CALL)
+            .min(2 * self.node.config.election_timeout)
+    }
+}
+
+/// Runs the probes.
+#[derive(Clone)]
+pub(crate) struct Prober {
+    pub(crate) members: Members,
+    pub(crate) log: Log,
+}
+
+impl Prober {
+    /// Runs until the node stops.
+    pub(crate) async fn run(self) {
+        let probes = async { tokio::join!(self.probe_process(), self.probe_disk()) };
+        self.members.node.stop.run_until_cancelled(probes).await;
+    }
+
+    async fn probe_process(&self) {
+        let measured = &self.members.measured;
+        let cpu_time = || magpie_platform::usage::own().unwrap_or_default().0;
+        let mut used = cpu_time();
+        loop {
+            let began = Instant::now();
+            let tick = self.tick();
+            let due = tick.deadline();
+            tick.await;
+            measured
+                .scheduler
+                .lock()
+                .finish(due, Instant::now(), self.interval());
+            self.follow_members();
+            let before = std::mem::replace(&mut used, cpu_time());
+            let cores = used
+                .saturating_sub(before)
+                .div_duration_f32(began.elapsed());
+            let mut average = measured.cpu_cores.lock();
+            *average += (cores - *average) * CPU_SMOOTHING;
+        }
+    }
+
+    async fn probe_disk(&self) {
+        let measured = &self.members.measured;
+        // A full disk has its own alarm, and needs its last bytes.
+        let has_space = || self.log.space() == Space::Ok;
+        loop {
+            self.tick().await;
+            if measured.links.lock().is_empty() || !has_space() {
+                continue;
+            }
+            let (done, synced) = oneshot::channel();
+            // The time is taken on the log's thread, so that a busy runtime does not add to it.
+            self.log.probe(move || {
+                let _ = done.send(std::time::Instant::now());
+            });
+            let synced = async {
+                synced
+                    .await
+                    .map_or_else(|_| Instant::now(), Instant::from_std)
+            };
+            self.measure(&measured.disk, synced, has_space).await;
+        }
+    }
+
+    /// Starts to probe each new incarnation, and forgets those that have ended.
+    fn follow_members(&self) {
+        let Members {
+            node,
+            control,
+            measured,
+            ..
+        } = &self.members;
+        let up: Vec<_> = control.state(|state| {
+            let all = state.members().values().map(Member::node_incarnation);
+            all.filter(|id| id.node != node.id() && state.is_up(id.node))
+                .collect()
+        });
+        let mut links = measured.links.lock();
+        links.retain(|id, _| up.contains(id));
+        for id in up {
+            links.entry(id).or_insert_with(|| {
+                let link = Arc::<Link>::default();
+                let probing = self.clone().probe_link(id, Arc::clone(&link));
+                magpie_task::spawn(node.stop.clone().run_until_cancelled_owned(probing));
+                link
+            });
+        }
+    }
+
+    async fn probe_link(self, id: NodeIncarnation, link: Arc<Link>) {
+        let is_wanted = || self.members.measured.links.lock().contains_key(&id);
+        let call = async |purpose| {
+            let mut client = MembershipClient::new(self.members.node.channels.to(id.node, purpose));
+            // HTTP/2 keep-alive ends a call on a dead connection. An older release lacks the call.
+            while let Err(status) = client.probe(ProbeRequest {}).await
+                && status.code() != Code::Unimplemented
+                && is_wanted()
+            {
+                Backoff::Background.pause().await;
+            }
+        };
+        while is_wanted() {
+            let calls = async {
+                tokio::join!(call(Purpose::Log), call(Purpose::Forwarding));
+                Instant::now()
+            };
+            self.measure(&link.calls, calls, || self.members.is_reachable(id))
+                .await;
+            self.tick().await;
+        }
+    }
+
+    /// Records how long `probe` takes, which returns its end. While it hangs although its subject
+    /// `is_alive`, it counts again and again. A dead node thus causes one stall, and is not slow.
+    async fn measure(
+        &self,
+        delays: &Mutex<Delays>,
+        probe: impl Future<Output = Instant>,
+        is_alive: impl Fn() -> bool,
+    ) {
+        let mut probe = pin!(probe);
+        let interval = self.interval();
+        let stall = (interval * WEIGHT_MAX).max(self.members.node.config.quorum_lost_after);
+        loop {
+            let began = *delays.lock().unfinished.get_or_insert_with(Instant::now);
+            let was_alive = is_alive();
+            let due = Instant::now() + stall;
+            match timeout(stall, &mut probe).await {
+                Ok(ended) => return delays.lock().finish(began, ended, interval),
+                // A late timer means that this process has stalled, and not the probe.
+                Err(_) if was_alive && is_alive() && due.elapsed() < interval => {
+                    delays.lock().finish(began, Instant::now(), interval);
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    fn interval(&self) -> Duration {
+        self.members.node.config.election_timeout
+    }
+
+    /// The period is uneven, so that probes meet all phases of a periodic delay like a CPU quota.
+    fn tick(&self) -> Sleep {
+        magpie_task::tick(self.interval() * 12 / 13)
+    }
+}

@@ -1,0 +1,268 @@
+//! Finds a node that is much slower than the others, and takes it out of service (ADR 52).
+//!
+//! Ping replies carry the results of each node's probes, so all nodes reach the same [`verdict`].
+//!
+//! ```text
+//! in service ──slow──► set aside ──drained, or its lease is over──► and withdrawn
+//!      ▲                                                                 │
+//!      └──── the node catches up ◄──── recovered, or another node fails ─┘
+//! ```
+//!
+//! Every node keeps the timers, so a new control leader needs no handover. No step on the way out
+//! needs the slow node: its followers depose it, and its lease ends by itself.
+
+mod verdict;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use magpie_failpoint::{case, wall_ms};
+use magpie_partitions::interface::group_ids::group_of;
+use magpie_raft::RaftGroup;
+use magpie_state::control::{Member, Service, Slowness};
+use magpie_state::{NodeId, NodeIncarnation, StateMachine, Version};
+use magpie_task::OpaqueArc;
+use tokio::time::Instant;
+
+use self::verdict::{Report, slow_node};
+use crate::group::ControlGroup;
+use crate::health::Health;
+use crate::members::Members;
+use crate::members::delays::SUSTAINED_INTERVALS;
+use crate::placement::probation::Probation;
+use crate::this_node::ThisNode;
+
+const LOG: &str = "magpie_cluster::control::slowness";
+
+/// A smaller cluster or group needs all of its nodes.
+const NODES_MIN: usize = 3;
+/// A node has recovered when no verdict has named it for so many election timeouts.
+const RECOVERED_TIMEOUTS: u32 = 10;
+/// The election timeouts in which a slow leader may hand over, and then each follower take over.
+const TURN_TIMEOUTS: u32 = 2;
+
+pub(crate) struct Watchdog {
+    node: OpaqueArc<ThisNode>,
+    control: ControlGroup,
+    members: Members,
+    health: Health,
+    /// The previous round's finding. It takes two in a row to make a verdict.
+    suspect: Option<NodeId>,
+    aside: Option<Aside>,
+    probations: BTreeMap<NodeId, Probation>,
+}
+
+/// The node that is set aside.
+#[derive(Clone, Copy)]
+struct Aside {
+    id: NodeIncarnation,
+    service: Service,
+    /// When this node first saw `service`, which is after its commit.
+    since: Instant,
+    slow_at: Instant,
+}
+
+impl Watchdog {
+    pub(crate) fn new(health: &Health) -> Self {
+        Self {
+            node: health.node.clone(),
+            control: health.control.clone(),
+            members: health.members.clone(),
+            health: health.clone(),
+            suspect: None,
+            aside: None,
+            probations: BTreeMap::new(),
+        }
+    }
+
+    /// Runs until it is dropped.
+    pub(crate) async fn run(mut self) {
+        loop {
+            magpie_task::tick(self.node.config.heartbeat * 2).await;
+            let slow = self.judge();
+            self.follow_state();
+            let step = async {
+                match (self.aside, slow) {
+                    (Some(aside), _) => self.supervise(aside, slow).await,
+                    (None, Some((id, cause))) => self.set_aside(id, cause).await,
+                    (None, None) => {}
+                }
+            };
+            // The verdict must stay current while Raft is stuck. The next round repeats the step.
+            let _ = tokio::time::timeout(self.node.config.quorum_lost_after, step).await;
+        }
+    }
+
+    fn judge(&mut self) -> Option<(NodeIncarnation, Slowness)> {
+        let all = self.incarnations();
+        self.probations
+            .retain(|node, _| all.iter().any(|id| id.node == *node));
+        let up = all.iter().filter(|id| !self.control.has_ended(**id));
+        let reports = up.filter_map(|id| {
+            let vitals = if *id == self.node.local() {
+                self.members.vitals()
+            } else {
+                self.members
+                    .peers
+                    .vitals(*id, self.timeouts(SUSTAINED_INTERVALS))?
+            };
+            Some(Report {
+                node: id.node,
+                vitals,
+                is_current: self.members.is_reachable(*id),
+            })
+        });
+        let found = slow_node(&Vec::from_iter(reports), all.len());
+        let before = std::mem::replace(&mut self.suspect, found.map(|(node, _)| node));
+        let verdict = found.filter(|_| before == self.suspect);
+        *self.members.verdict.lock() = verdict;
+        let (node, cause) = verdict?;
+        Some((all.into_iter().find(|id| id.node == node)?, cause))
+    }
+
+    fn follow_state(&mut self) {
+        let before = self.aside.take();
+        let Some((id, service)) = self.control.state(|state| {
+            let member = state.members().get(&state.set_aside()?)?;
+            Some((member.node_incarnation(), state.service(member.id)))
+        }) else {
+            return;
+        };
+        let before = before.filter(|it| it.id == id);
+        if before.is_none() {
+            let probation = self.probations.entry(id.node).or_default();
+            probation.fail(0, self.node.config.election_timeout);
+        }
+        let now = Instant::now();
+        let is_well = self.suspect != Some(id.node) && self.members.is_reachable(id);
+        self.aside = Some(Aside {
+            id,
+            service,
+            since: before
+                .filter(|it| it.service == service)
+                .map_or(now, |it| it.since),
+            slow_at: before.filter(|_| is_well).map_or(now, |it| it.slow_at),
+        });
+    }
+
+    async fn set_aside(&self, id: NodeIncarnation, cause: Slowness) {
+        let Some(control) = self.node.groups.control() else {
+            return;
+        };
+        if id == self.node.local()
+            || !self.control.allows(Version::SERVICE_STATES)
+            || !self.can_spare(id, self.node.config.quorum_lost_after)
+        {
+            return;
+        }
+        if !control.is_leader() {
+            return self.depose(control, id.node).await;
+        }
+        let mut service = self.control.state(|state| state.service(id.node));
+        service.set_aside = Some(cause);
+        if self.control.set_service(id, service).await {
+            case!("a node is set aside");
+            metrics::counter!("magpie_set_aside_total").increment(1);
+            tracing::warn!(target: LOG, node = self.control.name_of(id.node), %cause, "a slow node is set aside");
+        }
+    }
+
+    async fn supervise(&self, aside: Aside, slow: Option<(NodeIncarnation, Slowness)>) {
+        let Some(control) = self.node.groups.control() else {
+            return;
+        };
+        let Aside {
+            id,
+            mut service,
+            since,
+            ..
+        } = aside;
+        let config = &self.node.config;
+        if since.elapsed() > self.timeouts(TURN_TIMEOUTS)
+            && self.can_spare(id, config.quorum_lost_after)
+        {
+            self.depose(control, id.node).await;
+            for (_, group) in self.node.groups.partitions() {
+                self.depose(&group, id.node).await;
+            }
+        }
+        if !control.is_leader() {
+            return;
+        }
+        let is_needed = !self.can_spare(id, 2 * config.quorum_lost_after);
+        let has_recovered = aside.slow_at.elapsed() > self.timeouts(RECOVERED_TIMEOUTS)
+            && self.probations.get(&id.node).is_none_or(Probation::is_over);
+        if is_needed || has_recovered {
+            service.set_aside = None;
+            if self.control.set_service(id, service).await {
+                tracing::info!(target: LOG, node = self.control.name_of(id.node), has_recovered, "a node is no longer set aside");
+            }
+        } else if !service.is_withdrawn
+            && since.elapsed() > config.lease() + config.heartbeat
+            && !self.leads_partition(id.node)
+        {
+            // Any later lease has shown the node that it is set aside. The margin is for clock drift.
+            case!("a node that is set aside is withdrawn without its confirmation");
+            service.is_withdrawn = true;
+            self.control.set_service(id, service).await;
+        } else if let Some((_, cause)) = slow.filter(|(slow, _)| *slow == id)
+            && service.is_withdrawn
+            && self.members.is_reachable(id)
+            && service.set_aside != Some(cause)
+        {
+            // A stalled process looks like a bad link until it reports its own probes.
+            service.set_aside = Some(cause);
+            self.control.set_service(id, service).await;
+        }
+    }
+
+    /// Whether all other members are in service, and have responded within `age`.
+    fn can_spare(&self, slow: NodeIncarnation, age: Duration) -> bool {
+        let all = self.incarnations();
+        let is_in_service = |id: &NodeIncarnation| {
+            if *id == self.node.local() {
+                !self.health.is_draining()
+            } else {
+                !self.control.has_ended(*id) && self.members.peers.can_lead(id.node, age)
+            }
+        };
+        all.len() >= NODES_MIN && all.iter().filter(|id| **id != slow).all(is_in_service)
+    }
+
+    /// Takes a group over if `slow` leads it. Its followers take turns by the wall clock, because
+    /// only one with the longest log may be able to win.
+    async fn depose<M: StateMachine>(&self, group: &RaftGroup<M>, slow: NodeId) {
+        let voters = group.members().voters;
+        if group.leader() != Some(slow) || voters.len() < NODES_MIN {
+            return;
+        }
+        let others = Vec::from_iter(voters.into_iter().filter(|node| *node != slow));
+        let turn = wall_ms() / self.timeouts(TURN_TIMEOUTS).as_millis() as u64
+            + u64::from(group.group().0);
+        if others[turn as usize % others.len()] == self.node.id() {
+            case!("a slow leader is deposed");
+            group.take_over_from(slow).await;
+        }
+    }
+
+    fn leads_partition(&self, node: NodeId) -> bool {
+        self.control.state(|state| {
+            let mut partitions = state.placement().keys();
+            partitions.any(|it| self.node.leaders.leader(group_of(*it)) == Some(node))
+        })
+    }
+
+    fn incarnations(&self) -> Vec<NodeIncarnation> {
+        self.control.state(|state| {
+            state
+                .members()
+                .values()
+                .map(Member::node_incarnation)
+                .collect()
+        })
+    }
+
+    fn timeouts(&self, count: u32) -> Duration {
+        self.node.config.election_timeout * count
+    }
+}
