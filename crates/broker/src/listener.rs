@@ -64,10 +64,13 @@ pub(crate) async fn run(listener: Listener, acceptor: Arc<Acceptor>, stop: Cance
     let Shared {
         cluster, sessions, ..
     } = &*acceptor.shared;
-    let renewing = admission.renew(|| async {
-        tokio::join!(cluster.writes_in_flight(), sessions.startups.done());
-        cluster.memberships.are_used()
-    });
+    let renewing = admission.renew(
+        || cluster.members.idle_commit_time(),
+        || async {
+            tokio::join!(cluster.writes_in_flight(), sessions.startups.done());
+            cluster.memberships.are_used()
+        },
+    );
     let accepting = accept_all(&listener, &admission, &acceptor);
     let work = async { tokio::join!(renewing, accepting) };
     stop.run_until_cancelled(work).await;

@@ -3,6 +3,8 @@
 //! A connection needs a turn before any work is spent on it. A used turn is given out again only after a round: the time in which the node's
 //! pending writes commit, and its [start-ups](crate::limits::startups) end. Slow rounds also have fewer turns. So the rate falls as soon as acknowledgements get slower, and the other connections wait
 //! here, where they delay nobody.
+//!
+//! Only the time beyond that of an idle cluster counts as slow, because distance is not overload.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -18,6 +20,8 @@ const QUICK_ROUND: Duration = Duration::from_millis(10);
 const SLOW_ROUND: Duration = Duration::from_millis(40);
 /// With memberships, a round may take this many times as long. Its connections share their reads of each partition, so larger rounds cost much less.
 const MEMBERSHIPS_FACTOR: u32 = 8;
+/// A write may wait for the batch before its own.
+const COMMITS_PER_ROUND: u32 = 2;
 /// A partition without a leader slows admission down, but does not stop it.
 const ROUND_MAX: Duration = Duration::from_millis(500);
 
@@ -51,7 +55,11 @@ impl Admission {
 
     /// Frees the used turns after each `round`, for ever. It waits for half of them, so that occasional connections cause few rounds. A round
     /// returns whether connections read memberships.
-    pub(super) async fn renew<F: Future<Output = bool>>(&self, round: impl Fn() -> F) {
+    pub(super) async fn renew<F: Future<Output = bool>>(
+        &self,
+        idle_commit: impl Fn() -> Duration,
+        round: impl Fn() -> F,
+    ) {
         let mut turns = self.turns_min;
         while let Ok(permits) = self.used.acquire_many(turns as u32 / 2).await {
             permits.forget();
@@ -59,12 +67,15 @@ impl Admission {
             let began = tokio::time::Instant::now();
             // The admitted connections get to run first.
             tokio::task::yield_now().await;
-            let factor = match tokio::time::timeout(ROUND_MAX, round()).await {
+            let idle = idle_commit() * COMMITS_PER_ROUND;
+            let factor = match tokio::time::timeout(ROUND_MAX + idle * 2, round()).await {
                 Ok(true) => MEMBERSHIPS_FACTOR,
                 Ok(false) | Err(_) => 1,
             };
-            let next = match began.elapsed() / factor {
-                time if time < QUICK_ROUND => turns + self.turns_min,
+            // The turns grow as much in a second as they do with short rounds.
+            let steps = 1 + idle.div_duration_f32(QUICK_ROUND) as usize;
+            let next = match (began.elapsed() / factor).saturating_sub(idle) {
+                time if time < QUICK_ROUND => turns + self.turns_min * steps,
                 time if time > SLOW_ROUND => turns.div_ceil(2),
                 _ => turns,
             };
@@ -91,7 +102,7 @@ mod tests {
     use super::*;
 
     /// Admits connections during rounds of these lengths, and returns how many began in each, per CPU.
-    async fn admitted(rounds: &[Duration]) -> Vec<usize> {
+    async fn admitted(idle_commit: Duration, rounds: &[Duration]) -> Vec<usize> {
         let (admission, never) = (Admission::new(), Instant::now() + Duration::from_secs(3600));
         let (count, counts, next) = (Cell::new(0), RefCell::new(Vec::new()), Cell::new(0));
         let round = || async {
@@ -110,7 +121,7 @@ mod tests {
         };
         tokio::select! {
             () = connecting => counts.take(),
-            () = admission.renew(round) => panic!("it runs for ever"),
+            () = admission.renew(|| idle_commit, round) => panic!("it runs for ever"),
         }
     }
 
@@ -119,10 +130,17 @@ mod tests {
         let (quick, usual, stuck) = (QUICK_ROUND / 2, QUICK_ROUND * 2, ROUND_MAX * 1000);
         let rounds = [&[quick; 20][..], &[usual, SLOW_ROUND * 2], &[stuck; 5]].concat();
         let start = tokio::time::Instant::now();
-        let admitted = admitted(&rounds).await;
+        let admitted = admitted(Duration::ZERO, &rounds).await;
         assert_eq!(admitted[..3], [4, 8, 12]);
         assert_eq!(admitted[20..27], [64, 64, 32, 16, 8, 4, 4]);
         assert!(start.elapsed() < ROUND_MAX * 6, "{:?}", start.elapsed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn latency_is_not_taken_for_overload() {
+        let commit = Duration::from_millis(100);
+        let rounds = [2, 2, 4, 4, 2].map(|commits| commit * commits);
+        assert_eq!(admitted(commit, &rounds).await[..5], [4, 64, 64, 32, 16]);
     }
 
     #[tokio::test]
