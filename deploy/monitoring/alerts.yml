@@ -39,7 +39,7 @@ groups:
         annotations:
           summary: "No node of {{ $labels.job }} reports metrics: all are gone, down or unreachable"
       - alert: MagpieNodeNotReady
-        expr: magpie_ready == 0
+        expr: magpie_ready == 0 unless magpie_node_set_aside == 1
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -139,6 +139,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Raft groups that the loss of zone {{ $labels.zone }} would stop: {{ $value }}. Run magpie ctl alarms for the remedy"
+      # The range spans the short returns of a node that is slow only under load.
+      - alert: MagpieNodeSlow
+        expr: max by (job, member, cause) (max_over_time(magpie_member_slow[1m])) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} is much slower than the other nodes ({{ $labels.cause }}). Run magpie ctl alarms for the remedy"
       - alert: MagpieSlowDisk
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(magpie_log_fsync_seconds_bucket[5m]))) > 0.1
         for: 10m

@@ -278,3 +278,25 @@ tests:
         exp_alerts:
           - exp_labels: {job: magpie, instance: a, severity: warning}
             exp_annotations: {summary: "Nodes that a reaches only through a third one: 1. Run magpie ctl alarms, and check the network"}
+
+  - name: a node that is set aside raises one alert until it returns
+    interval: 30s
+    input_series:
+      - {series: 'magpie_member_slow{job="m",instance="a",member="b",cause="disk"}', values: '1x10 0x10'}
+      - {series: 'magpie_member_slow{job="m",instance="b",member="b",cause="disk"}', values: '1x10 0x10'}
+      - {series: 'magpie_member_slow{job="m",instance="a",member="b",cause="cpu"}', values: '0x20'}
+      - {series: 'magpie_node_set_aside{job="m",instance="b"}', values: '1x10 0x10'}
+      - {series: 'magpie_ready{job="m",instance="b"}', values: '0x20'}
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: MagpieNodeSlow
+        exp_alerts:
+          - exp_labels: {job: m, member: b, cause: disk, severity: warning}
+            exp_annotations: {summary: "b is much slower than the other nodes (disk). Run magpie ctl alarms for the remedy"}
+      - {eval_time: 4m, alertname: MagpieNodeNotReady, exp_alerts: []}
+      - {eval_time: 9m, alertname: MagpieNodeSlow, exp_alerts: []}
+      - eval_time: 9m
+        alertname: MagpieNodeNotReady
+        exp_alerts:
+          - exp_labels: {job: m, instance: b, severity: critical}
+            exp_annotations: {summary: "b is not ready and refuses clients. Its /readyz gives the reason"}

@@ -17,6 +17,7 @@ mod limits;
 mod nodes;
 mod settings;
 mod sinks;
+mod slow;
 mod zones;
 
 pub(crate) use counters::Counts;
@@ -25,6 +26,7 @@ pub(crate) use history::of_history;
 pub(crate) use limits::of_access_limits;
 pub(crate) use settings::{export_digest, of_settings};
 pub(crate) use sinks::of_sinks;
+pub(crate) use slow::of_slow_node;
 
 /// Minutes over which a counter is looked at.
 const MINUTES: usize = 10;
@@ -37,6 +39,12 @@ const HISTORY_STALLED_S_MAX: u64 = 120;
 const DAY_S: u64 = 86_400;
 /// A certificate raises a warning this many days before it expires.
 const CERTIFICATE_DAYS: u64 = 14;
+
+const NOT_READY: &str = "accepts no clients:";
+const UNREACHABLE: &str =
+    "does not answer other nodes: start it again, or check the network between the nodes";
+const BEHIND: &str =
+    "log entries behind, and its subscribers get messages late: check its disk and CPU";
 
 /// How urgent an alarm is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -110,7 +118,7 @@ pub(crate) fn of_node(
             Severity::Warning,
             "accepts no clients because it is draining: after the maintenance, restart it or run magpie ctl undrain".into(),
         ),
-        Readiness::NotReady(why) => raise(Severity::Critical, format!("accepts no clients: {why}")),
+        Readiness::NotReady(why) => raise(Severity::Critical, format!("{NOT_READY} {why}")),
         Readiness::Ready => {}
     }
     // A cluster of one reports a split as the reason why it is not ready.
@@ -132,10 +140,7 @@ pub(crate) fn of_node(
     });
     let behind = behind.max().unwrap_or(0);
     if behind > BEHIND_MAX {
-        let what = format!(
-            "is {behind} log entries behind, and its subscribers get messages late: check its disk and CPU"
-        );
-        raise(Severity::Warning, what);
+        raise(Severity::Warning, format!("is {behind} {BEHIND}"));
     }
     let differs = |group: &&GroupStatus| group.compared.is_some_and(|compared| !compared.equal);
     for group in status.groups.iter().filter(differs) {
@@ -252,7 +257,7 @@ fn of_cluster(status: &Status) -> Vec<Alarm> {
     let missing = status.members.iter().filter_map(|member| {
         let text = match (member.state.as_str(), member.reachable) {
             ("down", _) => down,
-            (_, false) => "does not answer other nodes: start it again, or check the network between the nodes",
+            (_, false) => UNREACHABLE,
             (_, true) => return None,
         };
         Some(Alarm {
@@ -278,9 +283,13 @@ fn of_cluster(status: &Status) -> Vec<Alarm> {
 
 #[cfg(test)]
 mod tests {
-    use magpie_cluster::{LogStatus, MemberStatus, PartitionContents, SecretRefusals, ZoneStatus};
+    use magpie_cluster::{
+        LogStatus, MemberStatus, PartitionContents, QueryError, SecretRefusals, ZoneStatus,
+    };
+    use magpie_state::control::Slowness;
 
     use super::*;
+    use crate::peer_query::Gathered;
 
     fn status() -> Status {
         let member = |name: &str, state: &str| MemberStatus {
@@ -290,6 +299,8 @@ mod tests {
             reachable: true,
             relay: None,
             draining: false,
+            slow: None,
+            set_aside: false,
             incarnation: String::new(),
             cluster_addr: String::new(),
             mqtt_addr: String::new(),
@@ -365,6 +376,48 @@ mod tests {
         let healthy = "# HELP magpie_messages_dropped_total Deliveries\nmagpie_messages_dropped_total{reason=\"expired\"} 9\n\
                        magpie_tls_certificate_expires_seconds 0\nmagpie_audit_lost_total 0\n";
         check(&status(), &Watched::default(), healthy, &[]);
+    }
+
+    #[test]
+    fn the_alarm_for_a_slow_node_replaces_its_symptoms_only() {
+        let report = |status: &Status, readiness: Readiness| {
+            let counts = Counts::default();
+            let alarms = of_node(status, &readiness, false, &Watched::default(), &counts, 0);
+            (status.node_name.clone(), Ok(alarms))
+        };
+        let mut sick = status();
+        sick.members[1].reachable = false;
+        sick.groups[0].has_quorum = false;
+        sick.groups[0].committed = 20_000;
+        sick.log.space = "soft".into();
+        let mut healthy = status();
+        healthy.node_name = "node2".into();
+        healthy.members[0].reachable = false;
+        healthy.under_replicated = vec![3];
+        let mut gathered: Gathered<Vec<Alarm>> = Gathered::from_iter([
+            report(&sick, Readiness::NotReady("no quorum".into())),
+            report(&healthy, Readiness::Ready),
+            ("node1".to_owned(), Err(QueryError::Silent)),
+            ("node3".to_owned(), Err(QueryError::Silent)),
+        ]);
+        let member = &mut healthy.members[0];
+        assert_eq!(of_slow_node(member, &mut gathered), None);
+        assert_eq!(gathered.answers[0].1.len(), 5);
+
+        member.slow = Some(Slowness::Network);
+        let alarm = of_slow_node(member, &mut gathered).expect("it is slow");
+        assert_eq!(alarm.severity, Severity::Critical);
+        assert_eq!(gathered.answers[0].1.len(), 3);
+
+        member.set_aside = true;
+        let alarm = of_slow_node(member, &mut gathered).expect("it is slow");
+        assert_eq!(alarm.node.as_deref(), Some("node1"));
+        assert!(alarm.text.contains("slow network, and is set aside"));
+        let left = gathered.answers.iter().flat_map(|(_, alarms)| alarms);
+        let left = Vec::from_iter(left.map(|it| &it.text[..11]));
+        assert_eq!(left, ["The disk is", "Partition 3"]);
+        let missing = Vec::from_iter(gathered.missing.into_iter().map(|it| it.node));
+        assert_eq!(missing, ["node3"]);
     }
 
     #[test]

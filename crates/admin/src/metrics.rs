@@ -81,6 +81,10 @@ fn describe() {
     sinks::describe();
     publish_check::describe();
     history::describe();
+    count(
+        "magpie_set_aside_total",
+        "Slow nodes that this node has set aside as the leader of the control group.",
+    );
 }
 
 fn count(name: &'static str, description: &'static str) {

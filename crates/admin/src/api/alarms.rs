@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::alarms::{Alarm, Severity};
 use crate::alarms::{
-    Counts, of_access_limits, of_api_key, of_history, of_node, of_settings, of_sinks,
+    Counts, of_access_limits, of_api_key, of_history, of_node, of_settings, of_sinks, of_slow_node,
     of_stalled_members,
 };
 use crate::error::ApiError;
@@ -101,15 +101,16 @@ async fn show(State(state): State<SharedState>) -> Result<Json<AlarmList>, ApiEr
         Err(_) => (AlarmsQuery {}.answer(&state).await?, Vec::new()),
         Ok(_) => {
             let cluster = state.cluster()?;
-            let (gathered, settings) = tokio::join!(
+            let (mut gathered, settings) = tokio::join!(
                 peer_query::all(cluster, &AlarmsQuery {}),
                 peer_query::all(cluster, &SettingsQuery {})
             );
-            let alarms = gathered.answers.into_iter().flat_map(|(_, alarms)| alarms);
-            (
-                alarms.chain(of_settings(&settings.answers)).collect(),
-                gathered.missing,
-            )
+            let mut alarms = Vec::from_iter(of_settings(&settings.answers));
+            for member in cluster.status().members {
+                alarms.extend(of_slow_node(&member, &mut gathered));
+            }
+            alarms.extend(gathered.answers.into_iter().flat_map(|(_, alarms)| alarms));
+            (alarms, gathered.missing)
         }
     };
     // Every node reports the alarms of the cluster.

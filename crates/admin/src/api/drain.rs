@@ -270,6 +270,7 @@ async fn others(cluster: &Cluster) -> Vec<(MemberStatus, Service)> {
 fn refusal(others: &[(MemberStatus, Service)]) -> Option<String> {
     let obstacles = others.iter().filter_map(|(member, service)| {
         let what = match service {
+            _ if member.set_aside => "is slow and set aside",
             Service::Ready => return None,
             Service::Claiming => "is about to drain",
             Service::Draining => "is draining",

@@ -62,6 +62,11 @@ pub struct Node {
     /// Whether it is draining or stopping, and so accepts no clients. Its `state` stays `up`.
     #[serde(default)]
     pub draining: bool,
+    /// Why it is much slower than the others: `disk`, `network` or `cpu`; null if it is not.
+    pub slow: Option<String>,
+    /// Whether the cluster has taken it out of service because it is slow. It returns by itself.
+    #[serde(default)]
+    pub set_aside: bool,
     /// Identifies the current run of its process.
     #[serde(default)]
     pub incarnation: String,
@@ -145,6 +150,8 @@ pub(super) fn with_loads(cluster: &Cluster, members: Vec<MemberStatus>) -> Vec<N
         state: member.state,
         reachable: member.reachable,
         draining: member.draining,
+        slow: member.slow.map(|cause| cause.to_string()),
+        set_aside: member.set_aside,
         incarnation: member.incarnation,
         cluster_addr: member.cluster_addr,
         mqtt_addr: member.mqtt_addr,

@@ -50,6 +50,9 @@ function name(node) {
  * @param {Record<string, any>} status Behind a load balancer, it may come from any node.
  */
 function state(node, status) {
+  const cause = node.slow ? ` (${node.slow})` : '';
+  if (node.set_aside) return make('span', { class: 'warn' }, `set aside${cause}`);
+  if (node.slow) return make('span', { class: 'bad' }, `slow${cause}`);
   if (node.state !== 'up') return make('span', { class: 'bad' }, node.state === 'silent' ? 'unreachable' : node.state);
   if (node.draining) return make('span', { class: 'warn' }, 'draining');
   if (node.id === status.node_id && !status.ready) return make('span', { class: 'bad', title: status.not_ready }, 'not ready');

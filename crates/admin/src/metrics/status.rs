@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use magpie_cluster::{Cluster, LogStatus, Readiness, SecretMatch, Status};
+use magpie_state::control::Slowness;
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use metrics_exporter_prometheus::formatting::{
@@ -21,6 +22,7 @@ pub(super) fn text(readiness: &Readiness, cluster: Option<&Cluster>) -> String {
         gauge!("magpie_ready").set(f64::from(*readiness == Readiness::Ready));
         if let Some((cluster, status)) = cluster.zip(status.as_ref()) {
             report(status);
+            report_slowness(status);
             report_access(cluster);
             report_store(cluster);
             report_backups(cluster);
@@ -31,6 +33,18 @@ pub(super) fn text(readiness: &Readiness, cluster: Option<&Cluster>) -> String {
         write_syncs(&mut text, &status.log);
     }
     text
+}
+
+fn report_slowness(status: &Status) {
+    for member in &status.members {
+        for cause in [Slowness::Disk, Slowness::Network, Slowness::Cpu] {
+            // Members may share a name, and a healthy one must not reset the value.
+            gauge!("magpie_member_slow", "member" => member.name.clone(), "cause" => cause.to_string())
+                .increment(f64::from(member.slow == Some(cause)));
+        }
+    }
+    let is_set_aside = status.members.iter().any(|it| it.this && it.set_aside);
+    gauge!("magpie_node_set_aside").set(f64::from(is_set_aside));
 }
 
 #[expect(
@@ -241,6 +255,10 @@ fn describe() {
 
 fn describe_node() {
     describe_gauge!(
+        "magpie_node_set_aside",
+        "1 while this node is out of service because it is slow."
+    );
+    describe_gauge!(
         "magpie_ready",
         "1 while the node accepts clients, as /readyz reports."
     );
@@ -284,6 +302,10 @@ fn describe_node() {
 }
 
 fn describe_cluster() {
+    describe_gauge!(
+        "magpie_member_slow",
+        "1 while a node is slow or set aside for this cause: disk, network or cpu."
+    );
     describe_gauge!(
         "magpie_backup_last_timestamp_seconds",
         "When the newest stored backup of the cluster began, as Unix time; 0 if there is none. Needs data format 4."

@@ -45,7 +45,14 @@ struct Progress {
 impl DrainArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         // A load balancer may send each request to another node, and none to a draining one. So all requests name the node.
-        let id = node.get::<Status>("/status")?.node_id;
+        let before: Status = node.get("/status")?;
+        if is_set_aside(&before) {
+            eprintln!(
+                "magpie: {} is slow and set aside; a drain keeps it out of service after it recovers",
+                before.node_name
+            );
+        }
+        let id = before.node_id;
         let named = format!("/drain?node={id}");
         let effect = node.get::<DrainPreview>(&named);
         let refusal = effect.as_ref().ok().and_then(|it| it.refusal.clone());
@@ -117,8 +124,13 @@ impl UndrainArgs {
             );
         }
         node.delete("/drain")?;
-        let status = wait(self.timeout, read_status, |status| status.ready)?;
+        let status = wait(self.timeout, read_status, |it| it.ready || is_set_aside(it))?;
         let name = &status.node_name;
+        if is_set_aside(&status) {
+            bail!(
+                "{name} is not drained, but is slow and set aside; it returns by itself once it recovers. Run magpie ctl alarms for the cause"
+            );
+        }
         if !status.ready {
             bail!("{name} is not ready: {}", status.not_ready);
         }
@@ -128,6 +140,10 @@ impl UndrainArgs {
         }
         Ok(())
     }
+}
+
+fn is_set_aside(status: &Status) -> bool {
+    status.members.iter().any(|it| it.this && it.set_aside)
 }
 
 fn preview(effect: &DrainPreview) -> Preview {

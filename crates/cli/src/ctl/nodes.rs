@@ -10,12 +10,23 @@ use super::table::Table;
 use super::upgrade;
 use crate::node_http::{NodeHttp, segment};
 
-/// The recorded state, `draining`, or `unreachable`: without a quorum, a dead node stays recorded as up.
+/// The recorded state, or a more exact one: without a quorum, a dead node stays recorded as up.
 pub(super) fn shown_state(member: &Node) -> &str {
     match (member.state.as_str(), member.reachable) {
+        ("up", _) if member.set_aside => "set aside",
+        ("up", _) if member.slow.is_some() => "slow",
         ("up", false) => "unreachable",
         ("up", true) if member.draining => "draining",
         (state, _) => state,
+    }
+}
+
+/// [`shown_state`], followed by the cause if the member is slow.
+pub(super) fn state_with_cause(member: &Node) -> String {
+    let state = shown_state(member);
+    match &member.slow {
+        Some(cause) => format!("{state} ({cause})"),
+        None => state.to_owned(),
     }
 }
 
@@ -43,7 +54,7 @@ pub(super) fn nodes(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         let voter = if member.voter { "yes" } else { "no" };
         table.row([
             &name,
-            &shown_state(&member),
+            &state_with_cause(&member),
             &voter,
             &member.mqtt_addr,
             &member.http_addr,
@@ -91,5 +102,25 @@ impl RemoveArgs {
             );
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_node_is_shown_with_its_cause() {
+        let old_release = json!({
+            "id": "1", "name": "a", "state": "up", "voter": true, "this": true,
+            "cluster_addr": "", "mqtt_addr": "", "http_addr": "",
+        });
+        let mut node: Node = serde_json::from_value(old_release).expect("a valid node");
+        assert_eq!(state_with_cause(&node), "up");
+        node.slow = Some("disk".into());
+        assert_eq!(state_with_cause(&node), "slow (disk)");
+        node.set_aside = true;
+        node.reachable = false;
+        assert_eq!(state_with_cause(&node), "set aside (disk)");
     }
 }

@@ -6,7 +6,7 @@ use magpie_admin::api::status::Status;
 use magpie_cluster::{ForeignSeed, SecretMatch};
 use serde_json::Value;
 
-use super::nodes::shown_state;
+use super::nodes::{shown_state, state_with_cause};
 use super::table::{Table, or_dash};
 use crate::node_http::NodeHttp;
 
@@ -31,7 +31,7 @@ fn text(status: &Status) -> String {
         members.filter(|it| shown_state(it) == state).count()
     };
     let up = count("up");
-    let others = ["draining", "unreachable", "down"]
+    let others = ["slow", "set aside", "draining", "unreachable", "down"]
         .map(|state| match count(state) {
             0 => String::new(),
             count => format!(", {count} {state}"),
@@ -54,6 +54,13 @@ fn text(status: &Status) -> String {
     let split = ForeignSeed::problem(&status.foreign_seeds);
     if let Some(split) = split.filter(|split| *split != status.not_ready) {
         text += &format!("alarm    {split}\n");
+    }
+    for member in status.members.iter().filter(|it| it.slow.is_some()) {
+        let state = state_with_cause(member);
+        text += &format!(
+            "alarm    {} is {state}: run magpie ctl alarms\n",
+            member.name
+        );
     }
     if let count @ 1.. = status.under_replicated_partitions.len() {
         text +=
