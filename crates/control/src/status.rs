@@ -78,13 +78,18 @@ impl ControlPlane {
             .borrow()
             .as_ref()
             .map_or(1, |it| it.partitions);
+        let is_hung = self.members.has_hung_disk();
         let mut partitions = self.node.groups.partitions();
         partitions.sort_by_key(|(partition, _)| *partition);
         let partitions = partitions.iter().map(|(partition, group)| GroupStatus {
             holds: Some(group.with_state(|state| {
                 PartitionContents::of(state, &self.node.config.settings, count)
             })),
-            compared: self.checker.compared.of(*partition),
+            compared: self
+                .checker
+                .compared
+                .of(*partition)
+                .filter(|it| !(it.equal && is_hung)),
             ..group_status(&self.node, partition.to_string(), group)
         });
         let control = control.map(|group| group_status(&self.node, String::from("control"), group));

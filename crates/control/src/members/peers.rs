@@ -281,6 +281,13 @@ impl Peers {
         digests.map(|(node, (_, value))| (node, *value)).collect()
     }
 
+    /// Whether another node has reported a digest of a group at a later index than `index`.
+    pub(crate) fn has_digest_after(&self, group: GroupId, index: u64) -> bool {
+        let known = self.known.lock();
+        let mut answers = known.answers.values();
+        answers.any(|it| it.digests.get(&group).is_some_and(|(at, _)| *at > index))
+    }
+
     /// For how long `node` has run, if it answered within the last `age`.
     pub(crate) fn uptime_s(&self, node: NodeId, age: Duration) -> Option<u64> {
         self.recent(node, age, |answer| answer.load.uptime_s)

@@ -29,6 +29,8 @@ const LOG: &str = "magpie_cluster::control::consistency_check";
 const EVERY: Duration = Duration::from_secs(if cfg!(debug_assertions) { 2 } else { 60 });
 /// The approximate number of rows per check, so that applying is blocked for milliseconds at most.
 const PART_ROWS: usize = 2000;
+/// A replica that has not applied a check this long after another no longer counts as equal.
+const BEHIND_MAX: Duration = Duration::from_secs(5);
 
 /// The check results of the local replicas.
 #[derive(Default)]
@@ -44,12 +46,18 @@ struct Known {
     differing: Option<u32>,
     /// Since when the replica has differed from the majority.
     wrong_since: Option<Instant>,
+    /// Since when another replica has had a newer digest.
+    behind_since: Option<Instant>,
 }
 
 impl Comparisons {
-    /// The result of a partition's last check.
+    /// The result of a partition's last check. A match expires if the replica misses the next one.
     pub(crate) fn of(&self, partition: PartitionId) -> Option<ConsistencyCheck> {
-        self.known(partition).shown
+        let known = self.known(partition);
+        let is_current = known
+            .behind_since
+            .is_none_or(|since| since.elapsed() < BEHIND_MAX);
+        known.shown.filter(|shown| is_current || !shown.equal)
     }
 
     /// The digests to send in ping replies.
@@ -127,19 +135,17 @@ impl ConsistencyChecker {
         let Some(own) = known.digest else {
             return self.compared.set(partition, known);
         };
-        if before.digest != known.digest {
-            self.compared.set(partition, known);
-        }
+        let peers = &self.members.peers;
+        let is_behind = peers.has_digest_after(group_of(partition), own.index);
+        known.behind_since = is_behind.then(|| before.behind_since.unwrap_or_else(Instant::now));
+        self.compared.set(partition, known);
         if known.shown.is_some_and(|shown| shown.index == own.index) && known.wrong_since.is_none()
         {
             return;
         }
         let voters = group.members().voters;
         let build = &self.node.config.build;
-        let others = self
-            .members
-            .peers
-            .digests(group_of(partition), own.index, build);
+        let others = peers.digests(group_of(partition), own.index, build);
         let Some(verdict) = judge(own.value, self.node.id(), &voters, &others) else {
             return;
         };
@@ -237,6 +243,23 @@ mod tests {
         let voters = (1..=voters).map(NodeId).collect();
         let others = others.iter().map(|(node, value)| (NodeId(*node), *value));
         judge(7, NodeId(1), &voters, &others.collect())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_match_expires_when_a_replica_stops_applying() {
+        let partition = PartitionId(0);
+        let compared = Comparisons::default();
+        for equal in [true, false] {
+            let known = Known {
+                shown: Some(ConsistencyCheck { index: 7, equal }),
+                behind_since: Some(Instant::now()),
+                ..Known::default()
+            };
+            compared.set(partition, known);
+            assert!(compared.of(partition).is_some());
+            tokio::time::advance(BEHIND_MAX).await;
+            assert_eq!(compared.of(partition).is_none(), equal);
+        }
     }
 
     #[test]
