@@ -18,6 +18,8 @@ use crate::state::State;
 pub(crate) trait PeerQuery: Serialize + DeserializeOwned + Send + Sync {
     /// The name on the wire. A query whose meaning changes needs a new one.
     const KIND: &'static str;
+    /// Whether it concerns the node itself, so that [`all`] also asks one that serves no clients.
+    const IS_ABOUT_NODE: bool = false;
     /// The response of one node.
     type Answer: Serialize + DeserializeOwned + Send;
 
@@ -55,9 +57,14 @@ pub struct MissingNode {
     pub error: String,
 }
 
-/// Queries every member that is up. Takes some seconds if one is unresponsive.
+/// Queries every member that the query concerns. Takes some seconds if one is unresponsive.
 pub(crate) async fn all<Q: PeerQuery>(cluster: &Cluster, query: &Q) -> Gathered<Q::Answer> {
-    let asked = cluster.queries.ask_all(Q::KIND, encode(query).into()).await;
+    let question = encode(query).into();
+    let asked = if Q::IS_ABOUT_NODE {
+        cluster.queries.ask_all(Q::KIND, question).await
+    } else {
+        cluster.queries.ask_serving(Q::KIND, question).await
+    };
     asked
         .into_iter()
         .map(|it| (it.name, it.answer.and_then(|answer| decode::<Q>(&answer))))

@@ -26,7 +26,7 @@ pub(crate) mod window;
 
 use std::sync::Arc;
 
-use magpie_control::{ControlGroup, Health};
+use magpie_control::{ControlGroup, Health, Members};
 use magpie_partitions::Partitions;
 use tokio::sync::Semaphore;
 
@@ -39,6 +39,7 @@ pub use handle::{History, HistoryUsage};
 struct HistoryTasks {
     partitions: Partitions,
     control: ControlGroup,
+    members: Members,
     health: Health,
     rewrites: Arc<Semaphore>,
     clock: Arc<parking_lot::Mutex<clock::ExpiryClock>>,

@@ -91,6 +91,22 @@ impl Members {
         set_aside.or_else(|| verdict.map(|(_, cause)| cause))
     }
 
+    /// Moves a slow member to the end of a list of sources, and keeps the order of the others.
+    pub fn put_slow_last(&self, nodes: &mut [NodeId]) {
+        nodes.sort_by_cached_key(|node| self.slowness(*node).is_some());
+    }
+
+    /// The members that are set aside or withdrawn, and so deliver nothing.
+    pub fn out_of_service(&self) -> Vec<NodeId> {
+        self.control.state(|state| {
+            let is_out = |node: &NodeId| {
+                let service = state.service(*node);
+                service.is_withdrawn || service.set_aside.is_some()
+            };
+            state.members().keys().copied().filter(is_out).collect()
+        })
+    }
+
     /// Whether another member responds, and is neither draining nor slow.
     pub(crate) fn is_dependable(&self, node: NodeId) -> bool {
         let age = self.node.config.quorum_lost_after;

@@ -44,6 +44,7 @@ pub(crate) struct AlarmsQuery {}
 
 impl PeerQuery for AlarmsQuery {
     const KIND: &'static str = "alarms";
+    const IS_ABOUT_NODE: bool = true;
     type Answer = Vec<Alarm>;
 
     async fn answer(self, state: &state::State) -> Result<Vec<Alarm>, ApiError> {
@@ -88,6 +89,7 @@ pub(crate) struct SettingsQuery {}
 
 impl PeerQuery for SettingsQuery {
     const KIND: &'static str = "settings";
+    const IS_ABOUT_NODE: bool = true;
     type Answer = BTreeMap<String, String>;
 
     async fn answer(self, state: &state::State) -> Result<Self::Answer, ApiError> {
@@ -105,7 +107,7 @@ async fn show(State(state): State<SharedState>) -> Result<Json<AlarmList>, ApiEr
                 peer_query::all(cluster, &AlarmsQuery {}),
                 peer_query::all(cluster, &SettingsQuery {})
             );
-            let mut alarms = Vec::from_iter(of_settings(&settings.answers));
+            let mut alarms = of_settings(&settings.answers);
             for member in cluster.status().members {
                 alarms.extend(of_slow_node(&member, &mut gathered));
             }

@@ -51,6 +51,7 @@ pub(crate) struct ResourcesQuery {}
 
 impl PeerQuery for ResourcesQuery {
     const KIND: &'static str = "resources";
+    const IS_ABOUT_NODE: bool = true;
     type Answer = NodeResources;
 
     async fn answer(self, state: &state::State) -> Result<NodeResources, ApiError> {

@@ -41,6 +41,7 @@ pub(crate) struct TrafficQuery {}
 
 impl PeerQuery for TrafficQuery {
     const KIND: &'static str = "history";
+    const IS_ABOUT_NODE: bool = true;
     type Answer = Vec<Minute>;
 
     async fn answer(self, state: &state::State) -> Result<Vec<Minute>, ApiError> {

@@ -62,8 +62,8 @@ impl History {
             Self {
                 partitions,
                 control,
+                members,
                 rewrites,
-                ..
             },
             clock,
         ) = (self.clone(), Arc::default());
@@ -71,6 +71,7 @@ impl History {
             HistoryTasks {
                 partitions,
                 control,
+                members,
                 health,
                 rewrites,
                 clock,

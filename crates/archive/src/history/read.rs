@@ -212,6 +212,8 @@ impl History {
                     .state(|state| state.placement().get(&partition).cloned())
                     .unwrap_or_default(),
             );
+            self.members
+                .put_slow_last(&mut replicas[1 + usize::from(leader.is_some())..]);
             for (at, node) in replicas.iter().enumerate() {
                 if !replicas[..at].contains(node)
                     && let Some(reply) = asking.node(*node, request.clone(), ANSWER_WITHIN).await

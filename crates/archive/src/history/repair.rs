@@ -56,6 +56,7 @@ impl HistoryTasks {
         let mut last_donor = None;
         'holes: while let Some(&hole) = rule.series.view().holes(span).first() {
             let mut members: Vec<NodeId> = archive.group.members().all().collect();
+            self.members.put_slow_last(&mut members);
             // Otherwise an unresponsive member would cost a timeout for every piece.
             members.sort_by_key(|node| Some(*node) != last_donor);
             let mut is_lost = members.contains(&this) && hole.above >= archive.awaited();

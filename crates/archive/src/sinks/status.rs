@@ -23,6 +23,8 @@ use crate::replica::{Archive, blocking};
 
 /// The timeout of one leader's report.
 const REPORT_WITHIN: Duration = Duration::from_secs(2);
+/// The timeout of a slow node's count of skipped messages.
+const SLOW_WITHIN: Duration = Duration::from_millis(500);
 /// The approximate size of an entry in a file, apart from its topic, sender and body.
 const ENTRY_BYTES: usize = 12;
 
@@ -120,9 +122,11 @@ pub(crate) async fn skipped(handle: &Sinks) -> BTreeMap<u64, u64> {
     let ask = |node| async move {
         let mut client = PartitionsClient::new(handle.partitions.channels.forwarding(node));
         let mut request = Request::new(proto::SinkSkipsRequest {});
-        request.set_timeout(REPORT_WITHIN);
+        let slowness = handle.members.slowness(node);
+        let within = slowness.map_or(REPORT_WITHIN, |_| SLOW_WITHIN);
+        request.set_timeout(within);
         count_call();
-        let reply = tokio::time::timeout(REPORT_WITHIN, client.sink_skips(request)).await;
+        let reply = tokio::time::timeout(within, client.sink_skips(request)).await;
         Some(reply.ok()?.ok()?.into_inner())
     };
     let others = join_all(handle.members.reachable_others().into_iter().map(ask)).await;

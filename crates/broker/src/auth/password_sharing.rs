@@ -88,7 +88,7 @@ async fn send_changes(cluster: &Cluster, cache: &PasswordCache) {
         cache.changed().await;
         tokio::time::sleep(LINGER).await;
         while let Some(page) = cache.take_changes(Instant::now()) {
-            cluster.queries.ask_all(MERGE, page).await;
+            cluster.queries.ask_serving(MERGE, page).await;
         }
     }
 }

@@ -153,6 +153,7 @@ impl Export {
         while Instant::now() < deadline {
             let placed = control.state(|state| state.placement().get(&partition).cloned());
             let mut replicas = placed.unwrap_or_default();
+            self.backups.members.put_slow_last(&mut replicas);
             replicas.sort_by_key(|node| *node != self.source);
             for node in replicas {
                 let asking = self.backups.partitions.asking();

@@ -22,6 +22,8 @@ use tonic::{Code, Request, Status};
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// The timeout for a node that has not answered recent pings. It is still queried, because it may just have recovered.
 const SILENT_WITHIN: Duration = Duration::from_millis(500);
+/// The timeout for a withdrawn node in a query to all, and for confirming that it is withdrawn.
+const WITHDRAWN_WITHIN: Duration = Duration::from_secs(1);
 /// The largest query. It must hold all the ACL rules that one API request may contain.
 pub(crate) const QUESTION_BYTES_MAX: usize = 3 << 20;
 /// The largest reply.
@@ -90,22 +92,61 @@ impl NodeQueries {
     /// Queries every member that is up, concurrently, and returns this node's reply first. An unresponsive member delays the result by at
     /// most three seconds. Members that are down have no clients, and are skipped.
     pub fn ask_all<'a>(&'a self, kind: &'a str, question: Bytes) -> BoxFuture<'a, Vec<NodeReply>> {
+        Box::pin(self.ask_each(kind, question, Vec::new()))
+    }
+
+    /// As [`ask_all`](Self::ask_all), for a query about clients. It skips other members that are
+    /// withdrawn, because they close all their clients before they serve again.
+    pub fn ask_serving<'a>(
+        &'a self,
+        kind: &'a str,
+        question: Bytes,
+    ) -> BoxFuture<'a, Vec<NodeReply>> {
         Box::pin(async move {
-            let mut members = self.control.state(|state| {
-                let up = state.members().values();
-                let up = up.filter(|member| member.state == MemberState::Up);
-                up.map(|member| (member.id, member.name.clone()))
-                    .collect::<Vec<_>>()
-            });
-            members.sort_by_key(|(node, _)| (*node != self.partitions.local.node, *node));
-            let asked = members.into_iter().map(|(node, name)| {
-                let question = question.clone();
-                async move {
-                    let answer = self.ask(node, kind, question).await;
-                    NodeReply { node, name, answer }
-                }
-            });
-            futures::future::join_all(asked).await
+            let mut skipped = self.withdrawn_others();
+            if !skipped.is_empty() {
+                // A node may have returned without this replica knowing yet.
+                skipped =
+                    match tokio::time::timeout(WITHDRAWN_WITHIN, self.control.catch_up()).await {
+                        Ok(Ok(())) => self.withdrawn_others(),
+                        Ok(Err(_)) | Err(_) => Vec::new(),
+                    };
+            }
+            self.ask_each(kind, question, skipped).await
+        })
+    }
+
+    async fn ask_each(&self, kind: &str, question: Bytes, skipped: Vec<NodeId>) -> Vec<NodeReply> {
+        let mut members = self.control.state(|state| {
+            let up = state.members().values();
+            let up = up.filter(|member| member.state == MemberState::Up);
+            up.map(|member| (member.id, member.name.clone()))
+                .collect::<Vec<_>>()
+        });
+        members.retain(|(node, _)| !skipped.contains(node));
+        members.sort_by_key(|(node, _)| (*node != self.partitions.local.node, *node));
+        let withdrawn = self.withdrawn_others();
+        let asked = members.into_iter().map(|(node, name)| {
+            let within = if withdrawn.contains(&node) {
+                WITHDRAWN_WITHIN
+            } else {
+                ANSWER_WITHIN
+            };
+            let answer = tokio::time::timeout(within, self.ask(node, kind, question.clone()));
+            async move {
+                let answer = answer.await.unwrap_or(Err(QueryError::Silent));
+                NodeReply { node, name, answer }
+            }
+        });
+        futures::future::join_all(asked).await
+    }
+
+    fn withdrawn_others(&self) -> Vec<NodeId> {
+        let this = self.partitions.local.node;
+        self.control.state(|state| {
+            let all = state.members().keys().copied();
+            all.filter(|node| *node != this && state.service(*node).is_withdrawn)
+                .collect()
         })
     }
 

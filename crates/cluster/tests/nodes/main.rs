@@ -9,6 +9,7 @@ mod erasure;
 mod history;
 mod memberships;
 mod node;
+mod queries;
 mod reconnect;
 mod sessions;
 mod shares;

@@ -154,6 +154,7 @@ impl<'a> Reader<'a> {
             .state(|state| state.placement().get(&partition).cloned());
         let mut nodes = placed.unwrap_or_default();
         nodes.retain(|node| Some(*node) != leader);
+        self.members.put_slow_last(&mut nodes);
         for node in leader.into_iter().chain(nodes) {
             let reply = tokio::select! {
                 biased;

@@ -82,7 +82,9 @@ impl Retention {
         let reachable = self.members.reachable_others();
         let (mut copies, mut have_all_answered) = (Vec::new(), true);
         // This node is asked too, since its log may still have them.
-        for node in members.all() {
+        let mut nodes = Vec::from_iter(members.all());
+        self.members.put_slow_last(&mut nodes);
+        for node in nodes {
             if wanted.is_empty() {
                 break;
             }

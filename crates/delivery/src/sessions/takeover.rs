@@ -289,7 +289,13 @@ impl Takeover {
             return Ok(SupersedeResult::default());
         }
         let mut superseding = pin!(self.send_supersede(client, epoch, holder, false));
-        let result = tokio::time::timeout(CONFIRM_WITHIN, &mut superseding).await;
+        // A withdrawn node that still holds a connection is too slow to wait for.
+        let within = if self.inner.control.service_of(holder).is_withdrawn {
+            Duration::ZERO
+        } else {
+            CONFIRM_WITHIN
+        };
+        let result = tokio::time::timeout(within, &mut superseding).await;
         let mut result = result.ok();
         let mut is_gone = result.as_ref().is_some_and(|result| result.is_gone);
         if !is_gone {

@@ -232,6 +232,7 @@ impl Dispatcher {
     /// Finds the groups that have messages to assign and an available member.
     fn find_work(&mut self) -> Vec<GroupWork> {
         let window = self.parts.partitions.config.settings.share_window;
+        let out_of_service = self.parts.members.out_of_service();
         let mut all_offline = Vec::new();
         let round = self.group.with_state(|state| {
             let returned = state.share_groups().with_returned().map(ShareGroup::id);
@@ -244,7 +245,9 @@ impl Dispatcher {
                     all_offline.push((group.id(), group.next()));
                 }
                 let reachable = with_capacity(group, window).filter_map(|(member, capacity)| {
-                    let at = member.at()?;
+                    let at = member
+                        .at()
+                        .filter(|at| !out_of_service.contains(&at.stream.node))?;
                     self.parts
                         .members
                         .is_reachable(at.stream)

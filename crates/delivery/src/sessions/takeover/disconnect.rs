@@ -64,7 +64,7 @@ impl Takeover {
         if Attach::is_overdue(began.elapsed()) && !control.has_ended(holder) {
             tokio::time::sleep(CONFIRM_WITHIN).await;
         }
-        while self.inner.members.is_reachable(holder) {
+        while self.inner.members.is_reachable(holder) && !control.service_of(holder).is_withdrawn {
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }
