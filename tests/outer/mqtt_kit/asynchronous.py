@@ -20,10 +20,10 @@ class Connection(asyncio.Protocol):
 
     version = 5
 
-    async def open(self, port: int) -> Self:
+    async def open(self, port: int, host: str = "127.0.0.1") -> Self:
         loop = asyncio.get_running_loop()
         self.unread, self.closed, self.received = b"", loop.create_future(), asyncio.Queue[Packet | None]()
-        self.transport, _ = await loop.create_connection(lambda: self, "127.0.0.1", port)
+        self.transport, _ = await loop.create_connection(lambda: self, host, port)
         return self
 
     def send(self, data: bytes) -> None:

@@ -1,0 +1,145 @@
+"""One node is impaired, and the clients of the others must not notice."""
+
+import asyncio
+import time
+
+import packets
+from impairments import Fault, hung_disk, link, stopped
+from load import CHATS, Device, error_of
+from nodes import Node
+from rig import Rig, api, groups, health, terms
+from trial import Result, Trial, slowest_ms
+
+# The promise holds from this time after the onset.
+GRACE_S = 15
+MEASURE_S = 12
+ELECTION_S = 3
+# A node without a new lease stops serving after 5 s.
+LEASE_OVER_S = 7
+
+
+async def impaired(rig: Rig, result: Result, fault: Fault, cause: str | None, leads_control: bool, has_bulk: bool = False) -> None:
+    """Without a cause, the node is dead rather than slow."""
+    victim = rig.victim(leads_control)
+    trial = Trial(rig, result, victim)
+    async with trial.running(has_bulk):
+        standing = await alarms_about(victim, trial.healthy[0])
+        first_terms = await terms(trial.healthy)
+        with fault(rig, [victim]):
+            await asyncio.sleep(GRACE_S + MEASURE_S)
+            result.remarks.append(f"{await terms(trial.healthy) - first_terms} new terms")
+            await check_excluded(trial, victim)
+            await check_alarm(trial, victim, cause, standing)
+        healed = time.monotonic()
+        if victim in trial.out_since:
+            result.row["Returns"] = f"{await trial.all_serving():.0f} s"
+        await asyncio.sleep(3)
+        await check_serves(trial, victim)
+    start = trial.onset + GRACE_S
+    trial.expect_no_failure(start)
+    trial.tabulate(start, healed)
+    early = trial.load.between(trial.onset, start)
+    result.remarks.append(f"in the first {GRACE_S} s, {sum(it.error is not None for it in early)} failed and the slowest took {slowest_ms(early):,.0f} ms")
+
+
+async def check_excluded(trial: Trial, victim: Node) -> None:
+    result = trial.result
+    result.expect(set(trial.out_since) == {victim}, f"the load balancer excludes {[it.name for it in trial.out_since]}, not just {victim.name}")
+    if left := trial.out_since.get(victim):
+        result.row["Leaves"] = f"{left - trial.onset:.0f} s"
+    unled = [group["group"] for group in await groups(trial.healthy) if not group["leading"]]
+    result.expect(not unled, f"no healthy node leads the groups {unled}")
+
+
+async def check_alarm(trial: Trial, victim: Node, cause: str | None, standing: list[str]) -> None:
+    """The `standing` alarms preceded the fault, like the one about a small disk."""
+    result = trial.result
+    alarms = [it for it in await alarms_about(victim, trial.healthy[0]) if it not in standing]
+    if cause is None:
+        result.expect(alarms, f"no alarm names {victim.name}")
+        result.row["Alarm"] = "down" if alarms else "none"
+        return
+    is_named = len(alarms) == 1 and all(words in alarms[0].lower() for words in (cause, "set aside"))
+    result.expect(is_named, f"expected one alarm, that {victim.name} is set aside for its {cause}: {alarms}")
+    slow, is_set_aside = await verdict(victim, trial.healthy[0])
+    result.expect(slow == cause and is_set_aside, f"{victim.name} has slow = {slow} and set_aside = {is_set_aside}")
+    if suspected := trial.suspected_at.get(victim.name):
+        result.row["Alarm"] = f"{slow}, {suspected - trial.onset:.0f} s"
+
+
+async def check_serves(trial: Trial, victim: Node) -> None:
+    trial.result.expect(not any(await verdict(victim, trial.healthy[0])), f"{victim.name} still counts as slow after its return")
+    error = await error_of(publish_on(trial.rig, victim, "user0", b"returned"))
+    trial.result.expect(error is None, f"{victim.name} does not serve after its return: {error}")
+    if error is None:
+        trial.load.acknowledged.add(b"returned")
+
+
+async def alarms_about(node: Node, asked: Node) -> list[str]:
+    alarms = (await api(asked, "GET", "/alarms"))["alarms"]
+    return [alarm["text"] for alarm in alarms if alarm["node"] == node.name or node.name in alarm["text"]]
+
+
+async def verdict(node: Node, asked: Node) -> tuple[str | None, bool | None]:
+    [member] = (it for it in (await api(asked, "GET", "/status"))["members"] if it["name"] == node.name)
+    return member.get("slow"), member.get("set_aside")
+
+
+async def publish_on(rig: Rig, node: Node, user: str, payload: bytes) -> Device:
+    device = await Device(f"{user}-{payload.decode()}").dial(rig, node)
+    await device.log_in(user)
+    await device.publish(CHATS[0], payload)
+    return device
+
+
+async def ban(rig: Rig, result: Result, has_election: bool) -> None:
+    """A ban holds on a node that cannot store it, and the other nodes must not be stopped."""
+    victim = rig.victim(leads_control=True)
+    trial = Trial(rig, result, victim)
+
+    async def log_in_again() -> None:
+        device = await Device("returning").dial(rig, victim)
+        await device.log_in("banned")
+
+    async def expect_stoppable(expected: int) -> None:
+        for node in trial.healthy:
+            status, reason = await health(node, "/stoppablez")
+            result.expect(status == expected, f"/stoppablez of {node.name} answers {status}, not {expected}: {reason.strip()}")
+
+    async with trial.running():
+        await api(victim, "POST", "/memberships", {"add": [{"user": "banned", "filter": CHATS[0], "publish": True}]})
+        established = await publish_on(rig, victim, "banned", b"allowed")
+        trial.load.acknowledged.add(b"allowed")
+        await expect_stoppable(200)
+        with hung_disk(rig, [victim]):
+            if has_election:
+                # The node cannot store the new term, so it applies no further entry.
+                with stopped(rig, [victim]):
+                    await asyncio.sleep(ELECTION_S)
+            await api(trial.healthy[0], "PUT", "/bans/user:banned", {})
+            await asyncio.sleep(LEASE_OVER_S)
+            established.send(packets.publish(CHATS[0], b"forbidden"))
+            result.expect(await error_of(established.publish(CHATS[0], b"forbidden")), "the banned user published")
+            result.expect(await error_of(log_in_again()), "the banned user connected")
+            await asyncio.sleep(GRACE_S - LEASE_OVER_S)
+            await expect_stoppable(503)
+            result.expect((await health(victim, "/readyz"))[0] == 503, f"{victim.name} does not fail its readiness check")
+        await asyncio.sleep(3)
+    result.expect(all(b"forbidden" not in it.payloads for it in trial.load.listeners.values()), "a message of the banned user was delivered")
+
+
+async def drained(rig: Rig, result: Result) -> None:
+    """No operation should wait for a distant node that an operator has drained."""
+    victim = rig.victim(leads_control=False)
+    trial = Trial(rig, result, victim)
+    async with trial.running():
+        await api(victim, "POST", "/drain", status=202)
+        with link(300)(rig, [victim]):
+            await asyncio.sleep(GRACE_S + MEASURE_S)
+            await check_excluded(trial, victim)
+        healed = time.monotonic()
+        await api(victim, "DELETE", "/drain", status=202)
+        result.row["Returns"] = f"{await trial.all_serving():.0f} s"
+        await publish_on(rig, victim, "user0", b"returned")
+    trial.expect_no_failure(trial.onset + GRACE_S)
+    trial.tabulate(trial.onset + GRACE_S, healed)
