@@ -2,7 +2,7 @@
 //!
 //! It runs apart from the process, as a kernel does. So a frozen node still accepts connections, and a dead one refuses them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
@@ -142,9 +142,13 @@ async fn carry(socket: TcpStream, hand_over: impl FnOnce(Stream)) {
     received.send_modify(|it| it.is_closed = true);
 }
 
-/// The links that faults have cut. Faults overlap, so a link heals when the last of them ends.
+/// The links that faults have cut or delayed. Faults overlap, so a link heals when the last of them ends.
 #[derive(Default)]
-pub(crate) struct Links(RefCell<BTreeMap<[String; 2], u32>>);
+pub(crate) struct Links {
+    cuts: RefCell<BTreeMap<[String; 2], u32>>,
+    delays: RefCell<BTreeMap<[String; 2], Duration>>,
+    has_new_delays: Cell<bool>,
+}
 
 impl Links {
     /// Delays everything between two hosts until the link heals, as TCP's retransmissions do.
@@ -166,11 +170,33 @@ impl Links {
         }
     }
 
+    /// Adds to the latency of both directions, for some time.
+    pub(crate) async fn delay(&self, a: &str, b: &str, by: Duration, time: Duration) {
+        *self.delays.borrow_mut().entry(link(a, b)).or_default() += by;
+        self.has_new_delays.set(true);
+        tokio::time::sleep(time).await;
+        *self.delays.borrow_mut().entry(link(a, b)).or_default() -= by;
+        self.has_new_delays.set(true);
+    }
+
+    /// turmoil can change latencies only between its steps.
+    pub(crate) fn apply_delays(&self, sim: &turmoil::Sim<'_>, usual_max: Duration) {
+        if self.has_new_delays.take() {
+            for ([a, b], &delay) in self.delays.borrow().iter() {
+                sim.set_link_latency(a.as_str(), b.as_str(), delay);
+                sim.set_link_max_message_latency(a.as_str(), b.as_str(), delay + usual_max);
+            }
+        }
+    }
+
     fn change(&self, a: &str, b: &str, by: i32) -> u32 {
-        let mut cuts = self.0.borrow_mut();
-        let count = cuts.entry([a.min(b), a.max(b)].map(String::from));
-        let count = count.or_default();
+        let mut cuts = self.cuts.borrow_mut();
+        let count = cuts.entry(link(a, b)).or_default();
         *count = count.strict_add_signed(by);
         *count
     }
+}
+
+fn link(a: &str, b: &str) -> [String; 2] {
+    [a.min(b), a.max(b)].map(String::from)
 }

@@ -20,6 +20,8 @@ pub(crate) const STATE: &str = "state/x";
 /// In the direct class.
 pub(crate) const LIVE: &str = "live/x";
 pub(crate) const WILLS: &str = "state/wills";
+/// The first level of the topics with which a [`Slowness`] is observed.
+pub(crate) const CANARIES: &str = "canary";
 /// The filter of the history rule, the sink, push events and the share group.
 pub(crate) const CHATS: &str = "chat/#";
 pub(crate) const USERS: usize = 2;
@@ -416,6 +418,7 @@ pub(crate) enum Fault {
     CutOneWay(usize, usize),
     /// Delays the node's traffic with the other nodes by random times.
     Delay(usize),
+    Slow(Slowness),
     WrongClock {
         node: usize,
         ahead_ms: i64,
@@ -426,6 +429,9 @@ pub(crate) enum Fault {
     AddNode,
     /// This and the following ones wait until the cluster is healthy, and other faults then wait for them.
     RemoveNode(usize),
+    /// As `Slow`, and checks what is promised if there is no other fault. A slowness of one node
+    /// must last for more than 15 s, and only once in a plan.
+    ObservedSlow(Slowness),
     /// Adds a node, which dies for good this many milliseconds after it has started.
     LoseNewNode(u64),
     /// The node gets an empty disk.
@@ -440,6 +446,36 @@ pub(crate) enum Fault {
         #[serde(default)]
         is_state_only: bool,
     },
+}
+
+/// Links are those between nodes. Clients reach every node as usual.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Slowness {
+    Disk(usize),
+    HungDisk(usize),
+    Links(usize),
+    HungLinks(usize),
+    FlappingLinks(usize),
+    AllDisks,
+    AllLinks,
+    /// All links carry nothing.
+    StalledLinks,
+    /// All nodes are frozen.
+    StalledProcesses,
+}
+
+impl Slowness {
+    /// The sick node; `None` if all are affected alike.
+    pub(crate) const fn node(self) -> Option<usize> {
+        match self {
+            Self::Disk(node)
+            | Self::HungDisk(node)
+            | Self::Links(node)
+            | Self::HungLinks(node)
+            | Self::FlappingLinks(node) => Some(node),
+            Self::AllDisks | Self::AllLinks | Self::StalledLinks | Self::StalledProcesses => None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]

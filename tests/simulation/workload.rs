@@ -16,6 +16,7 @@ mod partial_partition;
 pub(crate) mod receiver;
 mod refill;
 mod session;
+mod slowness;
 pub(crate) mod teardown;
 mod token;
 mod wire;

@@ -61,11 +61,12 @@ pub(crate) fn run(plan: Plan) -> Vec<Violation> {
     let metrics = Metrics::install().expect("the only recorder");
     magpie_dial::simulated::install(&Stacks);
     hooks::install(plan.tiny.clone());
+    let latency_max = Duration::from_millis(plan.latency_max_ms);
     let mut sim = turmoil::Builder::new()
         .rng_seed(plan.seed)
         .tick_duration(TICK)
         .simulation_duration(Duration::MAX)
-        .max_message_latency(Duration::from_millis(plan.latency_max_ms))
+        .max_message_latency(latency_max)
         .tcp_capacity(4096)
         .build();
     let machines = (0..=plan.nodes).map(|index| {
@@ -96,6 +97,7 @@ pub(crate) fn run(plan: Plan) -> Vec<Violation> {
         Ok(())
     });
     while !sim.step().expect("no host fails") {
+        world.links.apply_delays(&sim, latency_max);
         os::advance(TICK);
         threads::run_others();
     }

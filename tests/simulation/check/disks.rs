@@ -83,7 +83,7 @@ async fn leftover(world: &World, have_keys_ended: bool) -> Result<Option<String>
     for ((group, table), rows) in rows(&backup).expect("a verified backup") {
         let most = match (group, table) {
             // The members and former members, the partitions' replicas, and the ACL rules.
-            (Group::Control, 'm' | 'z') => nodes,
+            (Group::Control, 'm' | 'v' | 'z') => nodes,
             (Group::Control, 'x') => world.record.borrow().faults.len(),
             (Group::Control, 'p') => partitions,
             (Group::Control, 'a') => usize::MAX,

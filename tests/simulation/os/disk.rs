@@ -37,6 +37,9 @@ struct State {
     directories: BTreeMap<PathBuf, BTreeMap<OsString, u64>>,
     /// No sync returns before this time.
     stalled_until: Duration,
+    /// Each sync that begins before `slow_until` takes this much longer.
+    slow_by: Duration,
+    slow_until: Duration,
     /// The process dies in the sync at which this reaches zero.
     syncs_to_live: Option<u32>,
     /// While the disk is nearly full, the bytes that the node's files can take.
@@ -91,6 +94,12 @@ impl Disk {
         lock(&self.state).stalled_until = now() + time;
     }
 
+    pub(crate) fn slow_down(&self, by: Duration, time: Duration) {
+        let mut state = lock(&self.state);
+        state.slow_by = by;
+        state.slow_until = now() + time;
+    }
+
     /// Kills the process during one of its next syncs, which is where a crash does most harm.
     pub(crate) fn kill_in_sync(&self, after: Option<u32>) {
         lock(&self.state).syncs_to_live = after;
@@ -114,7 +123,10 @@ impl Disk {
         let note = path.map(|path| state.begin_sync(path).expect("an open file"));
         state.syncs_to_live = state.syncs_to_live.map(|it| it.saturating_sub(1));
         let is_fatal = state.syncs_to_live.take_if(|it| *it == 0).is_some();
-        let stall = state.stalled_until.saturating_sub(now());
+        let mut stall = state.stalled_until.saturating_sub(now());
+        if now() < state.slow_until {
+            stall += state.slow_by;
+        }
         drop(state);
         if is_fatal {
             count("fault: death during a sync");

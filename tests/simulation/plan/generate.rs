@@ -175,6 +175,7 @@ impl Plan {
         it.maybe_end_with_changes_to_the_chat();
         it.maybe_end_with_a_lost_notice();
         it.maybe_add_lone_cut();
+        it.maybe_add_observed_slowness();
         it.maybe_end_with_memberships();
         it.plan
     }

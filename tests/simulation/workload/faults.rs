@@ -8,7 +8,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
-use super::{operator, partial_partition, refill};
+use super::{operator, partial_partition, refill, slowness};
 use crate::hooks::ARMED;
 use crate::machine::Machine;
 use crate::os::{lock, random};
@@ -43,6 +43,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
     });
     let turn = match fault {
         Fault::RemoveNode(_)
+        | Fault::ObservedSlow(_)
         | Fault::LoseNewNode(_)
         | Fault::ReplaceNode(_)
         | Fault::Unmount
@@ -113,16 +114,7 @@ async fn apply(
             let _ = timeout(DEATH_WITHIN, world.acknowledged.notified()).await;
             join_all(world.nodes().map(|it| lose_power(world, it.index, 0, time))).await;
         }
-        Fault::Freeze(node) => {
-            let process = machines[node].process();
-            process
-                .iter()
-                .for_each(|it| it.is_frozen.store(true, Relaxed));
-            sleep(time).await;
-            process
-                .iter()
-                .for_each(|it| it.is_frozen.store(false, Relaxed));
-        }
+        Fault::Freeze(node) => freeze(&machines[node], time).await,
         Fault::StallDisk(node) => {
             machines[node].disk.stall(time);
             sleep(time).await;
@@ -173,6 +165,8 @@ async fn apply(
                 sleep(Duration::from_millis(10)).await;
             }
         }
+        Fault::Slow(it) => slowness::inject(world, it, time).await,
+        Fault::ObservedSlow(it) => Box::pin(slowness::observe(world, it, time)).await?,
         Fault::WrongClock { node, ahead_ms } => {
             let process = machines[node].process();
             process
@@ -212,7 +206,18 @@ async fn apply(
     Ok(())
 }
 
-async fn isolate(world: &World, node: usize, time: Duration) {
+pub(super) async fn freeze(machine: &Machine, time: Duration) {
+    let process = machine.process();
+    process
+        .iter()
+        .for_each(|it| it.is_frozen.store(true, Relaxed));
+    sleep(time).await;
+    process
+        .iter()
+        .for_each(|it| it.is_frozen.store(false, Relaxed));
+}
+
+pub(super) async fn isolate(world: &World, node: usize, time: Duration) {
     let name = &world.machines[node].name;
     let others = world.machines.iter().filter(|it| it.index != node);
     others

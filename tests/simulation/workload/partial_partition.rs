@@ -6,6 +6,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::api::Request;
+use super::slowness::slow_members;
 use crate::record::{At, Trouble, Violation};
 use crate::story::count;
 use crate::world::World;
@@ -29,6 +30,16 @@ pub(super) async fn observe(world: &World, time: Duration) -> Result<(), Violati
             .count()
             == 1
     };
+    // A node that an earlier fault has set aside is still on probation.
+    if is_alone()
+        && let Some(node) = world.nodes().find(|it| !it.is_ready())
+        && slow_members(node.index)
+            .await
+            .is_ok_and(|it| !it.is_empty())
+    {
+        sleep_until(start + time).await;
+        return Ok(());
+    }
     let mut settled = None;
     sleep(time.min(RELAYED_WITHIN)).await;
     while start.elapsed() < time && is_alone() {

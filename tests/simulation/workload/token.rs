@@ -36,7 +36,7 @@ pub(super) fn of_user(user: usize) -> String {
     sign_claims(json!({"sub": user_name(user)}))
 }
 
-fn sign_claims(mut claims: Value) -> String {
+pub(super) fn sign_claims(mut claims: Value) -> String {
     claims["exp"] = u32::MAX.into();
     let parts = [json!({"alg": "HS256"}), claims].map(|it| BASE64.encode(it.to_string()));
     let (text, key) = (

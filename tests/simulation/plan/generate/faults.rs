@@ -2,7 +2,7 @@
 
 use super::{Generator, Use};
 use crate::hooks::POINTS;
-use crate::plan::{Action, CHAT, Call, Change, Fault, Leave, Mark, Sources, Step};
+use crate::plan::{Action, CHAT, Call, Change, Fault, Leave, Mark, Slowness, Sources, Step};
 
 /// Makes a fault of one kind, given a node and another one; `None` skips it this time.
 type Kind = fn(&mut Generator, usize, usize) -> Option<Fault>;
@@ -14,7 +14,7 @@ const BLACKOUT: Kind = |it, _, _| {
 };
 const FAIL_RECEIVER: Kind = |_, _, _| Some(Fault::FailReceiver);
 
-const KINDS: [Kind; 24] = [
+const KINDS: [Kind; 25] = [
     |_, node, _| Some(Fault::Stop(node)),
     |_, node, _| Some(Fault::Kill(node)),
     |it, _, _| Some(Fault::KillAt(it.pick(&POINTS).into())),
@@ -37,6 +37,7 @@ const KINDS: [Kind; 24] = [
     |_, node, other| Some(Fault::Cut(node, other)),
     |_, node, other| Some(Fault::CutOneWay(node, other)),
     |_, node, _| Some(Fault::Delay(node)),
+    |it, node, _| Some(Fault::Slow(it.slowness(node))),
     |it, node, _| {
         let ahead_ms = it.pick(&[-60_000, -3000, 3000, 60_000]);
         Some(Fault::WrongClock { node, ahead_ms })
@@ -66,7 +67,7 @@ impl Generator {
     pub(super) fn choose_faults(&mut self) -> Vec<Kind> {
         let mut kinds: Vec<_> = KINDS.into_iter().filter(|_| self.one_in(4)).collect();
         // Some guarantees hold only without faults, such as that no will follows a DISCONNECT.
-        if self.one_in(6) {
+        if self.one_in(4) {
             kinds.clear();
         }
         kinds.extend((!kinds.is_empty() && self.plan.sync_max_ms > 10).then_some(BLACKOUT));
@@ -96,6 +97,35 @@ impl Generator {
             let cut = cut(node, (node + 1) % self.plan.nodes);
             self.plan.steps.insert(0, (0, Step::Fault(cut, 13_000)));
         }
+    }
+
+    /// Gives some plans without faults a slowness that lasts as long as its promise needs.
+    pub(super) fn maybe_add_observed_slowness(&mut self) {
+        if !self.is_disturbed() && self.one_in(2) {
+            let node = self.rng.usize(..self.plan.nodes);
+            let slowness = self.slowness(node);
+            let ms = match slowness {
+                Slowness::StalledLinks => 6000,
+                Slowness::StalledProcesses => 15_000,
+                _ => 24_000,
+            };
+            let step = Step::Fault(Fault::ObservedSlow(slowness), ms);
+            self.plan.steps.insert(0, (0, step));
+        }
+    }
+
+    fn slowness(&mut self, node: usize) -> Slowness {
+        self.pick(&[
+            Slowness::Disk(node),
+            Slowness::HungDisk(node),
+            Slowness::Links(node),
+            Slowness::HungLinks(node),
+            Slowness::FlappingLinks(node),
+            Slowness::AllDisks,
+            Slowness::AllLinks,
+            Slowness::StalledLinks,
+            Slowness::StalledProcesses,
+        ])
     }
 
     /// Ends some plans with markers that a frozen node misses: the others take it for unreachable, but it keeps its clients.

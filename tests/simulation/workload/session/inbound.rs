@@ -7,7 +7,7 @@ use magpie_codec::{Ack, Packet, PacketId, Publish, QoS, ReasonCode};
 use serde_json::Value;
 
 use super::{ClientSession, Request};
-use crate::plan::{Action, Right};
+use crate::plan::{Action, CANARIES, Right};
 use crate::record::{
     Amended, At, Delivery, MessageId, Notice, Push, Refusal, ReplayEnd, Source, Span,
 };
@@ -103,7 +103,7 @@ impl ClientSession {
                 let message = record.identify(&publish.payload);
                 record.dead_letters.extend(message);
             }
-            ["$events", ..] => {}
+            ["$events" | CANARIES, ..] => {}
             _ => self.message(publish, topic, id),
         }
         Ok(())

@@ -1,0 +1,183 @@
+//! An observer's MQTT client. Unlike a device, it stays on one node, retries nothing, and leaves no
+//! trace in the record.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use magpie_codec::{
+    Ack, Connect, Packet, PacketId, ProtocolVersion, Publish, QoS, ReasonCode, Subscribe,
+    SubscriptionOptions, Will,
+};
+use serde_json::json;
+use tokio::time::{Instant, timeout, timeout_at};
+use turmoil::net::TcpStream;
+
+use crate::machine::{MQTT_PORT, name_of};
+use crate::plan::CANARIES;
+use crate::story::tell;
+use crate::workload::api::{Request, in_path};
+use crate::workload::token;
+use crate::workload::wire::Wire;
+
+/// The user that has all permissions.
+pub(super) const SUPERUSER: &str = "service";
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+
+pub(super) struct Canary {
+    name: String,
+    wire: Wire,
+    last_id: PacketId,
+}
+
+/// A topic that devices ignore.
+pub(super) fn topic(name: &str) -> String {
+    format!("{CANARIES}/{name}")
+}
+
+pub(super) fn join(user: &str, topic: &str) -> Request {
+    membership("PUT", user, topic).with(json!({"qos": 1, "publish": true}))
+}
+
+pub(super) fn leave(user: &str, topic: &str) -> Request {
+    membership("DELETE", user, topic)
+}
+
+fn membership(method: &'static str, user: &str, topic: &str) -> Request {
+    Request::new(
+        method,
+        format!("users/{user}/memberships/{}", in_path(topic)),
+    )
+}
+
+impl Canary {
+    /// Connects with a clean session, and without a Keep Alive.
+    pub(super) async fn connect(node: usize, name: &str, user: &str) -> anyhow::Result<Self> {
+        Self::connect_with(node, name, user, 0, None).await
+    }
+
+    pub(super) async fn connect_with(
+        node: usize,
+        name: &str,
+        user: &str,
+        keep_alive_s: u16,
+        will: Option<Will>,
+    ) -> anyhow::Result<Self> {
+        let name = format!("{name}-on-{}", name_of(node));
+        let token = token::sign_claims(json!({"sub": user, "root": user == SUPERUSER}));
+        let connect = Connect {
+            version: ProtocolVersion::V5,
+            is_bridge: false,
+            client_id: name.as_str().try_into().expect("valid text"),
+            clean_start: true,
+            keep_alive_s,
+            username: Some("token".try_into().expect("valid text")),
+            password: Some(token.into()),
+            will: will.map(Box::new),
+            properties: None,
+        };
+        let socket = TcpStream::connect((name_of(node), MQTT_PORT)).await?;
+        let mut canary = Self {
+            name,
+            wire: Wire::new(socket, ProtocolVersion::V5),
+            last_id: PacketId::new(1).expect("not zero"),
+        };
+        canary.send(Packet::Connect(Box::new(connect))).await?;
+        let is_accepted = |it: &_| matches!(it, Packet::ConnAck(it) if !it.reason.is_error());
+        canary.expect("CONNACK", is_accepted).await?;
+        Ok(canary)
+    }
+
+    pub(super) async fn subscribe(&mut self, filter: &str) -> anyhow::Result<()> {
+        let options = SubscriptionOptions {
+            qos: QoS::AtLeastOnce,
+            no_local: true,
+            ..SubscriptionOptions::default()
+        };
+        let subscribe = Subscribe {
+            packet_id: self.next_id(),
+            subscription_id: None,
+            user_properties: Vec::new(),
+            filters: vec![(filter.try_into().expect("a filter"), options)],
+        };
+        self.send(Packet::Subscribe(subscribe)).await?;
+        let is_granted = |it: &_| matches!(it, Packet::SubAck(it) if !it.reasons[0].is_error());
+        self.expect("SUBACK", is_granted).await
+    }
+
+    /// Publishes at QoS 1, and waits for the acknowledgement.
+    pub(super) async fn publish(&mut self, topic: &str, payload: &str) -> anyhow::Result<()> {
+        self.send_message(topic, payload, QoS::AtLeastOnce).await?;
+        let is_stored = |it: &_| matches!(it, Packet::PubAck(it) if !it.reason.is_error());
+        self.expect("PUBACK", is_stored).await
+    }
+
+    pub(super) async fn send_message(
+        &mut self,
+        topic: &str,
+        payload: &str,
+        qos: QoS,
+    ) -> anyhow::Result<()> {
+        let publish = Publish {
+            dup: false,
+            qos,
+            retain: false,
+            packet_id: (qos != QoS::AtMostOnce).then(|| self.next_id()),
+            topic: Some(topic.try_into().expect("a topic")),
+            topic_alias: None,
+            subscription_ids: Default::default(),
+            properties: None,
+            payload: payload.to_owned().into(),
+        };
+        self.send(Packet::Publish(publish)).await
+    }
+
+    pub(super) async fn expect_message(&mut self, payload: &str) -> anyhow::Result<()> {
+        let is_it = |it: &_| matches!(it, Packet::Publish(it) if it.payload == payload);
+        self.expect("message", is_it).await
+    }
+
+    /// Skips messages, but fails at any other packet that is not the expected one.
+    async fn expect(&mut self, what: &str, is_it: impl Fn(&Packet) -> bool) -> anyhow::Result<()> {
+        let deadline = Instant::now() + ANSWER_WITHIN;
+        while let Some(packet) = self.receive(deadline).await? {
+            if is_it(&packet) {
+                return Ok(());
+            }
+            let is_skipped = matches!(packet, Packet::Publish(_) | Packet::PingResp);
+            ensure!(is_skipped, "{} received {packet:?}", self.name);
+        }
+        bail!("{} received no {what}", self.name)
+    }
+
+    /// Returns the next packet, or `None` at the deadline. It acknowledges messages.
+    pub(super) async fn receive(&mut self, deadline: Instant) -> anyhow::Result<Option<Packet>> {
+        let Ok(packet) = timeout_at(deadline, self.wire.receive()).await else {
+            return Ok(None);
+        };
+        let packet = packet.with_context(|| self.name.clone())?;
+        tell(&self.name, format_args!("receives {packet:?}"));
+        if let Packet::Publish(message) = &packet
+            && let Some(id) = message.packet_id
+        {
+            // The caller must see the message even if the connection has just been closed.
+            let _ = self
+                .send(Packet::PubAck(Ack::new(id, ReasonCode::Success)))
+                .await;
+        }
+        Ok(Some(packet))
+    }
+
+    pub(super) async fn send(&mut self, packet: Packet) -> anyhow::Result<()> {
+        let sent = self.wire.send(vec![packet]).await;
+        sent.with_context(|| self.name.clone())
+    }
+
+    pub(super) async fn disconnect(mut self) {
+        let _ = timeout(ANSWER_WITHIN, self.wire.disconnect()).await;
+    }
+
+    const fn next_id(&mut self) -> PacketId {
+        self.last_id = self.last_id.next();
+        self.last_id
+    }
+}
