@@ -407,6 +407,7 @@ mod tests {
         member.slow = Some(Slowness::Network);
         let alarm = of_slow_node(member, &mut gathered).expect("it is slow");
         assert_eq!(alarm.severity, Severity::Critical);
+        assert!(alarm.text.contains("magpie ctl upgrade"));
         assert_eq!(gathered.answers[0].1.len(), 3);
 
         member.set_aside = true;

@@ -37,7 +37,7 @@ pub(crate) fn of_slow_node(
     } else {
         (
             Severity::Critical,
-            "may delay all clients, because it is not set aside",
+            "may delay all clients, because it is not set aside, which needs three nodes in service and data format 7 (magpie ctl upgrade)",
         )
     };
     Some(Alarm {
