@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::receiver::serve_http;
+use crate::plan::CANARIES;
 use crate::record::{MessageId, REPLACED};
 use crate::story::{count, tell};
 use crate::world::{CLIENTS, World};
@@ -32,6 +33,12 @@ pub(crate) async fn serve(world: Rc<World>) {
 async fn respond(world: Rc<World>, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let body = request.into_body().collect().await.map(|it| it.to_bytes());
     let request: Value = serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
+    if request["topic"]
+        .as_str()
+        .is_some_and(|it| it.starts_with(CANARIES))
+    {
+        return Response::new(json!({"result": "allow"}).to_string().into());
+    }
     let Some(id) = request["payload"]
         .as_str()
         .and_then(|it| MessageId::of_preview(it.as_bytes()))

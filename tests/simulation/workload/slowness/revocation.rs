@@ -86,7 +86,13 @@ impl Target {
         has_returned: &Cell<bool>,
     ) -> Result<(), Violation> {
         // The node may be unsuspected, set aside or withdrawn by then.
-        sleep(Duration::from_secs([0, 0, 0, 3, 6, 12][world.below(6)])).await;
+        match [0, 0, 0, 3, 6, 12][world.below(6)] {
+            0 => count(format_args!(
+                "revocation: {:?} at the onset",
+                self.revocation
+            )),
+            seconds => sleep(Duration::from_secs(seconds)).await,
+        }
         self.revoke().await;
         tell(&self.user, "has no access from now on");
         while !has_returned.get() {

@@ -24,7 +24,8 @@ const HARMLESS_AFTER: Duration = Duration::from_secs(15);
 const RETURNS_WITHIN: Duration = Duration::from_secs(40);
 const ROUND_EVERY: Duration = Duration::from_secs(1);
 /// An operation may take this time, and that of so many of the plan's slowest packets and syncs.
-const PROMPT_MS: u64 = 300;
+/// In the stored plans, that is twice a usual join plus 50 ms, and less than one slow round trip.
+const PROMPT_MS: u64 = 460;
 const PROMPT_STEPS: u64 = 15;
 
 pub(super) async fn observe(
