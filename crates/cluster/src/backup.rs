@@ -30,6 +30,7 @@ use magpie_delivery::sessions::outbox::OutboxPause;
 use magpie_failpoint::wall_ms;
 use magpie_partitions::Partitions;
 use magpie_state::NodeId;
+use magpie_state::control::Slowness;
 use magpie_state::control::{ControlCommand, ControlState};
 use magpie_task::Backoff;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -140,6 +141,11 @@ impl Backups {
     /// [`BackupError::Busy`], [`BackupError::Disk`].
     pub fn begin(&self) -> BoxFuture<'_, Result<Backup, BackupError>> {
         Box::pin(async move {
+            // The spool file would keep all nodes reserved for as long as the disk takes.
+            if self.members.slowness(self.partitions.local.node) == Some(Slowness::Disk) {
+                let why = "this node has a slow or hung disk: take the backup at another node";
+                return Err(BackupError::Disk(why.to_owned()));
+            }
             Spool::check_free_space(self).await?;
             Ok(Backup {
                 backups: self.clone(),

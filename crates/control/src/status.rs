@@ -10,9 +10,9 @@ use magpie_raft::RaftGroup;
 use magpie_state::control::{ControlState, MemberState};
 use magpie_state::{NodeId, PartitionId, StateMachine};
 
+use crate::members::Members;
 use crate::members::peers::SupportedVersions;
 use crate::plane::ControlPlane;
-use crate::this_node::ThisNode;
 
 impl ControlPlane {
     /// This node's status, without the tail positions, which the caller adds.
@@ -90,9 +90,10 @@ impl ControlPlane {
                 .compared
                 .of(*partition)
                 .filter(|it| !(it.equal && is_hung)),
-            ..group_status(&self.node, partition.to_string(), group)
+            ..group_status(&self.members, partition.to_string(), group)
         });
-        let control = control.map(|group| group_status(&self.node, String::from("control"), group));
+        let control =
+            control.map(|group| group_status(&self.members, String::from("control"), group));
         Status {
             cluster_id: self.node.file.cluster().map(|cluster| cluster.to_string()),
             node_id: self.node.id().to_string(),
@@ -137,17 +138,20 @@ impl ControlPlane {
 }
 
 fn group_status<M: StateMachine>(
-    here: &ThisNode,
+    members: &Members,
     name: String,
     group: &RaftGroup<M>,
 ) -> GroupStatus {
     let metrics = group.metrics();
+    // A leader with a hung disk cannot store the next term, and so never steps down.
+    let report = members.peers.report_of(group.group());
+    let is_replaced = report.is_some_and(|it| it.term > group.leadership().term);
     GroupStatus {
         group: name,
         term: metrics.term,
         leader: metrics.leader.map(|leader| leader.to_string()),
-        has_quorum: here.is_confirmed(group.group()),
-        leading: group.is_leader(),
+        has_quorum: members.node.is_confirmed(group.group()),
+        leading: group.is_leader() && !is_replaced,
         voters: group
             .members()
             .voters

@@ -1,6 +1,8 @@
 """One node is impaired, and the clients of the others must not notice."""
 
 import asyncio
+import os
+import subprocess
 import time
 
 import packets
@@ -124,8 +126,28 @@ async def ban(rig: Rig, result: Result, has_election: bool) -> None:
             await asyncio.sleep(GRACE_S - LEASE_OVER_S)
             await expect_stoppable(503)
             result.expect((await health(victim, "/readyz"))[0] == 503, f"{victim.name} does not fail its readiness check")
+            await check_operator(victim, trial)
         await asyncio.sleep(3)
     result.expect(all(b"forbidden" not in it.payloads for it in trial.load.listeners.values()), "a message of the banned user was delivered")
+
+
+async def check_operator(victim: Node, trial: Trial) -> None:
+    """No command hangs on a node with a hung disk, or keeps the others from a backup."""
+
+    async def ctl(node: Node, *arguments: str) -> tuple[int | None, str]:
+        environment = os.environ | {"MAGPIE_API_TOKEN": node.token}
+        command = [str(trial.rig.magpie), "ctl", "--http", f"{node.host}:{node.http}", *arguments]
+        done = await asyncio.to_thread(subprocess.run, command, env=environment, capture_output=True, timeout=90)
+        return done.returncode, done.stderr.decode()
+
+    for node, command, expected, words in (
+        (victim, "backup -", 1, "take the backup at another node"),
+        (trial.healthy[0], "backup -", 0, ""),
+        (victim, "drain --yes", 0, "set aside"),
+        (victim, "undrain", 1, "has ended"),
+    ):
+        code, errors = await ctl(node, *command.split())
+        trial.result.expect(code == expected and words in errors, f"ctl {command} at {node.name} exits with {code}: {errors}")
 
 
 async def drained(rig: Rig, result: Result) -> None:

@@ -128,7 +128,7 @@ impl UndrainArgs {
         let name = &status.node_name;
         if is_set_aside(&status) {
             bail!(
-                "{name} is not drained, but is slow and set aside; it returns by itself once it recovers. Run magpie ctl alarms for the cause"
+                "the drain of {name} has ended, but it is slow and set aside; it returns by itself once it recovers. Run magpie ctl alarms for the cause"
             );
         }
         if !status.ready {
