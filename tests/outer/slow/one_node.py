@@ -42,6 +42,8 @@ async def impaired(rig: Rig, result: Result, fault: Fault, cause: str | None, le
     trial.tabulate(start, healed)
     early = trial.load.between(trial.onset, start)
     result.remarks.append(f"in the first {GRACE_S} s, {sum(it.error is not None for it in early)} failed and the slowest took {slowest_ms(early):,.0f} ms")
+    served = [it for it in early if it.operation not in ("Join", "Leave")]
+    result.remarks.append(f"the slowest over MQTT took {slowest_ms(served):,.0f} ms")
 
 
 async def check_excluded(trial: Trial, victim: Node) -> None:
