@@ -256,6 +256,8 @@ class People:
         phone.network(True)
         phone.press("Leave")
         becomes("the laptop's chat", lambda: (self.laptop.texts(), self.laptop.contents("#edge")), ([], ["You are not in this chat."]))
+        # The request itself is answered only when the killed node has been declared down.
+        becomes("the phone's open chat", lambda: phone.evaluate("location.hash"), "")
         for device in (anna, phone, self.laptop):
             errors = [error for error in device.errors() if not error.startswith("WebSocket connection to")]
             check(not errors, f"the page says {errors}")
