@@ -266,7 +266,7 @@ fn describe_push() {
 fn describe_messages() {
     describe_counter!(
         "magpie_publishes_refused_total",
-        "Publishes refused because the disk is nearly full (disk_full), or because of a limit on retained messages or idempotency keys (retained), pending deletes (deletes) or scheduled messages (delayed)."
+        "Publishes refused because the disk is nearly full (disk_full), or because of a limit on retained messages or idempotency keys (retained), pending deletes (deletes), scheduled messages (delayed) or a user's history (history_quota)."
     );
     describe_gauge!(
         "magpie_delayed_messages",

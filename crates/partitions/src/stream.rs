@@ -306,6 +306,7 @@ pub fn answer_with(done: Box<dyn FnOnce(Submitted) + Send>) -> OnDone {
                     let reason = match exception {
                         Exception::Full => "retained",
                         Exception::Rejected(Rejection::ErasuresFull) => "deletes",
+                        Exception::Rejected(Rejection::HistoryQuota) => "history_quota",
                         Exception::Rejected(
                             Rejection::ScheduleFull | Rejection::UserScheduleFull,
                         ) => "delayed",

@@ -14,6 +14,8 @@ pub const HISTORY_RULES_MAX: usize = 32;
 const HAS_EDITS: u64 = 1 << 63;
 /// Set there if the rule announces erasures.
 const ANNOUNCES: u64 = 1 << 62;
+/// Set there if the rule ends with a quota.
+const HAS_QUOTA: u64 = 1 << 61;
 
 /// All rules, at one revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -41,6 +43,9 @@ pub struct HistoryRule {
     pub edit_within_s: u64,
     /// Whether an erasure publishes a notice to the topics that it concerns. Since data format 6.
     pub announces_erasures: bool,
+    /// The bytes that one user may add to each partition's history per day; 0 for no limit. Since
+    /// data format 7.
+    pub user_bytes_per_day: u64,
 }
 
 impl HistoryRule {
@@ -73,6 +78,9 @@ pub enum HistoryChange {
         /// See [`HistoryRule::announces_erasures`].
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         announces_erasures: bool,
+        /// See [`HistoryRule::user_bytes_per_day`].
+        #[serde(default, skip_serializing_if = "is_zero")]
+        user_bytes_per_day: u64,
         /// The proposer's wall clock.
         now_ms: u64,
     },
@@ -100,6 +108,7 @@ impl HistoryRules {
                     bytes_max,
                     edit_within_s,
                     announces_erasures,
+                    user_bytes_per_day,
                     ..
                 },
                 Some(at),
@@ -108,6 +117,7 @@ impl HistoryRules {
                 (rule.retention_s, rule.bytes_max, rule.edit_within_s) =
                     (retention_s, bytes_max, edit_within_s);
                 rule.announces_erasures = announces_erasures;
+                rule.user_bytes_per_day = user_bytes_per_day;
             }
             (HistoryChange::Set { .. }, None) if self.rules.len() >= HISTORY_RULES_MAX => {
                 return Err(format!(
@@ -121,6 +131,7 @@ impl HistoryRules {
                     bytes_max,
                     edit_within_s,
                     announces_erasures,
+                    user_bytes_per_day,
                     now_ms,
                 },
                 None,
@@ -136,6 +147,7 @@ impl HistoryRules {
                     created_ms: now_ms,
                     edit_within_s,
                     announces_erasures,
+                    user_bytes_per_day,
                 });
             }
         }
@@ -149,8 +161,10 @@ layout! { struct HistoryRules { revision, rules } }
 impl Wire for HistoryRule {
     fn put(&self, out: &mut impl BufMut) {
         let has_edits = self.edit_within_s > 0;
-        let flags =
-            (u64::from(has_edits) * HAS_EDITS) | (u64::from(self.announces_erasures) * ANNOUNCES);
+        let has_quota = self.user_bytes_per_day > 0;
+        let flags = (u64::from(has_edits) * HAS_EDITS)
+            | (u64::from(self.announces_erasures) * ANNOUNCES)
+            | (u64::from(has_quota) * HAS_QUOTA);
         self.id.put(out);
         self.filter.put(out);
         (self.retention_s | flags).put(out);
@@ -159,6 +173,9 @@ impl Wire for HistoryRule {
         }
         self.bytes_max.put(out);
         self.created_ms.put(out);
+        if has_quota {
+            self.user_bytes_per_day.put(out);
+        }
     }
 
     fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
@@ -168,11 +185,12 @@ impl Wire for HistoryRule {
         Ok(Self {
             id,
             filter,
-            retention_s: retention & !(HAS_EDITS | ANNOUNCES),
+            retention_s: retention & !(HAS_EDITS | ANNOUNCES | HAS_QUOTA),
             announces_erasures: retention & ANNOUNCES != 0,
             edit_within_s: read_if(retention & HAS_EDITS != 0, buf, what)?.unwrap_or(0),
             bytes_max: read(buf, what)?,
             created_ms: read(buf, what)?,
+            user_bytes_per_day: read_if(retention & HAS_QUOTA != 0, buf, what)?.unwrap_or(0),
         })
     }
 }

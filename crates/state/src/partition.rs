@@ -23,18 +23,23 @@ mod erasures;
 mod events;
 mod expiries;
 mod fences;
+mod heavy_users;
 mod history;
+mod history_quota;
+mod holdings;
 mod kept;
 mod keys;
 mod known_erasures;
 mod limits;
 mod outbox;
 mod outbox_numbers;
+mod outbox_space;
 mod predecessors;
 mod publish;
 mod push;
 mod queueable;
 mod received;
+mod reserve;
 mod restore;
 mod retained;
 mod rows;
@@ -50,6 +55,7 @@ mod stored_session;
 mod streams;
 mod table;
 mod topic_memberships;
+mod usage;
 
 use std::collections::HashSet;
 
@@ -89,6 +95,7 @@ pub use split::Split;
 pub use stored_session::{SessionSummary, StoredSession};
 pub use streams::ANSWERS_KEPT;
 pub use topic_memberships::{Backfill, BackfillStep, TopicMemberships};
+pub use usage::{HeavyUser, SharedLimit};
 
 use magpie_codec::PacketId;
 
@@ -119,6 +126,7 @@ pub struct PartitionState {
     erasures: PendingErasures,
     erasure_record: ErasureRecord,
     history: HistoryState,
+    history_quota: history_quota::HistoryQuota,
     sinks: sinks::Sinks,
     topic_memberships: TopicMemberships,
     limits: PartitionLimits,
@@ -264,10 +272,13 @@ impl PartitionState {
         self.version
     }
 
-    /// Whether a session timer or an idempotency key needs the clock to [advance](PartitionCommand::Tick).
+    /// Whether a session timer, an idempotency key or a history quota needs the clock to
+    /// [advance](PartitionCommand::Tick).
     #[must_use]
     pub fn has_timers(&self) -> bool {
-        self.sessions.has_timers() || !self.keys.is_empty()
+        self.sessions.has_timers()
+            || !self.keys.is_empty()
+            || self.history_quota.has_timers(&self.history)
     }
 
     /// The index up to which the log is no longer read. Messages up to there that are still needed are [kept](Self::kept).
@@ -335,12 +346,11 @@ impl StateMachine for PartitionState {
                     self.sessions.lose(loss, changed);
                 }
             }
-            PartitionCommand::Tick { elapsed_ms } => {
-                self.sessions.tick(elapsed_ms, changed);
-                self.keys.tick(elapsed_ms.min(TICK_MS_MAX), changed);
-            }
+            PartitionCommand::Tick { elapsed_ms } => self.tick(elapsed_ms),
             PartitionCommand::OutboxDone { target, upto } => {
                 self.outbox.done(target, upto, changed);
+                // A backlog may end here, and no other command may follow.
+                self.prepare_sessions();
             }
             PartitionCommand::Trim { upto, keep } => self.kept.trim(upto, &keep, changed),
             PartitionCommand::EvictUpTo { upto, lost } => {
@@ -393,7 +403,7 @@ impl StateMachine for PartitionState {
                     self.sessions.announce(partition, &messages, late, changed);
                 }
             }
-            PartitionCommand::History(command) => self.history.apply(index, command, changed),
+            PartitionCommand::History(command) => self.change_history(index, command),
             PartitionCommand::Sinks(command) => {
                 self.sinks.apply(index, *command, &mut self.outbox, changed)
             }
@@ -495,12 +505,37 @@ impl StateMachine for PartitionState {
 impl PartitionState {
     /// Passes to the sessions what they must know of the other tables, before a command changes them.
     fn prepare_sessions(&mut self) {
-        let outbox_free_bytes = self.limits.outbox_bytes_max;
-        let outbox_free_bytes = outbox_free_bytes.saturating_sub(self.outbox.bytes());
+        self.sessions.outbox_space.update(
+            self.outbox.bytes(),
+            self.limits.outbox_bytes_max,
+            self.version,
+            &mut self.changed,
+        );
         let partitions = self.configured().map_or(1, |(_, partitions)| partitions);
         let emits_events = self.events.is_on();
         self.sessions
-            .prepare(outbox_free_bytes, partitions, emits_events, self.version);
+            .prepare(partitions, emits_events, self.version);
+    }
+
+    fn tick(&mut self, elapsed_ms: u32) {
+        let changed = &mut self.changed;
+        let day = self.sessions.clock_ms() / history_quota::DAY_MS;
+        self.sessions.tick(elapsed_ms, changed);
+        self.keys.tick(elapsed_ms.min(TICK_MS_MAX), changed);
+        if self.sessions.clock_ms() / history_quota::DAY_MS > day {
+            self.history_quota.reset(|_| true, changed);
+        }
+    }
+
+    fn change_history(&mut self, index: u64, command: HistoryCommand) {
+        let limited = Vec::from_iter(self.history.quotas().map(|rule| rule.id));
+        self.history.apply(index, command, &mut self.changed);
+        // A new quota starts from 0: the clock may have stood still, so the amounts can be old.
+        let is_reset = |id| {
+            let rule = self.history.rules().find(|(rule, _)| rule.id == id);
+            rule.is_none_or(|(rule, _)| rule.user_bytes_per_day > 0 && !limited.contains(&id))
+        };
+        self.history_quota.reset(is_reset, &mut self.changed);
     }
 
     /// Whether answers include the positions of messages. If so, positions are also stored, so that a duplicate gets the original's
@@ -533,6 +568,13 @@ impl PartitionState {
 
 /// The keys of the rows changed since the last checkpoint. Every table adds to it.
 type Changed = HashSet<Vec<u8>, foldhash::fast::FixedState>;
+
+/// Marks a row that changes often, without allocating its key each time.
+fn mark(changed: &mut Changed, key: &[u8]) {
+    if !changed.contains(key) {
+        changed.insert(key.to_vec());
+    }
+}
 
 #[cfg(test)]
 mod tests;

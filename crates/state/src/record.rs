@@ -29,7 +29,7 @@ pub use key::PublishKey;
 pub use lost::LostTopic;
 pub use progress::{Binding, Cursor, Inflight, Laggard, NOWHERE, SessionProgress, Stage};
 pub use publish::{Condition, Dedup, Publish, PublishHead, encode_publish, published_ms};
-pub(crate) use publish::{is_publish, skim, stamp};
+pub(crate) use publish::{Skimmed, is_publish, skim, stamp};
 pub use recorded_erasure::{NAME_DIGEST_CHARS, RecordedErasure, name_digest};
 pub use replay::{REPLAYED, Replay, ReplayChange, ReplayCursor, ReplayRecord, StoredReplays};
 pub use scheduled::{Permit, ScheduleLimits, ScheduleRecord, ScheduleSize};

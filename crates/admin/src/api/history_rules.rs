@@ -20,6 +20,7 @@ use crate::state::SharedState;
 const BYTES_DEFAULT: u64 = 10 << 30;
 /// A smaller budget is a number whose unit was forgotten.
 const BYTES_MIN: u64 = 4 << 10;
+const QUOTA_MIN: u64 = 1 << 10;
 const BYTES_MAX: u64 = 1 << 50;
 /// History is dropped in whole files, so a smaller share of a partition may be dropped all at once.
 const SHARE_BYTES_MIN: u64 = 8 << 20;
@@ -41,7 +42,7 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .parameter("filter", "The topic filter.")
             .response(200, "The rule is in force: history keeps the matching QoS 1 and 2 messages from now on, except those in `direct_filters`.")
-            .response(409, "The cluster has 32 rules, or its data format is below 4, or below 5 for `edit_within_s`, or below 6 for `announce_erasures`."),
+            .response(409, "The cluster has 32 rules, or its data format is below 4, or below 5 for `edit_within_s`, or below 6 for `announce_erasures`, or below 7 for `user_bytes_per_day`."),
         Route::delete("/history-rules/{filter}", remove)
             .scopes(&[Admin])
             .audited("history.remove")
@@ -76,6 +77,9 @@ pub struct HistoryRule {
     /// Whether an erasure publishes a notice, so that devices can remove their copies.
     #[serde(default)]
     pub announce_erasures: bool,
+    /// The bytes that one user may add to each partition's history per day; 0 for no limit.
+    #[serde(default)]
+    pub user_bytes_per_day: u64,
     /// When the rule was created, as Unix time in milliseconds.
     pub created_ms: u64,
     /// The size of one copy of the history; null if a partition does not respond, and in the response to a change.
@@ -100,6 +104,9 @@ struct HistoryLimits {
     /// Makes each erasure publish a notice, so that devices can remove their copies. By default false for a new rule, and unchanged for an existing
     /// one.
     announce_erasures: Option<bool>,
+    /// The bytes that one user may add to each partition's history per day, 1 KiB to 1 PiB; 0 for
+    /// no limit. By default 0 for a new rule, and unchanged for an existing one.
+    user_bytes_per_day: Option<u64>,
 }
 
 async fn list(State(state): State<SharedState>) -> Result<Json<HistoryRuleList>, ApiError> {
@@ -127,7 +134,10 @@ async fn set(
     stored_filter(&filter).map_err(|error| error.field("filter"))?;
     limits.check()?;
     let cluster = state.current_cluster().await?;
-    let known = find(cluster, &filter).map_or((BYTES_DEFAULT, 0, false), |rule| {
+    let known = find(cluster, &filter);
+    let known_quota = known.as_ref().map_or(0, |rule| rule.user_bytes_per_day);
+    let user_bytes_per_day = limits.user_bytes_per_day.unwrap_or(known_quota);
+    let known = known.map_or((BYTES_DEFAULT, 0, false), |rule| {
         (rule.bytes_max, rule.edit_within_s, rule.announces_erasures)
     });
     let (bytes_max, edit_within_s, announces_erasures) = (
@@ -141,13 +151,20 @@ async fn set(
         bytes_max,
         edit_within_s,
         announces_erasures,
+        user_bytes_per_day,
         now_ms: wall_ms(),
     };
     cluster.history.change(change).await?;
     let rule = find(cluster, &filter)
         .ok_or_else(|| ApiError::new(StatusCode::CONFLICT, "another request removed the rule"))?;
-    let details = json!({ "for_s": limits.for_s, "bytes_max": bytes_max, "edit_within_s": edit_within_s, "announce_erasures": announces_erasures });
-    Ok((Extension(Details(details)), Json(describe(cluster, &rule))))
+    let details = json!({ "for_s": limits.for_s, "bytes_max": bytes_max, "edit_within_s": edit_within_s, "announce_erasures": announces_erasures, "user_bytes_per_day": user_bytes_per_day });
+    let mut described = describe(cluster, &rule);
+    if cluster.memberships.has_chats() || rule.user_bytes_per_day > 0 {
+        described
+            .warnings
+            .extend(quota_warning(&rule, cluster.partitions()));
+    }
+    Ok((Extension(Details(details)), Json(described)))
 }
 
 async fn remove(
@@ -175,6 +192,13 @@ impl HistoryLimits {
                 ApiError::bad_request(&"the edit window must be at most 100 years")
                     .field("edit_within_s"),
             );
+        }
+        if let Some(bytes @ 1..) = self.user_bytes_per_day
+            && !(QUOTA_MIN..=BYTES_MAX).contains(&bytes)
+        {
+            let what =
+                format!("the quota must be 0, or between 1 KiB and 1 PiB, not {bytes} bytes");
+            return Err(ApiError::bad_request(&what).field("user_bytes_per_day"));
         }
         match self.bytes_max {
             Some(bytes) if !(BYTES_MIN..=BYTES_MAX).contains(&bytes) => {
@@ -217,11 +241,33 @@ fn describe(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryRule 
         bytes_max: rule.bytes_max,
         edit_within_s: rule.edit_within_s,
         announce_erasures: rule.announces_erasures,
+        user_bytes_per_day: rule.user_bytes_per_day,
         created_ms: rule.created_ms,
         bytes: None,
         complete_from_ms: None,
         warnings,
     }
+}
+
+/// Warns if one user can fill more than a quarter of a partition's share of the budget.
+fn quota_warning(rule: &magpie_state::HistoryRule, partitions: u16) -> Option<String> {
+    // The period can begin just before a quota is renewed.
+    let days = rule.retention_s.div_ceil(86_400) + 1;
+    let safe = rule.bytes_max / u64::from(partitions.max(1)) / 4 / days;
+    if (1..=safe).contains(&rule.user_bytes_per_day) {
+        return None;
+    }
+    let remedy = if safe < QUOTA_MIN {
+        "raise the budget, and set --user-bytes-per-day".to_owned()
+    } else {
+        format!(
+            "set --user-bytes-per-day to at most {}KiB; a larger budget allows more",
+            safe >> 10
+        )
+    };
+    Some(format!(
+        "one user can fill much of a partition's budget, which drops the history of others; if users are not trusted, {remedy}"
+    ))
 }
 
 /// Says so if history and sinks could fill this node's disk, which queued messages need too.

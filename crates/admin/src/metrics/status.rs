@@ -427,7 +427,7 @@ fn describe_groups() {
     );
     describe_gauge!(
         "magpie_message_keys",
-        "Idempotency keys stored in a partition that this node leads; at most its share of cluster.keys_max."
+        "Idempotency keys stored in a partition that this node leads; at most its share of cluster.keys_max, plus the reserve for light users."
     );
     describe_gauge!(
         "magpie_outbox_batches",
@@ -435,7 +435,7 @@ fn describe_groups() {
     );
     describe_gauge!(
         "magpie_outbox_bytes",
-        "Size of the batches in magpie_outbox_batches; at most cluster.outbox_bytes_max plus one command."
+        "Size of the batches in magpie_outbox_batches; at most cluster.outbox_bytes_max, plus the reserve for light users and one command."
     );
 }
 

@@ -159,6 +159,7 @@ mod tests {
             created_ms: 5,
             edit_within_s: 0,
             announces_erasures: false,
+            user_bytes_per_day: 0,
         };
         let extent = HistoryExtent {
             floor: HistoryFloor {

@@ -78,6 +78,7 @@ Rejection::Outdated => Cause::Unavailable.because("the original could not be con
 Rejection::ErasuresFull => Cause::Full.because("too many deleted messages are waiting to leave the disks: retry later"),
 Rejection::ScheduleFull => Cause::Full.because("too many messages are scheduled (cluster.delayed_max, cluster.delayed_bytes_max)"),
 Rejection::UserScheduleFull => Cause::Full.because("the user has too many scheduled messages (cluster.user_delayed_max, cluster.user_delayed_bytes_max)"),
+Rejection::HistoryQuota => Cause::Full.because("the message exceeds the user's daily history quota (user_bytes_per_day): it is renewed within a day"),
 }
     }
 }

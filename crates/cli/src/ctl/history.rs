@@ -43,6 +43,10 @@ enum Command {
         /// Publish a notice of each erasure, so that devices can remove their copies; =false ends that. By default off for a new rule, and unchanged for an existing one
         #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         announce_erasures: Option<bool>,
+        /// How much one user may add to each partition's history per day, such as 1MiB; 0 for no
+        /// limit. By default 0 for a new rule, and unchanged for an existing one
+        #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+        user_bytes_per_day: Option<u64>,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
@@ -70,6 +74,7 @@ impl HistoryArgs {
                 bytes,
                 edit_within_s,
                 announce_erasures,
+                user_bytes_per_day,
                 yes,
             } => {
                 if !yes && can_be_asked() {
@@ -82,6 +87,9 @@ impl HistoryArgs {
                 }
                 if let Some(announces) = announce_erasures {
                     body["announce_erasures"] = json!(announces);
+                }
+                if let Some(bytes) = user_bytes_per_day {
+                    body["user_bytes_per_day"] = json!(bytes);
                 }
                 set(node, filter, &body, json)
             }
@@ -137,6 +145,7 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         "COMPLETE FROM",
         "EDIT WITHIN",
         "ERASURES",
+        "USER PER DAY",
     ]);
     for rule in node.get::<HistoryRuleList>("/history-rules")?.rules {
         warn(&rule.filter, &rule.warnings);
@@ -148,6 +157,7 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
             &last_seen(rule.complete_from_ms),
             &or_dash(edit_window(&rule)),
             &or_dash(rule.announce_erasures.then_some("announced")),
+            &or_dash(quota(&rule)),
         ]);
     }
     print!("{table}");
@@ -198,9 +208,11 @@ pub(super) fn warn(subject: &str, warnings: &[String]) {
 fn limits(rule: &HistoryRule) -> String {
     let budget = ByteSize(rule.bytes_max);
     let edits = edit_window(rule).map(|it| format!(", and can be edited or deleted for {it}"));
+    let quota = quota(rule).map(|it| format!(" ({it} per user, day and partition)"));
     format!(
-        "for {}, up to {budget}{}{}",
+        "for {}, up to {budget}{}{}{}",
         period(rule.for_s),
+        quota.unwrap_or_default(),
         edits.unwrap_or_default(),
         if rule.announce_erasures {
             ", with notices of erasures"
@@ -208,6 +220,10 @@ fn limits(rule: &HistoryRule) -> String {
             ""
         }
     )
+}
+
+fn quota(rule: &HistoryRule) -> Option<ByteSize> {
+    (rule.user_bytes_per_day > 0).then_some(ByteSize(rule.user_bytes_per_day))
 }
 
 fn edit_window(rule: &HistoryRule) -> Option<String> {

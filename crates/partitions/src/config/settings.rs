@@ -68,6 +68,7 @@ pub struct ClusterSettings {
     pub retention: Vec<RetentionRule>,
     /// Maximum number of persistent sessions in the cluster; each partition accepts its share. At the limit, a CONNECT that would create another is
     /// refused with 0x97.
+    /// Light users have a reserve beyond the limit, as large as the part of the heaviest user.
     pub sessions_max: u64,
     /// Maximum number of sessions per user in the cluster, persistent or not; 0 means no limit. At the limit, a CONNECT that would create another is
     /// refused with 0x97. The limit is approximate: up to twice as many may be accepted.
@@ -79,6 +80,7 @@ pub struct ClusterSettings {
     pub user_memberships_max: u64,
     /// Maximum number of retained messages in the cluster; each partition stores its share. At the limit, a retained QoS 1 or 2 message for a new
     /// topic is refused with 0x97, and a QoS 0 message or a will is delivered but not retained.
+    /// Light users have a reserve beyond the limit, as large as the part of the heaviest user.
     pub retained_max: u64,
     /// Maximum size of all retained messages in the cluster, headers included. The policy is that of `retained_max`, and also applies to a
     /// replacement that is larger.
@@ -105,6 +107,7 @@ pub struct ClusterSettings {
     pub delay_max: Duration,
     /// Maximum number of scheduled messages in the cluster; each partition stores its share. At the limit, a new one is refused with 0x97.
     /// `magpie_delayed_messages` shows the current number.
+    /// Light users have a reserve beyond the limit, as large as the part of the heaviest user.
     pub delayed_max: u64,
     /// Maximum size of all scheduled messages in the cluster, headers included. Every replica holds them in memory. The policy is that of `delayed_max`.
     pub delayed_bytes_max: ByteSize,
@@ -124,9 +127,11 @@ pub struct ClusterSettings {
     /// Maximum number of idempotency keys (`magpie-key`) in the cluster; each partition stores its share, at about 40 bytes per key. A key detects
     /// retries for ten minutes and is stored for up to 20, so the default allows about 3,000 messages with keys per second, spread over many topics.
     /// At the limit, a message with a new key is refused with 0x97. `magpie_message_keys` shows the current number.
+    /// Light users have a reserve beyond the limit, as large as the part of the heaviest user.
     pub keys_max: u64,
     /// Maximum size of the wills and session ends that one partition has queued for other partitions. At the limit, further ones are delayed but not
     /// lost, and a CONNECT that would end a session or trigger a will at once is refused with 0x97 (MQTT 3.1.1: 0x03).
+    /// Light users have a reserve beyond the limit, as large as the part of the heaviest user.
     pub outbox_bytes_max: ByteSize,
     /// Maximum size of the queued messages of one session, headers included. Above the limit, that session alone loses its oldest messages, which are
     /// counted in `magpie ctl sessions show` and in `magpie_session_messages_lost_total`. A session may exceed the limit for a while: it is checked

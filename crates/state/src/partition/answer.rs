@@ -56,11 +56,11 @@ pub struct Outcome {
     /// Publishes that were rejected because their idempotency key belongs to another message. Other records document when they conflict.
     /// Since data format 2.
     pub conflicting: Vec<u32>,
-    /// Edits, deletes and scheduled messages that were rejected. Since data format 5.
+    /// Messages that were rejected for another reason. Since data format 5.
     pub rejected: Vec<(u32, Rejection)>,
 }
 
-/// Why a partition has rejected an edit, a delete or a scheduled message.
+/// Why a partition has rejected a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rejection {
     /// The original of an edit was erased after it was verified.
@@ -73,15 +73,18 @@ pub enum Rejection {
     ScheduleFull = 4,
     /// The user has too many scheduled messages in the partition.
     UserScheduleFull = 5,
+    /// The user has used up today's quota of a history rule. Since data format 7.
+    HistoryQuota = 6,
 }
 
 impl Rejection {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self::OriginalErased,
         Self::Outdated,
         Self::ErasuresFull,
         Self::ScheduleFull,
         Self::UserScheduleFull,
+        Self::HistoryQuota,
     ];
 }
 

@@ -7,6 +7,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::answer::{AppendAnswer, Attached, Outcome};
+use super::history_quota::{Charge, HistoryQuota};
 use super::{PartitionState, PendingErasure};
 
 use super::sessions::{AttachError, Ending, NewConnection, Superseded};
@@ -15,7 +16,7 @@ use super::streams::Sequence;
 
 use crate::record::skim;
 use crate::wire::{Wire, finish, read, read_bool, read_u32, read_u64};
-use crate::{DecodeError, Epoch, NodeIncarnation, Position, Record, Version};
+use crate::{DecodeError, Epoch, Erasure, NodeIncarnation, Position, Record, Version};
 
 /// A batch of records, number `seq` of its stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -127,12 +128,30 @@ impl PartitionState {
         }
         let mut outcome = Outcome::default();
         // Most batches hold only plain publishes. They are not decoded unless there is a fence to check them against.
-        if append.has_control || !self.fences.is_empty() {
+        let is_plain = !append.has_control && self.fences.is_empty();
+        let is_counted =
+            self.version >= Version::FAIR_SHARES && HistoryQuota::counts(&self.history, append);
+        if !is_plain || is_counted {
             let mut rest = append.records.clone();
             for ordinal in 0..append.count {
+                if is_plain && let Some(skimmed) = skim(&rest) {
+                    if let Some(charge) = Charge::of_skimmed(&skimmed, &rest) {
+                        match self.history_quota.check(&self.history, charge) {
+                            Ok(()) => {
+                                self.history_quota
+                                    .add(&self.history, charge, &mut self.changed)
+                            }
+                            Err(why) => outcome.rejected.push((ordinal, why)),
+                        }
+                    }
+                    rest.advance(skimmed.bytes);
+                    continue;
+                }
+                let before = rest.len();
                 let record = Record::decode(&mut rest)?;
+                let bytes = before - rest.len();
                 self.raise(record.version());
-                self.apply_record(index, ordinal, append.stream, record, &mut outcome);
+                self.apply_record(index, ordinal, append.stream, record, bytes, &mut outcome);
             }
             finish(&rest, "batch")?;
         }
@@ -153,6 +172,7 @@ impl PartitionState {
         ordinal: u32,
         stream: NodeIncarnation,
         record: Record,
+        record_bytes: usize,
         outcome: &mut Outcome,
     ) {
         let position = Position::at(index, ordinal);
@@ -160,8 +180,13 @@ impl PartitionState {
         let changed = &mut self.changed;
         match record {
             Record::Publish(publish) => {
-                self.message_handler()
-                    .apply_publish(position, stream, &publish, outcome);
+                self.message_handler().apply_publish(
+                    position,
+                    stream,
+                    &publish,
+                    record_bytes,
+                    outcome,
+                );
             }
             Record::Attach {
                 client,
@@ -410,14 +435,18 @@ impl PartitionState {
             } => self.sessions.count_lost(&client, epoch, messages, changed),
             Record::Erase { erasure, at_ms } => {
                 let new = PendingErasure::new(erasure, at_ms, None);
-                match self.erasures.has_capacity_for(&new, self.version) {
-                    true => self.message_handler().add_erasure(position, new),
-                    false => outcome.refused.push(ordinal),
+                if !self.erasures.has_capacity_for(&new, self.version) {
+                    return outcome.refused.push(ordinal);
                 }
+                if let Erasure::Sender(user) = &new.erasure {
+                    self.erase_heavy_users(|it| it == user.as_str().as_bytes());
+                }
+                self.message_handler().add_erasure(position, new);
             }
-            Record::Schedule(record) => self
-                .message_handler()
-                .apply_schedule(position, *record, outcome),
+            Record::Schedule(record) => {
+                self.message_handler()
+                    .apply_schedule(position, *record, record_bytes, outcome)
+            }
             Record::EraseRetained { topic, owner } => {
                 if !self.retained.erase(topic.as_str(), &owner, changed) {
                     outcome.refused.push(ordinal);

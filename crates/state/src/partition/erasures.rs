@@ -14,6 +14,8 @@ use bytes::{BufMut, Bytes};
 use magpie_codec::Text;
 use sha2::{Digest as _, Sha256};
 
+use super::holdings::Holdings;
+use super::reserve::Usage;
 use super::{Changed, table};
 use crate::wire::{finish, read_position, read_u64};
 use crate::{DecodeError, Erasure, Erasures, Position, RecordedErasure, Version};
@@ -22,7 +24,7 @@ use crate::{DecodeError, Erasure, Erasures, Position, RecordedErasure, Version};
 /// value.
 pub const ERASURE_BYTES_MAX: usize = 32 << 20;
 
-/// The deletes of users are refused beyond this, which leaves the other half to the operator.
+/// The deletes of users are refused beyond this and its reserve, which leaves the rest to the operator.
 const DELETES_BYTES_MAX: usize = ERASURE_BYTES_MAX / 2;
 /// The share of one user: about 7,000 deletes.
 const USER_BYTES_MAX: usize = DELETES_BYTES_MAX / 8;
@@ -74,7 +76,8 @@ pub struct PendingErasures {
     index: Erasures,
     bytes: usize,
     deferrable_bytes: usize,
-    bytes_by_user: BTreeMap<u64, usize>,
+    /// By the digest of the user name.
+    holdings: Holdings,
 }
 
 impl PendingErasures {
@@ -130,8 +133,13 @@ impl PendingErasures {
         let fits = |used: usize, limit| used + new.erasure.bytes() <= limit;
         match new.user {
             Some(user) => {
-                let of_user = self.bytes_by_user.get(&user).map_or(0, |it| *it);
-                fits(self.delete_bytes(version), DELETES_BYTES_MAX) && fits(of_user, USER_BYTES_MAX)
+                let usage = Usage {
+                    total: self.delete_bytes(version) as u64,
+                    ..self.holdings.bytes(&user.to_le_bytes())
+                };
+                let more = new.erasure.bytes() as u64;
+                usage.own + more <= USER_BYTES_MAX as u64
+                    && usage.admits(more, DELETES_BYTES_MAX as u64, version)
             }
             None if new.erasure.names_messages() => fits(self.bytes, ERASURE_BYTES_MAX),
             // An operator must be able to force a flush while the list is full.
@@ -178,7 +186,8 @@ impl PendingErasures {
             self.deferrable_bytes += pending.erasure.bytes();
         }
         if let Some(user) = pending.user {
-            *self.bytes_by_user.entry(user).or_default() += pending.erasure.bytes();
+            self.holdings
+                .add(&user.to_le_bytes(), pending.erasure.bytes());
         }
         self.index.insert(at, &pending.erasure);
         self.by_position.insert(at, pending);

@@ -151,6 +151,14 @@ impl HistoryState {
         self.rules.revision = 0;
     }
 
+    /// The rules that have a quota per user.
+    pub(super) fn quotas(&self) -> impl Iterator<Item = &HistoryRule> {
+        self.rules
+            .rules
+            .iter()
+            .filter(|it| it.user_bytes_per_day > 0)
+    }
+
     pub(super) fn has_rules(&self) -> bool {
         !self.extents.is_empty()
     }

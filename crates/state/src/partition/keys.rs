@@ -8,9 +8,11 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes};
 use hashbrown::HashTable;
 
-use super::{Changed, table};
-use crate::wire::{Wire, finish, layout, read, read_u32, read_u64};
-use crate::{DecodeError, Position, PublishKey};
+use super::heavy_users::HeavyUsers;
+use super::reserve::Usage;
+use super::{Changed, mark, table};
+use crate::wire::{Wire, layout, read, read_u32, read_u64};
+use crate::{DecodeError, Position, PublishKey, Version};
 
 /// The time during which a generation takes keys, which is also the minimum lifetime of a key.
 const GENERATION_MS: u64 = 10 * 60 * 1000;
@@ -36,6 +38,8 @@ struct Generation {
     rows: Vec<Vec<Entry>>,
     /// A hash index of entry numbers, which count across rows.
     by_name: HashTable<u32>,
+    /// The number of keys by user. It is stored in the clock's row, since data format 7.
+    users: HeavyUsers,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -70,8 +74,40 @@ impl Keys {
         }
     }
 
-    /// Inserts a key, which must be [new](KeyLookup::New).
-    pub(super) fn insert(&mut self, key: PublishKey, position: Position, changed: &mut Changed) {
+    /// Whether a user may add a key.
+    pub(super) fn admits(&self, user: &[u8], limit: u64, version: Version) -> bool {
+        let total = self.own_len() as u64;
+        if total < limit {
+            return true;
+        }
+        let usage = Usage {
+            total,
+            own: self.users().map(|it| it.of(user)).sum(),
+            heaviest: self.users().map(HeavyUsers::heaviest).sum(),
+        };
+        usage.admits(1, limit, version)
+    }
+
+    pub(super) fn users(&self) -> impl Iterator<Item = &HeavyUsers> {
+        self.generations.values().map(|it| &it.users)
+    }
+
+    pub(super) fn erase_users(&mut self, is_erased: impl Fn(&[u8]) -> bool, changed: &mut Changed) {
+        for generation in self.generations.values_mut() {
+            if generation.users.erase(&is_erased) {
+                mark(changed, &[table::KEY_CLOCK]);
+            }
+        }
+    }
+
+    /// Inserts a key, which must be [new](KeyLookup::New), and counts it for `user`.
+    pub(super) fn insert(
+        &mut self,
+        key: PublishKey,
+        position: Position,
+        user: Option<&[u8]>,
+        changed: &mut Changed,
+    ) {
         if self.is_empty() {
             // Restart the numbering, because a replica that loaded an empty table knows nothing of earlier generations.
             (self.youngest, self.age_ms) = (0, 0);
@@ -79,7 +115,11 @@ impl Keys {
         }
         let generation = self.generations.entry(self.youngest).or_default();
         let row = generation.push(Entry { key, position });
-        changed.insert(row_key(self.youngest, row));
+        mark(changed, &row_key(self.youngest, row));
+        if let Some(user) = user {
+            generation.users.add(user, 1);
+            mark(changed, &[table::KEY_CLOCK]);
+        }
     }
 
     /// Makes each further use of the key of the message at `position` a conflict. A repeat would report a cancelled message as stored, and
@@ -92,7 +132,7 @@ impl Keys {
             let mut entries = generation.rows.get_mut(row).into_iter().flatten();
             if let Some(entry) = entries.find(|it| it.position == position) {
                 entry.key.content = !entry.key.content;
-                changed.insert(row_key(*number, row));
+                mark(changed, &row_key(*number, row));
             }
         }
     }
@@ -124,7 +164,7 @@ impl Keys {
         self.age_ms = 0;
         if let Some(dropped) = self.generations.remove(&self.youngest.wrapping_sub(1)) {
             let rows = 0..dropped.rows.len();
-            changed.extend(rows.map(|row| row_key(self.youngest.wrapping_sub(1), row)));
+            changed.extend(rows.map(|row| row_key(self.youngest.wrapping_sub(1), row).to_vec()));
         }
         self.youngest = self.youngest.wrapping_add(1);
     }
@@ -144,7 +184,7 @@ impl Keys {
     pub(super) fn row_keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
         let clock = (!self.is_empty()).then(|| vec![table::KEY_CLOCK]);
         let rows = self.generations.iter().flat_map(|(number, generation)| {
-            (0..generation.rows.len()).map(|row| row_key(*number, row))
+            (0..generation.rows.len()).map(|row| row_key(*number, row).to_vec())
         });
         rows.chain(clock)
     }
@@ -153,13 +193,23 @@ impl Keys {
         let mut out = Vec::with_capacity(12);
         out.put_u32_le(self.youngest);
         out.put_u64_le(self.age_ms);
+        for (number, generation) in &self.generations {
+            if !generation.users.is_empty() {
+                number.put(&mut out);
+                generation.users.put(&mut out);
+            }
+        }
         (!self.is_empty()).then_some(out)
     }
 
     pub(super) fn load_clock(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
         self.youngest = read_u32(&mut value, "generation of keys")?;
         self.age_ms = read_u64(&mut value, "age of keys")?;
-        finish(&value, "clock of keys")
+        while !value.is_empty() {
+            let (number, users) = read(&mut value, "users of keys")?;
+            self.generations.entry(number).or_default().users = users;
+        }
+        Ok(())
     }
 
     pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
@@ -242,9 +292,10 @@ fn hash(key: &PublishKey) -> u64 {
     u64::from_le_bytes(*first)
 }
 
-fn row_key(generation: u32, row: usize) -> Vec<u8> {
-    let mut key = vec![table::KEY];
-    key.put_u32_le(generation);
-    key.put_u32_le(u32::try_from(row).expect("fewer rows than keys"));
+fn row_key(generation: u32, row: usize) -> [u8; 9] {
+    let row = u32::try_from(row).expect("fewer rows than keys");
+    let mut key = [table::KEY; 9];
+    key[1..5].copy_from_slice(&generation.to_le_bytes());
+    key[5..].copy_from_slice(&row.to_le_bytes());
     key
 }

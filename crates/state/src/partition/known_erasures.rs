@@ -120,6 +120,7 @@ impl KnownErasures {
         let is_erased = |user: &str| filter.names(b"", user.as_bytes(), end);
         state.sessions.erase_users(is_erased, changed);
         state.topic_memberships.erase_users(is_erased, changed);
+        state.erase_heavy_users(|user| filter.names(b"", user, end));
     }
 }
 

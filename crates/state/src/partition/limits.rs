@@ -2,6 +2,7 @@
 //!
 //! The limits are replicated, so that all replicas reject the same records, exactly at the limit: of two CONNECTs that race for the last
 //! session, only one succeeds. The leader [proposes](super::PartitionCommand::SetLimits) the values from its configuration.
+//! Light users have a [reserve](super::reserve) beyond each limit.
 
 use bytes::{BufMut, Bytes};
 

@@ -6,10 +6,11 @@ use magpie_codec::{AmendmentKind, QoS};
 use super::erasures::{PendingErasure, PendingErasures};
 use super::expiries::Expiries;
 use super::fences::Fences;
+use super::history_quota::{Charge, HistoryQuota};
 use super::keys::{KeyLookup, Keys};
 use super::received::{PacketIdCheck, Received};
 use super::retained::{RetainOutcome, RetainedMessages};
-use super::{Changed, Outcome, PartitionLimits, PartitionState, Rejection, Schedule};
+use super::{Changed, HistoryState, Outcome, PartitionLimits, PartitionState, Rejection, Schedule};
 use crate::{
     ClientId, Condition, Dedup, Erasure, NodeIncarnation, Position, Publish, PublishKey,
     ScheduleRecord, Version,
@@ -33,6 +34,8 @@ pub(super) struct MessageHandler<'a> {
     scheduled: &'a mut Schedule,
     expiries: &'a mut Expiries,
     erasures: &'a mut PendingErasures,
+    history: &'a HistoryState,
+    history_quota: &'a mut HistoryQuota,
     limits: &'a PartitionLimits,
     version: Version,
     changed: &'a mut Changed,
@@ -64,6 +67,8 @@ impl PartitionState {
             scheduled: &mut self.scheduled,
             expiries: &mut self.expiries,
             erasures: &mut self.erasures,
+            history: &self.history,
+            history_quota: &mut self.history_quota,
             limits: &self.limits,
             version: self.version,
             changed: &mut self.changed,
@@ -78,13 +83,15 @@ impl MessageHandler<'_> {
         at: Position,
         stream: NodeIncarnation,
         publish: &Publish,
+        record_bytes: usize,
         outcome: &mut Outcome,
     ) {
         // No connection waits for the will of a fenced connection, nor for a scheduled message, and both must still be published.
         let is_awaited =
             !stream.is_outbox() && !matches!(publish.condition, Some(Condition::Scheduled(_)));
         self.once(at, is_awaited, publish, outcome, |this| {
-            this.take_effect(at, is_awaited, publish)
+            let charge = Charge::of(publish, record_bytes, stream.is_outbox());
+            this.take_effect(at, is_awaited, publish, charge)
         });
     }
 
@@ -92,6 +99,7 @@ impl MessageHandler<'_> {
         &mut self,
         at: Position,
         record: ScheduleRecord,
+        record_bytes: usize,
         outcome: &mut Outcome,
     ) {
         match record {
@@ -101,9 +109,17 @@ impl MessageHandler<'_> {
                 limits,
                 publish,
             } => self.once(at, true, &publish, outcome, |this| {
-                this.scheduled
-                    .add(at, (due_ms, permit, limits), &publish, this.changed)
-                    .map_err(Dropped::Rejected)
+                this.within_quota(Charge::of(&publish, record_bytes, false), |this| {
+                    this.scheduled
+                        .add(
+                            at,
+                            (due_ms, permit, limits),
+                            &publish,
+                            this.version,
+                            this.changed,
+                        )
+                        .map_err(Dropped::Rejected)
+                })
             }),
             ScheduleRecord::Cancel(position) => self.cancel(at, position, outcome),
             ScheduleRecord::Erase {
@@ -173,9 +189,10 @@ impl MessageHandler<'_> {
             true => (publish.key).map(|key| key.without_expiry(publish.retain, &publish.message)),
             false => publish.key,
         };
+        let user = publish.user().map_or("", |it| it.as_str()).as_bytes();
         if let (Some(sent), Some(stored)) = (&publish.key, &stored_key) {
             match self.keys.find(sent, stored) {
-                KeyLookup::New if self.keys.own_len() as u64 >= self.limits.keys_max => {
+                KeyLookup::New if !self.keys.admits(user, self.limits.keys_max, self.version) => {
                     self.forget_packet_id(publish);
                     return outcome.full.push(ordinal);
                 }
@@ -202,8 +219,26 @@ impl MessageHandler<'_> {
             };
         }
         if let Some(key) = stored_key {
-            self.keys.insert(key, at, self.changed);
+            let user = (self.version >= Version::FAIR_SHARES).then_some(user);
+            self.keys.insert(key, at, user, self.changed);
         }
+    }
+
+    /// Runs `effect` if the history quota allows the message, and counts it if that succeeds.
+    fn within_quota(
+        &mut self,
+        charge: Option<Charge<'_>>,
+        effect: impl FnOnce(&mut Self) -> Result<(), Dropped>,
+    ) -> Result<(), Dropped> {
+        let Some(charge) = charge.filter(|_| self.version >= Version::FAIR_SHARES) else {
+            return effect(self);
+        };
+        self.history_quota
+            .check(self.history, charge)
+            .map_err(Dropped::Rejected)?;
+        effect(self)?;
+        self.history_quota.add(self.history, charge, self.changed);
+        Ok(())
     }
 
     /// Records when a message expires, from the data format `since` on. Its text is in the log even if it is dropped.
@@ -218,6 +253,7 @@ impl MessageHandler<'_> {
         at: Position,
         is_awaited: bool,
         publish: &Publish,
+        charge: Option<Charge<'_>>,
     ) -> Result<(), Dropped> {
         self.note_expiry(publish, Version::EXPIRY_ERASURE);
         let erasure = match publish.condition {
@@ -227,24 +263,29 @@ impl MessageHandler<'_> {
             Some(Condition::Scheduled(row)) => {
                 magpie_failpoint::case!("a due message is no longer scheduled");
                 if self.erasures.newest() > row {
-                    self.scrub_again(at, publish.published_ms);
+                    self.scrub_again(at, publish);
                 }
                 return Err(Dropped::Needless);
             }
         };
+        self.within_quota(charge, |this| this.retain(at, is_awaited, publish))?;
+        if let Some(erasure) = erasure {
+            self.add_erasure(at, erasure);
+        }
+        Ok(())
+    }
+
+    fn retain(&mut self, at: Position, is_awaited: bool, publish: &Publish) -> Result<(), Dropped> {
         // [MQTT-3.3.1-8], [MQTT-3.3.1-12 v3.1.1]
         if publish.retain {
             let kept = self
                 .retained
-                .publish(at, publish, self.limits, self.changed);
+                .publish(at, publish, self.limits, self.version, self.changed);
             // If a retained message limit is reached, reject a message whose publisher waits for an acknowledgement. Any other message is
             // delivered without being retained, because there is no way to report the rejection.
             if kept == RetainOutcome::Full && publish.qos > QoS::AtMostOnce && is_awaited {
                 return Err(Dropped::Full);
             }
-        }
-        if let Some(erasure) = erasure {
-            self.add_erasure(at, erasure);
         }
         Ok(())
     }
@@ -289,7 +330,7 @@ impl MessageHandler<'_> {
                 }
             }
         };
-        self.scrub_again(at, publish.published_ms);
+        self.scrub_again(at, publish);
         Err(Dropped::Rejected(rejection))
     }
 
@@ -304,11 +345,16 @@ impl MessageHandler<'_> {
     }
 
     /// Has the disks cleared up to a dropped record, whose text may be a version of a message that was erased before it.
-    fn scrub_again(&mut self, at: Position, at_ms: u64) {
+    fn scrub_again(&mut self, at: Position, dropped: &Publish) {
         if self.erasures.accepts_deletes(self.version) {
+            // It counts as a delete of the sender, who could otherwise fill the limit unnoticed.
+            let user = dropped
+                .user()
+                .filter(|_| self.version >= Version::FAIR_SHARES);
+            let leftovers = Erasure::Leftovers { is_urgent: false };
             self.add_erasure(
                 at,
-                PendingErasure::new(Erasure::Leftovers { is_urgent: false }, at_ms, None),
+                PendingErasure::new(leftovers, dropped.published_ms, user),
             );
         }
     }

@@ -153,6 +153,7 @@ impl PartitionState {
             // These are kept. Messages that were not trimmed yet are rows now, as after a snapshot, and the next trim settles them.
             kept: _,
             keys: _,
+            history_quota: _,
             topic_memberships: _,
             push_cursor: _,
             events: _,

@@ -6,10 +6,11 @@ use std::ops::Bound;
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{TopicFilter, TopicName};
 
+use super::holdings::Holdings;
 use super::{Changed, PartitionLimits, table};
 use crate::wire::read_u64;
 use crate::{
-    Archived, DecodeError, Erasure, Position, Publish, PublishHead, Record, encode_publish,
+    Archived, DecodeError, Erasure, Position, Publish, PublishHead, Record, Version, encode_publish,
 };
 
 /// The most expired messages that one command removes, to keep `apply` short. All replicas must use the same value.
@@ -33,8 +34,7 @@ pub struct RetainedMessages {
     by_topic: BTreeMap<TopicName, Entry>,
     /// The topics whose message expires, by that time. Derived from `by_topic`.
     by_expiry: BTreeSet<(u64, TopicName)>,
-    /// The total size of the records.
-    bytes: u64,
+    holdings: Holdings,
     /// The number of messages that were not retained because of a limit. It is local to this replica.
     not_kept: u64,
 }
@@ -64,6 +64,7 @@ impl RetainedMessages {
         position: Position,
         publish: &Publish,
         limits: &PartitionLimits,
+        version: Version,
         changed: &mut Changed,
     ) -> RetainOutcome {
         let topic = publish.message.topic.as_str();
@@ -94,8 +95,16 @@ impl RetainedMessages {
         // A record of data format 1 has no owner. The bytes that the owner adds must not prevent its replacement.
         let of_owner = publish.user().map_or(0, |user| user.len() as u64 + 3);
         let grows_too_much = bytes > room_before + of_owner
-            && self.bytes - room_before + bytes > limits.retained_bytes_max;
-        let is_one_too_many = known.is_none() && self.by_topic.len() as u64 >= limits.retained_max;
+            && !self.holdings.bytes(entry.user()).admits(
+                bytes - room_before,
+                limits.retained_bytes_max,
+                version,
+            );
+        let is_one_too_many = known.is_none()
+            && !self
+                .holdings
+                .count(entry.user())
+                .admits(1, limits.retained_max, version);
         if grows_too_much || is_one_too_many {
             self.not_kept += 1;
             return RetainOutcome::Full;
@@ -177,12 +186,21 @@ impl RetainedMessages {
     }
 
     fn insert(&mut self, topic: &TopicName, entry: Entry) {
-        self.remove(topic.as_str());
-        let topic = topic.compact();
-        self.bytes += entry.record.len() as u64;
+        let expires_ms = entry.expires_ms;
+        if let Some(known) = self.by_topic.get_mut(topic.as_str()) {
+            if known.record.len() != entry.record.len() || known.user() != entry.user() {
+                self.holdings.add(entry.user(), entry.record.len());
+                self.holdings.remove(known.user(), known.record.len());
+            }
+            if let Some(at) = std::mem::replace(known, entry).expires_ms {
+                self.by_expiry.remove(&(at, topic.clone()));
+            }
+        } else {
+            self.holdings.add(entry.user(), entry.record.len());
+            self.by_topic.insert(topic.compact(), entry);
+        }
         self.by_expiry
-            .extend(entry.expires_ms.map(|at| (at, topic.clone())));
-        self.by_topic.insert(topic, entry);
+            .extend(expires_ms.map(|at| (at, topic.compact())));
     }
 
     /// Returns whether the topic had a message.
@@ -190,7 +208,7 @@ impl RetainedMessages {
         let Some((topic, gone)) = self.by_topic.remove_entry(topic) else {
             return false;
         };
-        self.bytes -= gone.record.len() as u64;
+        self.holdings.remove(gone.user(), gone.record.len());
         if let Some(at) = gone.expires_ms {
             self.by_expiry.remove(&(at, topic));
         }
@@ -200,7 +218,11 @@ impl RetainedMessages {
     /// The total size of the records of all retained messages, in bytes.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
-        self.bytes
+        self.holdings.total_bytes()
+    }
+
+    pub(super) const fn holdings(&self) -> &Holdings {
+        &self.holdings
     }
 
     /// The number of messages that were not retained because a limit was reached, since this replica started.
@@ -311,8 +333,12 @@ impl RetainedMessages {
 
 impl Entry {
     fn is_of(&self, owner: &str) -> bool {
-        !owner.is_empty()
-            && Archived::of_record(&self.record).is_some_and(|it| it.sender == owner.as_bytes())
+        !owner.is_empty() && self.user() == owner.as_bytes()
+    }
+
+    /// The publisher's user name; empty if it had none.
+    fn user(&self) -> &[u8] {
+        Archived::of_record(&self.record).map_or(&[], |it| it.sender)
     }
 
     fn read(&self) -> Option<Retained> {

@@ -42,6 +42,8 @@ impl PartitionState {
             .chain(self.scheduled.keys())
             .chain(self.expiries.key())
             .chain(self.history.keys())
+            .chain(self.history_quota.keys())
+            .chain(self.sessions.outbox_space.key())
             .chain(self.sinks.key())
             .chain(self.outbox.keys())
     }
@@ -79,6 +81,7 @@ impl PartitionState {
             table::SCHEDULED => self.scheduled.value(key),
             table::EXPIRIES => self.expiries.value(),
             table::OUTBOX => self.outbox.value(key),
+            table::OUTBOX_USERS => self.sessions.outbox_space.value(),
             table::TOPIC_MEMBERSHIP
             | table::MEMBERSHIP_PAGE
             | table::UNCONFIRMED_USER
@@ -87,6 +90,7 @@ impl PartitionState {
             | table::ERASED_CHAT
             | table::DIRECTORY => self.topic_memberships.value(*table, key),
             table::HISTORY => self.history.value(),
+            table::HISTORY_USERS => self.history_quota.value(key),
             table::SINKS => self.sinks.value(),
             table::TRIMMED => self.kept.trimmed_value(),
             _ => None,
@@ -138,6 +142,7 @@ impl PartitionState {
             table::SCHEDULED => self.scheduled.load(key, value),
             table::EXPIRIES => self.expiries.load(value),
             table::OUTBOX => self.outbox.load(key, value),
+            table::OUTBOX_USERS => self.sessions.outbox_space.load(value),
             table::TOPIC_MEMBERSHIP
             | table::MEMBERSHIP_PAGE
             | table::UNCONFIRMED_USER
@@ -146,6 +151,7 @@ impl PartitionState {
             | table::ERASED_CHAT
             | table::DIRECTORY => self.topic_memberships.load(table, key, value),
             table::HISTORY => self.history.load(value),
+            table::HISTORY_USERS => self.history_quota.load(key, value),
             table::SINKS => self.sinks.load(value),
             table::TRIMMED => self.kept.load_trimmed(&value),
             _ => Err(DecodeError::new("table of a row", "unknown")),

@@ -6,11 +6,12 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::holdings::Holdings;
 use super::{Changed, Rejection, table};
 use crate::wire::{read, read_position, read_u64};
 use crate::{
     Archived, DecodeError, Erasure, Permit, Position, Publish, PublishHead, ScheduleLimits,
-    ScheduleSize, encode_publish,
+    ScheduleSize, Version, encode_publish,
 };
 
 /// A message that waits for its time.
@@ -30,8 +31,7 @@ pub struct Schedule {
     /// By the position of the record that added them. The other fields are derived from this one.
     by_position: BTreeMap<Position, Scheduled>,
     by_time: BTreeSet<(u64, Position)>,
-    by_user: BTreeMap<Box<[u8]>, ScheduleSize>,
-    size: ScheduleSize,
+    holdings: Holdings,
 }
 
 impl Scheduled {
@@ -45,13 +45,6 @@ impl Scheduled {
     #[must_use]
     pub fn publish(&self) -> Publish {
         Publish::decode(&mut self.record.clone()).expect("only publish records are stored")
-    }
-
-    fn size(&self) -> ScheduleSize {
-        ScheduleSize {
-            messages: 1,
-            bytes: self.record.len() as u64,
-        }
     }
 }
 
@@ -71,8 +64,15 @@ impl Schedule {
 
     /// The amount of all scheduled messages.
     #[must_use]
-    pub const fn size(&self) -> ScheduleSize {
-        self.size
+    pub fn size(&self) -> ScheduleSize {
+        ScheduleSize {
+            messages: self.by_position.len() as u64,
+            bytes: self.holdings.total_bytes(),
+        }
+    }
+
+    pub(super) const fn holdings(&self) -> &Holdings {
+        &self.holdings
     }
 
     pub(super) fn add(
@@ -80,6 +80,7 @@ impl Schedule {
         at: Position,
         (due_ms, permit, limits): (u64, Permit, ScheduleLimits),
         publish: &Publish,
+        version: Version,
         changed: &mut Changed,
     ) -> Result<(), Rejection> {
         // The marks of a retry belong to the scheduling, not to the later publication.
@@ -98,19 +99,18 @@ impl Schedule {
             permit,
             record: Bytes::copy_from_slice(&record),
         };
-        let exceeds = |size: ScheduleSize, limit: ScheduleSize| {
-            size.messages >= limit.messages || size.bytes + new.size().bytes > limit.bytes
-        };
         let sender = new.parts().sender;
+        let count = self.holdings.count(sender);
+        let bytes = self.holdings.bytes(sender);
+        let more = new.record.len() as u64;
         if !sender.is_empty()
-            && exceeds(
-                self.by_user.get(sender).copied().unwrap_or_default(),
-                limits.user,
-            )
+            && (count.own >= limits.user.messages || bytes.own + more > limits.user.bytes)
         {
             return Err(Rejection::UserScheduleFull);
         }
-        if exceeds(self.size, limits.all) {
+        if !count.admits(1, limits.all.messages, version)
+            || !bytes.admits(more, limits.all.bytes, version)
+        {
             return Err(Rejection::ScheduleFull);
         }
         self.insert(at, new);
@@ -119,11 +119,7 @@ impl Schedule {
     }
 
     fn insert(&mut self, at: Position, new: Scheduled) {
-        let of_user = self.by_user.entry(new.parts().sender.into()).or_default();
-        for size in [of_user, &mut self.size] {
-            size.messages += 1;
-            size.bytes += new.size().bytes;
-        }
+        self.holdings.add(new.parts().sender, new.record.len());
         self.by_time.insert((new.due_ms, at));
         self.by_position.insert(at, new);
     }
@@ -133,19 +129,7 @@ impl Schedule {
         let Some(gone) = self.by_position.remove(&at) else {
             return false;
         };
-        let sender = gone.parts().sender;
-        for size in self
-            .by_user
-            .get_mut(sender)
-            .into_iter()
-            .chain([&mut self.size])
-        {
-            size.messages -= 1;
-            size.bytes -= gone.size().bytes;
-        }
-        if self.by_user.get(sender).is_some_and(|it| it.messages == 0) {
-            self.by_user.remove(sender);
-        }
+        self.holdings.remove(gone.parts().sender, gone.record.len());
         self.by_time.remove(&(gone.due_ms, at));
         changed.insert(key(at));
         true
@@ -157,7 +141,7 @@ impl Schedule {
             Erasure::Message(topic, at) => (*at..=*at, Some(topic), None),
             Erasure::Topic(topic) => (Position::START..=Position(u64::MAX), Some(topic), None),
             Erasure::Sender(user)
-                if !user.is_empty() && self.by_user.contains_key(&user.as_bytes()[..]) =>
+                if !user.is_empty() && self.holdings.count(user.as_bytes()).own > 0 =>
             {
                 (Position::START..=Position(u64::MAX), None, Some(user))
             }

@@ -39,6 +39,7 @@ use magpie_codec::{Text, TopicName};
 
 use self::session::Session;
 use super::events::{Event, EventKind};
+use super::outbox_space::OutboxSpace;
 use super::stored_session::{SessionSummary, StoredSession};
 use super::table as tables;
 use crate::wire::{client_of_key, read_u64};
@@ -68,10 +69,9 @@ pub struct Sessions {
     version: Version,
     /// Whether events are enabled.
     emits_events: bool,
-    /// The approximate number of bytes that `effects` will take in the outbox.
-    effect_bytes: u64,
-    /// The free bytes of the outbox, and the number of partitions to which a release is sent.
-    room: (u64, u64),
+    pub(super) outbox_space: OutboxSpace,
+    /// The number of partitions, to each of which a release is sent.
+    partitions: u16,
     /// The number of persistent sessions.
     stored: usize,
     owners: owners::Owners,
@@ -153,32 +153,36 @@ impl Sessions {
         self.cohorts.streams()
     }
 
+    /// The number of persistent sessions of each user.
+    pub(super) fn persistent_counts(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        self.owners.persistent_counts(self.stored)
+    }
+
+    /// The time on the partition's logical clock.
+    pub(super) const fn clock_ms(&self) -> u64 {
+        self.timers.now_ms()
+    }
+
     pub(super) fn has_timers(&self) -> bool {
         !self.timers.is_empty() || !self.cooldowns.is_empty()
     }
 
     /// Takes the effects of the current command, in the order in which they occurred.
     pub(super) fn take_effects(&mut self) -> Vec<Effect> {
-        self.effect_bytes = 0;
         std::mem::take(&mut self.effects)
     }
 
-    /// Sets the context for the next command. `bytes` is the free space of the outbox.
-    pub(super) const fn prepare(
-        &mut self,
-        bytes: u64,
-        partitions: u16,
-        emits_events: bool,
-        version: Version,
-    ) {
+    /// Sets the context for the next command.
+    pub(super) const fn prepare(&mut self, partitions: u16, emits_events: bool, version: Version) {
         self.version = version;
-        self.room = (bytes, partitions as u64);
+        self.partitions = partitions;
         self.emits_events = emits_events;
     }
 
-    /// Whether the effects so far fill the outbox. Further ones are then deferred where possible.
-    const fn is_full(&self) -> bool {
-        self.effect_bytes >= self.room.0
+    /// Whether the outbox has no space for the will or the end of this session.
+    fn is_full(&self, number: u32) -> bool {
+        self.outbox_space
+            .is_full_for(self.table.at(number).owner.as_deref())
     }
 
     fn record_event(&mut self, number: u32, kind: EventKind) {
@@ -186,17 +190,8 @@ impl Sessions {
             let session = self.table.at(number);
             let (client, user) = (session.client_id(), session.owner());
             let event = Event { user, kind };
-            self.push_effect(Effect::Presence { client, event });
+            self.effects.push(Effect::Presence { client, event });
         }
-    }
-
-    fn push_effect(&mut self, effect: Effect) {
-        self.effect_bytes += match &effect {
-            Effect::Publish(record) => record.len() as u64,
-            Effect::Release { client, .. } => (client.0.len() as u64 + 32) * self.room.1,
-            Effect::Disowned(_) | Effect::Presence { .. } | Effect::Waits { .. } => 0,
-        };
-        self.effects.push(effect);
     }
 
     /// The session of `client`. A non-persistent session consists only of its attachment.

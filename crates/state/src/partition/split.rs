@@ -208,6 +208,8 @@ impl Children<'_> {
             skipped,
             limits,
             version,
+            // The amounts cannot be divided by topic, and must never be too high.
+            history_quota: _,
             // The restore has emptied these.
             streams: _,
             received: _,

@@ -29,9 +29,11 @@ pub(super) const RETAINED: u8 = b'r';
 pub(super) const SCHEDULED: u8 = b'D';
 pub(super) const EXPIRIES: u8 = b'X';
 pub(super) const OUTBOX: u8 = b'o';
+pub(super) const OUTBOX_USERS: u8 = b'O';
 /// The rows of kept messages. Snapshots also carry messages from the log as rows of this table.
 pub(super) const KEPT: u8 = b'm';
 pub(super) const HISTORY: u8 = b'H';
+pub(super) const HISTORY_USERS: u8 = b'G';
 pub(super) const AWAITED_HISTORY: u8 = b'A';
 pub(super) const SINKS: u8 = b'S';
 pub(super) const TRIMMED: u8 = b't';

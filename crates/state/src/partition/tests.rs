@@ -9,6 +9,7 @@ mod earlier;
 mod erasure_record;
 mod erasures;
 mod events;
+mod fair_shares;
 mod history;
 mod kept;
 mod keys;

@@ -299,6 +299,13 @@ impl TopicMemberships {
         self.users.count()
     }
 
+    /// The number of memberships of each user.
+    pub(super) fn counts(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        self.users
+            .iter()
+            .map(|it| (it.name.as_bytes(), it.count.into()))
+    }
+
     /// Lists up to `limit` memberships of a user, ordered by filter, after the filter `after`.
     #[must_use]
     pub fn of_user(&self, user: &str, after: &str, limit: usize) -> Vec<TopicMembership> {

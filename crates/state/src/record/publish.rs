@@ -402,6 +402,8 @@ pub(crate) struct Skimmed {
     pub(crate) qos: QoS,
     /// The byte range of the topic in the record.
     pub(crate) topic: Range<usize>,
+    /// The byte range of the sender.
+    pub(crate) sender: Option<Range<usize>>,
     /// Length of the record.
     pub(crate) bytes: usize,
 }
@@ -421,8 +423,11 @@ pub(crate) fn skim(bytes: &[u8]) -> Option<Skimmed> {
     if flags & DEDUP != 0 {
         at += 10;
     }
+    let mut sender = None;
     if flags & SENDER != 0 {
-        at += 2 + length_16(at)?;
+        let start = at + 2;
+        at = start + length_16(at)?;
+        sender = Some(start..at);
     }
     let topic = at + 2..at + 2 + length_16(at)?;
     let payload = bytes.get(topic.end..topic.end + 4)?;
@@ -433,6 +438,7 @@ pub(crate) fn skim(bytes: &[u8]) -> Option<Skimmed> {
         is_queueable: qos != QoS::AtMostOnce && flags & RETAIN_ONLY == 0,
         qos,
         topic,
+        sender,
         bytes: end,
     })
 }

@@ -176,6 +176,10 @@ impl Version {
 
 /// Release 0.6.0: data format 7.
 impl Version {
+    /// Partitions count their heavy users, and light users have a reserve beyond a full limit.
+    pub const FAIR_SHARES: Self = Self(7);
+    /// A history rule can limit the bytes that one user adds per day.
+    pub const HISTORY_QUOTA: Self = Self(7);
     /// A node that is slow or drained can be taken out of service.
     pub const SERVICE_STATES: Self = Self(7);
 

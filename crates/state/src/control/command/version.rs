@@ -33,6 +33,8 @@ impl Requirement {
     pub const LIVE_CHATS: Self = Self::new(Version::LIVE_CHATS, None, "since, watch and typing need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const ERASURE_NOTICES: Self =
         Self::new(Version::ERASURE_NOTICES, Some("announce_erasures"), "notices of erasures need data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    const HISTORY_QUOTA: Self =
+        Self::new(Version::HISTORY_QUOTA, Some("user_bytes_per_day"), "a history quota needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const SERVICE: Self = Self::new(Version::SERVICE_STATES, None, "taking a node out of service needs data format {}");
     const ZONES: Self = Self::new(Version::ZONES, None, "zones need data format {}");
     const HISTORY: Self = Self::new(Version::HISTORY, None, "history needs data format {}: run `magpie ctl upgrade` once all nodes have this version");
@@ -86,9 +88,10 @@ impl ControlCommand {
             Self::SetZone { node: _, zone: _ } => vec![Requirement::ZONES],
             Self::UseTopicMemberships => vec![Requirement::MEMBERSHIPS],
             Self::RecordBackup { started_ms: _ } => vec![Requirement::BACKUP_TIME],
-            Self::History(HistoryChange::Set { filter: _, retention_s: _, bytes_max: _, edit_within_s, announces_erasures, now_ms: _ }) => {
+            Self::History(HistoryChange::Set { filter: _, retention_s: _, bytes_max: _, edit_within_s, announces_erasures, user_bytes_per_day, now_ms: _ }) => {
                 let rule = if *edit_within_s == 0 { Requirement::HISTORY } else { Requirement::EDITS };
-                [rule].into_iter().chain(announces_erasures.then_some(Requirement::ERASURE_NOTICES)).collect()
+                let quota = (*user_bytes_per_day > 0).then_some(Requirement::HISTORY_QUOTA);
+                [rule].into_iter().chain(announces_erasures.then_some(Requirement::ERASURE_NOTICES)).chain(quota).collect()
             }
             Self::History(HistoryChange::Remove { filter: _ }) => vec![Requirement::HISTORY],
             Self::Sinks(SinkChange::Add(sink)) => match sink.start {

@@ -47,7 +47,8 @@ impl PartitionCommand {
             },
             Self::History(command) => match command {
                 HistoryCommand::Rules(it) => {
-                    Version::newest_of(&it.rules, |rule| Version::EDITS.when(rule.edit_within_s > 0).max(Version::ERASURE_NOTICES.when(rule.announces_erasures))).max(Version::HISTORY)
+                    let quotas = Version::newest_of(&it.rules, |rule| Version::HISTORY_QUOTA.when(rule.user_bytes_per_day > 0));
+                    Version::newest_of(&it.rules, |rule| Version::EDITS.when(rule.edit_within_s > 0).max(Version::ERASURE_NOTICES.when(rule.announces_erasures))).max(Version::HISTORY).max(quotas)
                 }
                 HistoryCommand::Floor { rule: _, floor: _ } => Version::HISTORY,
                 HistoryCommand::Drop { rule: _, floor: _, last_missing: _ } | HistoryCommand::Gap { rule: _, gap: _ } => Version::HISTORY_GAPS,

@@ -129,6 +129,6 @@ impl Sessions {
             self.cooldowns.start(&session.client, ends_at, changed);
         }
         let (client, user) = (session.client_id(), session.owner());
-        self.push_effect(Effect::Waits { client, user });
+        self.effects.push(Effect::Waits { client, user });
     }
 }

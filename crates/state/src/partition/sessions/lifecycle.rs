@@ -77,13 +77,17 @@ impl Sessions {
             known.filter(|number| !new.clean_start && self.table.at(*number).expiry_s > 0);
         let needs_slot = resumed.is_none() && new.session_expiry_s > 0;
         let frees_slot = known.is_some_and(|number| self.table.at(number).is_persistent);
-        if needs_slot && !frees_slot && self.stored as u64 >= limits.sessions_max {
+        let usage = || {
+            self.owners
+                .usage(new.owner.unwrap_or_default(), self.stored)
+        };
+        if needs_slot && !frees_slot && !usage().admits(1, limits.sessions_max, self.version) {
             // Nothing has changed, so an older connection of the client stays attached.
             return Err(AttachError::Full);
         }
-        if known
-            .is_some_and(|number| self.is_full() && self.needs_outbox(number, resumed.is_some()))
-        {
+        if known.is_some_and(|number| {
+            self.is_full(number) && self.needs_outbox(number, resumed.is_some())
+        }) {
             return Err(AttachError::Full);
         }
         changed.insert(key(&new.client.0));
@@ -96,7 +100,7 @@ impl Sessions {
         let mut displaced = None;
         let number = match (resumed, known) {
             (Some(number), _) => {
-                displaced = self.take_over(number);
+                displaced = self.take_over(number, changed);
                 number
             }
             (None, known) => {
@@ -174,7 +178,7 @@ impl Sessions {
     }
 
     /// Prepares a session for a new connection. Returns the delayed Will Message that this cancels, if any.
-    fn take_over(&mut self, number: u32) -> Option<DelayedWill> {
+    fn take_over(&mut self, number: u32, changed: &mut Changed) -> Option<DelayedWill> {
         let left = self.take_attachment(number);
         let session = self.table.at_mut(number);
         self.timers.unset(session);
@@ -183,7 +187,7 @@ impl Sessions {
         session.ends_at = NEVER;
         match left {
             Some(will) if will.delay_s == 0 => {
-                self.push_effect(Effect::Publish(will.record));
+                self.publish_will(number, will.record, changed);
                 None
             }
             // [MQTT-3.1.3-9]: a Will Message whose delay has not passed is not sent when the session is resumed.
@@ -191,12 +195,18 @@ impl Sessions {
             None => match delayed {
                 // It was already due, and only deferred because the outbox was full.
                 Some(will) if will.due <= self.timers.now_ms() => {
-                    self.push_effect(Effect::Publish(will.record));
+                    self.publish_will(number, will.record, changed);
                     None
                 }
                 delayed => delayed,
             },
         }
+    }
+
+    fn publish_will(&mut self, number: u32, record: Box<[u8]>, changed: &mut Changed) {
+        let owner = self.table.at(number).owner.as_deref();
+        self.outbox_space.add(owner, record.len(), changed);
+        self.effects.push(Effect::Publish(record));
     }
 
     fn delay(&self, will: Will) -> DelayedWill {
@@ -310,13 +320,16 @@ impl Sessions {
         changed.insert(vec![tables::CLOCK]);
         self.end_cooldowns(changed);
         let now = self.timers.now_ms();
+        let mut deferred = Vec::new();
         for _ in 0..DUE_PER_TICK_MAX {
-            if self.is_full() {
-                break;
-            }
             let Some(number) = self.timers.pop() else {
                 break;
             };
+            if self.is_full(number) {
+                // A later session may belong to a light user.
+                deferred.push(number);
+                continue;
+            }
             let session = self.table.at_mut(number);
             changed.insert(key(&session.client));
             let will = session.take_delayed_will();
@@ -330,8 +343,11 @@ impl Sessions {
                 continue;
             }
             if let Some(will) = will {
-                self.push_effect(Effect::Publish(will.record));
+                self.publish_will(number, will.record, changed);
             }
+            self.timers.set(self.table.at(number), number);
+        }
+        for number in deferred {
             self.timers.set(self.table.at(number), number);
         }
     }
@@ -363,8 +379,8 @@ impl Sessions {
             .filter(|_| close_kind == CloseKind::Unclean);
         let delayed = match (close_kind, will) {
             (CloseKind::Unused, _) => displaced,
-            (_, Some(will)) if will.delay_s == 0 && !self.is_full() => {
-                self.push_effect(Effect::Publish(will.record));
+            (_, Some(will)) if will.delay_s == 0 && !self.is_full(number) => {
+                self.publish_will(number, will.record, changed);
                 None
             }
             // The session holds the will until the outbox has space.
@@ -385,7 +401,7 @@ impl Sessions {
         }
         if session.expiry_s == 0 {
             let needs_outbox = session.is_persistent || session.rare.is_some();
-            if !(needs_outbox && self.is_full()) {
+            if !(needs_outbox && self.is_full(number)) {
                 return self.end(number, None, changed);
             }
             // The outbox is full, so a later tick ends the session.
@@ -435,11 +451,16 @@ impl Sessions {
         let delayed = session.take_delayed_will().map(|will| will.record);
         let will = will.map(|will| will.record).or(delayed);
         if let Some(will) = will {
-            self.push_effect(Effect::Publish(will));
+            self.outbox_space
+                .add(session.owner.as_deref(), will.len(), changed);
+            self.effects.push(Effect::Publish(will));
         }
         if session.is_persistent {
             self.stored -= 1;
-            self.push_effect(Effect::Release {
+            let bytes = (session.client.len() + 32) * usize::from(self.partitions);
+            self.outbox_space
+                .add(session.owner.as_deref(), bytes, changed);
+            self.effects.push(Effect::Release {
                 client: session.client_id(),
                 session: session.incarnation,
             });

@@ -104,7 +104,7 @@ impl Sessions {
         since: &[(PartitionId, Position)],
         changed: &mut Changed,
     ) {
-        let partitions = u16::try_from(self.room.1).unwrap_or(u16::MAX);
+        let partitions = self.partitions;
         let since_of = |filter: &TopicFilter| {
             let matched = partitions_of(filter, partitions);
             let found = matched.filter_map(|of| since.binary_search_by_key(&of, |it| it.0).ok());

@@ -92,7 +92,13 @@ fn a_verification_from_before_a_forgotten_erasure_does_not_count() {
 
 #[test]
 fn users_leave_capacity_for_each_other_and_for_the_operator() {
-    let mut replica = Replica::of_version(Version(5));
+    check_capacity(Version(5), [3, 0]);
+    check_capacity(Version::FAIR_SHARES, [8, 8]);
+}
+
+/// `late` are the accepted deletes of two users who follow eight heavy ones.
+fn check_capacity(version: Version, late: [usize; 2]) {
+    let mut replica = Replica::of_version(version);
     let (long, mut originals) = (TopicName::try_from("x".repeat(60_000)).unwrap(), 0..);
     let mut accepted = |user: &str, id: &'static str| {
         let deletes = originals.by_ref().take(20).map(|ordinal| {
@@ -108,7 +114,8 @@ fn users_leave_capacity_for_each_other_and_for_the_operator() {
         20 - rejected.len()
     };
     let by_users = Vec::from_iter((0..10).map(|user| accepted(&format!("user{user}"), "phone")));
-    assert_eq!(by_users, [17, 17, 17, 17, 17, 17, 17, 17, 3, 0]);
+    assert_eq!(by_users[..8], [17; 8]);
+    assert_eq!(by_users[8..], late);
     assert_eq!(accepted("user0", ""), 20, "a backend");
     let erasure = Erasure::Topic(long.clone());
     assert_eq!(
