@@ -40,6 +40,8 @@ pub(crate) struct Machine {
     /// Whether its node belongs to the cluster, or is joining it.
     pub(crate) is_in_use: Cell<bool>,
     pub(crate) is_mounted: Cell<bool>,
+    /// Whether it runs a clone of another node, until that is refused.
+    pub(crate) is_clone: Cell<bool>,
 }
 
 struct Running {
@@ -92,6 +94,7 @@ impl Machine {
             held_down: Cell::default(),
             is_in_use: Cell::new(index < plan.nodes),
             is_mounted: Cell::new(true),
+            is_clone: Cell::default(),
         }
     }
 
@@ -143,11 +146,15 @@ impl Machine {
         let reports = self.running.borrow().as_ref().map(|it| it.reports.clone());
         match reports.map(|it| lock(&it).exit.take()) {
             None if self.held_down.get() == 0 && self.is_in_use.get() => self.start(),
+            None if self.is_clone.get() => self.start(),
             None | Some(None) => {}
             Some(Some(exit)) => {
                 tell(&self.name, format_args!("exits: {exit:?}"));
                 self.kill();
                 match exit {
+                    Err(Error::Fenced(why)) if why.contains("a clone") && self.is_clone.take() => {
+                        count("node: a clone is refused");
+                    }
                     Err(Error::DeclaredDown(_)) => count("node: declared down"),
                     Err(Error::DiskFull(_)) => count("node: stopped for a full disk"),
                     other => return other,

@@ -436,6 +436,8 @@ pub(crate) enum Fault {
     LoseNewNode(u64),
     /// The node gets an empty disk.
     ReplaceNode(usize),
+    /// The spare machine starts on a snapshot of this running node.
+    CloneNode(usize),
     /// All nodes start without their volumes.
     Unmount,
     /// Takes a backup, loses the cluster after the duration, and restores it.

@@ -16,6 +16,7 @@ mod partial_partition;
 pub(crate) mod receiver;
 mod refill;
 mod session;
+mod slips;
 mod slowness;
 pub(crate) mod teardown;
 mod token;

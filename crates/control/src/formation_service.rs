@@ -1,7 +1,7 @@
 //! The gRPC service for nodes that form a cluster, join it or announce themselves. Its guard checks only the cluster secret.
 
 use magpie_partitions::Readiness;
-use magpie_rpc::Peer;
+use magpie_rpc::{Peer, Purpose};
 use magpie_state::control::{ControlAnswer, ControlCommand, Member, MemberState};
 use magpie_state::{Incarnation, NodeId, Version};
 use magpie_task::OpaqueArc;
@@ -15,6 +15,7 @@ use crate::group::proposals::reply_of;
 use crate::health::Health;
 use crate::identity_file::Founding;
 use crate::members::Members;
+use crate::members::hello::hello;
 use crate::placement::removal::Removal;
 use crate::proto::formation_server::Formation as Calls;
 use crate::proto::{self, from_json, to_json};
@@ -77,6 +78,26 @@ impl FormationService {
             nonce: request.previous_nonce,
         };
         Ok((member, previous))
+    }
+
+    /// Fences a caller whose predecessor still answers: it runs on a clone of that data directory.
+    /// Fails while that is unknown, which ends when the predecessor's last ping reply is too old.
+    async fn refuse_clone(&self, caller: &Member) -> Result<Option<ControlAnswer>, Status> {
+        let known = self
+            .control
+            .state(|state| state.members().get(&caller.id).cloned());
+        let Some(original) = known.filter(|it| {
+            it.incarnation != caller.incarnation && self.members.is_reachable(it.node_incarnation())
+        }) else {
+            return Ok(None);
+        };
+        // After a quick restart, the channel may still pause between its dials.
+        self.node.channels.heard_from(original.id);
+        let channel = self.node.channels.to(original.id, Purpose::Control);
+        let reply = hello(&original.cluster_addr, &channel, None).await;
+        let reply = reply.map_err(|_| Status::unavailable("the previous process may still run"))?;
+        let newest = original.incarnation;
+        Ok((reply.member.incarnation == newest).then_some(ControlAnswer::Fenced { newest }))
     }
 
     /// The member that a joining node replaces: one that had the same address and is gone. The address alone does not prove that, because
@@ -279,6 +300,9 @@ impl Calls for FormationService {
         request: Request<proto::AnnounceRequest>,
     ) -> Result<Response<proto::ProposeReply>, Status> {
         let (member, previous) = self.announced_by(request)?;
+        if let Some(refusal) = self.refuse_clone(&member).await? {
+            return Ok(Response::new(reply_of(0, &refusal)));
+        }
         let command = ControlCommand::Announce { member, previous };
         match self.control.propose(command).await {
             Ok((index, answer)) => Ok(Response::new(reply_of(index, &answer))),
@@ -291,6 +315,9 @@ impl Calls for FormationService {
         request: Request<proto::AnnounceRequest>,
     ) -> Result<Response<proto::ProposeReply>, Status> {
         let (member, previous) = self.announced_by(request)?;
+        if let Some(refusal) = self.refuse_clone(&member).await? {
+            return Ok(Response::new(reply_of(0, &refusal)));
+        }
         let id = member.node_incarnation();
         let answer = self.control.state(|state| match state.cluster() {
             Some(_) => state.check_announce(id, previous),

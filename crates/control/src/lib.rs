@@ -23,6 +23,7 @@
 //! | members return at other addresses | pings fail, or another node answers | each announces itself to its seeds and all known addresses |
 //! | a member's data directory is empty | a new node joins at its address | it replaces the member once that is down and its partitions have other leaders |
 //! | a node starts on a copy of its directory | the incarnation's counter and nonce do not match | the node is fenced, and exits with 71 |
+//! | a clone of a running node starts | the original still answers | the clone is fenced |
 //!
 //! Placement changes one step at a time, and keeps the last copy of history: a leaving replica remains a voter while a new one has holes. A node is not
 //! replaced while the leader of one of its partitions has holes, and is removed then only if the operator forces it.

@@ -275,14 +275,13 @@ impl ControlPlane {
 
         if let Some(cluster) = node.file.cluster() {
             node.identity.join(cluster);
-            // The groups load their state now, but take part in Raft only once `clear` allows it.
+            // The groups load their state now, but take part in Raft only once the announcer allows it.
             registry.hold_back();
             follower.start_control().await?;
             replicas.start_partitions_on_disk().await?;
-            spawn(announcer.clone().clear());
         }
         spawn(formation.clone().find_cluster());
-        spawn(announcer.announce());
+        spawn(announcer.run());
         spawn(members.clone().look_for_members());
         spawn(seed_check.clone().check_seeds());
         spawn(pinger.ping_all());

@@ -104,10 +104,20 @@ impl ThisNode {
     }
 
     pub(crate) fn fenced(&self, newest: magpie_state::Incarnation) {
-        let why = format!(
-            "it is an old copy: the cluster knows a newer incarnation of this node (start number {})",
-            newest.counter
-        );
+        let previous = self.file.previous();
+        // An incarnation that this directory has seen is an obstacle only while it runs.
+        let why = if newest == previous || newest.counter < previous.counter {
+            format!(
+                "it is a clone of node {}, which was still running. An additional node needs an \
+                 empty directory and its own address",
+                self.id()
+            )
+        } else {
+            format!(
+                "it is an old copy: the cluster knows a newer incarnation of this node (start number {})",
+                newest.counter
+            )
+        };
         self.fatal.trip(Fatal::Fenced(self.file.fence(&why)));
     }
 }

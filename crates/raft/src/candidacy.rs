@@ -21,16 +21,14 @@ pub(super) struct Candidacy {
 }
 
 impl Candidacy {
-    /// `raft` must have been started with elections off.
+    /// `raft` must have been started with elections off. They stay off until the first review.
     pub(super) fn new(raft: Raft, node: u64) -> Arc<Self> {
         let suspended = Mutex::new(Some(0));
-        let this = Arc::new(Self {
+        Arc::new(Self {
             raft,
             node,
             suspended,
-        });
-        this.review();
-        this
+        })
     }
 
     pub(super) fn is_suspended(&self) -> bool {

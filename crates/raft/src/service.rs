@@ -67,6 +67,7 @@ impl Registry {
     }
 
     /// Rejects all RPCs until [`open`](Self::open), so that this node grants no votes and accepts no entries.
+    /// Groups that start meanwhile begin no election.
     ///
     /// A data directory that was restored from a copy has lost entries that it acknowledged. If the node took part before that is detected,
     /// a majority could lose committed entries, and a leader would stop on finding a follower's log rolled back.
@@ -77,6 +78,9 @@ impl Registry {
     /// Accepts RPCs again after [`hold_back`](Self::hold_back).
     pub fn open(&self) {
         self.is_held_back.store(false, Ordering::Release);
+        for group in self.groups.read().values() {
+            group.review_candidacy();
+        }
     }
 
     /// Whether RPCs are accepted.
@@ -105,6 +109,7 @@ impl Registry {
             magpie_task::spawn(run_timer(groups, self.heartbeats(), Arc::clone(&config)));
         });
         let handler = GroupHandler {
+            is_held_back: Arc::clone(&self.is_held_back),
             raft,
             candidacy,
             shared,
@@ -113,6 +118,7 @@ impl Registry {
             span,
         };
         let mut groups = self.groups.write();
+        handler.review_candidacy();
         groups.insert(group.0, Arc::new(handler));
         self.has_groups.send_replace(true);
     }
@@ -182,6 +188,8 @@ async fn run_timer(groups: Weak<Handlers>, heartbeats: Arc<Heartbeats>, config: 
 trait Handler: Send + Sync {
     fn span(&self) -> Span;
     fn heartbeat_every(&self) -> Duration;
+    /// Turns elections on, unless the node is held back or the membership is outdated.
+    fn review_candidacy(&self);
     /// Starts a leader's heartbeats, and runs openraft's heartbeat timer only while that fails.
     fn on_timer(&self);
     fn stream_append(
@@ -198,6 +206,7 @@ trait Handler: Send + Sync {
 }
 
 struct GroupHandler<M: StateMachine> {
+    is_held_back: Arc<AtomicBool>,
     raft: Raft,
     candidacy: Arc<Candidacy>,
     shared: Arc<AppliedState<M>>,
@@ -238,8 +247,14 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
         self.config.heartbeat_every
     }
 
+    fn review_candidacy(&self) {
+        if !self.is_held_back.load(Ordering::Acquire) {
+            self.candidacy.review();
+        }
+    }
+
     fn on_timer(&self) {
-        self.candidacy.review();
+        self.review_candidacy();
         // The trigger fails if the group's queue is full. openraft's heartbeat timer does not use that queue.
         let needs_timer = self.leadership.borrow().is_here
             && unconstrained(self.raft.trigger().heartbeat())

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
-use super::{operator, partial_partition, refill, slowness};
+use super::{operator, partial_partition, refill, slips, slowness};
 use crate::hooks::ARMED;
 use crate::machine::Machine;
 use crate::os::{lock, random};
@@ -46,6 +46,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::ObservedSlow(_)
         | Fault::LoseNewNode(_)
         | Fault::ReplaceNode(_)
+        | Fault::CloneNode(_)
         | Fault::Unmount
         | Fault::Restore { .. } => (None, Some(world.fault_turn.write().await)),
         _ => (Some(world.fault_turn.read().await), None),
@@ -194,6 +195,7 @@ async fn apply(
         Fault::RemoveNode(node) => operator::remove(world, node).await,
         Fault::LoseNewNode(ms) => operator::lose_new_node(world, Duration::from_millis(ms)).await,
         Fault::ReplaceNode(node) => operator::replace(world, node, time).await,
+        Fault::CloneNode(node) => slips::clone_node(world, node).await?,
         Fault::Unmount => operator::unmount(world, time).await?,
         Fault::Restore {
             sources,

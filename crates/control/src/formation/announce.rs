@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::group::ControlGroup;
 use crate::members::Members;
+use crate::members::hello::hello;
 use crate::proto::formation_client::FormationClient;
 use crate::proto::{self, to_json};
 use crate::this_node::ThisNode;
@@ -42,8 +43,57 @@ pub(crate) struct Announcer {
 }
 
 impl Announcer {
+    /// Runs until the node stops. After a restart, it first rules out that this node is a copy.
+    pub(crate) async fn run(self) {
+        if !self.registry.is_open() {
+            let others = self.other_members();
+            // A copy of a single node is a separate cluster, which cannot harm the original.
+            while !others.is_empty() && self.has_twin().await {
+                // The members fence this node once the twin has announced itself.
+                self.is_cleared_by(&others, Instant::now()).await;
+                if self.node.fatal.is_tripped() || self.node.stop.is_cancelled() {
+                    return;
+                }
+                Backoff::Background.pause().await;
+            }
+            magpie_task::spawn(self.clone().clear(others));
+        }
+        self.announce().await;
+    }
+
+    /// Whether another process with this node's id answers at its former address. If that process
+    /// was the last to use this data directory, this node is its clone, and is fenced.
+    async fn has_twin(&self) -> bool {
+        let local = self.node.local();
+        let mut recorded = self.members.recorded().into_iter();
+        let Some((_, _, address)) = recorded.find(|(node, ..)| *node == local.node) else {
+            return false;
+        };
+        let reply = hello(&address, &self.node.channels.stranger(&address), None).await;
+        let found = reply.ok().map(|it| it.id());
+        let Some(twin) = found.filter(|it| it.node == local.node && *it != local) else {
+            return false;
+        };
+        if twin.incarnation == self.node.file.previous() {
+            self.node.fenced(twin.incarnation);
+        } else {
+            self.waiting.say(&format!(
+                "the node at {address} has this node's id: stop the one that runs on a copy"
+            ));
+        }
+        true
+    }
+
+    fn other_members(&self) -> BTreeMap<NodeId, PeerChannel> {
+        let members = self.members.addresses().into_iter();
+        members
+            .filter(|(node, _)| *node != self.node.id())
+            .map(|(node, _)| (node, self.node.channels.to(node, Purpose::Control)))
+            .collect()
+    }
+
     /// Announces this incarnation, and again whenever another node rejects it.
-    pub(crate) async fn announce(self) {
+    async fn announce(self) {
         let mut channels = HashMap::new();
         let mut retries = 0;
         loop {
@@ -90,13 +140,8 @@ impl Announcer {
     ///
     /// A committed announcement proves that. While there is no leader to commit one, as when all nodes start at once, the node queries
     /// every member, and a majority must have no objection to this incarnation.
-    pub(crate) async fn clear(self) {
+    async fn clear(self, others: BTreeMap<NodeId, PeerChannel>) {
         let mut announced = self.announced.subscribe();
-        let others = self.members.addresses().into_iter();
-        let others: BTreeMap<NodeId, PeerChannel> = others
-            .filter(|(node, _)| *node != self.node.id())
-            .map(|(node, _)| (node, self.node.channels.to(node, Purpose::Control)))
-            .collect();
         if others.is_empty() {
             // The cluster may have grown since a copy was made, and then only the seeds know.
             let seeds = self.node.seeds();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use magpie_partitions::{Event, Fatal, StartError};
 use magpie_rpc::{Channels, Directory, Identity, Purpose, Secret};
-use magpie_state::control::{ControlState, Member, MemberState};
+use magpie_state::control::{ControlAnswer, ControlState, Member, MemberState};
 use magpie_state::{Incarnation, NodeId, NodeIncarnation};
 
 use super::harness::{Nodes, eventually};
@@ -199,6 +199,40 @@ fn a_restored_directory_is_fenced() {
     nodes.kill(3);
     assert!(matches!(nodes.try_start(3), Err(StartError::DataDir(_))));
     nodes.all_ready();
+}
+
+/// The clone cannot see the original, as when each resolves their common host name to itself.
+#[test]
+fn members_refuse_a_clone_with_the_name_and_address_of_a_running_node() {
+    let mut nodes = Nodes::three();
+    let address = nodes.address(1);
+    let original = nodes.node(3).plane.node.local();
+    let asked = nodes.node(1);
+    let is_heard = || asked.plane.members.is_reachable(original).then_some(());
+    eventually(|| "a ping reply", is_heard);
+    let newest = original.incarnation;
+    let mut clone = nodes.node(3).plane.node.member();
+    clone.incarnation.counter += 1;
+    let identity = Identity::new(clone.id, clone.incarnation, Secret::new(b"secret"));
+    identity.join(asked.state(ControlState::cluster).unwrap());
+    let request = proto::AnnounceRequest {
+        member: to_json(&clone).into(),
+        previous_counter: newest.counter,
+        previous_nonce: newest.nonce,
+    };
+    let replies = asked.block_on(async {
+        let channel = Channels::new(identity, Directory::default()).stranger(&address);
+        let mut client = FormationClient::new(channel);
+        [
+            client.judge(request.clone()).await,
+            client.announce(request).await,
+        ]
+    });
+    for reply in replies {
+        let answer: ControlAnswer = proto::from_json(&reply.unwrap().get_ref().answer).unwrap();
+        assert_eq!(answer, ControlAnswer::Fenced { newest });
+    }
+    assert!(!asked.state(|state| state.has_ended(original)));
 }
 
 #[test]

@@ -14,7 +14,7 @@ const BLACKOUT: Kind = |it, _, _| {
 };
 const FAIL_RECEIVER: Kind = |_, _, _| Some(Fault::FailReceiver);
 
-const KINDS: [Kind; 25] = [
+const KINDS: [Kind; 26] = [
     |_, node, _| Some(Fault::Stop(node)),
     |_, node, _| Some(Fault::Kill(node)),
     |it, _, _| Some(Fault::KillAt(it.pick(&POINTS).into())),
@@ -56,6 +56,7 @@ const KINDS: [Kind; 25] = [
         it.one_in(2)
             .then(|| Fault::LoseNewNode(it.rng.u64(200..2500)))
     },
+    |_, node, _| Some(Fault::CloneNode(node)),
     |it, _, _| it.one_in(3).then_some(Fault::Unmount),
     |it, _, _| it.restore(),
 ];
