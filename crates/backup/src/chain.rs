@@ -34,6 +34,11 @@ pub trait Repository: Send + Sync {
         0
     }
 
+    /// Whether the listing shows that a part of this backup is missing or has the wrong size.
+    fn lacks_parts(&self, _name: &str) -> bool {
+        false
+    }
+
     /// A file's path or URL, for messages.
     fn path(&self, name: &str) -> PathBuf;
 }

@@ -219,6 +219,13 @@ fn print_plan(plan: &Plan, has_directories: bool) {
             plan.backup_files
         );
     }
+    for backup in &plan.incomplete_backups {
+        eprintln!(
+            "magpie: warning: parts of {0} are missing or truncated, so `magpie ctl \
+             restore-history` cannot restore their history. Put the files {0}.part* beside it",
+            backup.display()
+        );
+    }
     for source in &plan.erasure_sources {
         println!("The erasures in {} are applied.", source.display());
     }

@@ -453,6 +453,12 @@ impl Repository for Backups {
         Ok(names)
     }
 
+    fn lacks_parts(&self, name: &str) -> bool {
+        let name = Name::parse(name);
+        let mut entries = self.catalog().into_iter().flat_map(Catalog::entries);
+        entries.any(|it| Some(it.name) == name && !it.is_complete)
+    }
+
     fn later(&self) -> io::Result<Vec<Vec<Name>>> {
         if self.chosen.is_none() {
             return Ok(Vec::new());

@@ -20,6 +20,9 @@ pub enum Error {
     /// Entries from another node are malformed, out of order or outside their span.
     #[error("the history entries are malformed")]
     Malformed,
+    /// Another fill or the floor has taken a part of the span since the caller saw the hole.
+    #[error("that part of the history is no longer missing")]
+    NoHole,
     /// The series was removed or closed meanwhile, or the file was replaced.
     #[error("the history is closed")]
     Closed,

@@ -503,7 +503,7 @@ fn a_fill_refuses_entries_that_are_out_of_order_or_outside_its_hole() {
     replica.series.skip_to(20).unwrap();
     assert!(matches!(
         replica.series.fill(Span { above: 5, upto: 20 }),
-        Err(Error::Malformed)
+        Err(Error::NoHole)
     ));
     for wrong in [
         vec![Message::at(21)],

@@ -142,6 +142,15 @@ impl BackupFile {
         list().map_err(|error| invalid(&path, error))
     }
 
+    /// The backups of the chain whose parts are not all there.
+    pub(crate) fn incomplete(&self) -> Vec<PathBuf> {
+        let links = self.links.iter();
+        links
+            .filter(|it| it.header.per_partition && self.repository.lacks_parts(&it.name))
+            .map(|it| self.repository.path(&it.name))
+            .collect()
+    }
+
     /// The number of files in the chain.
     pub(crate) const fn files(&self) -> usize {
         self.links.len()

@@ -25,6 +25,8 @@ pub struct Plan {
     pub fenced: Vec<(PathBuf, String)>,
     /// The number of files in the backup's chain.
     pub backup_files: usize,
+    /// The backups of that chain that lack parts, which only a restore of the state accepts.
+    pub incomplete_backups: Vec<PathBuf>,
     /// The exports and later backups whose erasures are applied.
     pub erasure_sources: Vec<PathBuf>,
     /// Why the newest backup's erasures are not among them.

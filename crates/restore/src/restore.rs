@@ -235,6 +235,11 @@ impl Loader {
                     && backup.as_ref().is_some_and(|it| it.header.omits_history),
                 fenced: fenced.collect(),
                 backup_files: backup.as_ref().map_or(0, BackupFile::files),
+                incomplete_backups: backup
+                    .iter()
+                    .filter(|_| sources.is_state_only)
+                    .flat_map(BackupFile::incomplete)
+                    .collect(),
                 erasure_sources,
                 erasure_failure: later.failure,
                 lacks_erasures: later.has_hole,

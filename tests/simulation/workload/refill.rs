@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use super::api::{RETRY_AFTER, Request};
 use super::backups::Backups;
+use crate::plan::{Fault, Step};
 use crate::record::Violation;
 use crate::story::{count, tell};
 use crate::world::World;
@@ -42,6 +43,21 @@ impl RunningCluster for Cluster {
 }
 
 pub(super) async fn run(world: &World, backups: Backups) -> Result<(), Violation> {
+    send(world, backups).await?;
+    let fills_disk = |step: &Step| matches!(step, Step::Fault(Fault::FillDisk { .. }, _));
+    // All nodes share one set of metrics.
+    let metrics = Request::new("GET", "/metrics").text(world.any_node()).await;
+    let mut lines = metrics.lines();
+    let errors = lines.find_map(|it| it.strip_prefix("magpie_history_write_errors_total "));
+    match errors {
+        Some(count) if count != "0" && !world.plan.steps.iter().any(|it| fills_disk(&it.1)) => {
+            Err(Violation::new("a healthy disk raises no alarm", count))
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn send(world: &World, backups: Backups) -> Result<(), Violation> {
     for calls_max in [world.below(60), usize::MAX] {
         let ((cluster, mut calls), backups) = (mpsc::channel::<Call>(1), backups.clone());
         let filling = world.machines[0].run_remote_tool(move || {

@@ -77,6 +77,9 @@ pub struct Status {
     /// The partitions with fewer replicas than the replication factor and the members allow. A replica on a member that is down counts.
     #[serde(default)]
     pub under_replicated_partitions: Vec<u16>,
+    /// Whether a replica on this node awaits history from a backup.
+    #[serde(default)]
+    pub awaits_history: bool,
 }
 
 /// A listener for MQTT over WebSocket.
@@ -218,6 +221,7 @@ async fn show(State(state): State<SharedState>) -> Result<Json<Status>, ApiError
         },
         foreign_seeds: status.foreign_seeds,
         under_replicated_partitions: status.under_replicated,
+        awaits_history: cluster.history.is_awaited(),
     }))
 }
 

@@ -55,6 +55,12 @@ impl HistoryTasks {
                 .get_or_insert_with(|| LeaderGauges::new(partition, &GAUGES))
                 .set(measure(&archive, stalled_s));
             let failure = self.round(partition, &archive).await.err();
+            magpie_failpoint::case!(
+                "a hole is filled during its repair",
+                matches!(failure, Some(Error::NoHole))
+            );
+            // These mean that the series has changed during the round. The disk is fine.
+            let failure = failure.filter(|it| !matches!(it, Error::NoHole | Error::Closed));
             if let (Some(error), false) = (&failure, has_failed) {
                 tracing::warn!(target: LOG, %partition, %error, "cannot maintain the history files");
             }

@@ -58,8 +58,7 @@ impl Archive {
                     return Ok(Outcome::Skip);
                 };
                 let fill = match blocking(move || series.fill(hole)).await {
-                    // The floor or a copy from another replica has changed the hole.
-                    Err(Error::Malformed) => return Ok(Outcome::Skip),
+                    Err(Error::NoHole) => return Ok(Outcome::Skip),
                     fill => fill?,
                 };
                 // The fill has the pending erasures. In this order, one that is completed meanwhile is not missed.

@@ -1,7 +1,9 @@
 //! `ctl status`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use magpie_admin::api::restore::AwaitedHistory;
 use magpie_admin::api::status::Status;
 use magpie_cluster::{ForeignSeed, SecretMatch};
 use serde_json::Value;
@@ -10,12 +12,22 @@ use super::nodes::{shown_state, state_with_cause};
 use super::table::{Table, or_dash};
 use crate::node_http::NodeHttp;
 
+/// A slow partition must not hold up the status.
+const AWAITED_WITHIN: Duration = Duration::from_secs(1);
+
 pub(super) fn status(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
     let value: Value = node.get("/status")?;
     if json {
         println!("{value:#}");
     } else {
-        print!("{}", text(&serde_json::from_value(value)?));
+        let mut status: Status = serde_json::from_value(value)?;
+        if status.ready && !status.awaits_history {
+            // The node may have no replica of the partitions that wait.
+            let awaited = node.within(AWAITED_WITHIN).get("/restore/history");
+            status.awaits_history =
+                awaited.is_ok_and(|it: AwaitedHistory| !it.partitions.is_empty());
+        }
+        print!("{}", text(&status));
     }
     Ok(())
 }
@@ -65,6 +77,9 @@ fn text(status: &Status) -> String {
     if let count @ 1.. = status.under_replicated_partitions.len() {
         text +=
             &format!("alarm    partitions with fewer replicas than the members allow: {count}\n");
+    }
+    if status.awaits_history {
+        text += "alarm    history is still in a backup: run magpie ctl restore-history SOURCE\n";
     }
     let mut secrets = status.members.iter().filter_map(|it| it.cluster_secret);
     if secrets.any(|it| it != SecretMatch::Same) {

@@ -142,3 +142,31 @@ fn a_queued_message_without_an_intact_copy_is_counted_as_lost() {
         "{alarms}"
     );
 }
+
+#[test]
+fn a_restore_of_the_state_reports_missing_parts_and_awaited_history() {
+    let home = scratch_dir();
+    let home = home.path();
+    let node = Node::at(home, "data", &[]).started();
+    node.ctl("history set chat/# --for 1d");
+    node.prints("pub -q 1 -t chat/a -m x");
+    fs::create_dir(home.join("backups")).unwrap();
+    node.ctl("backup backups --per-partition");
+    assert!(!node.prints("ctl status").contains("restore-history"));
+    drop(node);
+    for (name, slip, warns) in [
+        ("whole", "true", false),
+        ("bare", "rm backups/*.part*", true),
+    ] {
+        let restore = format!("{slip} && magpie restore backups --state-only --data-dir {name}");
+        let (code, output) = sh(home, &restore);
+        assert_eq!(
+            (code, output.contains("warning: parts of")),
+            (0, warns),
+            "{output}"
+        );
+    }
+    let node = Node::at(home, "bare", &[]).started();
+    assert!(node.prints("ctl status").contains("restore-history"));
+    assert_eq!(node.ctl("status")["awaits_history"], true);
+}

@@ -138,12 +138,12 @@ impl Series {
     /// Begins a run for `span`, which must be a part of a hole.
     ///
     /// # Errors
-    /// [`Error::Malformed`] if it is not; [`Error::Io`], [`Error::Closed`].
+    /// [`Error::NoHole`] if it is not; [`Error::Io`], [`Error::Closed`].
     pub fn fill(self: &Arc<Self>, span: Span) -> Result<Fill, Error> {
         self.collect_garbage()?;
         let view = self.view();
         if view.holes(span) != [span] {
-            return Err(Error::Malformed);
+            return Err(Error::NoHole);
         }
         Ok(Fill {
             series: Arc::clone(self),
