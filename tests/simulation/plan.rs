@@ -436,6 +436,9 @@ pub(crate) enum Fault {
     LoseNewNode(u64),
     /// The node gets an empty disk.
     ReplaceNode(usize),
+    /// All nodes lack the files of this directory for the duration. Only for stored plans, because
+    /// files that return after an erasure would fail the check of the disks.
+    MoveFilesAway(String),
     /// The spare machine starts on a snapshot of this running node.
     CloneNode(usize),
     /// All nodes start without their volumes.

@@ -166,12 +166,14 @@ pub(crate) fn of_node(
     }
     if now.history_stalled_s > HISTORY_STALLED_S_MAX {
         let what = "lacks a part of the history and cannot copy it from another replica: start the nodes that are down, and check that this node has free \
-                    disk space";
+                    disk space. If files are missing from history/, put them back and restart the \
+                    node, or run magpie ctl give-up-files";
         raise(Severity::Warning, what.into());
     }
     if now.damaged_files > 0 {
-        let what = "has queued messages that it cannot read, and is waiting for intact copies: start the nodes that are down, or remove those that are \
-                    lost, and check this node's disk";
+        let what = "has queued messages that it cannot read, and is waiting for intact copies: start the nodes that are down, put back \
+                    the files of payloads/ that its log names, and check its disk. If they are \
+                    lost, remove those nodes, and run magpie ctl give-up-files";
         raise(Severity::Warning, what.into());
     }
     // Every replica counts these, so only the leader reports them.

@@ -21,6 +21,7 @@ pub mod history_rules;
 pub mod kick;
 pub mod memberships;
 mod messages;
+pub mod missing_files;
 pub mod nodes;
 pub(crate) mod online;
 mod page;
@@ -71,6 +72,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 upgrade::routes,
                 backup::routes,
                 restore::routes,
+                missing_files::routes,
                 own_routes,
             ]),
         ),

@@ -7,6 +7,7 @@
 //! | `maintain` | every replica | merges and deletes runs, and writes their directories |
 //! | `verify` | every node | finds damaged files |
 //! | `repair` | every replica | fills holes from other replicas |
+//! | `give_up` | every node | ends the wait for missing files |
 //! | `fill` | the leader | fills the holes that await a backup |
 //! | `read` | any complete replica | serves pages and counts |
 //! | `export` | any complete replica | serves backups |
@@ -16,6 +17,7 @@ pub(crate) mod completeness;
 mod expiry;
 pub(crate) mod export;
 pub(crate) mod fill;
+mod give_up;
 mod handle;
 mod lead;
 pub mod maintain;

@@ -48,7 +48,8 @@ impl Archives for ReplicaArchives {
                 Some(node) => asking.node(node, request, STATUS_WITHIN).await,
                 None => asking.leader(partition, request, STATUS_WITHIN).await,
             };
-            status.is_some_and(|it| it.usage.iter().all(|rule| rule.holes == 0))
+            status
+                .is_some_and(|it| !it.lacks_payloads && it.usage.iter().all(|rule| rule.holes == 0))
         })
     }
 }
@@ -89,5 +90,6 @@ async fn serve_status(
     Ok(proto::HistoryStatusReply {
         revision,
         usage: usage.collect(),
+        lacks_payloads: archive.group.payload_usage().1 > 0,
     })
 }

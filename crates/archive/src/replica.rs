@@ -13,6 +13,7 @@ pub(crate) mod sink_notes;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -59,6 +60,8 @@ pub struct Archive {
     missed_ms: tokio::sync::Mutex<BTreeMap<u64, u64>>,
     /// Held while a page from a backup is written.
     filling: Arc<tokio::sync::Mutex<fill::Filling>>,
+    /// False if an operator has accepted holes: by an order, an empty directory or a restore.
+    expects_files: AtomicBool,
 }
 
 /// A history rule as it applies to this replica.
@@ -85,6 +88,8 @@ type Applied = (u64, Bytes, Vec<u32>);
 impl Archive {
     /// Starts archiving, until the replica stops.
     pub(crate) fn start(group: Partition, access: RawAccess, files: StoreFiles) -> Arc<Self> {
+        let is_awaited = group.with_state(|state| state.history().awaited().is_some());
+        let expects_files = AtomicBool::new(!is_awaited && !files.is_empty());
         let replica = group.clone();
         let store = files.filtered_by(move || replica.with_state(erasure_filter));
         let archive = Arc::new(Self {
@@ -95,6 +100,7 @@ impl Archive {
             following: Arc::default(),
             missed_ms: tokio::sync::Mutex::default(),
             filling: Arc::default(),
+            expects_files,
         });
         magpie_task::spawn(Arc::clone(&archive).run());
         archive
@@ -115,6 +121,24 @@ impl Archive {
         self.all()
             .iter()
             .any(|it| !it.series.view().holes(expected).is_empty())
+    }
+
+    /// Whether this is the only replica and has a hole. Then a file may have been missing at the
+    /// start, which the next start can find again.
+    pub(crate) fn lacks_files(&self) -> bool {
+        self.expects_files.load(Ordering::Relaxed)
+            && self.group.members().all().count() == 1
+            && self.has_holes()
+    }
+
+    /// Declares the files lost that are missing now. Returns whether there are any.
+    pub(crate) fn give_up_files(&self) -> bool {
+        let mut has_any = self.lacks_files();
+        self.expects_files.store(false, Ordering::Relaxed);
+        for it in self.all() {
+            has_any |= it.series.give_up_absent();
+        }
+        has_any
     }
 
     /// The position up to which history is still to be restored from a backup; 0 if none is.

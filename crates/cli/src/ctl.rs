@@ -12,6 +12,7 @@ mod drain;
 mod erasure;
 pub(crate) mod erasure_export;
 mod explain;
+mod give_up_files;
 mod history;
 mod import;
 mod kick;
@@ -85,6 +86,10 @@ enum Command {
     ///
     /// Clients are served meanwhile, and the newest history comes first. If it is interrupted, repeat it: it sends only what is missing.
     RestoreHistory(restore_history::RestoreHistoryArgs),
+    /// Stop waiting for the files that are missing from payloads/ and history/, on all nodes
+    ///
+    /// The queued messages and the history that no replica has are then lost for good.
+    GiveUpFiles(give_up_files::GiveUpFilesArgs),
     /// List connected clients, or show one with its subscriptions
     Clients(clients::ClientsArgs),
     /// Disconnect a client, whichever node it is on
@@ -145,6 +150,7 @@ impl CtlArgs {
             Command::Upgrade(args) => args.run(&node, self.json),
             Command::Backup(args) => args.run(&node, self.json),
             Command::RestoreHistory(args) => args.run(&node, self.json),
+            Command::GiveUpFiles(args) => args.run(&node, self.json),
             Command::Clients(args) => args.run(&node, self.json),
             Command::Kick(args) => args.run(&node, self.json),
             Command::Receivers(args) => args.run(&node, self.json),

@@ -21,7 +21,8 @@ pub trait Archives: Send + Sync {
     fn has_holes(&self, partition: PartitionId) -> Option<bool>;
 
     /// Whether the replica on `node`, or the leader if that is `None`, confirms that it has no
-    /// holes. History that is awaited from a backup is a hole only with `counts_awaited`.
+    /// holes and no damaged payload file. History that is awaited from a backup is a hole only
+    /// with `counts_awaited`.
     fn is_complete(
         &self,
         partition: PartitionId,

@@ -132,9 +132,9 @@ impl FormationService {
                  node with the data directory of that member, or start the other nodes of that partition"
             ));
         }
-        if let Some(partition) = self.removal.unreplicated_history_on(id).await {
+        if let Some(partition) = self.removal.unreplicated_data_on(id).await {
             return Err(format!(
-                "member {id} ({name}) had the same address, {address}, and may have the only copy of some history or sink backlog of partition {partition}: start \
+                "member {id} ({name}) had the same address, {address}, and may have the only copy of some queued messages, history or sink backlog of partition {partition}: start \
                  this node with the data directory of that member, or give it up with `magpie ctl remove {id} --force`"
             ));
         }

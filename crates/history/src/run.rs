@@ -66,6 +66,9 @@ pub(crate) struct Run {
     pub(crate) summary: Summary,
     shared: Arc<Shared>,
     is_damaged: AtomicBool,
+    /// Whether a read has found no bytes, as opposed to wrong ones.
+    was_absent: AtomicBool,
+    is_given_up: AtomicBool,
     entries: OnceLock<Option<Span>>,
     /// The earliest expiry of a run whose summary has none, once it has been read.
     pub(crate) scanned_expiry_ms: OnceLock<u64>,
@@ -116,6 +119,8 @@ impl Run {
             summary,
             shared: Arc::clone(shared),
             is_damaged: AtomicBool::new(false),
+            was_absent: AtomicBool::new(false),
+            is_given_up: AtomicBool::new(false),
             entries: OnceLock::new(),
             scanned_expiry_ms: OnceLock::new(),
             file: Arc::default(),
@@ -150,6 +155,26 @@ impl Run {
             path: self.path.clone(),
             why,
         }
+    }
+
+    /// Marks the run as damaged, without evidence that its entries are lost.
+    fn absent(&self, why: &'static str) -> Error {
+        self.was_absent.store(true, Ordering::Relaxed);
+        self.damaged(why)
+    }
+
+    /// Whether the run is damaged only by the absence of its file, and is not given up.
+    pub(crate) fn may_return(&self) -> bool {
+        self.was_absent.load(Ordering::Relaxed) && !self.is_given_up.load(Ordering::Relaxed)
+    }
+
+    /// Whether the file is in its place, up to its end.
+    pub(crate) fn has_returned(&self) -> bool {
+        self.read_trailer().is_ok()
+    }
+
+    pub(crate) fn give_up(&self) {
+        self.is_given_up.store(true, Ordering::Relaxed);
     }
 
     /// The open file. Callers do not keep it between reads, so that a scan of many runs stays within the budget.
@@ -369,9 +394,9 @@ impl Run {
     /// Distinguishes a loss of data from a passing failure, such as a lack of file descriptors.
     fn failed(&self, error: io::Error) -> Error {
         match error.kind() {
-            io::ErrorKind::NotFound => self.damaged("it is missing"),
-            io::ErrorKind::UnexpectedEof => self.damaged("it is too short"),
-            _ if error.raw_os_error() == Some(EIO) => self.damaged("the disk cannot read it"),
+            io::ErrorKind::NotFound => self.absent("it is missing"),
+            io::ErrorKind::UnexpectedEof => self.absent("it is too short"),
+            _ if error.raw_os_error() == Some(EIO) => self.absent("the disk cannot read it"),
             _ => Error::io(&self.path)(error),
         }
     }

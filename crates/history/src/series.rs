@@ -3,6 +3,7 @@
 //! Two callers may write at the same time. One follows the log: it appends, flushes and moves the floor. The other does the
 //! maintenance. Neither touches a run that the other may replace.
 
+mod absent;
 mod directories;
 mod erasure;
 mod expiry;

@@ -125,6 +125,12 @@ impl StoreFiles {
         self.names.is_empty() && matches!(self.dir.try_exists(), Ok(false))
     }
 
+    /// Whether the directory has no file.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.names.is_empty()
+    }
+
     /// Whether it has messages, but no record of any erasure that it has completed or made up for.
     #[must_use]
     pub fn has_runs_without_mark(&self) -> bool {

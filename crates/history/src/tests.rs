@@ -498,6 +498,24 @@ fn without_another_replica_only_the_damaged_block_is_lost() {
 }
 
 #[test]
+fn a_missing_file_is_used_again_once_all_of_it_is_back() {
+    let mut replica = Replica::with_runs(2);
+    let path = &replica.files()[0];
+    let bytes = std::fs::read(path).unwrap();
+    std::fs::remove_file(path).unwrap();
+    assert!(matches!(replica.all(), Err(Error::Damaged { .. })));
+    for length in [0, bytes.len() / 2, bytes.len()] {
+        assert!(replica.series.may_return(Span::ALL));
+        std::fs::write(path, &bytes[..length]).unwrap();
+        replica.series.recover(Span::ALL).unwrap();
+    }
+    assert!(!replica.series.may_return(Span::ALL));
+    assert_eq!(replica.all().unwrap(), sorted(messages(0, 20)));
+    replica.restart();
+    assert_eq!(replica.all().unwrap(), sorted(messages(0, 20)));
+}
+
+#[test]
 fn a_fill_refuses_entries_that_are_out_of_order_or_outside_its_hole() {
     let replica = Replica::with_runs(1);
     replica.series.skip_to(20).unwrap();

@@ -28,6 +28,7 @@ use cache::Cache;
 use follow::Followed;
 pub use queue_size::{Cut, QueueSize};
 pub use records::Records;
+pub use repair::LocalCopy;
 pub use topic_index::KeptTopics;
 pub use topic_index::{Waiting, WaitingFor};
 

@@ -98,6 +98,17 @@ impl<M: StateMachine> RaftGroup<M> {
         reading.await.ok()?
     }
 
+    /// Whether a record that could not be read is only absent, and its file may come back.
+    #[must_use]
+    pub fn may_return(&self, position: Position, error: &io::Error) -> bool {
+        self.inner.shared.records().may_return(position, error)
+    }
+
+    /// Declares the payload files lost that are damaged now. Returns whether there are any.
+    pub fn give_up_payloads(&self) -> bool {
+        self.inner.shared.records().give_up()
+    }
+
     /// The length of this replica's payload files, and the number of those that are damaged.
     #[must_use]
     pub fn payload_usage(&self) -> (u64, usize) {

@@ -46,6 +46,15 @@ pub enum Error {
         /// A description of the damage.
         reason: &'static str,
     },
+    /// The bytes of a record are not there. Unlike wrong bytes, that is no evidence of a loss: the
+    /// file may have been moved, or a copy of it may be unfinished.
+    #[error("{}: damaged: {reason}", file.display())]
+    Absent {
+        /// The record's file.
+        file: PathBuf,
+        /// Why the bytes cannot be read.
+        reason: &'static str,
+    },
     /// An append that does not follow the last entry of its group, or whose own indexes have a gap.
     #[error("group {group}: expected entry {expected}, got {found}")]
     OutOfOrder {
@@ -103,7 +112,7 @@ pub enum Error {
         path: PathBuf,
     },
     /// The directory of the payload files is missing, although the store refers to them.
-    #[error("{}: missing, although it has queued messages: put it back. If it is lost, create it empty; the node then copies the messages from the other replicas, and drops those that none has", path.display())]
+    #[error("{}: missing, although it has queued messages: put it back. If it is lost, create it empty; the node then copies the messages from the other replicas, and `magpie ctl give-up-files` drops those that none has", path.display())]
     PayloadsMissing {
         /// The directory.
         path: PathBuf,
@@ -149,7 +158,10 @@ impl Error {
     /// Whether stored data is damaged, so that trying again cannot help.
     #[must_use]
     pub const fn is_damage(&self) -> bool {
-        matches!(self, Self::Damaged { .. } | Self::KeyValue { .. })
+        matches!(
+            self,
+            Self::Damaged { .. } | Self::Absent { .. } | Self::KeyValue { .. }
+        )
     }
 
     /// Whether the system was short of room on the disk or of file descriptors, which passes when others give some back.

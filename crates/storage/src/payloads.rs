@@ -94,8 +94,7 @@ impl PayloadDir {
         Claim::take(self.clone(), name, ownership)
     }
 
-    /// Refuses a directory that is missing altogether, as after an incomplete copy. Call it if there must be files. Otherwise a node
-    /// without replicas would give up all its queued messages before anybody noticed.
+    /// Refuses a directory that is missing altogether, as after an incomplete copy. Call it if there must be files.
     ///
     /// # Errors
     /// [`Error::PayloadsMissing`], [`Error::Io`].

@@ -46,6 +46,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::ObservedSlow(_)
         | Fault::LoseNewNode(_)
         | Fault::ReplaceNode(_)
+        | Fault::MoveFilesAway(_)
         | Fault::CloneNode(_)
         | Fault::Unmount
         | Fault::Restore { .. } => (None, Some(world.fault_turn.write().await)),
@@ -195,6 +196,7 @@ async fn apply(
         Fault::RemoveNode(node) => operator::remove(world, node).await,
         Fault::LoseNewNode(ms) => operator::lose_new_node(world, Duration::from_millis(ms)).await,
         Fault::ReplaceNode(node) => operator::replace(world, node, time).await,
+        Fault::MoveFilesAway(ref directory) => slips::move_away(world, directory, time).await,
         Fault::CloneNode(node) => slips::clone_node(world, node).await?,
         Fault::Unmount => operator::unmount(world, time).await?,
         Fault::Restore {

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use super::operator::await_redundancy;
 use crate::record::Violation;
@@ -27,6 +28,23 @@ pub(super) async fn clone_node(world: &World, node: usize) -> Result<(), Violati
         .await?;
     clone.disk.wipe().expect("a removable directory");
     Ok(())
+}
+
+pub(super) async fn move_away(world: &World, directory: &str, time: Duration) {
+    let mut moved = Vec::new();
+    for disk in world.nodes().map(|it| &it.disk) {
+        for file in disk.files().iter().filter(|it| it.starts_with(directory)) {
+            let home = disk.root.join(file);
+            let away = disk.root.with_extension("away").join(file);
+            create_parent(&away);
+            fs::rename(&home, &away).expect("a movable file");
+            moved.push((away, home));
+        }
+    }
+    tokio::time::sleep(time).await;
+    for (away, home) in moved {
+        fs::rename(away, home).expect("a movable file");
+    }
 }
 
 fn create_parent(file: &Path) {

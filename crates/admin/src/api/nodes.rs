@@ -127,7 +127,7 @@ pub struct Load {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct RemoveOptions {
-    /// Remove the member even if it may have the only copy of some history, which is then lost.
+    /// Remove the member even if it may have the only copy of some history or queued messages, which are then lost.
     #[serde(default)]
     force: bool,
 }

@@ -1,7 +1,7 @@
 //! Fills a hole in a replica's history from another replica. One call serves new replicas, snapshots and damaged files.
 //!
 //! A hole counts as lost only when every other member of the Raft group has answered that it lacks all of it. While one is unreachable, the
-//! hole stays, and other replicas serve the reads. So does one that awaits a backup. A loss of history is committed as a gap before the hole is closed, so that readers are
+//! hole stays, and other replicas serve the reads. So does one that awaits a backup or a missing file. A loss of history is committed as a gap before the hole is closed, so that readers are
 //! notified. Only the leader can do that. A replica that has a damaged file there then closes the hole with its intact blocks, or else the
 //! leader with nothing, and the others copy the result.
 
@@ -40,6 +40,7 @@ enum Copied {
     Nothing,
     /// It has only a damaged file.
     Remains,
+    /// It gave no answer, or waits for a missing file.
     Failed,
 }
 
@@ -53,6 +54,10 @@ impl HistoryTasks {
         span: Span,
     ) -> Result<(), Error> {
         let this = self.partitions.local.node;
+        if rule.series.may_return(span) {
+            let series = Arc::clone(&rule.series);
+            in_turn(&self.rewrites, move || series.recover(span)).await?;
+        }
         let mut last_donor = None;
         'holes: while let Some(&hole) = rule.series.view().holes(span).first() {
             let mut members: Vec<NodeId> = archive.group.members().all().collect();
@@ -72,7 +77,10 @@ impl HistoryTasks {
                     Copied::Failed => is_lost = false,
                 }
             }
-            if !is_lost || !self.record_gap(archive, rule, hole).await {
+            let may_return =
+                rule.series.may_return(hole) || (savers.is_empty() && archive.lacks_files());
+            magpie_failpoint::case!("history waits for a missing file", may_return);
+            if may_return || !is_lost || !self.record_gap(archive, rule, hole).await {
                 break;
             }
             let is_saver = match savers.into_iter().min() {
@@ -150,7 +158,9 @@ impl HistoryTasks {
                 return Ok(Copied::Failed);
             }
             if piece.above >= piece.upto {
-                return Ok(if reply.has_remains {
+                return Ok(if reply.may_return {
+                    Copied::Failed
+                } else if reply.has_remains {
                     Copied::Remains
                 } else {
                     Copied::Nothing
@@ -210,6 +220,7 @@ async fn serve(
     let Some(piece) = view.first_piece(span) else {
         return Ok(proto::HistoryCopyReply {
             has_remains: series.has_remains(span),
+            may_return: series.may_return(span),
             ..proto::HistoryCopyReply::default()
         });
     };
@@ -221,6 +232,7 @@ async fn serve(
         entries,
         next,
         has_remains: false,
+        may_return: false,
     })
 }
 

@@ -123,6 +123,10 @@ impl Archive {
             }
             in_turn(turns, move || series.finish_erasure()).await?;
         }
+        if self.lacks_files() {
+            // The erasures stay pending, so that they also apply to a file that comes back.
+            return Err(Error::Incomplete);
+        }
         Ok(leaves_old)
     }
 

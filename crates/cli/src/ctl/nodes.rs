@@ -79,7 +79,7 @@ pub(super) struct RemoveArgs {
     /// Id of the node, or its name if that is unique
     #[arg(value_name = "NODE")]
     node: String,
-    /// Remove it even if it may have the only copy of some history, which is then lost
+    /// Remove it even if it may have the only copy of some history or queued messages, which are then lost
     #[arg(long)]
     force: bool,
 }

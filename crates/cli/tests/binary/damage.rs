@@ -4,7 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use magpie_tests::{Node, WITHIN_A_MINUTE, magpie, output, scratch_dir, sh, wrapped};
+use magpie_tests::{
+    Cluster, Node, WITHIN_A_MINUTE, magpie, output, scratch_dir, sh, until, wrapped,
+};
 
 /// Runs a command on `copy`, which is `data` after `damage`. Returns its output.
 fn after(home: &Path, damage: &str, mut command: Command, code: i32) -> String {
@@ -169,4 +171,72 @@ fn a_restore_of_the_state_reports_missing_parts_and_awaited_history() {
     let node = Node::at(home, "bare", &[]).started();
     assert!(node.prints("ctl status").contains("restore-history"));
     assert_eq!(node.ctl("status")["awaits_history"], true);
+}
+
+/// Queues a message for an offline session, and moves it from the log to the files.
+fn queue_in_files(node: &Node) {
+    node.prints("sub -q 1 -t inbox -c -i phone -E");
+    node.prints("pub -q 1 -t inbox -m first");
+    node.ctl("erasure flush");
+}
+
+fn await_alarm(node: &Node, text: &str) {
+    until(text, || node.sh("magpie ctl alarms").1.contains(text));
+}
+
+/// The simulation covers files that go and come back while the nodes run.
+#[test]
+fn missing_files_are_awaited_until_the_operator_gives_them_up() {
+    let home = scratch_dir();
+    let home = home.path();
+    let start = |name| Node::at(home, name, &[("partitions", "1")]).started();
+    let phone = |node: &Node| node.prints("sub -q 1 -t inbox -c -i phone -C 1 -W 60");
+    let node = start("data");
+    node.ctl("history set inbox --for 1d");
+    queue_in_files(&node);
+    node.prints("pub -q 1 -t inbox -m second");
+    drop(node);
+    let slip = "cp -a data whole && rm data/payloads/* data/history/0/*.run";
+    assert_eq!(sh(home, slip).0, 0);
+
+    let node = start("data");
+    await_alarm(&node, "give-up-files");
+    until("several rounds of repair", || {
+        node.http.metric("magpie_history_repair_stalled_seconds") >= Some(2)
+    });
+    drop(node);
+    let mend = "cp -a data lost && cp whole/payloads/* data/payloads \
+                && cp whole/history/0/*.run data/history/0";
+    assert_eq!(sh(home, mend).0, 0);
+    let node = start("data");
+    assert_eq!(phone(&node), "first\n");
+    assert!(node.prints("ctl history show inbox").contains("first"));
+
+    let node = start("lost");
+    assert_eq!(node.run("ctl give-up-files").0, 1);
+    assert_eq!(node.ctl("give-up-files --yes")["partitions"][0], 0);
+    assert_eq!(phone(&node), "second\n");
+    await_alarm(&node, "1 queued messages were lost");
+    await_alarm(&node, "1 ranges of history were lost");
+}
+
+#[test]
+fn the_only_intact_copy_of_a_queue_is_removed_only_by_force() {
+    let settings = [("partitions", "1"), ("history.verify_every", "1s")];
+    let mut cluster = Cluster::new(&settings).started();
+    let nodes = &mut cluster.nodes;
+    queue_in_files(&nodes[0]);
+    nodes[2].kill();
+    for node in &nodes[..2] {
+        fs::remove_dir_all(node.data_dir().join("payloads")).unwrap();
+    }
+    until("the damage is found, and the node is down", || {
+        let is_found = |node: &Node| node.http.metric("magpie_payload_files_damaged") > Some(0);
+        nodes[..2].iter().all(is_found) && nodes[0].prints("ctl status").contains("1 down")
+    });
+    until("the refusal", || {
+        let refusal = nodes[0].try_ctl("remove node3", "").unwrap_err();
+        refusal.contains("only copy of some queued messages")
+    });
+    nodes[0].ctl("remove node3 --force");
 }

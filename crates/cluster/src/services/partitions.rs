@@ -77,6 +77,7 @@ service! {
         needed(NeededRequest) -> NeededReply;
         fetch(FetchRequest) -> FetchReply;
         queued_copies(QueuedCopiesRequest) -> QueuedCopiesReply;
+        give_up_files(GiveUpFilesRequest) -> GiveUpFilesReply;
         history_read(HistoryReadRequest) -> HistoryReadReply;
         history_copy(HistoryCopyRequest) -> HistoryCopyReply;
         history_export(HistoryExportRequest) -> HistoryExportReply;

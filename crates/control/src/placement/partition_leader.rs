@@ -217,6 +217,7 @@ impl PartitionLeader {
 
     /// The voters that must leave, while a wanted replica still lacks history. They stay until it is copied; otherwise a few moves in a
     /// row would drop every copy. An unreachable one stays unless the leader is known to have all history, since it may have the only copy.
+    /// The same holds while the leader has queued messages that it cannot read.
     async fn history_donors(
         &self,
         partition: PartitionId,
@@ -224,7 +225,8 @@ impl PartitionLeader {
         wanted: &BTreeSet<NodeId>,
     ) -> Option<Vec<NodeId>> {
         let archives = &self.node.archives;
-        let mut donors = if archives.has_holes(partition).unwrap_or(true) {
+        let lacks_payloads = group.payload_usage().1 > 0;
+        let mut donors = if lacks_payloads || archives.has_holes(partition).unwrap_or(true) {
             self.control
                 .state(|state| state.members().keys().copied().collect())
         } else {
@@ -232,7 +234,7 @@ impl PartitionLeader {
         };
         let voters = group.members().voters;
         donors.retain(|node| voters.contains(node) && !wanted.contains(node));
-        if donors.is_empty() || group.with_state(|state| !state.has_series()) {
+        if donors.is_empty() || !(lacks_payloads || group.with_state(PartitionState::has_series)) {
             return None;
         }
         // Awaited history that a move loses is copied from the backup again.

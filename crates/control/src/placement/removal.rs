@@ -20,7 +20,7 @@ pub struct Removal {
 }
 
 impl Removal {
-    /// Permanently removes a member that is down. With `force`, history that only this member has is given up.
+    /// Permanently removes a member that is down. With `force`, data that only this member has is given up.
     ///
     /// # Errors
     /// [`Error::Refused`] with the reason.
@@ -38,9 +38,9 @@ impl Removal {
                     "partition {partition} has no leader now and may need the copy on {name}: start {name} again, or the other nodes of that partition"
                 )));
             }
-            if !force && let Some(partition) = self.unreplicated_history_on(node).await {
+            if !force && let Some(partition) = self.unreplicated_data_on(node).await {
                 return Err(Error::Refused(format!(
-                    "{name} may have the only copy of some history or sink backlog of partition {partition}: start {name} again until the other replicas have copied it, or \
+                    "{name} may have the only copy of some queued messages, history or sink backlog of partition {partition}: start {name} again until the other replicas have copied it, or \
                  give it up with --force (API: force=true)"
                 )));
             }
@@ -55,15 +55,10 @@ impl Removal {
         partitions.find(|partition| !self.node.is_confirmed(group_of(*partition)))
     }
 
-    /// A partition that has a replica on `node`, and whose leader does not confirm that it has all history and sink backlogs. The leader fills
-    /// its holes from any replica that responds, so what it still lacks may exist only on `node`.
-    pub(crate) async fn unreplicated_history_on(&self, node: NodeId) -> Option<PartitionId> {
-        if self
-            .control
-            .state(|state| state.history().rules.is_empty() && state.sinks().sinks.is_empty())
-        {
-            return None;
-        }
+    /// A partition that has a replica on `node`, and whose leader does not confirm that it has all
+    /// queued messages, history and sink backlogs. The leader repairs itself from any replica that
+    /// responds, so what it still lacks may exist only on `node`.
+    pub(crate) async fn unreplicated_data_on(&self, node: NodeId) -> Option<PartitionId> {
         let is_at_risk = |partition: PartitionId| async move {
             let is_complete = self.node.archives.is_complete(partition, None, false).await;
             (!is_complete).then_some(partition)

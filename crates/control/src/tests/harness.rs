@@ -41,7 +41,7 @@ impl Archives for NoArchives {
     }
 
     fn is_complete(&self, _: PartitionId, _: Option<NodeId>, _: bool) -> BoxFuture<'_, bool> {
-        unreachable!("placement asks only if there is a history rule or a sink")
+        Box::pin(async { true })
     }
 }
 

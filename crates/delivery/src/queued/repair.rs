@@ -1,12 +1,14 @@
 //! Replaces queued messages that a replica cannot read with copies from other replicas. Meanwhile, those serve the reads.
 //!
 //! The leader gives a message up only when every voter has answered that it has no intact copy. That counts as a loss, like an eviction.
+//! A missing file is no such answer: its messages wait until it is back, or an operator gives it up.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use magpie_partitions::groups::Groups;
-use magpie_partitions::index::PartitionIndex;
+use magpie_partitions::index::{LocalCopy, PartitionIndex};
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::proto;
 use magpie_partitions::query::{no_replica, partition_id, unavailable};
@@ -48,8 +50,8 @@ impl Retention {
             };
             let (mut count, mut lost) = (0, Vec::new());
             for mut wanted in requests(index.unreadable(MESSAGES_MAX)) {
-                let (copies, have_all_answered) = self.copies(partition, &group, &mut wanted).await;
-                lost.extend(wanted.into_iter().filter(|_| have_all_answered));
+                let copies = self.copies(partition, &group, &mut wanted).await;
+                lost.extend(wanted);
                 if copies.is_empty() {
                     continue;
                 }
@@ -71,17 +73,18 @@ impl Retention {
         }
     }
 
-    /// Asks the members for copies, and leaves in `wanted` what none had. Also returns whether all voters have answered.
+    /// Asks the members for copies, and leaves in `wanted` the messages that are known to be lost.
     async fn copies(
         &self,
         partition: PartitionId,
         group: &Partition,
         wanted: &mut Vec<Position>,
-    ) -> (Vec<(Position, Bytes)>, bool) {
+    ) -> Vec<(Position, Bytes)> {
         let (members, asking) = (group.members(), self.partitions.asking());
         let reachable = self.members.reachable_others();
         let (mut copies, mut have_all_answered) = (Vec::new(), true);
-        // This node is asked too, since its log may still have them.
+        let mut absent = BTreeSet::new();
+        // This node is asked too: its log may still have them, or their file may be back.
         let mut nodes = Vec::from_iter(members.all());
         self.members.put_slow_last(&mut nodes);
         for node in nodes {
@@ -100,6 +103,7 @@ impl Retention {
                 have_all_answered &= !members.voters.contains(&node);
                 continue;
             };
+            absent.extend(reply.absent);
             for (position, record) in std::mem::take(wanted).into_iter().zip(reply.records) {
                 match record.is_empty() {
                     true => wanted.push(position),
@@ -107,7 +111,12 @@ impl Retention {
                 }
             }
         }
-        (copies, have_all_answered)
+        magpie_failpoint::case!(
+            "queued messages wait for a missing file",
+            have_all_answered && wanted.iter().any(|it| absent.contains(&it.0))
+        );
+        wanted.retain(|it| have_all_answered && !absent.contains(&it.0));
+        copies
     }
 
     async fn give_up(
@@ -175,18 +184,23 @@ async fn serve(
         .any_index(partition_id(request.partition)?)
         .ok_or_else(no_replica)?;
     let (mut records, mut bytes) = (Vec::new(), 0);
+    let mut absent = Vec::new();
     for position in request.positions {
         if records.len() == REQUEST_MESSAGES_MAX || bytes > REQUEST_BYTES_MAX {
             return Err(Status::invalid_argument("too many messages"));
         }
-        let copy = index
-            .intact_copy(Position(position))
-            .await
-            .map_err(unavailable)?;
-        // A slice would keep its whole log entry in memory.
-        let copy = Bytes::copy_from_slice(&copy.unwrap_or_default());
+        let found = index.local_copy(Position(position)).await;
+        let copy = match found.map_err(unavailable)? {
+            // A slice would keep its whole log entry in memory.
+            LocalCopy::Intact(record) => Bytes::copy_from_slice(&record),
+            LocalCopy::Absent => {
+                absent.push(position);
+                Bytes::new()
+            }
+            LocalCopy::Lost => Bytes::new(),
+        };
         bytes += copy.len();
         records.push(copy);
     }
-    Ok(proto::QueuedCopiesReply { records })
+    Ok(proto::QueuedCopiesReply { records, absent })
 }

@@ -13,6 +13,16 @@ const LOG: &str = "magpie_cluster::partitions::index::repair";
 /// The most missing records that are remembered at a time.
 const MISSING_MAX: usize = 4096;
 
+/// A replica's copy of a record.
+pub enum LocalCopy {
+    /// It has these bytes.
+    Intact(Bytes),
+    /// Its file is missing, too short or unreadable, and may come back.
+    Absent,
+    /// It has none, or a corrupt one.
+    Lost,
+}
+
 impl PartitionIndex {
     /// Records that neither the log nor the checkpoint has a message that the state needs.
     pub(super) fn note_missing(&self, position: Position, bytes: u32) {
@@ -42,9 +52,9 @@ impl PartitionIndex {
         Ok(repaired)
     }
 
-    /// Reads this replica's intact copy of a record from its checkpoint or its log. As in a snapshot, erased messages are included,
+    /// Reads this replica's copy of a record from its checkpoint or its log. As in a snapshot, erased messages are included,
     /// because every replica keeps them until the leader deletes them.
-    pub async fn intact_copy(&self, position: Position) -> io::Result<Option<Bytes>> {
+    pub async fn local_copy(&self, position: Position) -> io::Result<LocalCopy> {
         loop {
             let (installs, index) = (self.group.installs(), position.index());
             // The log comes first: it is purged only after the checkpoint has the record.
@@ -53,14 +63,20 @@ impl PartitionIndex {
                 .read_log(self.access, index..index + 1, 1)
                 .await?;
             if let Some((_, command)) = logged.commands.iter().find(|(at, _)| *at == index) {
-                return Ok(PartitionState::extract(command, position.ordinal()));
+                let record = PartitionState::extract(command, position.ordinal());
+                return Ok(record.map_or(LocalCopy::Lost, LocalCopy::Intact));
             }
             let mut stored = self.group.stored(self.access);
             let read = magpie_task::spawn_blocking(move || stored.record(position)).await;
             match read.map_err(io::Error::other)? {
                 _ if self.group.installs() != installs => {}
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => return Ok(None),
-                read => return read,
+                Err(error) if self.group.may_return(position, &error) => {
+                    return Ok(LocalCopy::Absent);
+                }
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    return Ok(LocalCopy::Lost);
+                }
+                read => return Ok(read?.map_or(LocalCopy::Lost, LocalCopy::Intact)),
             }
         }
     }

@@ -240,7 +240,12 @@ impl Payloads {
     pub(super) fn clear_file(&mut self, file: u32) -> io::Result<()> {
         let catalog = self.records.catalog.read();
         let live = catalog.in_file(file).map(|it| it.location).collect();
+        let last = catalog.in_file(file).max_by_key(|it| it.location).copied();
         drop(catalog);
+        if let Some(last) = last {
+            // The read notes a missing file, so that it is replaced when it comes back.
+            let _ = self.records().get(last.position);
+        }
         self.files.clear(file, live).map_err(io::Error::other)
     }
 

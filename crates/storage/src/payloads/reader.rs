@@ -24,8 +24,8 @@ impl PayloadReader {
     /// Reads the record that was appended with this id. Blocks.
     ///
     /// # Errors
-    /// [`Error::Damaged`], which is also the result if the record is no longer live; [`Error::Io`] if a later attempt may succeed;
-    /// [`Error::Closed`] if the files have another owner.
+    /// [`Error::Damaged`] or [`Error::Absent`], also if the record is no longer live;
+    /// [`Error::Io`] if a later attempt may succeed; [`Error::Closed`] if the files have another owner.
     pub fn read(&mut self, id: u64, location: Location) -> Result<Bytes, Error> {
         let read = self.read_verified(id, location);
         read.or_else(|error| self.claim.check().and(Err(error)))
@@ -38,18 +38,22 @@ impl PayloadReader {
             offset: location.offset.into(),
             reason,
         };
+        let absent = |reason| Error::Absent {
+            file: path(),
+            reason,
+        };
         let file = match self.last.take() {
             Some((number, file)) if number == location.file => file,
-            _ => (self.claim.dir.open(&path())?).ok_or_else(|| Error::missing(path()))?,
+            _ => (self.claim.dir.open(&path())?).ok_or_else(|| absent("it is missing"))?,
         };
         let mut stored = vec![0; CHECKSUM_BYTES as usize + location.bytes as usize];
         let read = file.read_at(&mut stored, location.offset.into());
         self.last = Some((location.file, file));
         match read {
-            Ok(read) if read < stored.len() => return Err(damaged("the file is truncated")),
+            Ok(read) if read < stored.len() => return Err(absent("the file is truncated")),
             Ok(_) => {}
             Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => {
-                return Err(damaged("the disk cannot read it"));
+                return Err(absent("the disk cannot read it"));
             }
             Err(error) => return Err(Error::io("read", &path())(error)),
         }

@@ -125,6 +125,7 @@ const EXPECTED: [(&str, &[&str]); 8] = [
             "DELETE /upgrade",
             "POST /restore/history",
             "DELETE /restore/history",
+            "DELETE /missing-files",
             "POST /reload",
             "DELETE /drain",
             "POST /drain",

@@ -424,6 +424,7 @@ fn nodes(api: &mut Api, cluster: &mut Cluster) {
     for method in ["GET", "POST", "DELETE"] {
         api.call(&format!("{method} /restore/history"), &NO_BODY, 200);
     }
+    api.call("DELETE /missing-files", &NO_BODY, 200);
     api.call("PUT /backup/last", &json!({ "started_ms": 1 }), 204);
     api.call(
         "PUT /backup/last",

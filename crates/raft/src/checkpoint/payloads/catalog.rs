@@ -14,6 +14,8 @@ pub(super) struct Catalog {
     /// A page has the records from its key up to the next key.
     pub(super) pages: BTreeMap<Position, Page>,
     pub(super) damaged: BTreeMap<u32, Damage>,
+    /// The damaged files that an operator has declared lost.
+    pub(super) given_up: BTreeSet<u32>,
     /// The files for which another error was logged, such as a missing permission.
     pub(super) unreadable: BTreeSet<u32>,
     /// Where the search for more damage continues, if one is running.

@@ -178,6 +178,22 @@ impl Records {
         entries.map(|it| (it.position, it.location.bytes)).collect()
     }
 
+    /// Whether this error of [`get`](Self::get) leaves open that the record's file comes back.
+    pub(crate) fn may_return(&self, position: Position, error: &io::Error) -> bool {
+        let catalog = self.catalog.read();
+        let cause = error.get_ref().and_then(|it| it.downcast_ref());
+        let location = catalog.location(position);
+        matches!(cause, Some(magpie_storage::Error::Absent { .. }))
+            && location.is_none_or(|it| !catalog.given_up.contains(&it.file))
+    }
+
+    /// Declares the files lost that are damaged now. Returns whether there are any.
+    pub(crate) fn give_up(&self) -> bool {
+        let mut catalog = self.catalog.write();
+        catalog.given_up = catalog.damaged.keys().copied().collect();
+        !catalog.given_up.is_empty()
+    }
+
     /// The length of all payload files, and the number of those that are damaged.
     pub(crate) fn usage(&self) -> (u64, usize) {
         let catalog = self.catalog.read();

@@ -1,0 +1,39 @@
+//! `ctl give-up-files`.
+
+use anyhow::{Context as _, ensure};
+use clap::Args;
+use magpie_admin::api::missing_files::GivenUpFiles;
+
+use super::question::{can_be_asked, confirm};
+use crate::node_http::NodeHttp;
+
+/// The confirmation.
+#[derive(Args, Debug)]
+pub(super) struct GiveUpFilesArgs {
+    /// Do not ask
+    #[arg(long)]
+    yes: bool,
+}
+
+impl GiveUpFilesArgs {
+    pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
+        if !self.yes {
+            ensure!(
+                can_be_asked(),
+                "nothing was changed; to give up the missing files, pass --yes"
+            );
+            confirm("Messages that are only in missing files will be lost for good. Continue?")?;
+        }
+        let response = node.delete_with_response("/missing-files")?;
+        let response = response.context("the node runs a release without this command")?;
+        let GivenUpFiles { partitions } = serde_json::from_value(response.clone())?;
+        if json {
+            println!("{response:#}");
+        } else if partitions.is_empty() {
+            println!("no node waits for a file");
+        } else {
+            println!("gave up the missing files of partitions {partitions:?}");
+        }
+        Ok(())
+    }
+}
