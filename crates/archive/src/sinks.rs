@@ -9,6 +9,7 @@
 //! | `blocked` | a partition's leader | reports that message, and skips it on request |
 //! | `page` | a partition's leader | reads the messages that follow a cursor |
 //! | `dead_letter` | a partition's leader | composes the copy of a rejected message |
+//! | `rejections` | every node | decides when rejected messages pause a sink |
 //! | `skips` | every node | counts the messages that bypass the backlogs |
 //! | `status` | a partition's leader | reports the lag and the skipped messages |
 //! | `budget` | the control group's leader | suspends sinks, and sets the gauges |
@@ -21,6 +22,7 @@ mod deliver;
 mod handle;
 mod outlet;
 mod page;
+mod rejections;
 pub(crate) mod skips;
 pub(crate) mod status;
 

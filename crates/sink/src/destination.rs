@@ -4,7 +4,7 @@ mod choices;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::num::NonZeroU32;
+use std::num::{NonZeroU8, NonZeroU32};
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
@@ -68,6 +68,9 @@ pub struct Destination {
     /// The most messages a second on each connection. It needs data format 6.
     #[serde(skip_serializing_if = "is_default")]
     pub rate: Option<NonZeroU32>,
+    /// Rejections pause the sink only if they concern this many senders. It needs data format 7.
+    #[serde(skip_serializing_if = "is_default")]
+    pub pause_senders: Option<NonZeroU8>,
 }
 
 /// A [`Destination`] without its secrets.
@@ -105,6 +108,8 @@ pub struct Redacted {
     pub mqtt_version: Option<MqttVersion>,
     /// As [`Destination::rate`].
     pub rate: Option<NonZeroU32>,
+    /// As [`Destination::pause_senders`].
+    pub pause_senders: Option<NonZeroU8>,
 }
 
 /// Why a destination is unusable. It quotes no secret.
@@ -146,6 +151,7 @@ impl Destination {
             username: self.username.clone(),
             mqtt_version: is(Kind::Mqtt).then_some(self.mqtt_version),
             rate: self.rate,
+            pause_senders: self.pause_senders,
         }
     }
 

@@ -129,6 +129,8 @@ pub struct Sink {
     pub mqtt_version: Option<String>,
     /// The most messages a second on each connection; null without a limit.
     pub rate: Option<u32>,
+    /// Rejections pause the sink only if they concern this many senders; null if one suffices.
+    pub pause_senders: Option<u8>,
     /// The timeout of one attempt, in milliseconds.
     pub timeout_ms: u32,
     /// The budget of one copy of its backlog.
@@ -430,6 +432,7 @@ fn describe(cluster: &Cluster, status: SinkStatus, skipped: u64) -> Sink {
         username: destination.username,
         mqtt_version: name_of(destination.mqtt_version),
         rate: destination.rate.map(Into::into),
+        pause_senders: destination.pause_senders.map(Into::into),
         timeout_ms: destination.timeout_ms,
         bytes_max: sink.bytes_max,
         dead_letter_topic: sink.dead_letter_topic,

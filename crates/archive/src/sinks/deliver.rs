@@ -4,7 +4,6 @@
 //! too, so first deliveries are in order without fencing. A deposed leader sends duplicates until its next commit fails.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use magpie_codec::Message;
@@ -22,6 +21,7 @@ use tokio::time::Instant;
 use super::batch_limit::BatchLimit;
 use super::outlet::Outlet;
 use super::page::{Page, PageReader};
+use super::rejections::{REJECTIONS_MAX, Rejections};
 use super::{SinkTasks, dead_letter, status};
 use crate::replica::sink_notes::{Blocked, SinkNotes};
 use crate::replica::{Archive, blocking};
@@ -40,8 +40,6 @@ const BATCH_PAUSE: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The pages behind the present one in which a link may look for a witness.
 const PAGES_AHEAD: usize = 4;
-/// This many rejected messages in a row pause the sink.
-const REJECTIONS_MAX: u32 = 100;
 
 /// The delivery of one sink in one partition. Its methods return `None` if this node may no longer lead, or the cursor is unknown.
 pub(super) struct Delivery<'a> {
@@ -237,7 +235,8 @@ impl<'a> Delivery<'a> {
                     self.batch.halve(count - accepted);
                 }
                 FailureKind::RejectedBatch | FailureKind::RejectedEvent => {
-                    if outlet.rejections.fetch_add(1, Ordering::Relaxed) >= REJECTIONS_MAX {
+                    let sender = events[accepted].message.sender.as_ref();
+                    if outlet.rejections.lock().add(sender, outlet.pause_senders) {
                         let reason = format!(
                             "the receiver has rejected {REJECTIONS_MAX} messages in a row: {reason}"
                         );
@@ -302,7 +301,7 @@ impl<'a> Delivery<'a> {
         (self.cursor, self.has_passed_messages) = (cursor, true);
         self.delivered += count;
         self.batch.advance();
-        self.outlet.rejections.store(0, Ordering::Relaxed);
+        *self.outlet.rejections.lock() = Rejections::default();
         self.recover();
     }
 

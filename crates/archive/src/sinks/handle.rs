@@ -157,6 +157,10 @@ impl Sinks {
         let requirements = [
             (destination.needs_format_5(), Requirement::BRIDGES),
             (destination.rate.is_some(), Requirement::SINK_RATE),
+            (
+                destination.pause_senders.is_some(),
+                Requirement::SINK_PAUSE_SENDERS,
+            ),
         ];
         let mut unmet = requirements
             .into_iter()

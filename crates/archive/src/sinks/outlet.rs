@@ -1,7 +1,7 @@
 //! One sender for each running sink, which the partitions on this node share. It follows the control group.
 
+use std::num::NonZeroU8;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use magpie_codec::TopicFilter;
@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Sinks;
+use super::rejections::Rejections;
 
 /// The most partitions of a node that send to one sink at the same time. It bounds the connections, and the pages in memory.
 const SENDERS_MAX: usize = 16;
@@ -34,8 +35,9 @@ pub(super) struct Outlet {
     /// The reason, if this node cannot use the destination.
     pub(super) sender: Result<Sender, String>,
     pub(super) senders: Semaphore,
-    /// The number of messages that were rejected since the last one was accepted.
-    pub(super) rejections: AtomicU32,
+    pub(super) rejections: parking_lot::Mutex<Rejections>,
+    /// See [`Destination::pause_senders`].
+    pub(super) pause_senders: Option<NonZeroU8>,
     pub(super) closed: CancellationToken,
     /// The receiver has asked for no request before this time.
     held_until: parking_lot::Mutex<Option<Instant>>,
@@ -43,11 +45,11 @@ pub(super) struct Outlet {
 
 impl Outlet {
     async fn open(sink: Sink, origin: Origin) -> Self {
-        let destination = sink.destination.clone();
+        let destination = Destination::from_bytes(&sink.destination.0);
+        let pause_senders = destination.as_ref().ok().and_then(|it| it.pause_senders);
         // This may read the system's CA files.
         let sender = magpie_task::spawn_blocking(move || {
-            let sender =
-                Destination::from_bytes(&destination.0).and_then(|it| Sender::new(&origin, &it));
+            let sender = destination.and_then(|it| Sender::new(&origin, &it));
             sender.map_err(|invalid| invalid.to_string())
         });
         // The task fails only when the runtime is shutting down, which must not pause the sink.
@@ -63,7 +65,8 @@ impl Outlet {
             sink,
             sender,
             senders: Semaphore::new(SENDERS_MAX),
-            rejections: AtomicU32::new(0),
+            rejections: parking_lot::Mutex::default(),
+            pause_senders,
             closed: CancellationToken::new(),
             held_until: parking_lot::Mutex::default(),
         }

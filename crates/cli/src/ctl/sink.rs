@@ -232,6 +232,9 @@ fn print_notes(sink: &Sink) {
     if let Some(rate) = sink.rate {
         println!("{name} sends at most {rate} messages a second on each connection");
     }
+    if let Some(senders @ 2..) = sink.pause_senders {
+        println!("{name} pauses for rejections only if they concern {senders} senders");
+    }
     if sink.skipped > 0 {
         println!(
             "{name} has skipped {} matching messages, because they had QoS 0 or a topic in direct_filters",

@@ -25,10 +25,11 @@ fn the_message_that_blocks_a_sink_is_named_and_can_be_skipped() {
     theirs.ctl("acl add deny publish chat/m");
     ours.ctl("history set $events/dead-letters/# --for 1d");
     let added = ours.ctl(&format!(
-        "sink add out --filter chat/# --url mqtt://127.0.0.1:{} --rate 500",
+        "sink add out --filter chat/# --url mqtt://127.0.0.1:{} --rate 500 --pause-senders 3",
         theirs.port
     ));
     assert_eq!(added["rate"], 500);
+    assert_eq!(added["pause_senders"], 3);
     ours.ctl("sink pause out");
     let publish = |topic| {
         ours.http.expect(

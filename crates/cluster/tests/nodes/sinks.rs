@@ -543,3 +543,17 @@ async fn an_invalid_sink_is_refused_with_its_field() {
         Err(SinkError::Exists)
     ));
 }
+
+#[tokio::test]
+async fn the_rejected_messages_of_one_sender_need_not_pause_a_sink() {
+    let nodes = nodes(1, 1).await;
+    let node = &nodes[0];
+    let receiver = Receiver::start().await;
+    let mut sink = sink("db", &["a"], &receiver, None);
+    sink.destination.pause_senders = std::num::NonZeroU8::new(2);
+    node.cluster.sinks.add(sink).await.unwrap();
+    receiver.answer(Some(400));
+    publish(node, "a", 0..110).await;
+    let status = status(node, "all dead letters", |it| it.dead_letters == 110).await;
+    assert_eq!(status.sink.pause, None);
+}

@@ -182,6 +182,8 @@ impl Version {
     pub const HISTORY_QUOTA: Self = Self(7);
     /// A node that is slow or drained can be taken out of service.
     pub const SERVICE_STATES: Self = Self(7);
+    /// A sink can pause only for the rejected messages of several senders.
+    pub const SINK_PAUSE_SENDERS: Self = Self(7);
 
     /// The newest format that this release reads and writes.
     pub const NEWEST: Self = Self(7);

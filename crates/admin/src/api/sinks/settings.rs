@@ -1,7 +1,7 @@
 //! The body that adds or changes a sink. It holds secrets, so it has no `Debug`, and no error quotes it.
 
 use std::collections::BTreeMap;
-use std::num::NonZeroU32;
+use std::num::{NonZeroU8, NonZeroU32};
 
 use magpie_broker::history::parse_time_ms;
 use magpie_failpoint::wall_ms;
@@ -62,6 +62,9 @@ pub(super) struct SinkSettings {
     mqtt_version: Option<MqttVersion>,
     /// The most messages a second on each connection; 0 removes the limit. It needs data format 6.
     rate: Option<u32>,
+    /// 100 rejections in a row pause the sink only if they concern this many senders, at most 255;
+    /// 0 removes the condition. It needs data format 7.
+    pause_senders: Option<u8>,
     /// The timeout of one attempt: 100 to 120,000 milliseconds, by default 15,000.
     timeout_ms: Option<u32>,
     /// The budget of one copy of the backlog: at least 64 KiB, by default 1 GiB.
@@ -156,6 +159,9 @@ impl SinkSettings {
             ),
             mqtt_version: self.mqtt_version.unwrap_or(known.mqtt_version),
             rate: self.rate.map_or(known.rate, NonZeroU32::new),
+            pause_senders: self
+                .pause_senders
+                .map_or(known.pause_senders, NonZeroU8::new),
         };
         destination.validate()?;
         Ok(destination)

@@ -34,6 +34,9 @@ pub(super) struct Options {
     /// The most messages a second on each connection: one for each partition, or with Kafka for each node
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
+    /// Pause after 100 rejections in a row only if they concern this many senders; by default 1
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
+    pause_senders: Option<u8>,
     /// Disk space for one copy of the backlog, such as 5GiB; by default 1GiB
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     bytes: Option<u64>,
@@ -91,6 +94,7 @@ pub(super) enum Setting {
     Sasl,
     Batch,
     Rate,
+    PauseSenders,
     ClientCert,
     TopicPrefix,
     Login,
@@ -108,6 +112,7 @@ impl Options {
             "headers": self.header_file.as_deref().map(read_headers).transpose()?,
             "batch": self.batch,
             "rate": self.rate,
+            "pause_senders": self.pause_senders,
             "bytes_max": self.bytes,
             "timeout_ms": self.timeout.map(|it| u32::try_from(it.as_millis()).unwrap_or(u32::MAX)),
             "ca": self.receiver_ca.as_deref().map(read_pem).transpose()?,
@@ -138,6 +143,7 @@ impl Options {
                 Setting::Sasl => ("sasl_mechanism", json!("")),
                 Setting::Batch => ("batch", json!(0)),
                 Setting::Rate => ("rate", json!(0)),
+                Setting::PauseSenders => ("pause_senders", json!(0)),
                 Setting::ClientCert => ("client_certificate", json!("")),
                 Setting::TopicPrefix => ("topic_prefix", json!("")),
                 Setting::Login => ("username", json!("")),

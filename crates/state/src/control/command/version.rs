@@ -27,6 +27,8 @@ impl Requirement {
     pub const BRIDGES: Self = Self::new(Version::BRIDGES, None, "bridges, and a sink's client certificate, content type and compression, need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of a sink's rate limit.
     pub const SINK_RATE: Self = Self::new(Version::SINK_RATE, Some("rate"), "a sink's rate needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    /// The requirement of a sink that pauses only for several senders.
+    pub const SINK_PAUSE_SENDERS: Self = Self::new(Version::SINK_PAUSE_SENDERS, Some("pause_senders"), "a sink's pause_senders needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of read markers, receipts and chat lists.
     pub const CHATS: Self = Self::new(Version::CHATS, None, "chats and receipts need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of the requests `since`, `watch` and `typing`.
