@@ -14,6 +14,7 @@ from nodes import Cluster
 from packets import user_property
 from report import check, wait_until
 from rig import ask, call, device, join, marker_path, send, take
+from scale_out import metric
 
 SETTINGS = {"CLUSTER__CHAT_PRESENCE": "true"}
 
@@ -115,6 +116,32 @@ def limits_of_watches(cluster: Cluster) -> None:
     same((len(crowd["members"]), crowd["more"]), (1000, True))
 
 
+def busy_member(cluster: Cluster) -> None:
+    node, chat = cluster.nodes[0], "chat/busy"
+    users = [f"calm{number}" for number in range(10)]
+    join(node, [(user, chat) for user in (*users, "busy", "onlooker")], receipts=True)
+    onlooker, calm = device(node, "onlooker"), [device(node, user) for user in users]
+    busy = [device(node, "busy", f"busy{number}") for number in range(8)]
+    ask(onlooker, chat, watch=True)
+    for typist in busy * 5 + calm:
+        ask(typist, chat, typing=True)
+    for user in users:
+        notice(onlooker, "typing", user=user)
+    ids = [it["id"] for it in call(node, "POST", "/publish", {"messages": [{"topic": chat, "payload": "x", "qos": 1}] * 600})["results"]]
+    for number, message in enumerate(ids):
+        ask(busy[number % len(busy)], chat, read=message)
+    notice(onlooker, "member_read", user="busy", read=ids[-1])
+
+
+def refused_marks(cluster: Cluster) -> None:
+    node, chat = cluster.nodes[0], "chat/" + "x" * 60_000
+    stranger, before = device(node, "stranger"), metric(node, "magpie_log_written_bytes_total")
+    for _ in range(50):
+        same(ask(stranger, chat, muted_until_ms=1)["code"], "not_authorized")
+    written = metric(node, "magpie_log_written_bytes_total") - before
+    check(written < 25 * len(chat), f"the log has grown by {written} bytes")
+
+
 def notices_of_erasures(cluster: Cluster) -> None:
     first, second, _ = cluster.nodes
     chat, path = "chat/announced", "/messages/chat%2Fannounced"
@@ -182,6 +209,8 @@ CASES = {
     "a list with since has only the changes, also across pages": changes,
     "a watch tells receipts, typing, presence and members": watching,
     "the limits of watches": limits_of_watches,
+    "a busy member neither hides other typists nor ends watches": busy_member,
+    "the marks of a stranger are not written to the log": refused_marks,
     "erasures are announced under a rule that asks for it": notices_of_erasures,
     "a delete reaches scheduled and retained messages of its sender": deletes_outside_history,
     "members with a wildcard get push events": push_to_wildcards,

@@ -6,6 +6,7 @@ use magpie_state::{ClientId, PartitionId, Position, TopicMembership};
 use serde::{Deserialize, Serialize};
 
 use super::Chats;
+use crate::auth::permissions::Permissions;
 use crate::clock;
 use crate::delivery::history::{Code, Failure, unavailable};
 
@@ -102,6 +103,19 @@ impl Chats {
             index,
             ..self.marked(&membership, partition)
         })
+    }
+
+    /// Refuses a mark by a connection's copy of the memberships, so that it is not written to the
+    /// log. The partition checks again.
+    pub(crate) fn authorize_mark(
+        &self,
+        permissions: &Permissions,
+        chat: &TopicName,
+    ) -> Result<(), Failure> {
+        self.require_chats()?;
+        let memberships = permissions.memberships();
+        let membership = memberships.and_then(|it| it.has_receipts(chat.as_str()));
+        membership.map(drop).ok_or_else(no_member)
     }
 
     pub(super) async fn readers(

@@ -3,6 +3,7 @@
 //! Markers and typing arrive as notices from all nodes. A notice of a membership, or the loss of any notices, makes the node read the members
 //! again, so their order does not matter. Presence is polled. A watcher that misses notices finds its channel closed.
 
+mod member_rate;
 mod roster;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,6 +111,8 @@ impl Watches {
                     self.is_used.notified().await;
                     continue;
                 }
+                let deferred = chats.iter().flat_map(|it| it.roster.lock().take_deferred());
+                self.handle(deferred.collect());
                 let users =
                     BTreeSet::from_iter(chats.iter().flat_map(|it| it.roster.lock().users()));
                 let online = self.presence(users.into_iter().collect()).await;

@@ -89,12 +89,17 @@ impl Marks {
             previous: None,
         };
         self.open.push_back((open, result));
+        let authorized = chats.authorize_mark(client.permissions, &chat);
         task::spawn(async move {
             if let Some(previous) = previous {
                 let _ = previous.await;
             }
+            let marked = match authorized {
+                Ok(()) => chats.mark(user, chat, by, mark, hurry).await,
+                Err(failure) => Err(failure),
+            };
             // The connection may have closed.
-            let _ = reply_to.send(chats.mark(user, chat, by, mark, hurry).await);
+            let _ = reply_to.send(marked);
             drop(ending);
         });
     }

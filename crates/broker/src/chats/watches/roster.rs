@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
+use super::member_rate::MemberRate;
 use crate::chats::request::notice;
 use crate::limits::token_bucket::TokenBucket;
 
@@ -19,7 +20,10 @@ use crate::limits::token_bucket::TokenBucket;
 pub(super) const MEMBERS_MAX: u32 = 1000;
 /// The most notices a second, apart from typing, which has a rate of its own and is dropped beyond it.
 const NOTICES_PER_S: u64 = 200;
-const TYPING_PER_S: u64 = 10;
+const TYPING_PER_S: u64 = 20;
+/// One member's part of those rates. Its further markers are deferred.
+const MEMBER_MARKERS_PER_S: u64 = 20;
+const MEMBER_TYPING_PER_S: u64 = 5;
 /// New watches wait this long after a chat has exceeded its rate.
 const PAUSE: Duration = Duration::from_secs(2);
 /// The most batches by which a watcher may fall behind.
@@ -48,6 +52,10 @@ pub(super) struct Roster {
     watchers: broadcast::Sender<Batch>,
     rate: TokenBucket,
     typing_rate: TokenBucket,
+    typists: MemberRate,
+    readers: MemberRate,
+    /// The newest marker of each member that has exceeded its rate.
+    deferred: BTreeMap<Text, Position>,
     pub(super) paused_until: Instant,
     /// Whether a task is about to read the members.
     pub(super) is_outdated: bool,
@@ -77,6 +85,9 @@ impl Roster {
             watchers: broadcast::Sender::new(BATCHES_MAX),
             rate: TokenBucket::new(NOTICES_PER_S, now.into_std()),
             typing_rate: TokenBucket::new(TYPING_PER_S, now.into_std()),
+            typists: MemberRate::new(MEMBER_TYPING_PER_S, now),
+            readers: MemberRate::new(MEMBER_MARKERS_PER_S, now),
+            deferred: BTreeMap::new(),
             paused_until: now,
             is_outdated: false,
         }
@@ -118,18 +129,25 @@ impl Roster {
     /// Returns whether the members must be read again.
     pub(super) fn handle(&mut self, all: Vec<ChatActivity>) -> bool {
         let (mut changes, mut is_outdated) = (Vec::new(), false);
+        let now = Instant::now();
         for ChatActivity { user, kind, .. } in all {
             let is_covered = self.last.as_ref().is_none_or(|last| user <= *last);
             match (kind, self.members.get_mut(&user)) {
                 (ActivityKind::Typing, _) => {
-                    let is_allowed = self.typing_rate.try_take(1, Instant::now().into_std());
+                    let is_allowed = self.typists.admit(&user, now)
+                        && self.typing_rate.try_take(1, now.into_std());
                     changes.extend(is_allowed.then(|| ("typing", user, json!({}))));
                 }
                 (ActivityKind::Membership, _) => is_outdated |= is_covered,
                 // It has overtaken the read that finds its member.
                 (ActivityKind::Read(_), None) if is_covered => is_outdated = true,
                 (ActivityKind::Read(read), Some(member)) if read <= member.read => {}
+                (ActivityKind::Read(read), _) if !self.readers.admit(&user, now) => {
+                    let newest = self.deferred.entry(user).or_default();
+                    *newest = read.max(*newest);
+                }
                 (ActivityKind::Read(read), member) => {
+                    self.deferred.retain(|of, at| *of != user || *at > read);
                     member.into_iter().for_each(|it| it.read = read);
                     changes.push(("member_read", user, json!({"read": self.id(read)})));
                 }
@@ -137,6 +155,17 @@ impl Roster {
         }
         self.send(changes);
         is_outdated
+    }
+
+    /// The markers that must be [handled](Self::handle) again.
+    pub(super) fn take_deferred(&mut self) -> Vec<ChatActivity> {
+        let deferred = std::mem::take(&mut self.deferred).into_iter();
+        let activity = deferred.map(|(user, read)| ChatActivity {
+            user,
+            chat: self.topic.clone(),
+            kind: ActivityKind::Read(read),
+        });
+        activity.collect()
     }
 
     /// Takes the result of a read, and the presence of its [new users](Self::new_users).
