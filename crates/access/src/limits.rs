@@ -9,7 +9,7 @@ pub struct Limits {
     /// The PUBLISH packets per second that each client may send.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publish_rate: Option<u32>,
-    /// The payload bytes per second that each client may send.
+    /// The bytes per second that each client may send.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publish_bytes_rate: Option<u64>,
     /// The size in bytes of the largest packet that a client may send.

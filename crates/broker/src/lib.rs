@@ -35,7 +35,7 @@ pub use config::{Config, ConnectionConfig, HistoryConfig, SysTopicsConfig};
 pub use delivery::history;
 pub use delivery::subscribers::SubscriptionInfo;
 pub use handle::ClientInfo;
-pub use limits::publish_rate::RatePolicy;
+pub use limits::publish_rate::{BytesCount, RatePolicy};
 pub use limits::session::SessionConfig;
 pub use magpie_auth::{AnonymousAccess, Login};
 pub use magpie_config::Problem;

@@ -6,6 +6,7 @@ pub(crate) mod closing_turns;
 pub(crate) mod connect_rate;
 pub(crate) mod dropped_publishes;
 pub(crate) mod publish_rate;
+mod recent_buckets;
 pub(crate) mod session;
 pub(crate) mod slots;
 pub(crate) mod spent_budgets;

@@ -417,7 +417,7 @@ mod schema {
         /// PUBLISH packets per second of each client.
         #[schemars(skip_serializing_if = "Option::is_none")]
         publish_rate: Option<u32>,
-        /// Payload bytes per second of each client.
+        /// Bytes per second of each client.
         #[schemars(skip_serializing_if = "Option::is_none")]
         publish_bytes_rate: Option<u64>,
         /// The largest packet in bytes: 1024 to 8388608, or 0 for the maximum.

@@ -43,6 +43,18 @@ impl Driver {
             let refused = Answer::AttachRefused(ReasonCode::NotAuthorized);
             return self.session.handle_answer(ticket, refused, now);
         };
+        if let Some(rate) = &self.rate
+            && self.node.config.session.counts_packets()
+            && let subject = &permissions.identity().subject
+            && !self
+                .node
+                .spent_budgets
+                .admit_connect(subject, rate, wanted.will.as_deref(), now)
+        {
+            self.node.metrics.rate_exceeded.increment(1);
+            let refused = Answer::AttachRefused(ReasonCode::ConnectionRateExceeded);
+            return self.session.handle_answer(ticket, refused, now);
+        }
         let access = &self.node.access;
         let will = wanted.will.as_ref();
         if let Some(reason) = will.and_then(|it| refusal_of_will(&self.node.cluster, it)) {

@@ -213,6 +213,10 @@ impl Driver {
     }
 
     fn release(&mut self, ticket: Ticket, packet_id: PacketId, known: bool, now: Instant) {
+        if !known {
+            // No counted PUBLISH precedes this PUBREL.
+            self.count_request(0, now);
+        }
         self.ensure_publisher();
         let (Some(publisher), Some(persistent)) = (&mut self.publisher, &self.persistent) else {
             return self.session.handle_answer(ticket, Answer::Released, now);

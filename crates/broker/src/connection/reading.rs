@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::BytesMut;
-use magpie_codec::{Packet, Publish};
+use magpie_codec::Packet;
 use magpie_failpoint::fail_point;
 use magpie_session::Eviction;
 use tokio_util::io::poll_read_buf;
@@ -156,16 +156,11 @@ impl Driver {
                 self.is_stalled = !buffer.is_empty();
                 return;
             }
+            let unread = buffer.len();
             match self.decoder.decode(buffer) {
                 Ok(Some(packet)) => {
                     self.note_packet(&packet);
-                    if let Packet::Publish(publish) = &packet
-                        && self.rate.is_some()
-                        && self.is_too_fast(
-                            u64::from(!self.is_request(publish)),
-                            publish.payload.len(),
-                            now,
-                        )
+                    if self.rate.is_some() && self.count_packet(&packet, unread - buffer.len(), now)
                     {
                         return;
                     }
@@ -190,10 +185,38 @@ impl Driver {
         }
     }
 
-    /// Requests to `$history/` and `$chats/` have a rate of their own.
-    fn is_request(&self, publish: &Publish) -> bool {
-        let topic = self.session.topic_of(publish);
-        topic.is_some_and(|it| self.node.history.reserves(it.as_str()))
+    /// Counts a packet of this size. Returns the same as [`is_too_fast`](Self::is_too_fast).
+    fn count_packet(&mut self, packet: &Packet, bytes: usize, now: Instant) -> bool {
+        let Packet::Publish(publish) = packet else {
+            if let Packet::Subscribe(_) | Packet::Unsubscribe(_) = packet {
+                self.count_request(bytes, now);
+            }
+            return false;
+        };
+        let topic = self.session.topic_of(publish).map_or("", |it| it.as_str());
+        // Requests to `$history/` and `$chats/` have a rate of their own.
+        let is_request = self.node.history.reserves(topic);
+        if !self.node.config.session.counts_packets() {
+            return self.is_too_fast(u64::from(!is_request), publish.payload.len(), now);
+        }
+        // A record also has the client id, and the topic that an alias stands for.
+        let aliased = publish.topic.as_ref().map_or(topic.len(), |_| 0);
+        let bytes = bytes + aliased + self.session.client_id().map_or(0, |it| it.len());
+        if is_request {
+            self.count_request(bytes, now);
+            return false;
+        }
+        self.is_too_fast(1, bytes, now)
+    }
+
+    /// Counts a packet that is no message but can cause a write, if whole packets count.
+    pub(super) fn count_request(&mut self, bytes: usize, now: Instant) {
+        if let Some(rate) = &mut self.rate
+            && self.node.config.session.counts_packets()
+            && rate.count_request(bytes, now)
+        {
+            self.node.metrics.rate_exceeded.increment(1);
+        }
     }
 
     /// Counts against the client's rate limits. Returns true if the message is rejected and the connection must close.

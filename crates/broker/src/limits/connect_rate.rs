@@ -2,16 +2,13 @@
 //!
 //! The listener checks them before any handshake, so they know nothing of TLS or MQTT.
 
-use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Instant;
 
 use parking_lot::Mutex;
 
+use crate::limits::recent_buckets::RecentBuckets;
 use crate::limits::token_bucket::TokenBucket;
-
-/// The most addresses in each of the table's two generations.
-const ADDRESSES_MAX: usize = 16 * 1024;
 
 /// The limits on connections per second, for the node and for each address.
 pub(crate) struct ConnectRates {
@@ -55,36 +52,24 @@ impl ConnectRates {
     }
 }
 
-/// A token bucket per address, in two generations: when the newer is full, the older is dropped. A client with enough addresses to exploit that is
-/// still bounded by the node's limit.
+/// A client with enough addresses to overflow the table is still bounded by the node's limit.
 struct Addresses {
     per_second: u32,
-    newer: HashMap<IpAddr, TokenBucket>,
-    older: HashMap<IpAddr, TokenBucket>,
+    buckets: RecentBuckets<IpAddr>,
 }
 
 impl Addresses {
     fn new(per_second: u32) -> Self {
         Self {
             per_second,
-            newer: HashMap::new(),
-            older: HashMap::new(),
+            buckets: RecentBuckets::default(),
         }
     }
 
     fn take(&mut self, address: IpAddr, now: Instant) -> bool {
         let key = address_key(address);
-        if !self.newer.contains_key(&key) {
-            if self.newer.len() >= ADDRESSES_MAX {
-                self.older = std::mem::take(&mut self.newer);
-            }
-            let known = self.older.remove(&key);
-            let bucket = known.unwrap_or_else(|| TokenBucket::new(self.per_second.into(), now));
-            self.newer.insert(key, bucket);
-        }
-        self.newer
-            .get_mut(&key)
-            .is_none_or(|bucket| bucket.try_take(1, now))
+        let bucket = self.buckets.of(key, self.per_second.into(), now);
+        bucket.try_take(1, now)
     }
 }
 
@@ -106,6 +91,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::limits::recent_buckets::KEYS_MAX as ADDRESSES_MAX;
 
     fn address(text: &str) -> IpAddr {
         text.parse().unwrap()
@@ -145,7 +131,7 @@ mod tests {
         assert!(addresses.take(address("192.0.2.1"), now));
         for number in 0..5 * ADDRESSES_MAX as u32 {
             addresses.take(std::net::Ipv4Addr::from(number).into(), now);
-            assert!(addresses.newer.len() <= ADDRESSES_MAX);
+            assert!(addresses.buckets.newer_len() <= ADDRESSES_MAX);
             assert!(addresses.older.len() <= ADDRESSES_MAX);
         }
     }

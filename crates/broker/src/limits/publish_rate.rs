@@ -9,6 +9,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::token_bucket::TokenBucket;
 
+/// With [`BytesCount::Packet`], a request costs this many bytes beyond its size, because even the
+/// smallest can cause a commit.
+const REQUEST_BYTES: u64 = 1024;
+/// At a low byte rate, that cost is reduced to allow about this many requests a second.
+const REQUESTS_PER_S_MIN: u64 = 64;
+
+/// The bytes that count towards a client's byte rate.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum BytesCount {
+    /// Only the payloads of PUBLISH packets.
+    #[default]
+    Payload,
+    /// All packets with which a client can write to the log, whole.
+    Packet,
+}
+
 /// The action taken when a client exceeds its publish rate limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -75,6 +92,27 @@ impl PublishRate {
             RatePolicy::Disconnect if fits_burst => RateVerdict::Disconnect,
             _ => RateVerdict::Throttle,
         }
+    }
+
+    /// Counts a packet that is no message. It only throttles: a client that was disconnected for its
+    /// SUBSCRIBE packets would repeat them on every connection. Returns whether reading must pause.
+    pub(crate) fn count_request(&mut self, bytes: usize, now: Instant) -> bool {
+        let pause = self.bytes.take(self.request_cost(bytes), now);
+        if pause.is_zero() {
+            return false;
+        }
+        let until = match self.policy {
+            RatePolicy::Throttle => now.checked_add(pause),
+            // With an empty bucket, the next message would disconnect the client.
+            RatePolicy::Disconnect => Some(self.bytes.full_at()),
+        };
+        self.paused_until = self.paused_until.max(until);
+        true
+    }
+
+    /// The bytes that a request of this size counts as.
+    pub(crate) fn request_cost(&self, bytes: usize) -> u64 {
+        bytes as u64 + REQUEST_BYTES.min(self.bytes.per_s() / REQUESTS_PER_S_MIN)
     }
 
     /// Continues the limiter of a closed connection that had the same rates.

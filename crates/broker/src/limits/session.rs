@@ -8,7 +8,7 @@ use magpie_config::Problem;
 use magpie_session::Limits;
 use serde::{Deserialize, Serialize};
 
-use crate::limits::publish_rate::{PublishRate, RatePolicy};
+use crate::limits::publish_rate::{BytesCount, PublishRate, RatePolicy};
 
 /// A SUBSCRIBE with up to this many filters gets a SUBACK, even if some of them are refused.
 const FILTERS_DECODED_MAX: usize = 65_535;
@@ -72,8 +72,12 @@ pub struct SessionConfig {
     pub max_subscriptions_per_client: u32,
     /// Rate limit for one client in PUBLISH packets per second, with a burst of one second. 0 means no limit. Default 0.
     pub publish_rate: u32,
-    /// Rate limit for one client in payload bytes per second, with a burst of one second. 0 means no limit. Default 0B.
+    /// Rate limit for one client in bytes per second, with a burst of one second. 0 means no limit. Default 0B.
     pub publish_bytes_rate: ByteSize,
+    /// The bytes that `publish_bytes_rate` counts: each `payload`, or each whole `packet` that can
+    /// cause a write, including properties, subscriptions and wills. Use `packet` for untrusted
+    /// clients. Default payload.
+    pub publish_bytes_count: BytesCount,
     /// The action when a client exceeds a rate limit: `throttle` pauses reading from it (backpressure); `disconnect` closes its connection with 0x96.
     /// Default throttle.
     pub publish_rate_policy: RatePolicy,
@@ -111,6 +115,7 @@ impl Default for SessionConfig {
             max_subscriptions_per_client: limits.subscriptions_max,
             publish_rate: 0,
             publish_bytes_rate: ByteSize::b(0),
+            publish_bytes_count: BytesCount::Payload,
             publish_rate_policy: RatePolicy::Throttle,
             copy_per_subscription_id: true,
             topic_levels: limits.topic_levels_max,
@@ -132,6 +137,10 @@ impl SessionConfig {
         let bytes = limits.publish_bytes_rate;
         let bytes = bytes.map_or(self.publish_bytes_rate, ByteSize::b);
         PublishRate::new(messages, bytes, self.publish_rate_policy, now)
+    }
+
+    pub(crate) fn counts_packets(&self) -> bool {
+        self.publish_bytes_count == BytesCount::Packet
     }
 
     /// Adds a problem for each invalid setting.

@@ -8,9 +8,11 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use magpie_access::Subject;
+use magpie_codec::{Message, Will};
 use parking_lot::Mutex;
 
 use super::publish_rate::PublishRate;
+use super::recent_buckets::RecentBuckets;
 
 /// Beyond this many, a closed connection's limiter is forgotten. They take about 100 bytes each.
 const KEPT_MAX: usize = 65_536;
@@ -25,6 +27,9 @@ const SWEEP_EVERY: Duration = Duration::from_secs(1);
 pub(crate) struct SpentBudgets {
     hasher: RandomState,
     table: Mutex<Table>,
+    /// The byte budget for the CONNECT packets of each owner. A connection's own limiter cannot
+    /// bound those, because it begins after the attach has committed.
+    connects: Mutex<RecentBuckets<u64>>,
 }
 
 #[derive(Debug, Default)]
@@ -36,6 +41,30 @@ struct Table {
 }
 
 impl SpentBudgets {
+    /// Counts a CONNECT, unless its user's earlier ones have overdrawn the byte rate. Returns whether
+    /// the client may attach.
+    pub(crate) fn admit_connect(
+        &self,
+        subject: &Subject,
+        rate: &PublishRate,
+        will: Option<&Will>,
+        now: Instant,
+    ) -> bool {
+        let will = will.map(|it| Message {
+            properties: it.properties.clone(),
+            ..Message::new(it.topic.clone(), it.payload.clone())
+        });
+        let cost = rate.request_cost(subject.client_id.len() + will.map_or(0, |it| it.bytes()));
+        let (_, bytes_per_s) = rate.per_s();
+        let mut connects = self.connects.lock();
+        let bucket = connects.of(self.owner(subject, rate), bytes_per_s, now);
+        let is_admitted = bucket.try_take(0, now);
+        if is_admitted {
+            bucket.take(cost, now);
+        }
+        is_admitted
+    }
+
     /// Keeps the limiter of a connection that closes.
     pub(crate) fn keep(&self, subject: &Subject, rate: PublishRate, now: Instant) {
         let owner = self.owner(subject, &rate);

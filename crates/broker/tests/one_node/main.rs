@@ -16,6 +16,7 @@ mod node;
 mod order;
 mod overlap;
 mod own_limits;
+mod packet_rate;
 mod qos2;
 mod refused;
 mod renewal;

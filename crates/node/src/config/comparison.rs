@@ -51,7 +51,7 @@ const OWN: &[(&str, &str)] = &[
         "session",
         "connect_timeout publish_deadline keep_alive_max receive_maximum enforce_receive_maximum inflight_max adaptive_inflight \
         max_packet_size max_connect_size max_subscriptions_per_client publish_rate publish_bytes_rate publish_rate_policy \
-        copy_per_subscription_id topic_levels check_payload_format server_reference response_information",
+        publish_bytes_count copy_per_subscription_id topic_levels check_payload_format server_reference response_information",
     ),
     ("cluster", "slow_after"),
     ("mailbox", "bytes_max"),

@@ -22,6 +22,7 @@ const PUBLIC_TYPES: &[&str] = &[
     "ByteSize",
     "PathBuf",
     "SocketAddr",
+    "BytesCount",
     "ClientCertificate",
     "Kind",
     "LogFormat",

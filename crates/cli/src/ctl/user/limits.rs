@@ -15,7 +15,7 @@ pub(super) struct LimitsArgs {
     /// PUBLISH packets per second of one client; 0: unlimited
     #[arg(long, value_name = "N")]
     publish_rate: Option<u32>,
-    /// Payload bytes per second of one client, as in 100KiB; 0: unlimited
+    /// Bytes per second of one client, as in 100KiB; 0: unlimited
     #[arg(long, value_name = "SIZE")]
     publish_bytes_rate: Option<ByteSize>,
     /// The largest packet of a client, 1KiB to 8MiB; 0: the largest
