@@ -31,6 +31,8 @@ pub(crate) const EDIT_WITHIN_S: u32 = 12;
 pub(crate) const EXPIRE_WITHIN: &str = "history.expire_within";
 /// A plan with this setting may lose queued messages, if their session counts them.
 pub(crate) const QUEUE_LIMIT: &str = "cluster.session_bytes_max";
+/// `cluster.message_hold_bytes` in a plan with [`Fault::Hoard`]. The devices queue far less.
+pub(crate) const HOLD_BYTES: usize = 2 << 20;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Plan {
@@ -432,6 +434,8 @@ pub(crate) enum Fault {
     /// As `Slow`, and checks what is promised if there is no other fault. A slowness of one node
     /// must last for more than 15 s, and only once in a plan.
     ObservedSlow(Slowness),
+    /// One user queues more than [`HOLD_BYTES`] in the only partition. No other may lose a message.
+    Hoard,
     /// Adds a node, which dies for good this many milliseconds after it has started.
     LoseNewNode(u64),
     /// The node gets an empty disk.

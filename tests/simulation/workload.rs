@@ -9,6 +9,7 @@ pub(crate) mod changes;
 mod chats;
 pub(crate) mod device;
 pub(crate) mod faults;
+mod hoarder;
 pub(crate) mod moderator;
 pub(crate) mod operator;
 pub(crate) mod other_broker;

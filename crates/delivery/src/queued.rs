@@ -3,9 +3,12 @@
 //! `fetch` reads them, and `repair` replaces damaged ones. [`retention`] and [`sweep`] delete those that no session needs, which they
 //! learn from [`undelivered`]. `retention_rules` and
 //! `session_limit` enforce the limits on age and size; `eviction` deletes messages for a limit and counts the loss.
+//! `claims` and `holdings` determine whose messages a partition's size limits take.
 
+mod claims;
 mod eviction;
 pub(crate) mod fetch;
+mod holdings;
 pub(crate) mod repair;
 pub mod retention;
 mod retention_rules;
@@ -21,7 +24,12 @@ use magpie_state::partition::PartitionState;
 use magpie_state::{LogMessage, PartitionId, Position};
 
 use crate::queued::fetch::Reader;
+use crate::queued::holdings::Holdings;
+use crate::queued::undelivered::UndeliveredQuery;
 use crate::{Fetch, Fetched};
+
+/// A list of the heaviest holders covers this many topics of a partition, the largest ones.
+const LISTED_TOPICS_MAX: usize = 4096;
 
 /// Reads queued messages, for subscribers that have to catch up from the log. Cheap to clone.
 #[derive(Clone)]
@@ -126,6 +134,29 @@ impl Queued {
         positions: &'a [Position],
     ) -> BoxFuture<'a, Result<Fetched, Error>> {
         self.reader(partition).at(positions)
+    }
+
+    /// The `count` users for which a partition keeps the most bytes outside its log, heaviest first.
+    /// The amounts are lower bounds. The empty name stands for share groups and anonymous clients.
+    ///
+    /// Returns `None` without a local replica, or if a partition does not respond.
+    pub fn heaviest_holders(
+        &self,
+        partition: PartitionId,
+        count: usize,
+    ) -> BoxFuture<'_, Option<Vec<(String, u64)>>> {
+        Box::pin(async move {
+            let group = self.partitions.groups.partition(partition)?;
+            let index = self.partitions.groups.index(partition)?;
+            let query = UndeliveredQuery {
+                asking: self.partitions.asking(),
+                partitions: self.partitions.count(),
+                awaits_reports: false,
+            };
+            let topics = index.heaviest_topics(None, LISTED_TOPICS_MAX).await.ok()?;
+            let holdings = Holdings::measure(partition, &group, &index, &query, &topics).await?;
+            Some(holdings.heaviest(count))
+        })
     }
 
     pub(crate) fn reader(&self, partition: PartitionId) -> Reader<'_> {

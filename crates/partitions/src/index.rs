@@ -10,6 +10,7 @@ mod follow;
 mod queue_size;
 mod records;
 mod repair;
+mod spans;
 mod topic_index;
 mod topics;
 
@@ -29,6 +30,7 @@ use follow::Followed;
 pub use queue_size::{Cut, QueueSize};
 pub use records::Records;
 pub use repair::LocalCopy;
+pub use spans::Span;
 pub use topic_index::KeptTopics;
 pub use topic_index::{Waiting, WaitingFor};
 
@@ -271,19 +273,18 @@ impl PartitionIndex {
         Ok(self.followed.lock().index.kept_bytes_of(filter))
     }
 
-    /// The oldest kept messages that a filter matches, of those up to a place: about `bytes` bytes, at most as many as said.
+    /// The oldest kept messages that a filter matches, of those up to a place: at most as many as said.
     pub async fn oldest_kept_of(
         &self,
         filter: Option<&TopicFilter>,
         upto: Position,
-        bytes: u64,
         count_max: usize,
         topics_max: usize,
     ) -> io::Result<Waiting> {
         self.follow(self.group.applied()).await?;
         let followed = self.followed.lock();
         let index = &followed.index;
-        Ok(index.oldest_kept_of(filter, upto, bytes, count_max, topics_max))
+        Ok(index.oldest_kept_of(filter, upto, count_max, topics_max))
     }
 
     /// How big it is, as far as it is built.

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
-use super::{operator, partial_partition, refill, slips, slowness};
+use super::{hoarder, operator, partial_partition, refill, slips, slowness};
 use crate::hooks::ARMED;
 use crate::machine::Machine;
 use crate::os::{lock, random};
@@ -44,6 +44,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
     let turn = match fault {
         Fault::RemoveNode(_)
         | Fault::ObservedSlow(_)
+        | Fault::Hoard
         | Fault::LoseNewNode(_)
         | Fault::ReplaceNode(_)
         | Fault::MoveFilesAway(_)
@@ -58,7 +59,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         Fault::Isolate(node) => Trouble::Isolated(node),
         Fault::Freeze(node) => Trouble::Frozen(node),
         Fault::WrongClock { .. } => Trouble::WrongClock,
-        Fault::FailReceiver => Trouble::Outside,
+        Fault::FailReceiver | Fault::Hoard => Trouble::Outside,
         _ => Trouble::Other,
     };
     let index = world.record.borrow().faults.len();
@@ -167,6 +168,7 @@ async fn apply(
                 sleep(Duration::from_millis(10)).await;
             }
         }
+        Fault::Hoard => Box::pin(hoarder::observe(world)).await?,
         Fault::Slow(it) => slowness::inject(world, it, time).await,
         Fault::ObservedSlow(it) => Box::pin(slowness::observe(world, it, time)).await?,
         Fault::WrongClock { node, ahead_ms } => {

@@ -1,6 +1,6 @@
 //! Slows down one node or the whole cluster, and observes what clients and the operator then see.
 
-mod canary;
+pub(super) mod canary;
 mod revocation;
 mod sick_node;
 mod whole_cluster;

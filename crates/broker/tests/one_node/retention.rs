@@ -257,3 +257,46 @@ async fn what_has_no_room_is_counted_however_many_topics_it_has() {
     assert_eq!(archive.next_payloads(newest.len()).await, newest);
     archive.hears_nothing().await;
 }
+
+/// A partition with space for 62 messages, and a backend that is offline.
+async fn with_offline_backend() -> (TestNode, TestClient) {
+    let limits = |cluster: &mut magpie_cluster::Config| {
+        hasty(cluster);
+        cluster.partitions = 1;
+        cluster.settings.message_hold_bytes.0 = 65_000;
+    };
+    let node = TestNode::start_limited(limits, |_| {}).await;
+    node.put_to_sleep("worker", &["$share/workers/jobs"]).await;
+    node.put_to_sleep("phone", &["quiet", "flood"]).await;
+    let mut writer = TestClient::connect(node.address, "writer").await;
+    writer.publish("quiet", QOS1, "oldest").await;
+    (node, writer)
+}
+
+#[tokio::test]
+async fn a_client_loses_its_heaviest_topic_before_a_heavier_backend_loses() {
+    let (node, mut writer) = with_offline_backend().await;
+    for (topic, count) in [("jobs", 36), ("flood", 30)] {
+        for number in 0..count {
+            writer.publish(topic, QOS1, of_1_kib(number)).await;
+        }
+    }
+    node.lost_at_least("phone", 4).await;
+    let mut phone = TestClient::resume(node.address, "phone").await;
+    assert_eq!(text(&phone.next().await), "oldest");
+    let mut worker = TestClient::resume(node.address, "worker").await;
+    let jobs = Vec::from_iter((0..36).map(of_1_kib));
+    assert_eq!(worker.next_payloads(jobs.len()).await, jobs);
+}
+
+#[tokio::test]
+async fn an_abandoned_backend_does_not_displace_light_clients() {
+    let (node, mut writer) = with_offline_backend().await;
+    node.put_to_sleep("witness", &["jobs"]).await;
+    for number in 0..70 {
+        writer.publish("jobs", QOS1, of_1_kib(number)).await;
+    }
+    node.lost_at_least("witness", 4).await;
+    let mut phone = TestClient::resume(node.address, "phone").await;
+    assert_eq!(text(&phone.next().await), "oldest");
+}

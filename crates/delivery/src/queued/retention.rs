@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::eviction::{self, Eviction, Limit, by_topic, excess};
+use super::eviction::{self, Eviction, Limit, by_topic};
 use super::retention_rules::{self, Ages};
 use super::sweep::sweep;
 use crate::queued::undelivered::UndeliveredQuery;
@@ -216,12 +216,21 @@ impl Retention {
         };
         // After a failed sweep, the excess may consist of delivered messages.
         let is_swept = swept.is_some();
-        let held = enforce_hold_bytes(&evictor, &index, trimmed.is_none(), is_swept).await;
-        let enforced = retention_rules::enforce(&evictor, &index, &mut round.ages, is_swept).await;
+        if trimmed.is_none() {
+            limit_stuck_log(&evictor, &index).await;
+        }
+        let enforced = retention_rules::enforce(
+            &evictor,
+            &index,
+            &undelivered_query,
+            &mut round.ages,
+            is_swept,
+        )
+        .await;
         let size = index.size();
         let sizes = [size.young, size.kept, size.kept_bytes, size.memory];
         round.sizes.set(sizes);
-        trimmed.and(swept).and(held).and(enforced)
+        trimmed.and(swept).and(enforced)
     }
 }
 
@@ -255,32 +264,20 @@ pub async fn trim(
     Some(())
 }
 
-/// Drops the oldest messages above `message_hold_bytes`. The log counts only while it cannot be trimmed (`is_stuck`), because no session
-/// needs most of it.
-async fn enforce_hold_bytes(
-    evictor: &Eviction,
-    index: &PartitionIndex,
-    is_stuck: bool,
-    is_swept: bool,
-) -> Option<()> {
+/// Drops the oldest messages if trimming has failed for so long that the log itself exceeds
+/// `message_hold_bytes`. Their holders are unknown then.
+async fn limit_stuck_log(evictor: &Eviction, index: &PartitionIndex) -> Option<()> {
     let limit = evictor.config.settings.message_hold_bytes.as_u64();
-    let kept_bytes = index.kept_bytes_of(None).await.ok()?;
     let held = evictor.group.settled(limit, Duration::MAX).unwrap_or(0);
-    let (upto, topics) = if is_stuck && held > evictor.group.with_state(PartitionState::trimmed) {
-        // Trimming has failed for so long that the log itself exceeds the limit.
-        let young = index.oldest_young(held, usize::MAX, usize::MAX);
-        let young = young.await.ok()?;
-        let kept = index.kept_after(Position::START, usize::MAX, usize::MAX, u64::MAX);
-        let mut topics = by_topic(&kept.await.ok()?);
-        topics.extend(by_topic(&young));
-        (Position::end_of(held), topics)
-    } else if let Some(excess) = excess(kept_bytes, limit).filter(|_| is_swept) {
-        let oldest = index.kept_after(Position::START, usize::MAX, usize::MAX, excess);
-        let oldest = oldest.await.ok()?;
-        (oldest.messages.last()?.position, by_topic(&oldest))
-    } else {
+    if held <= evictor.group.with_state(PartitionState::trimmed) {
         return Some(());
-    };
+    }
+    let young = index.oldest_young(held, usize::MAX, usize::MAX);
+    let young = young.await.ok()?;
+    let kept = index.kept_after(Position::START, usize::MAX, usize::MAX, u64::MAX);
+    let mut topics = by_topic(&kept.await.ok()?);
+    topics.extend(by_topic(&young));
+    let upto = Position::end_of(held);
     let removal = move |lost| PartitionCommand::EvictUpTo { upto, lost };
     let partition = evictor.partition;
     let log = move |lost| tracing::warn!(target: LOG, %partition, %upto, lost, limit, "queued messages exceed cluster.message_hold_bytes, oldest dropped");

@@ -1,4 +1,5 @@
-//! Enforces the age and size limits on queued messages: `message_hold_age` and the `retention` rules.
+//! Enforces the age and size limits on queued messages: `message_hold_age`, `message_hold_bytes`
+//! and the `retention` rules.
 //!
 //! The partition leader runs this in each retention round. It covers only messages that have been trimmed from the log; the log's own
 //! limits bound the newer ones.
@@ -9,15 +10,17 @@ use magpie_codec::TopicFilter;
 use magpie_failpoint::wall_ms;
 use magpie_partitions::Config;
 use magpie_partitions::index::{PartitionIndex, Waiting};
+use magpie_state::PartitionId;
 use magpie_state::partition::PartitionCommand;
-use magpie_state::{PartitionId, Position};
 use tokio::time::Instant;
 
 use super::eviction::{Eviction, Limit, by_topic, excess};
+use super::holdings::Holdings;
+use super::undelivered::UndeliveredQuery;
 
 const LOG: &str = "magpie_cluster::queued::retention_rules";
 
-/// The most messages and topics that one command removes.
+/// The most messages that one command removes, and the most topics in a batch of old messages.
 const MESSAGES_MAX: usize = 32_768;
 const TOPICS_MAX: usize = 1024;
 
@@ -49,11 +52,13 @@ impl Ages {
     }
 }
 
-/// Removes at most one batch of messages for each exceeded limit, and for a size limit only if the delivered ones are swept.
+/// Removes at most one batch of messages for each age limit. Enforces the size limits only if the
+/// delivered messages are swept.
 /// Returns `None` if a read or a proposal fails.
 pub(super) async fn enforce(
     evictor: &Eviction,
     index: &PartitionIndex,
+    query: &UndeliveredQuery<'_>,
     ages: &mut Ages,
     is_swept: bool,
 ) -> Option<()> {
@@ -63,17 +68,34 @@ pub(super) async fn enforce(
         if let Some(age) = rule.age {
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
             let upto = index.published_by(now_ms.saturating_sub(age_ms));
-            let old = index.oldest_kept_of(filter, upto, u64::MAX, MESSAGES_MAX, TOPICS_MAX);
+            let old = index.oldest_kept_of(filter, upto, MESSAGES_MAX, TOPICS_MAX);
             evict(evictor, &old.await.ok()?, Limit::Age).await?;
         }
         if let Some(limit) = rule.bytes.filter(|_| is_swept) {
-            let kept = index.kept_bytes_of(filter).await.ok()?;
-            if let Some(excess) = excess(kept, limit) {
-                let all = Position(u64::MAX);
-                let old = index.oldest_kept_of(filter, all, excess, MESSAGES_MAX, TOPICS_MAX);
-                evict(evictor, &old.await.ok()?, Limit::Bytes).await?;
-            }
+            limit_bytes(evictor, index, query, filter, limit).await?;
         }
+    }
+    Some(())
+}
+
+/// Takes the bytes above `limit` from their heaviest holders.
+async fn limit_bytes(
+    evictor: &Eviction,
+    index: &PartitionIndex,
+    query: &UndeliveredQuery<'_>,
+    filter: Option<&TopicFilter>,
+    limit: u64,
+) -> Option<()> {
+    let Some(excess) = excess(index.kept_bytes_of(filter).await.ok()?, limit) else {
+        return Some(());
+    };
+    let partition = evictor.partition;
+    let topics = index.heaviest_topics(filter, usize::MAX).await.ok()?;
+    let holdings = Holdings::measure(partition, &evictor.group, index, query, &topics).await?;
+    let positions = holdings.select(index, excess, limit).await;
+    let kind = filter.map_or(Limit::Room, |_| Limit::Bytes);
+    for positions in positions.chunks(MESSAGES_MAX) {
+        evict(evictor, &index.kept_at(positions).await.ok()?, kind).await?;
     }
     Some(())
 }
@@ -87,7 +109,7 @@ pub(super) async fn exceeds_bytes(
 ) -> Option<bool> {
     let rules = rules(config, partition, partitions).into_iter();
     let limits = rules.filter_map(|rule| Some((rule.filter, rule.bytes?)));
-    for (filter, limit) in limits.chain([(None, config.settings.message_hold_bytes.as_u64())]) {
+    for (filter, limit) in limits {
         if index.kept_bytes_of(filter.as_ref()).await.ok()? > limit {
             return Some(true);
         }
@@ -127,6 +149,12 @@ fn rules(config: &Config, partition: PartitionId, partitions: u16) -> Vec<Rule> 
             bytes: rule.bytes.map(|bytes| bytes.as_u64().div_ceil(share)),
         });
     }
+    // This comes last, because the other rules may free enough.
+    rules.push(Rule {
+        filter: None,
+        age: None,
+        bytes: Some(config.settings.message_hold_bytes.as_u64()),
+    });
     rules
 }
 
@@ -137,7 +165,13 @@ async fn evict(evictor: &Eviction, old: &Waiting, limit: Limit) -> Option<()> {
     let positions = old.messages.iter().map(|it| it.position).collect();
     let removal = |lost| PartitionCommand::Evict { positions, lost };
     let partition = evictor.partition;
-    let log = move |lost| tracing::info!(target: LOG, %partition, limit = limit.name(), lost, "queued messages exceed a retention limit, oldest dropped");
+    let log = move |lost| {
+        if let Limit::Room = limit {
+            tracing::warn!(target: LOG, %partition, lost, "queued messages exceed cluster.message_hold_bytes, dropped from the heaviest holders; see magpie ctl top");
+        } else {
+            tracing::info!(target: LOG, %partition, limit = limit.name(), lost, "queued messages exceed a retention limit, oldest dropped");
+        }
+    };
     evictor.remove(limit, by_topic(old), removal, log).await
 }
 

@@ -8,11 +8,13 @@ use std::time::Duration;
 use magpie_codec::TopicName;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::proto;
-use magpie_partitions::query::{QueryContext, partition_id, replica, unavailable};
+use magpie_partitions::query::{QueryContext, no_replica, partition_id, replica, unavailable};
 use magpie_raft::RaftGroup;
 use magpie_state::partition::PartitionState;
 use magpie_state::{PartitionId, Position};
 use tonic::Status;
+
+use super::claims::Claims;
 
 /// The most bytes of Topic Names in one query.
 const TOPIC_BYTES_MAX: usize = 1 << 20;
@@ -101,6 +103,44 @@ impl Undelivered {
 }
 
 impl UndeliveredQuery<'_> {
+    /// Queries all partition leaders for the holders of each topic. Returns `None` if one did not
+    /// respond.
+    pub(super) async fn claims(
+        &self,
+        partition: PartitionId,
+        group: &RaftGroup<PartitionState>,
+        topics: &[TopicName],
+    ) -> Option<Vec<Claims>> {
+        let request = proto::NeededRequest {
+            partition: u32::from(partition.0),
+            wants_claims: true,
+            ..Default::default()
+        };
+        let mut all = vec![Claims::default(); topics.len()];
+        let merge = |from: usize, reply: &proto::NeededReply| {
+            for claim in &reply.claims {
+                if let Some(claims) = all[from..].get_mut(claim.topic as usize) {
+                    claims.add(Position(claim.above), &claim.user, claim.is_backend);
+                }
+            }
+            // Release 0.5.0 names no users, so its sessions count as anonymous.
+            for (claims, above) in all[from..].iter_mut().zip(&reply.above) {
+                if reply.claims.is_empty() && *above != NOBODY {
+                    claims.add(Position(*above), "", false);
+                }
+            }
+        };
+        self.ask_leaders(request, topics, merge).await?;
+        let mut shared = Undelivered::nobody(topics.len());
+        shared.add_shares(topics, group);
+        for (claims, above) in all.iter_mut().zip(shared.above) {
+            if let Some(above) = above {
+                claims.add(above, "", true);
+            }
+        }
+        Some(all)
+    }
+
     /// Queries all partition leaders about the messages of some topics in `partition`, up to the position `last`. Returns `None` if one
     /// did not respond; the caller must then assume that every message is needed.
     pub async fn ask(
@@ -114,6 +154,29 @@ impl UndeliveredQuery<'_> {
         let pushed = pushed.filter(|it| Some(*it) < last);
         let last = last.filter(|_| self.awaits_reports);
         let mut needed = Undelivered::nobody(topics.len());
+        let request = proto::NeededRequest {
+            partition: u32::from(partition.0),
+            reported_upto: last.map(|it| it.0),
+            pushed_upto: pushed.map(|it| it.0),
+            ..Default::default()
+        };
+        self.ask_leaders(request, topics, |from, reply| needed.add(from, reply))
+            .await?;
+        if group.with_state(|it| it.share_groups().generation()) > 0 {
+            needed.add_shares(topics, group);
+        }
+        needed.inflight.sort_unstable();
+        Some(needed)
+    }
+
+    /// Sends `request` for batches of `topics`. `merge` gets each reply with the index of its first
+    /// topic.
+    async fn ask_leaders(
+        &self,
+        request: proto::NeededRequest,
+        topics: &[TopicName],
+        mut merge: impl FnMut(usize, &proto::NeededReply),
+    ) -> Option<()> {
         let mut from = 0;
         while from < topics.len() {
             let mut bytes = 0;
@@ -125,10 +188,8 @@ impl UndeliveredQuery<'_> {
             let asked = (0..self.partitions).map(|sessions| {
                 let request = proto::NeededRequest {
                     sessions: u32::from(sessions),
-                    partition: u32::from(partition.0),
                     topics: some.iter().map(|topic| topic.as_str().to_owned()).collect(),
-                    reported_upto: last.map(|it| it.0),
-                    pushed_upto: pushed.map(|it| it.0),
+                    ..request
                 };
                 self.asking
                     .leader(PartitionId(sessions), request, ANSWER_WITHIN)
@@ -138,15 +199,11 @@ impl UndeliveredQuery<'_> {
                 if reply.is_pending || reply.above.len() != some.len() {
                     return None;
                 }
-                needed.add(from, &reply);
+                merge(from, &reply);
             }
             from += some.len();
         }
-        if group.with_state(|it| it.share_groups().generation()) > 0 {
-            needed.add_shares(topics, group);
-        }
-        needed.inflight.sort_unstable();
-        Some(needed)
+        Some(())
     }
 }
 
@@ -170,7 +227,14 @@ async fn serve(
     let group = replica(groups, sessions)?;
     group.catch_up().await.map_err(unavailable)?;
     let mut above = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
+    let mut claims = Vec::new();
+    let access = if request.wants_claims {
+        let control = groups.control().ok_or_else(no_replica)?;
+        Some(control.with_state(|state| state.access().snapshot()))
+    } else {
+        None
+    };
+    for (number, topic) in (0..).zip(request.topics) {
         let topic =
             TopicName::try_from(topic).map_err(|_| Status::invalid_argument("not a topic name"))?;
         if let Some(upto) = request.reported_upto
@@ -199,6 +263,20 @@ async fn serve(
             *needed = awaited.clamp(pushed, *needed);
         }
         above.push(needed.map_or(NOBODY, |above| above.0));
+        if let Some(access) = &access {
+            let found = group.with_state(|it| Claims::of(it.sessions(), access, partition, &topic));
+            claims.extend(
+                found
+                    .0
+                    .into_iter()
+                    .map(|(above, holder)| proto::QueueClaim {
+                        topic: number,
+                        above: above.0,
+                        user: holder.user,
+                        is_backend: holder.is_backend,
+                    }),
+            );
+        }
         tokio::task::consume_budget().await;
     }
     let inflight =
@@ -207,5 +285,6 @@ async fn serve(
         above,
         inflight: inflight.into_iter().map(|position| position.0).collect(),
         is_pending: false,
+        claims,
     })
 }

@@ -45,7 +45,8 @@ pub struct ClusterSettings {
     #[serde(with = "humantime_serde")]
     pub log_retain: Duration,
     /// Bytes of queued messages that a partition stores for sessions after its log was trimmed. It also limits the log that a partition holds while
-    /// it cannot determine which messages are needed. Above the limit, the oldest messages are dropped and counted in `magpie_messages_lost_total`.
+    /// it cannot determine which messages are needed. Above the limit, the users with the most
+    /// queued bytes lose their oldest messages, which are counted in `magpie_messages_lost_total`.
     pub message_hold_bytes: ByteSize,
     /// How long a message stays queued for sessions after the log was trimmed; 0s means as long as a session needs it. Older messages are dropped,
     /// and counted in `magpie_messages_lost_total` and in each affected session.
@@ -157,8 +158,8 @@ pub struct RetentionRule {
     /// Older messages are dropped.
     #[serde(default, with = "humantime_serde")]
     pub age: Option<Duration>,
-    /// Above this many bytes in the cluster, the oldest messages are dropped. For a filter with a wildcard, the limit is divided evenly
-    /// among the partitions.
+    /// Above this many bytes in the cluster, the heaviest users lose their oldest messages. For a
+    /// filter with a wildcard, the limit is divided evenly among the partitions.
     #[serde(default)]
     pub bytes: Option<ByteSize>,
 }

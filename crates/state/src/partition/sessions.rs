@@ -281,6 +281,26 @@ impl Sessions {
         lowest
     }
 
+    /// Calls `visit` for each subscription that queues messages to `topic` in `partition`, with its
+    /// user and the position above which it needs them.
+    pub fn for_each_need(
+        &self,
+        partition: PartitionId,
+        topic: &TopicName,
+        mut visit: impl FnMut(Option<&str>, Position),
+    ) {
+        self.interest.for_each_match(topic, |filter, number| {
+            let session = self.table.at(number);
+            let since = session
+                .subscription(filter)
+                .and_then(|it| it.since(partition));
+            let above = since
+                .unwrap_or_default()
+                .max(self.floor(session, partition));
+            visit(session.owner.as_deref(), above);
+        });
+    }
+
     /// Positions of the messages of `partition` that sessions stored here have in flight, ascending. They are needed even if their
     /// subscription has ended.
     #[must_use]

@@ -2,7 +2,10 @@
 
 use super::{Generator, Use};
 use crate::hooks::POINTS;
-use crate::plan::{Action, CHAT, Call, Change, Fault, Leave, Mark, Slowness, Sources, Step};
+use crate::plan::{
+    Action, CHAT, Call, Change, Fault, HOLD_BYTES, Leave, Mark, QUEUE_LIMIT, Slowness, Sources,
+    Step,
+};
 
 /// Makes a fault of one kind, given a node and another one; `None` skips it this time.
 type Kind = fn(&mut Generator, usize, usize) -> Option<Fault>;
@@ -113,6 +116,22 @@ impl Generator {
             let step = Step::Fault(Fault::ObservedSlow(slowness), ms);
             self.plan.steps.insert(0, (0, step));
         }
+    }
+
+    /// Lets one user fill the queues in some plans that have no other cause of a loss.
+    pub(super) fn maybe_add_hoarder(&mut self) {
+        if self.is_disturbed() || self.plan.settings.contains_key(QUEUE_LIMIT) || self.one_in(2) {
+            return;
+        }
+        let settings = [
+            ("partitions", "1"),
+            ("cluster.log_retain", "1s"),
+            ("cluster.message_hold_bytes", &format!("{HOLD_BYTES}B")),
+        ];
+        self.plan
+            .settings
+            .extend(settings.map(|(key, value)| (key.into(), value.into())));
+        self.plan.steps.insert(0, (0, Step::Fault(Fault::Hoard, 0)));
     }
 
     fn slowness(&mut self, node: usize) -> Slowness {

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use magpie_codec::{
-    Ack, Connect, Packet, PacketId, ProtocolVersion, Publish, QoS, ReasonCode, Subscribe,
-    SubscriptionOptions, Will,
+    Ack, Connect, ConnectProperties, Packet, PacketId, ProtocolVersion, Publish, QoS, ReasonCode,
+    Subscribe, SubscriptionOptions, Will,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 use turmoil::net::TcpStream;
 
@@ -23,7 +23,7 @@ use crate::workload::wire::Wire;
 pub(super) const SUPERUSER: &str = "service";
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-pub(super) struct Canary {
+pub(crate) struct Canary {
     name: String,
     wire: Wire,
     last_id: PacketId,
@@ -62,19 +62,46 @@ impl Canary {
         keep_alive_s: u16,
         will: Option<Will>,
     ) -> anyhow::Result<Self> {
+        let claims = json!({"sub": user, "root": user == SUPERUSER});
+        Self::open(node, name, claims, |connect| {
+            connect.keep_alive_s = keep_alive_s;
+            connect.will = will.map(Box::new);
+        })
+        .await
+    }
+
+    /// Begins or resumes a persistent session, with a token that permits everything.
+    pub(crate) async fn resume(node: usize, name: &str, user: &str) -> anyhow::Result<Self> {
+        Self::open(node, name, json!({"sub": user, "root": true}), |connect| {
+            connect.clean_start = false;
+            connect.properties = Some(Box::new(ConnectProperties {
+                session_expiry_interval_s: 3600,
+                ..ConnectProperties::default()
+            }));
+        })
+        .await
+    }
+
+    async fn open(
+        node: usize,
+        name: &str,
+        claims: Value,
+        adjust: impl FnOnce(&mut Connect),
+    ) -> anyhow::Result<Self> {
         let name = format!("{name}-on-{}", name_of(node));
-        let token = token::sign_claims(json!({"sub": user, "root": user == SUPERUSER}));
-        let connect = Connect {
+        let token = token::sign_claims(claims);
+        let mut connect = Connect {
             version: ProtocolVersion::V5,
             is_bridge: false,
             client_id: name.as_str().try_into().expect("valid text"),
             clean_start: true,
-            keep_alive_s,
+            keep_alive_s: 0,
             username: Some("token".try_into().expect("valid text")),
             password: Some(token.into()),
-            will: will.map(Box::new),
+            will: None,
             properties: None,
         };
+        adjust(&mut connect);
         let socket = TcpStream::connect((name_of(node), MQTT_PORT)).await?;
         let mut canary = Self {
             name,
@@ -87,7 +114,7 @@ impl Canary {
         Ok(canary)
     }
 
-    pub(super) async fn subscribe(&mut self, filter: &str) -> anyhow::Result<()> {
+    pub(crate) async fn subscribe(&mut self, filter: &str) -> anyhow::Result<()> {
         let options = SubscriptionOptions {
             qos: QoS::AtLeastOnce,
             no_local: true,
@@ -105,7 +132,7 @@ impl Canary {
     }
 
     /// Publishes at QoS 1, and waits for the acknowledgement.
-    pub(super) async fn publish(&mut self, topic: &str, payload: &str) -> anyhow::Result<()> {
+    pub(crate) async fn publish(&mut self, topic: &str, payload: &str) -> anyhow::Result<()> {
         self.send_message(topic, payload, QoS::AtLeastOnce).await?;
         let is_stored = |it: &_| matches!(it, Packet::PubAck(it) if !it.reason.is_error());
         self.expect("PUBACK", is_stored).await
@@ -131,7 +158,7 @@ impl Canary {
         self.send(Packet::Publish(publish)).await
     }
 
-    pub(super) async fn expect_message(&mut self, payload: &str) -> anyhow::Result<()> {
+    pub(crate) async fn expect_message(&mut self, payload: &str) -> anyhow::Result<()> {
         let is_it = |it: &_| matches!(it, Packet::Publish(it) if it.payload == payload);
         self.expect("message", is_it).await
     }
@@ -172,7 +199,7 @@ impl Canary {
         sent.with_context(|| self.name.clone())
     }
 
-    pub(super) async fn disconnect(mut self) {
+    pub(crate) async fn disconnect(mut self) {
         let _ = timeout(ANSWER_WITHIN, self.wire.disconnect()).await;
     }
 

@@ -7,6 +7,7 @@ use magpie_codec::TopicName;
 use magpie_state::Position;
 
 use super::{Age, Placed, TopicIndex, Waiting, WaitingMessage};
+use crate::index::Span;
 
 /// Following a chain costs this many times as much per message as a scan of the columns.
 const CHAIN_COST: u64 = 8;
@@ -60,6 +61,31 @@ impl TopicIndex {
         messages.map(|message| message.position).collect()
     }
 
+    /// The messages above `after` of these spans, in log order.
+    pub(in crate::index) fn kept_in(
+        &self,
+        spans: &[Span],
+        after: Position,
+    ) -> impl Iterator<Item = Placed> {
+        let heads = spans.iter().filter_map(move |span| {
+            let topic = self.topics.find(&span.topic)?;
+            Some((
+                self.head(topic, Age::Kept, span.after.max(after))?,
+                span.upto,
+            ))
+        });
+        self.merged_from(Age::Kept, heads)
+    }
+
+    /// The bytes of a span, if it has all kept messages of its topic.
+    pub(in crate::index) fn bytes_if_whole(&self, span: &Span) -> Option<u64> {
+        let chain = self.topics.chain(self.topics.find(&span.topic)?, Age::Kept);
+        let is_whole = chain.bytes > 0
+            && span.after < self.kept.position(chain.first)
+            && self.kept.position(chain.last) <= span.upto;
+        is_whole.then_some(chain.bytes)
+    }
+
     /// Whether these topics' chains are quicker to follow than `places` messages are to scan.
     pub(super) fn are_chains_shorter(
         &self,
@@ -78,12 +104,23 @@ impl TopicIndex {
         chains: impl Iterator<Item = (u32, Position)>,
         after: Position,
     ) -> impl Iterator<Item = Placed> {
+        let heads =
+            chains.filter_map(move |(topic, upto)| Some((self.head(topic, age, after)?, upto)));
+        self.merged_from(age, heads)
+    }
+
+    /// Merges chains, each from the number of a place up to a position.
+    fn merged_from(
+        &self,
+        age: Age,
+        heads: impl Iterator<Item = (u32, Position)>,
+    ) -> impl Iterator<Item = Placed> {
         let columns = self.columns(age);
         let within = move |number: u32, upto: Position| {
             let position = columns.position(number);
             (position <= upto).then_some(Reverse((position, number, upto)))
         };
-        let heads = chains.filter_map(|(topic, upto)| within(self.head(topic, age, after)?, upto));
+        let heads = heads.filter_map(|(number, upto)| within(number, upto));
         let mut heads: BinaryHeap<_> = heads.collect();
         let places = std::iter::from_fn(move || {
             let Reverse((_, number, upto)) = heads.pop()?;

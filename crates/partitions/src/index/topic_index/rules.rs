@@ -1,6 +1,8 @@
 //! What limits by time and bytes are about: the oldest kept messages of some topics.
 
-use magpie_codec::TopicFilter;
+use std::cmp::Reverse;
+
+use magpie_codec::{TopicFilter, TopicName};
 use magpie_state::Position;
 
 use super::{Age, LOST_MAX, TopicIndex, Waiting};
@@ -35,23 +37,42 @@ impl TopicIndex {
             .sum()
     }
 
-    /// The oldest kept messages that a filter matches, of those up to a place: as many as have `bytes` bytes together, and at most as many
-    /// as said.
+    /// The `count_max` matching topics with the most kept bytes, in no order.
+    pub(in crate::index) fn heaviest_topics(
+        &self,
+        filter: Option<&TopicFilter>,
+        count_max: usize,
+    ) -> Vec<TopicName> {
+        let bytes = |topic: &u32| self.topics.chain(*topic, Age::Kept).bytes;
+        let mut topics = self.topics_of(filter);
+        topics.retain(|it| bytes(it) > 0);
+        if topics.len() > count_max {
+            topics.select_nth_unstable_by_key(count_max, |it| Reverse(bytes(it)));
+            topics.truncate(count_max);
+        }
+        let names = topics.into_iter().filter_map(|it| self.topics.name(it));
+        names.cloned().collect()
+    }
+
+    fn topics_of(&self, filter: Option<&TopicFilter>) -> Vec<u32> {
+        match filter.map(std::slice::from_ref) {
+            Some(filter) => self.topics.matching(filter, usize::MAX).unwrap_or_default(),
+            None => (0..self.topics.end() as u32).collect(),
+        }
+    }
+
+    /// The oldest kept messages up to `upto` that a filter matches.
     pub(in crate::index) fn oldest_kept_of(
         &self,
         filter: Option<&TopicFilter>,
         upto: Position,
-        bytes: u64,
         count_max: usize,
         topics_max: usize,
     ) -> Waiting {
         if self.kept.len() == 0 || self.kept.position(self.kept.first()) > upto {
             return Waiting::default();
         }
-        let topics = match filter.map(std::slice::from_ref) {
-            Some(filter) => self.topics.matching(filter, usize::MAX).unwrap_or_default(),
-            None => (0..self.topics.end() as u32).collect(),
-        };
+        let topics = self.topics_of(filter);
         let oldest = |topic| {
             let chain = self.topics.chain(topic, Age::Kept);
             let position = (chain.bytes > 0).then(|| self.kept.position(chain.first))?;
@@ -63,14 +84,7 @@ impl TopicIndex {
             .into_iter()
             .take(topics_max)
             .map(|(_, it)| (it, upto));
-        let mut taken = 0;
-        let messages = self
-            .merged(Age::Kept, chains, Position::START)
-            .take_while(|message| {
-                let is_wanted = taken < bytes;
-                taken += u64::from(message.bytes);
-                is_wanted
-            });
+        let messages = self.merged(Age::Kept, chains, Position::START);
         self.waiting(messages.take(count_max))
     }
 

@@ -193,9 +193,7 @@ fn check_kept(
         .clone()
         .filter(|(it, topic)| it.position <= upto && filter.matches(topic));
     let old = Vec::from_iter(old.map(|(it, _)| it.position));
-    let found = index
-        .oldest_kept_of(Some(filter), upto, u64::MAX, 5, 100)
-        .messages;
+    let found = index.oldest_kept_of(Some(filter), upto, 5, 100).messages;
     assert!(found.iter().map(|it| &it.position).eq(old.iter().take(5)));
 
     let (mut topics, mut next) = (Vec::new(), None);
