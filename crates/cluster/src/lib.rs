@@ -20,6 +20,7 @@ mod api;
 mod backup;
 mod erasure;
 mod operator;
+mod permission;
 mod scheduled;
 mod services;
 mod start;

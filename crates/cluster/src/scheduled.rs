@@ -4,7 +4,6 @@
 //! an earlier one, and a cancellation either wins or fails.
 
 pub(crate) mod list;
-mod permission;
 mod requests;
 
 use std::sync::Arc;
@@ -22,7 +21,7 @@ use magpie_state::partition::{PartitionState, Scheduled};
 use magpie_state::{Condition, PartitionId, Position, Publish, Record, ScheduleRecord};
 use magpie_storage::{Log, Space};
 
-use crate::Readiness;
+use crate::{Readiness, permission};
 use magpie_codec::Message;
 use magpie_state::Version;
 

@@ -20,7 +20,7 @@ enum Verdict<'a> {
 }
 
 /// Decides by every change that was committed before the call. Returns `None` if a user's partition does not respond.
-pub(super) async fn check(
+pub(crate) async fn check(
     access: &Access,
     memberships: &TopicMemberships,
     due: &[(Permit, Publish)],
