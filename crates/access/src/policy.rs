@@ -228,6 +228,12 @@ impl Policy {
             })
     }
 
+    /// Whether a deny rule keeps the subject from subscribing at any QoS, even as a member.
+    #[must_use]
+    pub fn hides(&self, subject: &Subject, filter: &str) -> bool {
+        self.undenied(subject, Action::Subscribe, filter) == Modes::NONE
+    }
+
     /// Whether a rule that names the subject's user or client id denies it a subscription with this Topic Filter.
     #[must_use]
     pub fn denies_by_name(&self, subject: &Subject, filter: &str) -> bool {

@@ -169,6 +169,10 @@ pub(super) fn markers_reach_other_devices(record: &Record, found: &mut Found) {
         {
             continue;
         }
+        let delivery = Span {
+            sent,
+            answered: answered.plus_s(1),
+        };
         for view in record
             .views
             .iter()
@@ -181,6 +185,7 @@ pub(super) fn markers_reach_other_devices(record: &Record, found: &mut Found) {
             if record.plan.user(view.device) == Some(mark.user)
                 && Some(view.device) != mark.device
                 && record.connections[view.connection].ended == At::NEVER
+                && !record.may_be_withheld(view.device, CHAT, Right::Subscribe, delivery)
                 && !notices.any(|it| Some(it.read) >= mark.read)
             {
                 found.add(

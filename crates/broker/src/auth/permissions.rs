@@ -150,6 +150,12 @@ impl Permissions {
             || self.basis(filter, qos).is_some()
     }
 
+    /// Whether the client may get the notices of one of its user's chats.
+    pub(crate) fn may_know_of(&mut self, access: &Access, chat: &str) -> bool {
+        self.follow(access);
+        !self.policy.hides(&self.identity.subject, chat)
+    }
+
     /// Removes the unauthorized filters from a SUBSCRIBE, and returns their indexes in the packet.
     pub(crate) fn refuse_filters(
         &mut self,

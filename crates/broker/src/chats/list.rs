@@ -8,8 +8,10 @@ mod sync;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures::future::try_join_all;
+use magpie_access::{Action, Modes, Policy, Subject};
 use magpie_cluster::{HISTORY_SELECTIONS_MAX, HistorySelection, HistoryWindow};
 use magpie_codec::{Text, TopicName};
 use magpie_state::{PartitionId, Position, TopicMembership, Version, VisibleHistory};
@@ -124,13 +126,18 @@ impl Chat {
 
 impl Chats {
     /// Lists a user's chats for the HTTP API, with the history that their memberships allow.
+    /// The cluster's deny rules apply as to a client of that user without a client id.
     ///
     /// # Errors
     /// Chats are not enabled, the query is invalid, or a partition is unavailable.
     pub async fn list(&self, user: &Text, query: &ChatQuery) -> Result<ChatList, Failure> {
-        let list = self
-            .list_within(user, query, usize::MAX, |it| Some(own_windows(it)))
-            .await;
+        let policy = Arc::clone(&self.cluster.access.policy().borrow());
+        let subject = Subject {
+            is_superuser: policy.user(user).is_some_and(|it| it.is_superuser),
+            ..Subject::user(user.clone(), Text::default())
+        };
+        let windows = |it: &TopicMembership| undenied_windows(&policy, &subject, it);
+        let list = self.list_within(user, query, usize::MAX, windows).await;
         count_request("http", &list);
         list
     }
@@ -455,6 +462,22 @@ fn by_partition<T>(
     let mut groups = BTreeMap::<_, Vec<T>>::new();
     rows.for_each(|row| groups.entry(partition(&row)).or_default().push(row));
     groups.into_iter()
+}
+
+/// The [`own_windows`] that no rule denies; `None` if one denies the whole chat.
+fn undenied_windows(
+    policy: &Policy,
+    subject: &Subject,
+    membership: &TopicMembership,
+) -> Option<Vec<HistoryWindow>> {
+    let chat = membership.filter.as_str();
+    if policy.hides(subject, chat) {
+        return None;
+    }
+    if policy.undenied(subject, Action::History, chat) == Modes::NONE {
+        return Some(Vec::new());
+    }
+    Some(own_windows(membership))
 }
 
 /// The history that a membership alone lets its user read.

@@ -73,8 +73,9 @@ impl Driver {
                 }
             }
             MailboxEvent::ChatNotice(notice) => {
-                self.out
-                    .send_chat_notice(&self.node, &self.handle, &self.session, &notice);
+                if let Some(mut memberships) = self.memberships() {
+                    memberships.send_marker_notice(&notice);
+                }
             }
             MailboxEvent::RulesChanged => {
                 self.check_subscriptions(now);

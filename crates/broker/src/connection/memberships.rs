@@ -6,9 +6,11 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use magpie_codec::{QoS, RetainHandling, SubscriptionOptions, TopicFilter};
+use magpie_codec::{Message, QoS, RetainHandling, SubscriptionOptions, TopicFilter};
 use magpie_inbox::Inbox;
-use magpie_session::{Connection, Eviction, Subscription, SubscriptionChange, SubscriptionState};
+use magpie_session::{
+    Connection, Eviction, Subscription, SubscriptionChange, SubscriptionState, chat_topic,
+};
 use magpie_state::{Position, Record, StoredSubscription, TopicMembershipRecord};
 
 use super::writer::Writer;
@@ -89,10 +91,10 @@ impl Memberships<'_> {
     ) {
         self.permissions.set_memberships(Arc::clone(after));
         self.handle.set_memberships(Arc::clone(after));
+        self.send_notices(before, after);
         if let Some(before) = before {
             self.end(before, after, now);
         }
-        self.send_notices(before, after);
     }
 
     /// Subscribes to the memberships that the client lacks, if no rule denies them any more.
@@ -252,9 +254,27 @@ impl Memberships<'_> {
             before.and_then(|it| it.history_of(filter.as_str())) != now.history_of(filter.as_str())
         });
         let events = (left.map(|it| (it.0, "left"))).chain(joined.map(|it| (it.0, "joined")));
-        for notice in events.filter_map(|(filter, event)| plain_notice(filter.as_str(), event)) {
+        for (filter, event) in events {
+            // A leave may overtake the disconnect that a new deny rule causes. The client then
+            // still has the chat, and only this notice makes it drop its copy.
+            let session = self.session.session();
+            let is_known = session.is_some_and(|it| it.subscription(filter).is_some());
+            let chat = filter.as_str();
+            if (is_known || self.permissions.may_know_of(&self.node.access, chat))
+                && let Some(notice) = plain_notice(chat, event)
+            {
+                self.out
+                    .send_chat_notice(self.node, self.handle, self.session, &notice);
+            }
+        }
+    }
+
+    /// Passes on a `read` or `muted` notice, unless a rule denies its chat.
+    pub(super) fn send_marker_notice(&mut self, notice: &Message) {
+        let chat = chat_topic(notice.topic.as_str());
+        if chat.is_some_and(|it| self.permissions.may_know_of(&self.node.access, it)) {
             self.out
-                .send_chat_notice(self.node, self.handle, self.session, &notice);
+                .send_chat_notice(self.node, self.handle, self.session, notice);
         }
     }
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use magpie_access::{Action, Modes};
 use magpie_cluster::HistoryWindow;
 use magpie_codec::{
     Message, MessageProperties, PublishHeader, TopicName, VARIABLE_INT_MAX, publish_bytes,
@@ -49,8 +48,7 @@ impl Requester<'_> {
         self.session.listen_to_chats();
         let permissions = &*self.permissions;
         let (policy, subject) = (self.node.access.policy(), &permissions.identity().subject);
-        let is_denied =
-            |chat: &str| policy.undenied(subject, Action::Subscribe, chat) == Modes::NONE;
+        let is_denied = |chat: &str| policy.hides(subject, chat);
         if !chat.is_empty() && is_denied(chat) {
             return Err(denied());
         }
@@ -73,7 +71,7 @@ impl Requester<'_> {
                 .and_then(|it| it.has_receipts(chat.as_str())),
         )?;
         let (policy, subject) = (self.node.access.policy(), &permissions.identity().subject);
-        let is_allowed = policy.undenied(subject, Action::Subscribe, chat.as_str()) != Modes::NONE;
+        let is_allowed = !policy.hides(subject, chat.as_str());
         is_allowed.then_some(()).ok_or_else(denied)
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use magpie_access::{Action, Modes, Policy, Subject};
+use magpie_access::{Policy, Subject};
 use magpie_codec::{Text, TopicName};
 use magpie_failpoint::{Size, wall_ms};
 use magpie_partitions::groups::Groups;
@@ -99,8 +99,7 @@ fn may_read(policy: &Policy, recipient: &proto::Recipient, now_ms: u64) -> bool 
         ..Subject::anonymous(client_id)
     };
     let by_acl = |filter: &String| !policy.never_lets_subscribe(&subject, filter);
-    let by_membership =
-        |filter: &String| policy.undenied(&subject, Action::Subscribe, filter) != Modes::NONE;
+    let by_membership = |filter: &String| !policy.hides(&subject, filter);
     policy.name_ban(client, user, now_ms).is_none()
         && (recipient.filters.iter().any(by_acl)
             || recipient.membership_filters.iter().any(by_membership))
