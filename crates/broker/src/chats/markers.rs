@@ -144,10 +144,10 @@ impl Chats {
         // A join counts as read for the member's own list, but not as a receipt.
         let showing = members
             .iter()
-            .filter(|it| it.options.receipts && it.marker.read > Position::START);
+            .filter(|it| it.options.receipts && it.receipt() > Position::START);
         let readers = showing.map(|it| MemberMarker {
             user: it.user.to_string(),
-            read: self.history.id(partition, it.marker.read),
+            read: self.history.id(partition, it.receipt()),
         });
         let last = members.get(READERS_MAX as usize - 1);
         Ok(Readers {

@@ -125,7 +125,7 @@ impl TopicMemberships {
         let receipt = mark
             .read
             .filter(|_| is_shown)
-            .map(|_| membership.marker.read.0);
+            .map(|_| membership.receipt().0);
         if is_changed || receipt.is_some() {
             self.notices.send(proto::ChatNotice {
                 user: mark.user.to_string(),

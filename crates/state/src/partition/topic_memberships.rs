@@ -242,7 +242,13 @@ impl MembershipHandler<'_> {
         let count = known.map_or(0, |it| u64::from(it.count));
         let terms = match known.and_then(|it| it.get(filter)).map(|it| it.terms()) {
             Some(terms) if terms.options == options => return Ok(false),
-            Some(terms) => Terms { options, ..terms },
+            Some(mut terms) => {
+                if self.version >= Version::PRIVATE_MARKERS {
+                    let receipt = terms.marker.receipt(terms.options);
+                    terms.marker.set_receipt(receipt, options);
+                }
+                Terms { options, ..terms }
+            }
             None if count >= limits.user_max
                 || count * start.since.len() as u64 >= POSITIONS_MAX =>
             {

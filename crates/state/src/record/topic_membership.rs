@@ -38,6 +38,9 @@ pub struct Marker {
     pub muted_until_ms: u64,
     /// The log index of the last change of the marker, the mute or the options, or of the join; 0 if that was before data format 6.
     pub changed_at: u64,
+    /// The [receipt](TopicMembership::receipt), if it is not the one that the option `receipts`
+    /// implies. It takes space only after that option has changed. Since data format 7.
+    pub(crate) stored_receipt: Option<Position>,
 }
 
 /// The options of a topic membership.
@@ -200,6 +203,8 @@ const RECEIPTS: u8 = 2;
 const HAS_MARKER: u8 = 4;
 /// The index of the last change follows.
 const HAS_CHANGE: u8 = 8;
+/// The receipt follows.
+const HAS_RECEIPT: u8 = 16;
 
 impl Wire for TopicMembershipRecord {
     fn put(&self, out: &mut impl BufMut) {
@@ -263,6 +268,13 @@ impl TopicMembership {
         self.marker.read_since(&self.start)
     }
 
+    /// The highest position that the user has marked while it had the option `receipts`. Other
+    /// members may see only this one. It is [`Position::START`] if there is none.
+    #[must_use]
+    pub fn receipt(&self) -> Position {
+        self.marker.receipt(self.options)
+    }
+
     /// The position at which the user has joined this chat.
     #[must_use]
     pub fn joined(&self) -> Position {
@@ -295,6 +307,23 @@ impl VisibleHistory {
 }
 
 impl Marker {
+    pub(crate) fn receipt(self, options: MembershipOptions) -> Position {
+        self.stored_receipt
+            .unwrap_or_else(|| self.implied_receipt(options))
+    }
+
+    pub(crate) fn set_receipt(&mut self, receipt: Position, options: MembershipOptions) {
+        self.stored_receipt = (receipt != self.implied_receipt(options)).then_some(receipt);
+    }
+
+    const fn implied_receipt(self, options: MembershipOptions) -> Position {
+        if options.receipts {
+            self.read
+        } else {
+            Position::START
+        }
+    }
+
     /// A marker starts at the join.
     pub(crate) fn read_since(self, start: &MembershipStart) -> Position {
         start
@@ -314,7 +343,9 @@ pub(crate) fn put_terms(
     let has_marker = marker.read > Position::START || marker.muted_until_ms > 0;
     let has_change = marker.changed_at > 0;
     options.encode(
-        (u8::from(has_marker) * HAS_MARKER) | (u8::from(has_change) * HAS_CHANGE),
+        (u8::from(has_marker) * HAS_MARKER)
+            | (u8::from(has_change) * HAS_CHANGE)
+            | (u8::from(marker.stored_receipt.is_some()) * HAS_RECEIPT),
         out,
     );
     start.put(out);
@@ -325,12 +356,13 @@ pub(crate) fn put_terms(
     if has_change {
         out.put_u64_le(marker.changed_at);
     }
+    put_some(out, marker.stored_receipt.as_ref());
 }
 
 pub(crate) fn read_terms(
     buf: &mut Bytes,
 ) -> Result<(MembershipOptions, MembershipStart, Marker), DecodeError> {
-    let (options, flags) = MembershipOptions::decode(buf, HAS_MARKER | HAS_CHANGE)?;
+    let (options, flags) = MembershipOptions::decode(buf, HAS_MARKER | HAS_CHANGE | HAS_RECEIPT)?;
     let (start, mut marker) = (read(buf, "membership start")?, Marker::default());
     if flags & HAS_MARKER != 0 {
         (marker.read, marker.muted_until_ms) = (read_position(buf)?, read_u64(buf, "mute")?);
@@ -338,6 +370,7 @@ pub(crate) fn read_terms(
     if flags & HAS_CHANGE != 0 {
         marker.changed_at = read_u64(buf, "index")?;
     }
+    marker.stored_receipt = read_if(flags & HAS_RECEIPT != 0, buf, "receipt")?;
     Ok((options, start, marker))
 }
 

@@ -180,6 +180,8 @@ impl Version {
     pub const FAIR_SHARES: Self = Self(7);
     /// A history rule can limit the bytes that one user adds per day.
     pub const HISTORY_QUOTA: Self = Self(7);
+    /// A marker that was set without the option `receipts` is never shown to other members.
+    pub const PRIVATE_MARKERS: Self = Self(7);
     /// A node that is slow or drained can be taken out of service.
     pub const SERVICE_STATES: Self = Self(7);
     /// A sink can pause only for the rejected messages of several senders.

@@ -185,7 +185,7 @@ impl Roster {
             let (user, known) = (membership.user.compact(), before.remove(&membership.user));
             let mut member = Member {
                 joined: membership.joined(),
-                read: membership.marker.read,
+                read: membership.receipt(),
                 online: known.map_or_else(|| *online.get(&user)?, |it| it.online),
             };
             magpie_failpoint::case!(

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    Basis, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart,
+    Basis, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart, TopicMembership,
     TopicMembershipRecord, VisibleHistory,
 };
 
@@ -328,7 +328,7 @@ fn limits_refuse_only_new_memberships_and_lists_page_both_ways() {
     assert_eq!(world.change("bob", "c", Some(QOS1)).full, [0]);
     assert!(world.change("ann", "a", Some(QoS::ExactlyOnce)).is_empty());
     let state = &world.users.state;
-    let pairs = |all: Vec<crate::TopicMembership>| {
+    let pairs = |all: Vec<TopicMembership>| {
         all.iter()
             .map(|it| format!("{} {}", it.user, it.filter))
             .collect::<Vec<_>>()
@@ -435,6 +435,43 @@ proptest! {
                 found.insert(*of, qos);
             }
             prop_assert_eq!(&found, &members);
+        }
+    }
+}
+
+#[test]
+fn a_receipt_is_the_highest_position_marked_with_receipts() {
+    // The option, the mark that follows, and then the receipt in data formats 6 and 7.
+    let steps = [
+        (false, 50, [0, 0]),
+        (true, 0, [50, 0]),
+        (true, 40, [50, 40]),
+        (true, 60, [60, 60]),
+        (false, 70, [0, 60]),
+        (true, 0, [70, 60]),
+        (true, 70, [70, 70]),
+    ];
+    for (column, version) in [Version(6), Version(7)].into_iter().enumerate() {
+        let mut world = World::new();
+        world.users = Replica::of_version(version);
+        for (receipts, read, expected) in steps {
+            let mut request = world.request("ann", "a", Some(QOS1));
+            if let Record::TopicMembership(record) = &mut request
+                && let TopicMembershipRecord::Change { change, .. } = &mut **record
+            {
+                change.options.as_mut().unwrap().receipts = receipts;
+            }
+            let mark = Record::TopicMembership(Box::new(TopicMembershipRecord::Mark {
+                user: Text::from_static("ann"),
+                chat: filter("a"),
+                read: Position(read),
+                muted_until_ms: None,
+            }));
+            world.users.send(A1, &[request, mark]);
+            let stored = world.users.state.memberships().of_user("ann", "", 1);
+            assert_eq!(stored[0].receipt(), Position(expected[column]));
+            let sent = TopicMembership::encode_list(&stored);
+            assert_eq!(TopicMembership::decode_list(sent).unwrap(), stored);
         }
     }
 }

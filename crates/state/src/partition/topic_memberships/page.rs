@@ -2,8 +2,11 @@
 //!
 //! ```text
 //! page  = (length filter length terms)+
-//! terms = flags at_ms count (partition position)* read [muted_until_ms] [changed_at]      all numbers but `flags` in LEB128
+//! terms = flags at_ms count (partition position)* read [muted_until_ms] [changed_at] [more]
+//! more  = more_flags [receipt]
 //! ```
+//!
+//! All numbers but `flags` are in LEB128.
 
 use std::ops::Range;
 
@@ -23,6 +26,9 @@ const MAY_PUBLISH: u8 = 1 << 4;
 const RECEIPTS: u8 = 1 << 5;
 const HAS_MUTE: u8 = 1 << 6;
 const HAS_CHANGE: u8 = 1 << 7;
+
+// The further flags, which are left out if none is set. Since data format 7.
+const HAS_RECEIPT: u64 = 1;
 
 /// All of a membership but its names.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -193,6 +199,10 @@ impl Terms {
         if marker.changed_at > 0 {
             put_number(&mut out, marker.changed_at);
         }
+        if let Some(receipt) = marker.stored_receipt {
+            put_number(&mut out, HAS_RECEIPT);
+            put_number(&mut out, receipt.0);
+        }
         out
     }
 
@@ -221,11 +231,16 @@ impl Terms {
                 take_number(rest)
             }
         };
-        let marker = Marker {
+        let mut marker = Marker {
             read,
             muted_until_ms: optional(HAS_MUTE)?,
             changed_at: optional(HAS_CHANGE)?,
+            stored_receipt: None,
         };
+        if !rest.is_empty() {
+            take_number(rest).filter(|more_flags| *more_flags == HAS_RECEIPT)?;
+            marker.stored_receipt = Some(Position(take_number(rest)?));
+        }
         let start = MembershipStart { at_ms, since };
         rest.is_empty().then_some(Self {
             options,
