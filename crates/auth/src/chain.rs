@@ -97,6 +97,17 @@ impl Authenticator {
         policy.has_users() && self.config.order.contains(&Kind::Users)
     }
 
+    /// Whether `auth.bind_client_ids` lets an authenticated client choose its client id.
+    #[must_use]
+    pub fn allows_client_id(&self, identity: &Identity) -> bool {
+        let subject = &identity.subject;
+        // With a mere prefix, `ann` could take the ids of `ann-marie`.
+        let owner = subject.client_id.rsplit_once('-').map(|(user, _)| user);
+        !self.config.bind_client_ids
+            || subject.is_superuser
+            || owner.is_some_and(|it| subject.username.as_deref() == Some(it))
+    }
+
     /// Whether tokens are accepted, and so the method [`JWT_METHOD`](crate::JWT_METHOD).
     #[must_use]
     pub fn takes_tokens(&self) -> bool {

@@ -29,6 +29,10 @@ pub struct AuthConfig {
     /// When nodes share that cache, so that clients reconnect quickly after a failover: `tls` (only if TLS between nodes is required), `always` or
     /// `never`. Default tls.
     pub password_sharing: Sharing,
+    /// Whether a client id must be `USER-DEVICE`: the user name, a hyphen, and a text without a
+    /// hyphen. No user can then occupy another's client id. Other ids are refused with 0x85, except
+    /// an empty one and those of superusers. Default false.
+    pub bind_client_ids: bool,
     /// Which name in a client certificate (mTLS) is the user name: `cn`, `dns`, `uri` or `email`; the first of its kind. It replaces the user name
     /// in CONNECT, and no password is required. Default off.
     pub certificate_name: Option<NameSource>,
@@ -109,6 +113,7 @@ impl Default for AuthConfig {
             password_queue: 1024,
             password_memory: Duration::from_secs(600),
             password_sharing: Sharing::Tls,
+            bind_client_ids: false,
             certificate_name: None,
             jwt_secret_file: None,
             second_jwt_secret_file: None,

@@ -56,6 +56,19 @@ impl Driver {
             return self.session.handle_answer(ticket, refused, now);
         }
         let access = &self.node.access;
+        if !wanted.assigned
+            && !access
+                .authenticator
+                .allows_client_id(permissions.identity())
+        {
+            let why =
+                "auth.bind_client_ids needs the client id USER-DEVICE, with no hyphen in DEVICE";
+            let user = permissions.username().map(|it| it.as_str());
+            let remote = self.handle.peer.remote;
+            access.audit_refusal(What::Connect, why, &wanted.client_id, user, remote, None);
+            let refused = Answer::AttachRefused(ReasonCode::ClientIdentifierNotValid);
+            return self.session.handle_answer(ticket, refused, now);
+        }
         let will = wanted.will.as_ref();
         if let Some(reason) = will.and_then(|it| refusal_of_will(&self.node.cluster, it)) {
             let refused = Answer::AttachRefused(reason);

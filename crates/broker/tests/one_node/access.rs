@@ -104,6 +104,32 @@ fn durable(name: &'static str) -> Greeting {
 }
 
 #[tokio::test]
+async fn a_bound_client_id_has_one_possible_owner() {
+    let node = TestNode::start_with(|config| config.auth.bind_client_ids = true).await;
+    let account = user("secret");
+    for name in ["ann", "ann-marie", "root"] {
+        let account = User {
+            is_superuser: name == "root",
+            ..account.clone()
+        };
+        node.set_user(name, account).await;
+    }
+    let invalid = ReasonCode::ClientIdentifierNotValid;
+    for (name, id, expected) in [
+        ("ann", "ann-marie-phone", invalid),
+        ("ann", "backend", invalid),
+        ("ann-marie", "ann-marie", invalid),
+        ("ann-marie", "ann-marie-phone", ReasonCode::Success),
+        ("ann", "ann-marie", ReasonCode::Success),
+        ("ann", "", ReasonCode::Success),
+        ("root", "backend", ReasonCode::Success),
+    ] {
+        let reason = refusal(&node, id, Greeting::user(name, "secret")).await;
+        assert_eq!(reason, expected, "{name} as {id:?}");
+    }
+}
+
+#[tokio::test]
 async fn users_come_in_and_others_do_not() {
     let node = with_users().await;
     let none = Greeting::default();
