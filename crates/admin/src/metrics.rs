@@ -235,6 +235,10 @@ fn describe_sessions() {
         "Session takeovers on this node. The old connection passed on its state (handed_over), was known to be gone (confirmed), or neither (fenced)."
     );
     count(
+        "magpie_wills_denied_total",
+        "Wills that were dropped when they were due, because their clients had lost the permission.",
+    );
+    count(
         "magpie_wills_late_total",
         "Clients that were accepted before the will of their previous connection was committed, because the partition of its topic was unavailable.",
     );

@@ -11,6 +11,7 @@
 //! | `api` | the [`Cluster`] handle, which no module below names |
 //! | `backup`, `operator` | backups; operators' queries |
 //! | `erasure`, `scheduled` | the removal of erased messages from logs, stores and files; scheduled messages |
+//! | `permission`, `wills` | whether a scheduled message or a will is still allowed when it is due |
 
 /// For the nodes that tests of whole nodes share.
 #[cfg(test)]
@@ -24,6 +25,7 @@ mod permission;
 mod scheduled;
 mod services;
 mod start;
+mod wills;
 mod withdrawal;
 
 pub use api::{Cluster, Features};

@@ -12,6 +12,15 @@ use magpie_control::Access;
 use magpie_failpoint::wall_ms;
 use magpie_state::{Permit, Publish, TopicMembership, any_covering};
 
+/// The standing of a due message's publisher.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Permission {
+    Granted,
+    /// The ACL or a membership allows the message, but the publisher is banned or deleted.
+    LockedOut,
+    Denied,
+}
+
 /// The decision of the policy alone.
 enum Verdict<'a> {
     Decided(bool),
@@ -24,7 +33,7 @@ pub(crate) async fn check(
     access: &Access,
     memberships: &TopicMemberships,
     due: &[(Permit, Publish)],
-) -> Option<Vec<bool>> {
+) -> Option<Vec<Permission>> {
     access.confirm_policy(Duration::ZERO).await;
     let policy = Arc::clone(&access.policy().borrow());
     let verdicts = Vec::from_iter(
@@ -42,7 +51,7 @@ pub(crate) async fn check(
             .map(|(_, all)| (user.as_str(), all))
     });
     let by_user = BTreeMap::from_iter(try_join_all(Vec::from_iter(reads)).await.ok()?);
-    let is_allowed = |(verdict, (_, publish)): (Verdict<'_>, &(_, Publish))| match verdict {
+    let is_allowed = |verdict: Verdict<'_>, publish: &Publish| match verdict {
         Verdict::Decided(is_allowed) => is_allowed,
         Verdict::ByMembership(user) => any_covering(
             &by_user[user.as_str()],
@@ -51,27 +60,39 @@ pub(crate) async fn check(
             |it| it.options.may_publish,
         ),
     };
-    Some(verdicts.into_iter().zip(due).map(is_allowed).collect())
+    let decide = |(verdict, (permit, publish)): (Verdict<'_>, &(Permit, Publish))| {
+        if !is_allowed(verdict, publish) {
+            Permission::Denied
+        } else if is_locked_out(&policy, *permit, publish) {
+            Permission::LockedOut
+        } else {
+            Permission::Granted
+        }
+    };
+    Some(verdicts.into_iter().zip(due).map(decide).collect())
+}
+
+fn is_locked_out(policy: &Policy, permit: Permit, publish: &Publish) -> bool {
+    let user = publish.user().map(Text::as_str);
+    let is_deleted = permit == Permit::User && user.and_then(|it| policy.user(it)).is_none();
+    is_deleted
+        || policy
+            .name_ban(&publish.client.0, user, wall_ms())
+            .is_some()
 }
 
 fn verdict<'a>(policy: &Policy, permit: Permit, publish: &'a Publish) -> Verdict<'a> {
     let (user, topic) = (publish.user(), publish.message.topic.as_str());
-    if policy
-        .name_ban(&publish.client.0, user.map(Text::as_str), wall_ms())
-        .is_some()
-    {
-        return Verdict::Decided(false);
-    }
     let mut subject = Subject {
         username: user.cloned(),
         ..Subject::anonymous(publish.client.0.clone())
     };
     match permit {
         Permit::Unrestricted => return Verdict::Decided(true),
-        Permit::User => match user.and_then(|name| policy.user(name)) {
-            Some(user) => subject.is_superuser = user.is_superuser,
-            None => return Verdict::Decided(false),
-        },
+        Permit::User => {
+            let account = user.and_then(|name| policy.user(name));
+            subject.is_superuser = account.is_some_and(|it| it.is_superuser);
+        }
         Permit::Client => {}
         Permit::RestrictedClient | Permit::Member | Permit::OwnRules => {
             subject.own_rules = Some(Arc::new(OwnRules {

@@ -21,7 +21,8 @@ use magpie_state::partition::{PartitionState, Scheduled};
 use magpie_state::{Condition, PartitionId, Position, Publish, Record, ScheduleRecord};
 use magpie_storage::{Log, Space};
 
-use crate::{Readiness, permission};
+use crate::Readiness;
+use crate::permission::{self, Permission};
 use magpie_codec::Message;
 use magpie_state::Version;
 
@@ -102,7 +103,8 @@ impl Scheduler {
         due: Vec<(Position, Scheduled)>,
     ) -> Option<()> {
         let publishes = Vec::from_iter(due.iter().map(|(_, it)| (it.permit, it.publish())));
-        let allowed = permission::check(&self.access, &self.memberships, &publishes).await?;
+        let checked = permission::check(&self.access, &self.memberships, &publishes).await?;
+        let allowed = checked.into_iter().map(|it| it == Permission::Granted);
         let published_ms = wall_ms();
         let records =
             due.iter()

@@ -47,6 +47,7 @@ use crate::services::links::LinkService;
 use crate::services::operators::serve_operators;
 use crate::services::partitions::PartitionService;
 use crate::services::sessions::SessionService;
+use crate::wills::Wills;
 use crate::{Config, Event, Events, Fatal, StartError};
 
 impl Cluster {
@@ -335,9 +336,17 @@ fn form(cluster: &Features, settings: &Settings) {
     cluster.subscriptions.form(&cluster.control_plane);
     cluster.retained.form(&cluster.health, &cluster.log);
     cluster.shares.form();
-    cluster
-        .sessions
-        .form(access, &cluster.feeds, &cluster.subscriptions);
+    let wills = Wills {
+        access: access.clone(),
+        memberships: Arc::clone(&cluster.memberships),
+        history: cluster.history.clone(),
+    };
+    cluster.sessions.form(
+        access,
+        &cluster.feeds,
+        &cluster.subscriptions,
+        wills.into_check(),
+    );
     cluster.memberships.form();
     cluster.scheduler.form();
     magpie_task::spawn(push::run(

@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 use crate::direct::forwarder::Forwarder;
 use crate::subscriptions::Subscriptions;
 use crate::tail::Feeds;
-use outbox::{OutboxParts, OutboxPause, OutboxProgress};
+use outbox::{OutboxParts, OutboxPause, OutboxProgress, WillCheck};
 use takeover::Takeover;
 
 /// A Packet Identifier, and a partition that holds it. `None` stands for any identifier: the partition's leader runs a release that cannot
@@ -81,7 +81,13 @@ impl Sessions {
     }
 
     /// Starts the tasks of the partitions' leaders, once the cluster has formed.
-    pub fn form(&self, access: &Access, feeds: &Feeds, subscriptions: &Subscriptions) {
+    pub fn form(
+        &self,
+        access: &Access,
+        feeds: &Feeds,
+        subscriptions: &Subscriptions,
+        will_check: WillCheck,
+    ) {
         let Partitions { groups, stop, .. } = &self.partitions;
         groups.lead(
             stop,
@@ -101,6 +107,7 @@ impl Sessions {
         let outbox = OutboxParts {
             sessions: self.clone(),
             barrier: subscriptions.barrier().clone(),
+            will_check,
         };
         groups.lead(stop, Arc::new(outbox), outbox::lead);
     }

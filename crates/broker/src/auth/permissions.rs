@@ -9,12 +9,12 @@ use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 use magpie_access::{Action, Modes, Policy};
 use magpie_audit::What;
-use magpie_auth::Identity;
+use magpie_auth::{By, Identity};
 use magpie_cluster::{HistoryWindow, Watch};
 use magpie_codec::{QoS, Text, TopicFilter, TopicName, Will};
 use magpie_failpoint::wall_clock;
 use magpie_session::Subscription;
-use magpie_state::{Basis, PartitionId, Position, ReplayWindow, StoredSubscription};
+use magpie_state::{Basis, PartitionId, Permit, Position, ReplayWindow, StoredSubscription};
 
 use crate::auth::access::Access;
 use crate::auth::memberships::{UserMemberships, basis_of};
@@ -130,6 +130,24 @@ impl Permissions {
             self.publish_cache.insert(topic.compact(), modes);
         }
         modes.contains(qos, retain)
+    }
+
+    /// The source of a client's permission for a message. The rules of a token are not stored, so they are evaluated now.
+    pub(crate) fn permit(&self, topic: &TopicName, qos: QoS, retain: bool) -> Permit {
+        let subject = &self.identity.subject;
+        let is_allowed_alone = || {
+            Policy::default()
+                .publish_modes(subject, topic.as_str())
+                .contains(qos, retain)
+        };
+        match &subject.own_rules {
+            _ if matches!(self.identity.by, By::Users | By::Scram) => Permit::User,
+            _ if subject.is_superuser => Permit::Unrestricted,
+            None => Permit::Client,
+            Some(_) if is_allowed_alone() => Permit::OwnRules,
+            Some(own) if own.is_exhaustive => Permit::Member,
+            Some(_) => Permit::RestrictedClient,
+        }
     }
 
     /// Whether `topic` is this client's bridge state topic: it contains the client id, and is the topic of the Will Message.

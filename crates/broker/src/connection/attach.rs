@@ -95,6 +95,10 @@ impl Driver {
             wanted.will = None;
         }
         let identity = Arc::clone(permissions.identity());
+        let is_checked =
+            !identity.subject.is_superuser && self.node.cluster.allows(Version::WILL_PERMITS);
+        let checked = wanted.will.as_ref().filter(|_| is_checked);
+        let permit = checked.map(|it| permissions.permit(&it.topic, it.qos, it.retain));
         let client = ClientId(wanted.client_id.compact());
         self.handle.set_connect(ConnectInfo {
             client: client.clone(),
@@ -116,6 +120,7 @@ impl Driver {
                 Box::new(StoredWill {
                     will: *will,
                     publish_ms: clock::wall_ms(),
+                    permit,
                 })
             }),
             owner: identity.subject.username.clone(),

@@ -41,7 +41,10 @@ impl Publishing<'_> {
             return Err(Cause::InvalidDelay
                 .because("a request to $history/ or $chats/ cannot be scheduled"));
         }
-        let permit = scheduled::permit(self.permissions.identity(), outgoing);
+        let topic = &outgoing.message.topic;
+        let permit = self
+            .permissions
+            .permit(topic, outgoing.qos, outgoing.retain);
         outgoing.purpose = Purpose::scheduled(&self.node.cluster, seconds, permit);
         Ok(())
     }

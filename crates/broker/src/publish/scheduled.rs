@@ -1,13 +1,11 @@
 //! Turns a message to `$delayed/SECONDS/TOPIC` into one for its real topic, with a delay. The topic's partition stores and later publishes it.
 
-use magpie_access::Policy;
-use magpie_auth::{By, Identity};
 use magpie_cluster::Cluster;
 use magpie_codec::TopicName;
 use magpie_state::{Permit, ScheduleLimits, Version};
 
+use super::Purpose;
 use super::refusal::{Cause, Refusal};
-use super::{Outgoing, Purpose};
 
 const PREFIX: &str = "$delayed/";
 
@@ -74,22 +72,4 @@ pub(crate) fn check(cluster: &Cluster, seconds: u64) -> Result<u32, Refusal> {
 true => Ok(seconds),
 false => Err(Cause::NotEnabled.because("scheduled messages need data format 5: run `magpie ctl upgrade` once all nodes have this release")),
 }
-}
-
-/// The source of a client's permission for a message. The rules of a token are not stored, so they are evaluated now.
-pub(crate) fn permit(identity: &Identity, outgoing: &Outgoing) -> Permit {
-    let subject = &identity.subject;
-    let is_allowed_alone = || {
-        Policy::default()
-            .publish_modes(subject, outgoing.message.topic.as_str())
-            .contains(outgoing.qos, outgoing.retain)
-    };
-    match &subject.own_rules {
-        _ if matches!(identity.by, By::Users | By::Scram) => Permit::User,
-        _ if subject.is_superuser => Permit::Unrestricted,
-        None => Permit::Client,
-        Some(_) if is_allowed_alone() => Permit::OwnRules,
-        Some(own) if own.is_exhaustive => Permit::Member,
-        Some(_) => Permit::RestrictedClient,
-    }
 }

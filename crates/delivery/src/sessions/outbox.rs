@@ -12,6 +12,7 @@
 pub(crate) mod at_most_once;
 mod pause;
 mod progress;
+mod wills;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -32,6 +33,7 @@ use crate::tail::barrier::TailBarrier;
 
 pub use pause::OutboxPause;
 pub use progress::OutboxProgress;
+pub use wills::WillCheck;
 
 const LOG: &str = "magpie_cluster::sessions::outbox";
 
@@ -48,6 +50,7 @@ const OPEN_WITHIN: Duration = Duration::from_secs(3);
 pub(super) struct OutboxParts {
     pub(super) sessions: Sessions,
     pub(super) barrier: TailBarrier,
+    pub(super) will_check: WillCheck,
 }
 
 /// Sends a partition's outbox during one term, with one task per target.
@@ -133,7 +136,7 @@ impl Outbox {
                 committed = 0;
                 continue;
             }
-            let batches = self.group.with_state(|state| {
+            let mut batches = self.group.with_state(|state| {
                 state
                     .outbox()
                     .batches(self.target, committed, BATCHES_MAX, BYTES_MAX)
@@ -147,11 +150,18 @@ impl Outbox {
                 continue;
             };
             let first = first.seq;
+            let Some(denied) = wills::remove_denied(&mut batches, &self.parts.will_check).await
+            else {
+                Backoff::Prompt.pause().await;
+                continue;
+            };
             // Only the sender of an accepted batch delivers its QoS 0 wills to share groups; the next leader's copy is a duplicate.
             let (this, stop) = (self.clone(), self.parts.sessions.partitions.stop.clone());
             let sending = stop.run_until_cancelled_owned(async move { this.send(batches).await });
             let confirmed = uncancelled(sending).await.unwrap_or_default();
             if confirmed.seq >= first {
+                let denied = denied.partition_point(|seq| *seq <= confirmed.seq);
+                metrics::counter!("magpie_wills_denied_total").increment(denied as u64);
                 // Wait for the subscribers first: a client that attaches after the batches are removed does not wait for them.
                 self.wake_attaches(&confirmed).await;
                 committed = confirmed.seq;

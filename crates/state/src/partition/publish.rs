@@ -257,7 +257,7 @@ impl MessageHandler<'_> {
     ) -> Result<(), Dropped> {
         self.note_expiry(publish, Version::EXPIRY_ERASURE);
         let erasure = match publish.condition {
-            None => None,
+            None | Some(Condition::Permitted(_)) => None,
             Some(Condition::Verified(upto)) => self.check_amendment(at, upto, publish)?,
             Some(Condition::Scheduled(row)) if self.scheduled.remove(row, self.changed) => None,
             Some(Condition::Scheduled(row)) => {

@@ -393,5 +393,6 @@ fn will(payload: &'static [u8], delay_interval_s: u32) -> StoredWill {
             properties: None,
         },
         publish_ms: 5,
+        permit: None,
     }
 }

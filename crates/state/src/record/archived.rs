@@ -6,8 +6,9 @@ use bytes::Bytes;
 use magpie_codec::{Message, QUIET_PROPERTY, QoS, Stamp, Text, TopicName};
 
 use super::publish::{
-    DEDUP, DELETES, EDITS, EXPIRY, KEY, MORE, ORIGINAL, OWNER, PROPERTIES, PUBLISHED_MS_AT,
-    QOS_MASK, RETAIN, SCHEDULED, SENDER, VERIFIED, WAS_SCHEDULED, decode_properties, published_ms,
+    DEDUP, DELETES, EDITS, EXPIRY, KEY, MORE, ORIGINAL, OWNER, PERMITTED, PROPERTIES,
+    PUBLISHED_MS_AT, QOS_MASK, RETAIN, SCHEDULED, SENDER, VERIFIED, WAS_SCHEDULED,
+    decode_properties, published_ms,
 };
 use crate::wire::{finish, read_bytes, read_client};
 use crate::{ClientId, DecodeError, LogMessage, PartitionId, Position};
@@ -58,6 +59,7 @@ impl<'a> Archived<'a> {
                 8
             },
         )?;
+        rest.split_off(..usize::from(more & PERMITTED != 0))?;
         let owner = if more & OWNER == 0 { &[] } else { text(rest)? };
         let sender = if flags & SENDER == 0 {
             owner

@@ -8,8 +8,8 @@ use magpie_codec::{
     Amendment, AmendmentKind, Message, MessageProperties, PacketId, PayloadFormat, QoS, Text,
 };
 
-use super::PublishKey;
 use super::encoding::PUBLISH;
+use super::{Permit, PublishKey};
 use crate::wire::{
     Decoded, Wire, put_bytes, put_text, read, read_bytes, read_client, read_epoch, read_flags,
     read_packet_id, read_position, read_text, read_topic, read_u8, read_u32, read_u64,
@@ -46,13 +46,16 @@ pub struct Publish {
     pub message: Arc<Message>,
 }
 
-/// A fact that the proposer of a message has read, and that `apply` checks again.
+/// A fact that held when a message was accepted, and is checked again before it takes effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
     /// The original of this [edit or delete](Amendment) existed at this position. It must not have been erased since.
     Verified(Position),
     /// This is the scheduled message that was added at this position. It must still be waiting, and stops waiting now.
     Scheduled(Position),
+    /// This is a will, whose client must still have the permission. `apply` cannot know that, so
+    /// the leader that sends it from the outbox checks and removes this. Since data format 7.
+    Permitted(Permit),
 }
 
 /// Identifies a QoS 2 PUBLISH among those of its client, so that a redelivery is recognized.
@@ -127,6 +130,8 @@ pub(super) const ORIGINAL: u8 = 0b0000_0100;
 /// These two are followed by the position of the [`Condition`].
 pub(super) const VERIFIED: u8 = 0b0000_1000;
 pub(super) const SCHEDULED: u8 = 0b0001_0000;
+/// This one is followed by the [`Permit`] instead.
+pub(super) const PERMITTED: u8 = 0b0010_0000;
 
 /// The flags of the properties that precede all others, so that they can be read without decoding. The last two are from data format 5.
 pub(super) const EXPIRY: u8 = 0b0000_0010;
@@ -256,7 +261,7 @@ impl Publish {
             _ => read_flags(
                 buf,
                 "more publish flags",
-                KEY | OWNER | ORIGINAL | VERIFIED | SCHEDULED,
+                KEY | OWNER | ORIGINAL | VERIFIED | SCHEDULED | PERMITTED,
             )?,
         };
         let key = match more & KEY {
@@ -267,8 +272,9 @@ impl Publish {
             0 => None,
             _ => Some(read_u64(buf, "digest of the original")?),
         };
-        let condition = match more & (VERIFIED | SCHEDULED) {
+        let condition = match more & (VERIFIED | SCHEDULED | PERMITTED) {
             0 => None,
+            PERMITTED => Some(Condition::Permitted(read(buf, "permit")?)),
             VERIFIED => Some(Condition::Verified(read_position(buf)?)),
             _ => Some(Condition::Scheduled(read_position(buf)?)),
         };
@@ -369,6 +375,10 @@ fn put_publish(head: &PublishHead<'_>, message: &Message, out: &mut impl BufMut)
                 | flag(
                     matches!(condition, Some(Condition::Scheduled(_))),
                     SCHEDULED,
+                )
+                | flag(
+                    matches!(condition, Some(Condition::Permitted(_))),
+                    PERMITTED,
                 ),
         );
     }
@@ -378,8 +388,10 @@ fn put_publish(head: &PublishHead<'_>, message: &Message, out: &mut impl BufMut)
     if let Some(original) = original {
         out.put_u64_le(*original);
     }
-    if let Some(Condition::Verified(position) | Condition::Scheduled(position)) = condition {
-        out.put_u64_le(position.0);
+    match condition {
+        Some(Condition::Verified(at) | Condition::Scheduled(at)) => out.put_u64_le(at.0),
+        Some(Condition::Permitted(permit)) => permit.put(out),
+        None => {}
     }
     if let Some(owner) = owner {
         put_text(out, owner);

@@ -158,6 +158,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
     round_trip(&attach(Some(Box::new(StoredWill {
         will,
         publish_ms: 17,
+        permit: None,
     }))));
 }
 

@@ -5,8 +5,8 @@
 use magpie_codec::{Message, SubscriptionOptions};
 
 use super::{
-    Basis, Binding, CloseKind, DirectoryRecord, Erasure, Inflight, MembershipOptions, PublishHead, Record, ReplayChange, ReplayCursor,
-    ReplayRecord, ScheduleRecord, SessionProgress, StoredSubscription, TopicMembershipRecord as Membership,
+    Basis, Binding, CloseKind, Condition, DirectoryRecord, Erasure, Inflight, MembershipOptions, PublishHead, Record, ReplayChange, ReplayCursor,
+    ReplayRecord, ScheduleRecord, SessionProgress, StoredSubscription, StoredWill, TopicMembershipRecord as Membership,
 };
 use crate::{ReplayTerms, Version};
 
@@ -16,7 +16,9 @@ impl Record {
     pub fn version(&self) -> Version {
         match self {
             Self::Publish(publish) => publish.head().version(&publish.message),
-            Self::Attach { client: _, clean_start: _, session_expiry_s: _, will: _, owner: _, replaces } => Version::CONDITIONAL_ATTACH.when(replaces.is_some()),
+            Self::Attach { client: _, clean_start: _, session_expiry_s: _, will, owner: _, replaces } => {
+                Version::newest_of(will.as_deref(), of_will).max(Version::CONDITIONAL_ATTACH.when(replaces.is_some()))
+            }
             Self::Detach { client: _, epoch: _, close_kind: CloseKind::Unclean | CloseKind::Clean | CloseKind::Unused, session_expiry_s: _, last } => {
                 Version::newest_of(last, |last| of_progress(last))
             }
@@ -82,10 +84,21 @@ impl PublishHead<'_> {
             .max(Version::RETAINED_OWNERS.when(owner.is_some()))
             .max(Version::SENDERS.when(sender.is_some()))
             .max(Version::REPLACED_PAYLOADS.when(original.is_some()))
-            .max(Version::CONDITIONAL_PUBLISH.when(condition.is_some()))
+            .max(Version::newest_of(*condition, of_condition))
             .max(Version::EDITS.when(message.amendment().is_some()))
             .max(Version::SCHEDULED_DELETES.when(message.scheduled().is_some()))
     }
+}
+
+const fn of_condition(condition: Condition) -> Version {
+    match condition {
+        Condition::Verified(_) | Condition::Scheduled(_) => Version::CONDITIONAL_PUBLISH,
+        Condition::Permitted(_) => Version::WILL_PERMITS,
+    }
+}
+
+const fn of_will(StoredWill { will: _, publish_ms: _, permit }: &StoredWill) -> Version {
+    Version::WILL_PERMITS.when(permit.is_some())
 }
 
 fn of_subscription(StoredSubscription { filter: _, options, id: _, since: _, basis }: &StoredSubscription) -> Version {

@@ -3,10 +3,11 @@
 use bytes::{BufMut, Bytes};
 use magpie_codec::Will;
 
+use super::Permit;
 use super::publish::{decode_properties, encode_properties};
 use crate::wire::{
-    Decoded, Wire, put_bytes, put_text, read, read_bytes, read_flags, read_topic, read_u32,
-    read_u64,
+    Decoded, Wire, put_bytes, put_some, put_text, read, read_bytes, read_flags, read_if,
+    read_topic, read_u32, read_u64,
 };
 
 /// A Will Message, as it is stored with its connection.
@@ -16,6 +17,9 @@ pub struct StoredWill {
     pub will: Will,
     /// The time of the CONNECT, in Unix milliseconds. It is the message's publish time until the leader that sends it replaces it.
     pub publish_ms: u64,
+    /// Decides how the permission is checked again when the will is due. Without it, the will is
+    /// published in any case. Since data format 7.
+    pub permit: Option<Permit>,
 }
 
 impl Wire for StoredWill {
@@ -30,19 +34,24 @@ impl Wire for StoredWill {
         } = &self.will;
         out.put_u64_le(self.publish_ms);
         out.put_u8(*qos as u8);
-        out.put_u8(u8::from(*retain) | u8::from(properties.is_some()) << 1);
+        out.put_u8(
+            u8::from(*retain)
+                | u8::from(properties.is_some()) << 1
+                | u8::from(self.permit.is_some()) << 2,
+        );
         out.put_u32_le(*delay_interval_s);
         put_text(out, topic.as_str());
         if let Some(properties) = properties {
             encode_properties(properties, out);
         }
         put_bytes(out, payload);
+        put_some(out, self.permit.as_ref());
     }
 
     fn read(buf: &mut Bytes, _: &'static str) -> Decoded<Self> {
         let publish_ms = read_u64(buf, "publish time")?;
         let qos = read(buf, "will QoS")?;
-        let flags = read_flags(buf, "will flags", 1 | 2)?;
+        let flags = read_flags(buf, "will flags", 1 | 2 | 4)?;
         let delay_interval_s = read_u32(buf, "will delay")?;
         let topic = read_topic(buf, "will topic")?;
         let properties = match flags & 2 {
@@ -59,6 +68,7 @@ impl Wire for StoredWill {
                 properties,
             },
             publish_ms,
+            permit: read_if(flags & 4 != 0, buf, "will permit")?,
         })
     }
 }

@@ -186,6 +186,8 @@ impl Version {
     pub const SERVICE_STATES: Self = Self(7);
     /// A sink can pause only for the rejected messages of several senders.
     pub const SINK_PAUSE_SENDERS: Self = Self(7);
+    /// A will records the source of its permission, which is checked again when the will is due.
+    pub const WILL_PERMITS: Self = Self(7);
 
     /// The newest format that this release reads and writes.
     pub const NEWEST: Self = Self(7);

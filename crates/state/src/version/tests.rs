@@ -129,6 +129,7 @@ fn records() -> Vec<Record> {
             properties: Some(properties()),
         },
         publish_ms: 17,
+        permit: None,
     };
     let attach = |is_rich: bool| Record::Attach {
         client: phone(),

@@ -37,6 +37,7 @@ pub(crate) fn with_will(attach: Attach, topic: &str, delay_interval_s: u32) -> A
         will: Some(Box::new(StoredWill {
             will,
             publish_ms: 1,
+            permit: None,
         })),
         ..attach
     }

@@ -10,8 +10,8 @@ use super::session::{Attachment, DelayedWill, Expiry, NEVER, Session, Will};
 use super::{Effect, Sessions, cursors, key, tables};
 use crate::partition::events::EventKind;
 use crate::{
-    ClientId, CloseKind, Epoch, Inflight, NodeIncarnation, Position, Publish, SessionProgress,
-    StoredWill, Version,
+    ClientId, CloseKind, Condition, Epoch, Inflight, NodeIncarnation, Position, Publish,
+    SessionProgress, StoredWill, Version,
 };
 
 /// The most due sessions that one tick handles, to keep `apply` short. All replicas must use the same value.
@@ -502,7 +502,7 @@ fn encode_will(new: &NewConnection<'_>, stored: &StoredWill, version: Version) -
             sender: sender.cloned(),
         }),
         original: None,
-        condition: None,
+        condition: stored.permit.map(Condition::Permitted),
     };
     let mut record = BytesMut::new();
     publish.encode(&mut record);

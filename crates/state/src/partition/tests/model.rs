@@ -246,6 +246,7 @@ impl Pair {
                 ..will(b"", delay_s).will
             },
             publish_ms: 1,
+            permit: None,
         });
         let attached =
             self.real

@@ -1,6 +1,7 @@
 //! A Will Message is published once or discarded, in any order of events.
 
 use super::*;
+use crate::{Archived, Condition, Permit};
 
 fn fired(replica: &Replica) -> Vec<&'static str> {
     let known = ["w", "old", "new"];
@@ -60,6 +61,23 @@ fn the_published_will_belongs_to_its_client() {
     };
     assert_eq!(stamped(77), at(77));
     assert_eq!(stamped(4), at(5), "never going back");
+}
+
+#[test]
+fn a_will_takes_its_permit_into_the_outbox() {
+    let mut replica = Replica::configured();
+    let will = StoredWill {
+        permit: Some(Permit::Member),
+        ..will(b"w", 1)
+    };
+    replica.connect(A1, "phone", true, 60, Some(will));
+    assert_eq!(replica.state.version(), Version::WILL_PERMITS);
+    replica.apply(&PartitionCommand::EndStream { stream: A1 });
+    replica.pass_s(3);
+    let mut records = replica.state.outbox().iter().next().unwrap().records;
+    assert_eq!(Archived::of_record(&records).unwrap().topic, b"gone");
+    let condition = Publish::decode(&mut records).unwrap().condition;
+    assert_eq!(condition, Some(Condition::Permitted(Permit::Member)));
 }
 
 #[test]
