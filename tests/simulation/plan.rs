@@ -436,6 +436,9 @@ pub(crate) enum Fault {
     ObservedSlow(Slowness),
     /// One user queues more than [`HOLD_BYTES`] in the only partition. No other may lose a message.
     Hoard,
+    /// Changes the permissions of members of its own, kills their node for the duration, and checks
+    /// what outlives that. It needs [access](Plan::has_access), and occurs only once in a plan.
+    Revocations,
     /// Adds a node, which dies for good this many milliseconds after it has started.
     LoseNewNode(u64),
     /// The node gets an empty disk.

@@ -14,6 +14,7 @@ pub(crate) mod moderator;
 pub(crate) mod operator;
 pub(crate) mod other_broker;
 mod partial_partition;
+mod permissions;
 pub(crate) mod receiver;
 mod refill;
 mod session;

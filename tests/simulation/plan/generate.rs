@@ -177,6 +177,7 @@ impl Plan {
         it.maybe_add_lone_cut();
         it.maybe_add_observed_slowness();
         it.maybe_end_with_memberships();
+        it.maybe_end_with_revocations();
         it.maybe_add_hoarder();
         it.plan
     }

@@ -126,7 +126,7 @@ pub(crate) async fn make(world: Rc<World>, change: Change) {
     world.record.borrow_mut().revocations.push(span);
 }
 
-fn acl_rule(effect: &str, action: &str, pattern: &str, who: &str) -> Value {
+pub(super) fn acl_rule(effect: &str, action: &str, pattern: &str, who: &str) -> Value {
     json!({"effect": effect, "action": action, "pattern": pattern, "who": who})
 }
 

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
-use super::{hoarder, operator, partial_partition, refill, slips, slowness};
+use super::{hoarder, operator, partial_partition, permissions, refill, slips, slowness};
 use crate::hooks::ARMED;
 use crate::machine::Machine;
 use crate::os::{lock, random};
@@ -46,6 +46,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::ObservedSlow(_)
         | Fault::Hoard
         | Fault::LoseNewNode(_)
+        | Fault::Revocations
         | Fault::ReplaceNode(_)
         | Fault::MoveFilesAway(_)
         | Fault::CloneNode(_)
@@ -171,6 +172,7 @@ async fn apply(
         Fault::Hoard => Box::pin(hoarder::observe(world)).await?,
         Fault::Slow(it) => slowness::inject(world, it, time).await,
         Fault::ObservedSlow(it) => Box::pin(slowness::observe(world, it, time)).await?,
+        Fault::Revocations => Box::pin(permissions::observe(world, time)).await?,
         Fault::WrongClock { node, ahead_ms } => {
             let process = machines[node].process();
             process

@@ -110,6 +110,6 @@ pub(super) async fn slow_members(node: usize) -> Result<Vec<Value>, Violation> {
 }
 
 /// Turns the failure of an observer's client into a violation.
-fn violates(guarantee: &str) -> impl Fn(anyhow::Error) -> Violation {
+pub(super) fn violates(guarantee: &str) -> impl Fn(anyhow::Error) -> Violation {
     move |error| Violation::new(guarantee, format_args!("{error:#}"))
 }

@@ -134,6 +134,13 @@ impl Generator {
         self.plan.steps.insert(0, (0, Step::Fault(Fault::Hoard, 0)));
     }
 
+    /// Plans without faults stay so, because some guarantees are checked only there.
+    pub(super) fn maybe_end_with_revocations(&mut self) {
+        if self.plan.has_access && self.is_disturbed() && self.one_in(4) {
+            self.push_fault(Fault::Revocations);
+        }
+    }
+
     fn slowness(&mut self, node: usize) -> Slowness {
         self.pick(&[
             Slowness::Disk(node),

@@ -20,25 +20,26 @@ use crate::workload::token;
 use crate::workload::wire::Wire;
 
 /// The user that has all permissions.
-pub(super) const SUPERUSER: &str = "service";
+pub(crate) const SUPERUSER: &str = "service";
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 pub(crate) struct Canary {
-    name: String,
+    /// Its client id.
+    pub(crate) name: String,
     wire: Wire,
     last_id: PacketId,
 }
 
 /// A topic that devices ignore.
-pub(super) fn topic(name: &str) -> String {
+pub(crate) fn topic(name: &str) -> String {
     format!("{CANARIES}/{name}")
 }
 
-pub(super) fn join(user: &str, topic: &str) -> Request {
+pub(crate) fn join(user: &str, topic: &str) -> Request {
     membership("PUT", user, topic).with(json!({"qos": 1, "publish": true}))
 }
 
-pub(super) fn leave(user: &str, topic: &str) -> Request {
+pub(crate) fn leave(user: &str, topic: &str) -> Request {
     membership("DELETE", user, topic)
 }
 
@@ -51,11 +52,11 @@ fn membership(method: &'static str, user: &str, topic: &str) -> Request {
 
 impl Canary {
     /// Connects with a clean session, and without a Keep Alive.
-    pub(super) async fn connect(node: usize, name: &str, user: &str) -> anyhow::Result<Self> {
+    pub(crate) async fn connect(node: usize, name: &str, user: &str) -> anyhow::Result<Self> {
         Self::connect_with(node, name, user, 0, None).await
     }
 
-    pub(super) async fn connect_with(
+    pub(crate) async fn connect_with(
         node: usize,
         name: &str,
         user: &str,
@@ -82,7 +83,8 @@ impl Canary {
         .await
     }
 
-    async fn open(
+    /// Connects with a token that has these claims.
+    pub(crate) async fn open(
         node: usize,
         name: &str,
         claims: Value,
@@ -138,7 +140,7 @@ impl Canary {
         self.expect("PUBACK", is_stored).await
     }
 
-    pub(super) async fn send_message(
+    pub(crate) async fn send_message(
         &mut self,
         topic: &str,
         payload: &str,
@@ -163,6 +165,22 @@ impl Canary {
         self.expect("message", is_it).await
     }
 
+    /// Sends a request to `$chats/`, and returns the next message, which may also be a notice.
+    pub(crate) async fn request(&mut self, chat: &str, body: Value) -> anyhow::Result<Value> {
+        let topic = format!("$chats/{chat}");
+        self.send_message(&topic, &body.to_string(), QoS::AtMostOnce)
+            .await?;
+        self.next_json().await
+    }
+
+    /// The payload of the next packet, which must be a message.
+    pub(crate) async fn next_json(&mut self) -> anyhow::Result<Value> {
+        match self.receive(Instant::now() + ANSWER_WITHIN).await? {
+            Some(Packet::Publish(it)) => Ok(serde_json::from_slice(&it.payload)?),
+            other => bail!("{} received {other:?}", self.name),
+        }
+    }
+
     /// Skips messages, but fails at any other packet that is not the expected one.
     async fn expect(&mut self, what: &str, is_it: impl Fn(&Packet) -> bool) -> anyhow::Result<()> {
         let deadline = Instant::now() + ANSWER_WITHIN;
@@ -177,7 +195,7 @@ impl Canary {
     }
 
     /// Returns the next packet, or `None` at the deadline. It acknowledges messages.
-    pub(super) async fn receive(&mut self, deadline: Instant) -> anyhow::Result<Option<Packet>> {
+    pub(crate) async fn receive(&mut self, deadline: Instant) -> anyhow::Result<Option<Packet>> {
         let Ok(packet) = timeout_at(deadline, self.wire.receive()).await else {
             return Ok(None);
         };
@@ -194,7 +212,7 @@ impl Canary {
         Ok(Some(packet))
     }
 
-    pub(super) async fn send(&mut self, packet: Packet) -> anyhow::Result<()> {
+    pub(crate) async fn send(&mut self, packet: Packet) -> anyhow::Result<()> {
         let sent = self.wire.send(vec![packet]).await;
         sent.with_context(|| self.name.clone())
     }
