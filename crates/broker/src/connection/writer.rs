@@ -14,12 +14,16 @@ use crate::metrics::{DropCause, Tally};
 use crate::packet_trace::{From, Head};
 
 const LOG_TARGET: &str = "magpie_broker::connection::outputs";
+/// The notices of chats that a full buffer still takes.
+const NOTICE_RESERVE: u8 = 64;
 
 /// The output of a connection, until the task flushes it to the socket.
 pub(super) struct Writer {
     pub(super) buffer: WriteBuffer,
     pub(super) ahead: WriteAhead,
     pub(super) sent: Tally,
+    /// The unused part of [`NOTICE_RESERVE`].
+    spare_notices: u8,
 }
 
 impl Writer {
@@ -28,6 +32,7 @@ impl Writer {
             buffer: WriteBuffer::default(),
             ahead: WriteAhead::new(),
             sent: Tally::default(),
+            spare_notices: NOTICE_RESERVE,
         }
     }
 
@@ -69,6 +74,9 @@ impl Writer {
         header: &PublishHeader,
         message: &Message,
     ) {
+        if self.spare_notices < NOTICE_RESERVE && self.can_write(node) {
+            self.spare_notices = NOTICE_RESERVE;
+        }
         if node.cluster.history.edit_window_s(message).is_some() {
             return self.send_message(node, handle, session, header, &message.without_amendment());
         }
@@ -89,7 +97,8 @@ impl Writer {
         }
     }
 
-    /// A client that does not read misses notices.
+    /// Other users' messages can keep the buffer full, so notices have a reserve. A client that
+    /// does not read misses those beyond it.
     pub(super) fn send_chat_notice(
         &mut self,
         node: &Shared,
@@ -97,7 +106,8 @@ impl Writer {
         session: &Connection,
         notice: &Message,
     ) {
-        if session.listens_to_chats() && self.can_write(node) {
+        if session.listens_to_chats() && (self.can_write(node) || self.spare_notices > 0) {
+            self.spare_notices = self.spare_notices.saturating_sub(1);
             self.send_notice(node, handle, session, notice);
         }
     }

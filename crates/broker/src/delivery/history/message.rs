@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use magpie_codec::{AmendmentKind, SENDER_PROPERTY};
+use magpie_codec::{AmendmentKind, ERASED_PROPERTY, SENDER_PROPERTY};
 use magpie_state::LogMessage;
 use serde::{Deserialize, Serialize};
 
@@ -92,8 +92,13 @@ impl PageMessage {
         }
     }
 
-    /// Drops the payload and the properties.
+    /// Drops the payload and the properties. The notice of an erasure stays whole, because a device
+    /// would keep the erased messages otherwise.
     pub(crate) fn omit_payload(&mut self) {
+        let mut pairs = self.user_properties.iter();
+        if self.payload.as_deref() == Some("") && pairs.any(|it| it.0 == ERASED_PROPERTY) {
+            return;
+        }
         *self = Self {
             id: std::mem::take(&mut self.id),
             published_ms: self.published_ms,
