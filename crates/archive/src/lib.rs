@@ -31,7 +31,8 @@ pub use history::read::{
 pub use history::window::HistoryWindow;
 pub use history::{History, HistoryUsage};
 pub use placement::ReplicaArchives;
-pub use replica::{archived_of, entry_of, erasure_filter, expiry_of};
+pub use replica::filter::ErasureFilter;
+pub use replica::{archived_of, entry_of, expiry_of};
 pub use sinks::blocked::BlockingMessage;
 pub use sinks::skips::SinkSkips;
 pub use sinks::status::SinkStatus;

@@ -6,9 +6,11 @@
 
 pub(crate) mod erasure;
 mod fill;
+pub(crate) mod filter;
 mod rule_start;
 pub(crate) mod serve;
 pub(crate) mod sink_notes;
+pub mod traces;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -29,6 +31,7 @@ use magpie_state::{Archived, HistoryRule, PartitionId, Position, Version};
 use magpie_task::Backoff;
 use tokio::sync::Semaphore;
 
+use self::filter::ErasureFilter;
 use self::sink_notes::SinkNotes;
 
 const LOG: &str = "magpie_cluster::partitions::archive";
@@ -91,7 +94,10 @@ impl Archive {
         let is_awaited = group.with_state(|state| state.history().awaited().is_some());
         let expects_files = AtomicBool::new(!is_awaited && !files.is_empty());
         let replica = group.clone();
-        let store = files.filtered_by(move || replica.with_state(erasure_filter));
+        let store = files.filtered_by(move || {
+            let filter = replica.with_state(ErasureFilter::pending);
+            move |entry| filter.judge(entry)
+        });
         let archive = Arc::new(Self {
             group,
             access,
@@ -295,12 +301,6 @@ impl Archive {
             Ok(())
         }))
     }
-}
-
-/// Tests whether one of the erasures that are pending now hides an entry.
-pub fn erasure_filter(state: &PartitionState) -> impl Fn(&Entry<'_>) -> bool + Clone + use<> {
-    let erasures = state.erasures().clone();
-    move |entry| erasures.hides(&archived_of(entry), Position(entry.position))
 }
 
 /// When an entry of history expires, in Unix milliseconds.

@@ -5,6 +5,8 @@
 //! | `requests` | any node | commits erasures, and reports their progress |
 //! | `copies` | any node | finds what is left of a message that history does not have |
 //! | `notices` | any node | announces erasures to devices |
+//! | `former_chats` | a partition's leader | announces an erased user wherever history has their messages |
+//! | `remains` | a partition's leader | publishes erased deletes and edits again, for readers that would miss them |
 //! | `batches` | every node | starts the batches that no request asks for |
 //! | `pages` | any node | reads the record of erasures |
 //! | `recent` | every node | hides messages that are already on their way to a client |
@@ -15,12 +17,14 @@
 
 mod batches;
 pub(crate) mod copies;
+mod former_chats;
 pub(crate) mod lead;
 mod notices;
 mod old_history;
 pub(crate) mod pages;
 pub(crate) mod recent;
 pub(crate) mod record;
+mod remains;
 pub(crate) mod requests;
 mod scrub;
 
@@ -49,6 +53,8 @@ pub struct Eraser {
     memberships: Arc<TopicMemberships>,
     /// Rewrites of history files take turns with merges and copies.
     rewrites: Arc<Semaphore>,
+    /// One partition at a time searches its history for former chats.
+    searches: Arc<Semaphore>,
     recent_erasures: Arc<RecentErasures>,
 }
 
@@ -77,6 +83,7 @@ impl Eraser {
             history: history.clone(),
             memberships,
             rewrites: Arc::clone(&history.rewrites),
+            searches: Arc::new(Semaphore::new(1)),
             recent_erasures: Arc::default(),
         }
     }
@@ -86,6 +93,7 @@ impl Eraser {
         let Partitions { groups, stop, .. } = &self.partitions;
         groups.lead(stop, self.clone(), Self::lead);
         groups.lead(stop, self.clone(), Self::trim_record);
+        groups.lead(stop, self.clone(), Self::announce_in_former_chats);
         let clearing = async { tokio::join!(self.scrub(), self.erase_old_history()) };
         stop.run_until_cancelled(clearing).await;
     }

@@ -35,9 +35,10 @@ pub use erasure::copies::Copies;
 pub use erasure::pages::{RecordCursor, RecordPage};
 pub use erasure::requests::PendingErasures;
 pub use magpie_archive::{
-    AwaitedPartition, BlockingMessage, HISTORY_AWAITED, HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX,
-    History, HistoryPage, HistoryRange, HistorySelection, HistoryUsage, HistoryWindow, NewSink,
-    SinkError, SinkStatus, SinkUpdate, Sinks, archived_of, entry_of, erasure_filter, expiry_of,
+    AwaitedPartition, BlockingMessage, ErasureFilter, HISTORY_AWAITED, HISTORY_LIMIT_MAX,
+    HISTORY_SELECTIONS_MAX, History, HistoryPage, HistoryRange, HistorySelection, HistoryUsage,
+    HistoryWindow, NewSink, SinkError, SinkStatus, SinkUpdate, Sinks, archived_of, entry_of,
+    expiry_of,
 };
 pub use magpie_chats::{Hurry, MembershipOutcome, TopicMemberships};
 pub use magpie_control::{

@@ -1,6 +1,6 @@
 //! Edits and deletes: messages that name an earlier message of their topic in a user property.
 
-use crate::{Message, MessageProperties, Text};
+use crate::{ERASED_PROPERTY, Message, MessageProperties, Text};
 
 /// The broker's record that it has verified an edit or a delete. A publisher can set the user property, but never this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +73,19 @@ impl Message {
     pub fn amended_id(&self, kind: AmendmentKind) -> Option<&Text> {
         self.amendment().filter(|it| it.kind == kind)?;
         Some(self.properties.as_ref()?.claimed_amendments().next()?.1)
+    }
+
+    /// Whether it is the broker's notice of an erasure.
+    #[must_use]
+    pub fn is_erasure_notice(&self) -> bool {
+        let mut pairs = self.properties.iter().flat_map(|it| &it.user_properties);
+        self.is_blank() && pairs.any(|(name, _)| name.as_str() == ERASED_PROPERTY)
+    }
+
+    /// Whether it has neither a sender nor a payload, like the remains of an erased edit or delete.
+    #[must_use]
+    pub fn is_blank(&self) -> bool {
+        self.sender.is_none() && self.payload.is_empty()
     }
 
     /// Whether it has the user property of an edit or a delete without being verified.

@@ -8,7 +8,7 @@ use crate::budget::Cached;
 use crate::filter::Filter;
 use crate::memtable::Memtable;
 use crate::run::{Index, IndexPage, Key, Run};
-use crate::{BlockWriter, Entry, Error, Found, Selection, Span};
+use crate::{BlockWriter, Entry, Error, Found, Selection, Span, Verdict};
 
 /// A position in one run or memtable.
 pub(crate) struct Cursor<'a> {
@@ -128,7 +128,7 @@ impl<'a> Cursor<'a> {
                     return Ok(false);
                 }
             } else if self.selection.includes(&self.entry()) {
-                if !(self.skips_erased && (self.filter)(&self.entry())) {
+                if !(self.skips_erased && (self.filter)(&self.entry()) == Verdict::Erased) {
                     return Ok(true);
                 }
             } else if self.selection.ends_before(self.entry().key()) {

@@ -44,7 +44,7 @@ impl Directory {
         let cursor = Cursor::of_run(&file, Selection::of_topic(&[], Span::ALL), &UNFILTERED);
         let read = cursor.and_then(|cursor| {
             merge(vec![cursor], |found| {
-                let Some(summary) = found.entry().and_then(decode_summary) else {
+                let Some(summary) = found.entry().as_ref().and_then(decode_summary) else {
                     return ControlFlow::Break(());
                 };
                 listed.push(summary);
@@ -131,8 +131,9 @@ impl Directory {
             .iter()
             .partition(|run| earlier.iter().any(|it| it.lists(run)));
         let starts = Vec::from_iter(listed.iter().map(|it| it.summary.span.above + 1));
-        let is_outdated: Filter =
-            Arc::new(move |it| it.topic.is_empty() || starts.binary_search(&it.position).is_err());
+        let is_outdated: Filter = Arc::new(move |it| {
+            (it.topic.is_empty() || starts.binary_search(&it.position).is_err()).into()
+        });
         let (all, mut cursors) = (Selection::of(Span::ALL), Vec::new());
         for directory in earlier {
             cursors.push(Cursor::of_run(&directory.file, all, &is_outdated)?.skipping_erased());

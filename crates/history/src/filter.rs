@@ -1,17 +1,67 @@
 //! Hides erased entries from readers, and keeps them out of new runs.
 
+use std::cell::OnceCell;
 use std::sync::{Arc, LazyLock};
 
 use crate::Entry;
 
 /// Whether an entry is erased, according to the erasures of one moment.
-pub(crate) type Filter = Arc<dyn Fn(&Entry<'_>) -> bool + Send + Sync>;
+pub(crate) type Filter = Arc<dyn Fn(&Entry<'_>) -> Verdict + Send + Sync>;
 
 /// Hides nothing.
-pub(crate) static UNFILTERED: LazyLock<Filter> = LazyLock::new(|| Arc::new(|_| false));
+pub(crate) static UNFILTERED: LazyLock<Filter> = LazyLock::new(|| Arc::new(|_| Verdict::Intact));
 
 /// Returns the current filter.
 pub(crate) type FilterSource = Arc<dyn Fn() -> Filter + Send + Sync>;
+
+/// The effect of the erasures on an entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Verdict {
+    /// It stays as it is.
+    Intact,
+    /// It loses its sender, and gets other contents.
+    Reduced {
+        /// The new flags.
+        flags: u8,
+        /// The new body. Readers skip the entry if it is empty.
+        body: Vec<u8>,
+        /// Whether the files keep the sender, so that a [search](Found::traced_sender) finds it.
+        is_trace: bool,
+    },
+    /// Nothing remains.
+    Erased,
+}
+
+impl From<bool> for Verdict {
+    fn from(is_erased: bool) -> Self {
+        if is_erased {
+            Self::Erased
+        } else {
+            Self::Intact
+        }
+    }
+}
+
+impl Verdict {
+    /// The form in which new runs store the entry.
+    #[must_use]
+    pub fn apply<'a>(&'a self, entry: &Entry<'a>) -> Option<Entry<'a>> {
+        match self {
+            Self::Intact => Some(*entry),
+            Self::Reduced {
+                flags,
+                body,
+                is_trace,
+            } => Some(Entry {
+                sender: if *is_trace { entry.sender } else { &[] },
+                flags: *flags,
+                body,
+                ..*entry
+            }),
+            Self::Erased => None,
+        }
+    }
+}
 
 /// An entry that a read passes. It may be erased, because readers count those too, and continue behind them.
 ///
@@ -36,25 +86,56 @@ pub struct Found<'a> {
     /// The time of publication, in Unix milliseconds.
     pub time_ms: u64,
     unfiltered: &'a Entry<'a>,
-    is_erased: &'a Filter,
+    filter: &'a Filter,
+    verdict: OnceCell<Verdict>,
 }
 
 impl<'a> Found<'a> {
-    pub(crate) const fn new(entry: &'a Entry<'a>, is_erased: &'a Filter) -> Self {
+    pub(crate) const fn new(entry: &'a Entry<'a>, filter: &'a Filter) -> Self {
         Self {
             topic: entry.topic,
             position: entry.position,
             time_ms: entry.time_ms,
             unfiltered: entry,
-            is_erased,
+            filter,
+            verdict: OnceCell::new(),
         }
     }
 
-    /// The whole entry; `None` if it is erased.
+    /// The entry as readers may see it; `None` if it is erased without remains.
     #[inline]
     #[must_use]
-    pub fn entry(&self) -> Option<&'a Entry<'a>> {
-        (!(self.is_erased)(self.unfiltered)).then_some(self.unfiltered)
+    pub fn entry(&self) -> Option<Entry<'_>> {
+        let stored = self.stored()?;
+        if matches!(self.verdict(), Verdict::Intact) {
+            return Some(stored);
+        }
+        (!stored.body.is_empty()).then_some(Entry {
+            sender: &[],
+            ..stored
+        })
+    }
+
+    /// The entry as it is copied into another run. It may be a trace, which has no erased text.
+    #[must_use]
+    pub fn stored(&self) -> Option<Entry<'_>> {
+        self.verdict().apply(self.unfiltered)
+    }
+
+    /// The erased sender, if the entry is a trace.
+    #[must_use]
+    pub fn traced_sender(&self) -> Option<&'a [u8]> {
+        matches!(self.verdict(), Verdict::Reduced { is_trace: true, .. })
+            .then_some(self.unfiltered.sender)
+    }
+
+    /// Whether a rewrite of its run would change or drop it.
+    pub(crate) fn needs_rewrite(&self) -> bool {
+        !matches!(self.verdict(), Verdict::Intact) && self.stored() != Some(*self.unfiltered)
+    }
+
+    fn verdict(&self) -> &Verdict {
+        self.verdict.get_or_init(|| (self.filter)(self.unfiltered))
     }
 
     /// The size of the topic, the sender and the body.

@@ -35,7 +35,7 @@ mod view;
 pub use block::{BlockWriter, entries};
 pub use entry::{Entry, ExpiryOf, Order, Selection, Span, Topics};
 pub use error::Error;
-pub use filter::Found;
+pub use filter::{Found, Verdict};
 pub use mark::Erased;
 pub use read::{newest_first, scan, scan_damaged};
 pub use run::{Cache, Check, Summary};

@@ -20,7 +20,7 @@ use crate::files::Files;
 use crate::filter::FilterSource;
 use crate::memtable::Memtable;
 use crate::run::{RUN, Run, RunWriter};
-use crate::{Entry, Error, ExpiryOf, Selection, Span, View};
+use crate::{Entry, Error, ExpiryOf, Selection, Span, Verdict, View};
 pub use erasure::{SuspectRun, Suspects};
 pub use expiry::Rewrites;
 pub use maintenance::{Fill, MergeLimits};
@@ -57,7 +57,7 @@ impl Series {
     ) -> Arc<Self> {
         let end = files.runs.last().map_or(0, |run| run.summary.span.upto);
         let view = View {
-            filter: Arc::new(|_| true),
+            filter: Arc::new(|_| Verdict::Erased),
             floor: 0,
             files,
             memtable: Arc::new(Memtable::after(end)),
@@ -143,8 +143,10 @@ impl Series {
         let above = absorbed.map_or(buffered.above, |run| run.summary.span.above);
         let mut writer = self.writer(Span { above, ..buffered })?;
         let entries = view.memtable.select(&Selection::of(visible));
-        for entry in entries.iter().filter(|entry| !(view.filter)(entry)) {
-            writer.push(entry)?;
+        for entry in &entries {
+            if let Some(stored) = (view.filter)(entry).apply(entry) {
+                writer.push(&stored)?;
+            }
         }
         self.install(writer, Some(next))
     }

@@ -14,7 +14,7 @@ use crate::files::Files;
 use crate::filter::FilterSource;
 use crate::mark::Mark;
 use crate::run::{RUN, Run, Shared, remove_file};
-use crate::{Cache, Entry, Erased, Error, ExpiryOf, Series, Span};
+use crate::{Cache, Entry, Erased, Error, ExpiryOf, Series, Span, Verdict};
 
 /// An open directory. It cannot be read until it has its filter:
 ///
@@ -143,9 +143,10 @@ impl StoreFiles {
 
     /// The store, without erased entries. `current` returns a test for whether an entry is erased, by the erasures that are known when it
     /// is called. Every [view](Series::view) and every write of a run begins with that call.
-    pub fn filtered_by<F>(self, current: impl Fn() -> F + Send + Sync + 'static) -> Store
+    pub fn filtered_by<F, V>(self, current: impl Fn() -> F + Send + Sync + 'static) -> Store
     where
-        F: Fn(&Entry<'_>) -> bool + Send + Sync + 'static,
+        F: Fn(&Entry<'_>) -> V + Send + Sync + 'static,
+        V: Into<Verdict>,
     {
         let Self {
             dir,
@@ -153,7 +154,10 @@ impl StoreFiles {
             shared,
             names,
         } = self;
-        let filter: FilterSource = Arc::new(move || Arc::new(current()));
+        let filter: FilterSource = Arc::new(move || {
+            let judge = current();
+            Arc::new(move |entry| judge(entry).into())
+        });
         let expiry_of = Arc::default();
         let series = |(id, files)| (id, Series::new(id, &dir, files, &filter, &expiry_of));
         Store {
@@ -210,14 +214,14 @@ impl Store {
         clear.max(erasures) == clear
     }
 
-    /// Deletes all series because they have missed the erasures up to `position`, and records that durably. What is stored afterwards may
+    /// Deletes all series because they have missed some of these erasures, and records that durably. What is stored afterwards may
     /// become the only copy, so a restart must not delete it again.
     ///
     /// # Errors
     /// [`Error::Io`].
-    pub fn discard(&self, position: u64) -> Result<(), Error> {
+    pub fn discard(&self, erasures: Erased) -> Result<(), Error> {
         self.ids().into_iter().try_for_each(|id| self.remove(id))?;
-        self.discarded.raise(&self.dir, Erased::upto(position))
+        self.discarded.raise(&self.dir, erasures)
     }
 
     /// The series with this id, which is empty if it is new.

@@ -181,7 +181,7 @@ fn block(messages: &[Message]) -> Vec<u8> {
 
 fn collect(into: &mut Vec<Message>) -> impl FnMut(&Found<'_>) -> ControlFlow<Infallible> {
     |found| {
-        into.extend(found.entry().map(Message::of));
+        into.extend(found.entry().as_ref().map(Message::of));
         ControlFlow::Continue(())
     }
 }

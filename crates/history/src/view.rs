@@ -63,6 +63,25 @@ impl View {
         self.pieces(span).next_back()
     }
 
+    /// Whether a span may have an entry of one of these senders.
+    ///
+    /// # Errors
+    /// [`Error::Damaged`], [`Error::Closed`], [`Error::Io`].
+    pub fn may_have_senders<'a>(
+        &self,
+        span: Span,
+        senders: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<bool, Error> {
+        let hashes = Vec::from_iter(senders.map(crc32fast::hash));
+        for run in self.files.runs_in(span) {
+            let known = run.senders()?;
+            if hashes.iter().any(|it| known.binary_search(it).is_ok()) {
+                return Ok(true);
+            }
+        }
+        Ok(self.memtable.span.intersect(span).is_some())
+    }
+
     /// The highest position of an entry in the run that ends at `upto`; `None` if there is no such run, or it cannot be read.
     #[must_use]
     pub fn last_position(&self, upto: u64) -> Option<u64> {

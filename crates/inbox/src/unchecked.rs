@@ -1,8 +1,10 @@
 //! The last check of a delivery: its message may have been erased while it waited in a tail, a read or the queue.
 
+use std::sync::Arc;
+
 use magpie_codec::{Message, QoS};
 use magpie_session::{Delivery, Token};
-use magpie_state::{PartitionId, Position};
+use magpie_state::{ErasedBy, PartitionId, Position};
 
 use crate::origin::Origin;
 
@@ -10,7 +12,7 @@ use crate::origin::Origin;
 ///
 /// ```no_run
 /// fn send(next: magpie_inbox::Unchecked, session: &mut magpie_session::Connection, now: std::time::Instant) {
-///     if let Ok(delivery) = next.check(|_, _, message| message.topic.as_str() == "erased") {
+///     if let Ok(delivery) = next.check(|_, _, _| None) {
 ///         session.handle_delivery(delivery, now);
 ///     }
 /// }
@@ -24,23 +26,26 @@ use crate::origin::Origin;
 pub struct Unchecked(pub(crate) Delivery);
 
 impl Unchecked {
-    /// Returns the delivery, unless its message `is_erased`.
+    /// Returns the delivery. If its message is erased, it has the remains of that.
     ///
     /// # Errors
-    /// The message is erased. The caller must [complete](crate::Inbox::handle_done) the token, if there is one.
+    /// Nothing remains. The caller must [complete](crate::Inbox::handle_done) the token, if there is one.
     #[inline]
     pub fn check(
         self,
-        is_erased: impl FnOnce(PartitionId, Position, &Message) -> bool,
+        erased_by: impl FnOnce(PartitionId, Position, &Message) -> Option<ErasedBy>,
     ) -> Result<Delivery, Option<Token>> {
-        let Self(delivery) = self;
+        let Self(mut delivery) = self;
         let origin = Origin::from(delivery.token);
-        match origin.in_log() {
-            Some((partition, position)) if is_erased(partition, position, &delivery.message) => {
+        if let Some((partition, position)) = origin.in_log()
+            && let Some(reason) = erased_by(partition, position, &delivery.message)
+        {
+            let Some(remains) = reason.remains(&delivery.message) else {
                 let is_open = delivery.qos > QoS::AtMostOnce || matches!(origin, Origin::Shared(_));
-                Err(is_open.then_some(delivery.token))
-            }
-            _ => Ok(delivery),
+                return Err(is_open.then_some(delivery.token));
+            };
+            delivery.message = Arc::new(remains);
         }
+        Ok(delivery)
     }
 }

@@ -26,6 +26,7 @@ use magpie_state::partition::PartitionState;
 use parking_lot::Mutex;
 
 use cache::Cache;
+pub use erased::ErasedKept;
 use follow::Followed;
 pub use queue_size::{Cut, QueueSize};
 pub use records::Records;
@@ -144,7 +145,8 @@ impl PartitionIndex {
                 let about = (search.found.len(), search.upto, lost, followed.end());
                 (search.found, about)
             };
-            let (records, erased, (found, upto, lost, end)) = self.read(find).await?;
+            let (records, mut erased, (found, upto, lost, end)) = self.read(find).await?;
+            erased.retain(|it| records.positions.binary_search(it).is_err());
             // What is trimmed meanwhile, and needed by nobody, is left out.
             is_whole &= records.positions.len() + erased.len() == found;
             match upto {

@@ -69,7 +69,7 @@ impl<M: StateMachine> RaftGroup<M> {
         magpie_task::spawn(stop.run_until_cancelled_owned(reading));
         let shared = self.inner.shared.clone();
         let filter = Box::new(move |rows: &mut Vec<StoredRow>| {
-            shared.with_state(|state| rows.retain(|(key, value)| !state.hides_row(key, value)));
+            shared.with_state(|state| rows.retain_mut(|(key, value)| state.filter_row(key, value)));
         });
         Ok(PinnedCheckpoint {
             index,

@@ -7,9 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magpie_backup::Group;
-use magpie_cluster::{
-    StoredIdentity, archived_of, entry_of, erasure_filter, expiry_of, history_dir,
-};
+use magpie_cluster::{ErasureFilter, StoredIdentity, entry_of, expiry_of, history_dir};
 use magpie_history::{Cache, Entry, Span, Store, StoreFiles};
 use magpie_raft::{StoppedReplica, StoredRow, Stores};
 use magpie_state::partition::{
@@ -252,19 +250,17 @@ impl Replica<'_> {
             .pending_erasures()
             .between(Position::START, Position(span.upto));
         let mut above = span.above;
-        let mut end_chunk = |records: Vec<(Position, Bytes)>, upto: u64| {
+        let mut end_chunk = |mut records: Vec<(Position, Bytes)>, upto: u64| {
+            records.retain_mut(|(at, record)| erasures.fate(record, *at).apply(record));
             let mut bodies = vec![Vec::new(); if has_clients { records.len() } else { 0 }];
             let mut bodies = bodies.iter_mut();
-            let archived = records
-                .iter()
-                .filter(|(at, record)| !erasures.hides_record(record, *at))
-                .filter_map(|(at, record)| {
-                    let archived = match bodies.next() {
-                        Some(body) => Archived::with_client(record, body),
-                        None => Archived::of_record(record),
-                    };
-                    Some(entry_of(archived?, *at))
-                });
+            let archived = records.iter().filter_map(|(at, record)| {
+                let archived = match bodies.next() {
+                    Some(body) => Archived::with_client(record, body),
+                    None => Archived::of_record(record),
+                };
+                Some(entry_of(archived?, *at))
+            });
             let mut entries: Vec<_> = archived.collect();
             entries.sort_by_key(|entry| entry.topic);
             let above = std::mem::replace(&mut above, upto);
@@ -315,16 +311,11 @@ impl Replica<'_> {
 
 /// A store that neither returns nor writes the messages that `state` or a record has erased.
 pub(crate) fn filtered(files: StoreFiles, state: &PartitionState, recorded: DigestFilter) -> Store {
-    let is_pending = erasure_filter(state);
-    let is_erased = move |entry: &Entry<'_>| {
-        let is_recorded = || recorded.hides(&archived_of(entry), Position(entry.position));
-        magpie_failpoint::case!(
-            "a restore omits an erased message",
-            !is_pending(entry) && is_recorded()
-        );
-        is_pending(entry) || is_recorded()
-    };
-    let store = files.filtered_by(move || is_erased.clone());
+    let filter = ErasureFilter::of_restore(state, recorded);
+    let store = files.filtered_by(move || {
+        let filter = filter.clone();
+        move |entry| filter.judge(entry)
+    });
     // A restored cluster has the newest data format.
     store.use_fifth_format(expiry_of);
     store

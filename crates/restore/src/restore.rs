@@ -11,7 +11,7 @@ use magpie_raft::StoredRow;
 use magpie_state::control::{ControlCommand, ControlState};
 use magpie_state::partition::{self, AwaitedHistory, KnownErasures, PartitionState, Split};
 use magpie_state::{
-    Archived, ClusterId, NodeId, PartitionId, Position, StateMachine as _, Version,
+    ClusterId, NodeId, PartitionId, Position, RecordFate, StateMachine as _, Version,
 };
 use magpie_storage::{DataDir, UnfinishedDataDir};
 
@@ -335,9 +335,9 @@ impl Loader {
         for ((parent, (group, choice)), mut known) in groups.zip(std::mem::take(&mut self.erasures))
         {
             let (filter, mut left_out) = (known.filter().clone(), Vec::new());
-            let message = &mut |row: StoredRow| {
+            let message = &mut |mut row: StoredRow| {
                 let position = PartitionState::message_of_row(&row.0).unwrap_or_default();
-                if Archived::of_record(&row.1).is_some_and(|it| filter.hides(&it, position)) {
+                if !RecordFate::of(&row.1, |it| filter.reason(it, position)).apply(&mut row.1) {
                     left_out.push(position);
                     return Ok(());
                 }

@@ -38,13 +38,13 @@ pub use log_message::LogMessage;
 pub use machine::{LogExcerpt, RecordSummary, RecordTable, Row, RowValue, StateMachine};
 pub use record::{
     Archived, Basis, Binding, CloseKind, Condition, Cursor, Dedup, DirectoryRecord, EncodedRecords,
-    Erasure, Erasures, FilterHash, Inflight, Laggard, LostTopic, Marker, MembershipChange,
-    MembershipLimits, MembershipOptions, MembershipStart, NAME_DIGEST_CHARS, NOWHERE, Permit,
-    Publish, PublishHead, PublishKey, RECORDS_PER_BATCH_MAX, REPLAYED, Record, RecordedErasure,
-    Replay, ReplayChange, ReplayCursor, ReplayRecord, ScheduleLimits, ScheduleRecord, ScheduleSize,
-    SessionProgress, ShareSession, Stage, StoredReplays, StoredSubscription, StoredWill,
-    TopicMembership, TopicMembershipRecord, UserDigest, VisibleHistory, encode_publish,
-    name_digest, published_ms,
+    ErasedBy, Erasure, Erasures, FilterHash, Inflight, Laggard, LostTopic, Marker,
+    MembershipChange, MembershipLimits, MembershipOptions, MembershipStart, NAME_DIGEST_CHARS,
+    NOWHERE, Permit, Publish, PublishHead, PublishKey, RECORDS_PER_BATCH_MAX, REPLAYED, Record,
+    RecordFate, RecordedErasure, Replay, ReplayChange, ReplayCursor, ReplayRecord, ScheduleLimits,
+    ScheduleRecord, ScheduleSize, SessionProgress, ShareSession, Stage, StoredReplays,
+    StoredSubscription, StoredWill, TopicMembership, TopicMembershipRecord, UserDigest,
+    VisibleHistory, encode_publish, name_digest, published_ms,
 };
 pub use replay_terms::{ReplayOldest, ReplayTerms, ReplayWindow};
 pub use sinks::{

@@ -159,10 +159,10 @@ pub trait StateMachine: Default + Send + Sync + 'static {
         false
     }
 
-    /// Whether a stored row is an erased message.
-    fn hides_row(&self, key: &[u8], value: &[u8]) -> bool {
+    /// Applies the erasures to a stored row. Returns false if nothing remains of it.
+    fn filter_row(&self, key: &[u8], value: &mut Bytes) -> bool {
         let _ = (key, value);
-        false
+        true
     }
 }
 

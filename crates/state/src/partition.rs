@@ -368,6 +368,7 @@ impl StateMachine for PartitionState {
                 self.erasures
                     .release(index, upto, self.kept.trimmed(), changed)
             }
+            PartitionCommand::AnnounceErasures { upto } => self.erasures.announce(upto, changed),
             PartitionCommand::ForgetErasures { upto } => {
                 self.forget_erasures(index, [upto; 2], None)
             }
@@ -490,8 +491,8 @@ impl StateMachine for PartitionState {
         self.kept.contains(position)
     }
 
-    fn hides_row(&self, key: &[u8], value: &[u8]) -> bool {
-        Self::message_of_row(key).is_some_and(|at| self.erasures().hides_record(value, at))
+    fn filter_row(&self, key: &[u8], value: &mut Bytes) -> bool {
+        Self::message_of_row(key).is_none_or(|at| self.erasures().fate(value, at).apply(value))
     }
 
     fn extract(command: &Bytes, ordinal: u32) -> Option<Bytes> {

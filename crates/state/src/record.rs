@@ -10,6 +10,7 @@ mod lost;
 mod progress;
 mod publish;
 mod recorded_erasure;
+mod remains;
 mod replay;
 mod scheduled;
 mod share;
@@ -31,6 +32,7 @@ pub use progress::{Binding, Cursor, Inflight, Laggard, NOWHERE, SessionProgress,
 pub use publish::{Condition, Dedup, Publish, PublishHead, encode_publish, published_ms};
 pub(crate) use publish::{Skimmed, is_publish, skim, stamp};
 pub use recorded_erasure::{NAME_DIGEST_CHARS, RecordedErasure, name_digest};
+pub use remains::{ErasedBy, RecordFate};
 pub use replay::{REPLAYED, Replay, ReplayChange, ReplayCursor, ReplayRecord, StoredReplays};
 pub use scheduled::{Permit, ScheduleLimits, ScheduleRecord, ScheduleSize};
 pub use share::ShareSession;

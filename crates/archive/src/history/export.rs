@@ -74,7 +74,7 @@ async fn serve(
         }
         (reply.above, reply.upto) = (span.above, span.upto);
     }
-    let page = read_page(view, span, request.after).await;
+    let page = read_page(view, span, request.after, |it| it.entry()).await;
     (reply.entries, reply.next) = page.map_err(unavailable)?;
     Ok(reply)
 }

@@ -366,6 +366,7 @@ impl Reader {
             let topic = std::str::from_utf8(found.topic).ok();
             let topic = topic.filter(|topic| is_wanted(found, topic));
             let entry = topic.and_then(|_| found.entry());
+            let entry = entry.as_ref().filter(|it| !is_orphan(&views, it));
             let entry = entry.filter(|it| {
                 let may_read = archived_of(it)
                     .edits()
@@ -487,6 +488,23 @@ impl Reader {
             is_awaited,
         })
     }
+}
+
+/// Whether an entry is a blank edit whose original is gone, as after the erasure of a user who has
+/// edited their own message. If the original cannot be read, it counts as present.
+fn is_orphan(views: &[View], entry: &Entry<'_>) -> bool {
+    let edit = archived_of(entry);
+    let Some(original) = edit.edits().filter(|_| entry.sender.is_empty()) else {
+        return false;
+    };
+    let span = Span {
+        above: original.0.saturating_sub(1),
+        upto: original.0,
+    };
+    let is_present = |it: &Found<'_>| ControlFlow::Break(it.entry().is_some());
+    edit.decode(PartitionId(0), original)
+        .is_ok_and(|it| it.message.is_blank())
+        && newest_first(views, entry.topic, span, is_present).is_ok_and(|it| it != Some(true))
 }
 
 /// Whether a window has the message of a topic at a position. Only a window with a period needs its time, and so its entry.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use magpie_failpoint::{Size, wall_ms};
-use magpie_history::{BlockWriter, Error, Found, Selection, Span, View, scan};
+use magpie_history::{BlockWriter, Entry, Error, Found, Selection, Span, View, scan};
 use magpie_partitions::groups::Groups;
 use magpie_partitions::proto;
 use magpie_partitions::query::unavailable;
@@ -224,7 +224,7 @@ async fn serve(
             ..proto::HistoryCopyReply::default()
         });
     };
-    let page = read_page(view, piece, request.after).await;
+    let page = read_page(view, piece, request.after, |it| it.stored()).await;
     let (entries, next) = page.map_err(unavailable)?;
     Ok(proto::HistoryCopyReply {
         above: piece.above,
@@ -237,10 +237,12 @@ async fn serve(
 }
 
 /// Reads the block of entries that follows `after` within a span. Returns it with its end, unless the span ends there.
+/// `form` selects what the block has of each entry.
 pub(super) async fn read_page(
     view: View,
     span: Span,
     after: Option<proto::HistoryCursor>,
+    form: for<'a> fn(&'a Found<'_>) -> Option<Entry<'a>>,
 ) -> Result<(Bytes, Option<proto::HistoryCursor>), Error> {
     blocking(move || {
         let selection = Selection {
@@ -250,8 +252,8 @@ pub(super) async fn read_page(
         // Erased messages count too, so that a page takes bounded time even if it skips them all.
         let (mut block, mut erased_bytes) = (BlockWriter::default(), 0);
         let next = scan(&[view], selection, |found| {
-            match found.entry() {
-                Some(entry) => block.push(entry),
+            match form(found) {
+                Some(entry) => block.push(&entry),
                 None => erased_bytes += found.bytes(),
             }
             match block.bytes().len() + erased_bytes >= PAGE_BYTES.get() {

@@ -25,6 +25,9 @@ impl Archive {
         turns: &Arc<Semaphore>,
     ) -> Result<Erased, Error> {
         self.follow(upto.index()).await?;
+        // This is read before any filter, so that no write leaves a trace unnoticed.
+        let leaves_traces = self.announced() < upto.0;
+        magpie_failpoint::case!("an erased user leaves traces on the disk", leaves_traces);
         self.abandon_fill().await;
         let (guard, series) = (
             Arc::clone(&self.following).lock_owned().await,
@@ -64,7 +67,7 @@ impl Archive {
             .await?;
         // The partition does not wait for a replica that has just joined. If it has forgotten an erasure meanwhile, this discards the files.
         self.follow(upto.index()).await?;
-        let old = if leaves_old || before.old < before.recent {
+        let old = if leaves_old || leaves_traces || before.old < before.recent {
             before.old
         } else {
             upto.0
@@ -75,19 +78,33 @@ impl Archive {
         })
     }
 
-    /// Rewrites the old runs for all erasures whose batches this replica has completed, and records that. `pause` gets the size of each run.
+    /// The position up to which the erasures are ready for [`erase_old`](Self::erase_old): this
+    /// replica has completed their batches, and their traces are no longer needed.
+    pub fn erasable_old(&self) -> u64 {
+        self.store.erased().recent.min(self.announced())
+    }
+
+    fn announced(&self) -> u64 {
+        self.group
+            .with_state(|it| it.pending_erasures().announced().0)
+    }
+
+    /// Rewrites the old runs for all erasures that are ready, and records that. `pause` gets the size of each run.
     pub async fn erase_old<F: Future<Output = ()>>(
         &self,
         config: &Config,
         turns: &Arc<Semaphore>,
         pause: impl Fn(u64) -> F,
     ) -> Result<(), Error> {
-        let Erased { recent, old } = self.store.erased();
+        let old = self.store.erased().old;
+        let upto = self.erasable_old();
+        // A fill that began before the announcement would write traces.
+        self.abandon_fill().await;
         let erasures = self.group.with_state(|state| {
             let completed = state
                 .pending_erasures()
                 .above(Position(old))
-                .take_while(|(at, _)| at.0 <= recent);
+                .take_while(|(at, _)| at.0 <= upto);
             completed
                 .map(|(at, it)| (at, &it.erasure))
                 .filter(|(_, it)| it.is_deferrable())
@@ -97,7 +114,7 @@ impl Archive {
         // As after a batch.
         self.follow(0).await?;
         let store = Arc::clone(&self.store);
-        blocking(move || store.set_erased(Erased::upto(recent))).await
+        blocking(move || store.set_erased(Erased::upto(upto))).await
     }
 
     /// Rewrites the runs that have erased messages. For topics and users, it leaves out the runs of history that end before `from_ms`, and
@@ -157,7 +174,12 @@ impl Archive {
             tracing::info!(target: LOG, group = %self.group.group(), "this replica has missed an erasure, and copies its history again");
         }
         let store = Arc::clone(&self.store);
-        blocking(move || store.discard(forgotten).map(|()| following)).await
+        // The copies may bring traces, which need a pass of their own.
+        let cleared = Erased {
+            recent: forgotten,
+            old: forgotten.min(self.announced()),
+        };
+        blocking(move || store.discard(cleared).map(|()| following)).await
     }
 }
 

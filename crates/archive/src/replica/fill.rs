@@ -10,7 +10,7 @@ use magpie_state::partition::{DigestFilter, PartitionState};
 use magpie_state::{Position, RecordedErasure};
 use tokio::time::Instant;
 
-use super::{Archive, archived_of, blocking};
+use super::{Archive, ErasureFilter, archived_of, blocking};
 
 /// A piece whose sender has been silent for this long gives way to another sender's.
 const YIELD_AFTER: Duration = Duration::from_secs(10);
@@ -73,17 +73,25 @@ impl Archive {
             }
         }
         let now = Instant::now();
+        let pending = self.group.with_state(ErasureFilter::pending);
+        let filter = pending.with_record(filling.record.0.clone());
         blocking(move || {
             let mut open = filling.open.take().expect("a piece is open");
             for entry in entries(&page.entries)? {
                 if !open.fill.span().contains(entry.position) {
                     continue;
                 }
-                let record = &filling.record.0;
-                if record.hides(&archived_of(&entry), Position(entry.position)) {
-                    magpie_failpoint::case!("a fill omits an erased message");
+                if let Some(stored) = filter.judge(&entry).apply(&entry) {
+                    open.fill.push_entry(&stored)?;
                 } else {
-                    open.fill.push_entry(&entry)?;
+                    magpie_failpoint::case!(
+                        "a fill omits an erased message",
+                        filling
+                            .record
+                            .0
+                            .reason(&archived_of(&entry), Position(entry.position))
+                            .is_some()
+                    );
                 }
             }
             match page.is_last {

@@ -67,8 +67,11 @@ impl Page {
     /// Some events; `None` if one of them was erased after the page was read.
     pub(super) fn events(&self, archive: &Archive, range: Range<usize>) -> Option<&[Event]> {
         let erasures = archive.group.with_state(|state| state.erasures().clone());
-        let is_erased =
-            |at: usize| erasures.hides_message(&self.events[at].message, self.positions[at]);
+        let is_erased = |at: usize| {
+            let message = &*self.events[at].message;
+            let reason = erasures.reason_of_message(message, self.positions[at]);
+            reason.is_some_and(|it| it.remains(message).as_ref() != Some(message))
+        };
         (erasures.is_empty() || !range.clone().any(is_erased)).then(|| &self.events[range])
     }
 
@@ -170,7 +173,7 @@ impl PageReader {
         let end = scan(views, selection, |found| {
             let entry = is_wanted(found).then(|| found.entry()).flatten();
             let due = entry.filter(|it| !archived_of(it).has_expired(now_ms));
-            match due.map(|entry| self.event_of(entry)) {
+            match due.map(|entry| self.event_of(&entry)) {
                 Some(Err(error)) => return ControlFlow::Break(Err(error)),
                 Some(Ok(event)) if !dead_letter::is_from(&self.outlet.sink, &event.message) => {
                     bytes += event.message.bytes();

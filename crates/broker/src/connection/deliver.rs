@@ -38,7 +38,7 @@ impl Driver {
             has_any = true;
             let cluster = &self.node.cluster;
             let mut delivery =
-                match next.check(|of, at, message| cluster.erasures.is_erased(of, at, message)) {
+                match next.check(|of, at, message| cluster.erasures.erased_by(of, at, message)) {
                     Ok(delivery) => delivery,
                     Err(token) => {
                         token.into_iter().for_each(|it| self.finish_delivery(it));

@@ -26,7 +26,7 @@ impl Mailbox {
     pub(crate) fn take_all(&self, inbox: &mut Inbox) -> Vec<Delivery> {
         self.with_queue(|queue| inbox.exchange(queue, true));
         let all = std::iter::from_fn(|| inbox.poll_delivery(self, |_| true));
-        all.flat_map(|it| it.check(|_, _, _| false)).collect()
+        all.flat_map(|it| it.check(|_, _, _| None)).collect()
     }
 }
 

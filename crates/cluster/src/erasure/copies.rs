@@ -62,8 +62,10 @@ impl Eraser {
             }
             let is_original =
                 |it: &LogMessage| it.position == position || it.message.edits().is_none();
+            // The remains of an erased edit are no copy of any text.
+            all.retain(|it| is_original(it) || !it.message.is_blank());
             if !all.iter().any(is_original) {
-                all.extend(self.versions_in_history(topic, position).await?);
+                all.extend(self.versions_in_history(topic, position, position).await?);
             }
             let (mut originals, edits): (Vec<_>, _) = all.into_iter().partition(is_original);
             Ok(Copies {
@@ -74,14 +76,15 @@ impl Eraser {
         })
     }
 
-    /// The first edits of a message, or that scheduled message after its publication. Any number of other messages may precede them.
-    async fn versions_in_history(
+    /// The first edits of a message that are `above` a position, or that scheduled message after its publication. Any number of other messages may precede them.
+    pub(super) async fn versions_in_history(
         &self,
         topic: &TopicName,
         position: Position,
+        above: Position,
     ) -> Result<Vec<LogMessage>, Error> {
         let mut versions = [HistorySelection {
-            above: position,
+            above,
             edits_of: Some(position),
             ..HistorySelection::new(topic.clone().into(), EDITS_MAX)
         }];

@@ -117,12 +117,14 @@ impl Eraser {
         });
         let mut after = Position::START;
         while !erasures.is_empty()
-            && let Some((positions, next)) = index.erased_kept(&erasures, after).await.ok()?
+            && let Some(erased) = index.erased_kept(&erasures, after).await.ok()?
         {
+            self.requeue(partition, erased.remains).await.ok()?;
+            let positions = erased.positions;
             if !positions.is_empty() {
                 propose(group, &PartitionCommand::ForgetKept { positions }).await?;
             }
-            after = next;
+            after = erased.last;
         }
 
         sweep(partition, group, &index, &query, &mut None, usize::MAX).await?;

@@ -70,21 +70,7 @@ impl Eraser {
             matches!(erasure, Erasure::Sender(_)) && !notices.is_empty()
         );
         let publish = async |(partition, notices): (_, Vec<_>)| {
-            for some in notices.chunks(NOTICES_MAX) {
-                let failed = "the messages are erased, but a notice to devices is not published; repeat the request";
-                let committed = self
-                    .partitions
-                    .stream(partition)
-                    .commit(some)
-                    .await?
-                    .or(failed, failed)?;
-                committed
-                    .is_whole()
-                    .then_some(())
-                    .ok_or(Error::Unknown(failed))?;
-                metrics::counter!("magpie_erasure_notices_total").increment(some.len() as u64);
-            }
-            Ok::<_, Error>(())
+            self.publish_notices(partition, notices).await
         };
         try_join_all(Vec::from_iter(notices.into_iter().map(publish))).await?;
         match erasure {
@@ -93,12 +79,30 @@ impl Eraser {
         }
     }
 
-    fn notice(
+    /// Commits notices to topics of one partition.
+    pub(super) async fn publish_notices(
+        &self,
+        partition: PartitionId,
+        notices: Vec<Publish>,
+    ) -> Result<(), Error> {
+        let records = Vec::from_iter(notices.into_iter().map(Record::Publish));
+        for some in records.chunks(NOTICES_MAX) {
+            let failed = "the messages are erased, but a notice to devices is not published; repeat the request";
+            let done = self.partitions.stream(partition).commit(some).await?;
+            if !done.or(failed, failed)?.is_whole() {
+                return Err(Error::Unknown(failed));
+            }
+            metrics::counter!("magpie_erasure_notices_total").increment(some.len() as u64);
+        }
+        Ok(())
+    }
+
+    pub(super) fn notice(
         &self,
         erasure: &Erasure,
         topic: &TopicName,
         (partition, at): (PartitionId, Position),
-    ) -> Option<Record> {
+    ) -> Option<Publish> {
         let id = |position: Position| MessageId::new(partition.0, position.0, self.control.mark());
         let what = match erasure {
             Erasure::Message(_, position) => format!("message:{}", id(*position)),
@@ -126,9 +130,9 @@ impl Eraser {
             })),
             ..Message::new(topic.clone(), Bytes::new())
         };
-        Some(Record::Publish(Publish {
+        Some(Publish {
             published_ms: wall_ms(),
             ..Publish::from_broker(Arc::new(message))
-        }))
+        })
     }
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_archive::replica::Archive;
-use magpie_history::Erased;
 use magpie_partitions::OldPass;
 use magpie_state::Position;
 use magpie_task::Backoff;
@@ -25,8 +24,9 @@ impl Eraser {
             magpie_task::tick(LOOK_EVERY).await;
             let mut has_failed = false;
             for archive in self.archives() {
-                let Erased { recent, old } = archive.store.erased();
-                if old == recent || self.old_pass(&archive) == OldPass::Waiting {
+                if archive.store.erased().old >= archive.erasable_old()
+                    || self.old_pass(&archive) == OldPass::Waiting
+                {
                     continue;
                 }
                 let (began, bytes_per_s) = (Instant::now(), self.pass_bytes_per_s());
@@ -72,7 +72,7 @@ impl Eraser {
     }
 
     /// The rate at which the pauses for all history of this node add up to a quarter of the deadline. A pass has half of it.
-    fn pass_bytes_per_s(&self) -> f64 {
+    pub(super) fn pass_bytes_per_s(&self) -> f64 {
         let series = self.archives().into_iter().flat_map(|it| it.all());
         let bytes: u64 = series
             .map(|it| it.series.view().runs().map(|run| run.bytes).sum::<u64>())
@@ -81,7 +81,7 @@ impl Eraser {
             .max(BYTES_PER_S_MIN)
     }
 
-    async fn pause_pass(&self, archive: &Archive, time: Duration) {
+    pub(super) async fn pause_pass(&self, archive: &Archive, time: Duration) {
         let end = Instant::now() + time;
         while Instant::now() < end
             && !archive.group.is_stopped()

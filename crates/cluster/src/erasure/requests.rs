@@ -9,7 +9,7 @@ use magpie_partitions::proto;
 use magpie_partitions::query::partition_id;
 use magpie_partitions::stream::Done;
 use magpie_rpc::Purpose;
-use magpie_state::{Erasure, LogMessage, NodeId, PartitionId, Position, Record, Version};
+use magpie_state::{ErasedBy, Erasure, LogMessage, NodeId, PartitionId, Position, Record, Version};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
@@ -188,14 +188,19 @@ impl Eraser {
         }
     }
 
-    /// Whether a message that this node has in memory was erased since it was read. Check it before sending the message to a client.
+    /// Whether, and why, a message in memory was erased since it was read. Check it before sending the message to a client.
     #[inline]
     #[must_use]
-    pub fn is_erased(&self, partition: PartitionId, position: Position, message: &Message) -> bool {
-        self.recent_erasures.hides(partition, position, message)
+    pub fn erased_by(
+        &self,
+        partition: PartitionId,
+        position: Position,
+        message: &Message,
+    ) -> Option<ErasedBy> {
+        self.recent_erasures.reason(partition, position, message)
     }
 
-    /// Call for each message of a tail. If it is a delete, [`is_erased`](Self::is_erased) covers its original from now on.
+    /// Call for each message of a tail. If it is a delete, [`erased_by`](Self::erased_by) covers its original from now on.
     #[inline]
     pub fn note_delete(&self, partition: PartitionId, item: &LogMessage) {
         if let Some(delete) = item
@@ -204,8 +209,14 @@ impl Eraser {
             .filter(|it| it.kind == AmendmentKind::Delete)
         {
             let erasure = Erasure::Message(item.message.topic.clone(), Position(delete.original));
+            let user = item
+                .message
+                .sender
+                .as_deref()
+                .filter(|_| !item.publisher.0.is_empty());
+            let source = user.map_or(Source::Backend, Source::Client);
             self.recent_erasures
-                .insert(Source::Delete, partition, item.position, &erasure);
+                .insert(source, partition, item.position, &erasure);
         }
     }
 

@@ -52,7 +52,8 @@ async fn a_read_of_the_log_passes_over_erased_messages_without_a_gap() {
     let is_erased = all.iter().map(|it| {
         cluster
             .erasures
-            .is_erased(partition, it.position, &it.message)
+            .erased_by(partition, it.position, &it.message)
+            .is_some()
     });
     assert_eq!(Vec::from_iter(is_erased), [true, true, false, true]);
 }

@@ -148,9 +148,12 @@ impl Series {
 }
 
 fn has_erased(run: &Run, selection: Selection<'_>, view: &View) -> Result<bool, Error> {
-    let check = |found: &Found<'_>| match found.entry() {
-        Some(_) => ControlFlow::Continue(()),
-        None => ControlFlow::Break(()),
+    let check = |found: &Found<'_>| {
+        if found.needs_rewrite() {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
     };
     let cursor = Cursor::of_run(run, selection, &view.filter)?;
     merge(vec![cursor], check).map(|erased| erased.is_some())

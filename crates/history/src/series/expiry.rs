@@ -82,7 +82,7 @@ impl Series {
             |found| {
                 earliest_ms = found
                     .entry()
-                    .and_then(expiry_of)
+                    .and_then(|it| expiry_of(&it))
                     .map_or(earliest_ms, |it| it.min(earliest_ms));
                 ControlFlow::Continue(())
             },

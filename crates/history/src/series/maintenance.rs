@@ -33,7 +33,7 @@ pub struct Fill {
     span: Span,
     writer: RunWriter,
     order: Order,
-    is_erased: Filter,
+    filter: Filter,
 }
 
 impl Series {
@@ -150,7 +150,7 @@ impl Series {
             span,
             writer: self.writer(span)?,
             order: Order::of(span),
-            is_erased: view.filter,
+            filter: view.filter,
         })
     }
 
@@ -170,7 +170,7 @@ impl Series {
     pub fn salvage(self: &Arc<Self>, hole: Span) -> Result<u64, Error> {
         let mut fill = self.fill(hole)?;
         let damaged = self.contents.lock().damaged.clone();
-        let cursors = Cursor::of_damaged(damaged.iter(), hole, &fill.is_erased)?;
+        let cursors = Cursor::of_damaged(damaged.iter(), hole, &fill.filter)?;
         let saved = self.copy(cursors, |entry| fill.writer.push(entry))?;
         fill.finish().map(|()| saved)
     }
@@ -202,11 +202,11 @@ impl Series {
     ) -> Result<u64, Error> {
         let mut written = 0;
         let failure = merge(from, |found| {
-            let Some(entry) = found.entry() else {
+            let Some(entry) = found.stored() else {
                 return ControlFlow::Continue(());
             };
             written += 1;
-            let pushed = self.check_open().and_then(|()| to(entry));
+            let pushed = self.check_open().and_then(|()| to(&entry));
             pushed.map_or_else(ControlFlow::Break, ControlFlow::Continue)
         })?;
         failure.map_or(Ok(written), Err)
@@ -230,9 +230,9 @@ impl Fill {
     /// [`Error::Malformed`], [`Error::Io`].
     pub fn push_entry(&mut self, entry: &Entry<'_>) -> Result<(), Error> {
         self.order.check(entry)?;
-        match (self.is_erased)(entry) {
-            true => Ok(()),
-            false => self.writer.push(entry),
+        match (self.filter)(entry).apply(entry) {
+            Some(stored) => self.writer.push(&stored),
+            None => Ok(()),
         }
     }
 

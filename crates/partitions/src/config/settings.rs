@@ -62,7 +62,8 @@ pub struct ClusterSettings {
     #[serde(with = "humantime_serde")]
     pub erasure_record_age: Duration,
     /// The most disk space for that record, which every backup contains; each partition gets an equal share. An erasure takes 67 bytes. Above the
-    /// limit, the oldest of the most numerous kind are dropped.
+    /// limit, the oldest are dropped: first the deletes of users who have more than a sixteenth of a
+    /// share, and then those of the most numerous kind.
     pub erasure_record_bytes: ByteSize,
     /// Up to 64 retention rules for queued messages by topic, in the file only: `[[cluster.retention]]` with `filter = "telemetry/#"` and one or both
     /// of `age = "1h"` and `bytes = "1GiB"`. `bytes` applies to the whole cluster; for a filter with a wildcard, each partition gets an equal share.

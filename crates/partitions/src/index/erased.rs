@@ -3,7 +3,7 @@
 use std::io;
 
 use magpie_failpoint::Size;
-use magpie_state::{Erasures, Position};
+use magpie_state::{Erasures, Position, Publish};
 
 use super::PartitionIndex;
 
@@ -11,8 +11,18 @@ use super::PartitionIndex;
 const MESSAGES_MAX: Size<usize> = Size::new(8192, "trim", 3);
 const BYTES_MAX: u64 = 4 << 20;
 
+/// The erased ones among some kept messages.
+pub struct ErasedKept {
+    /// In ascending order.
+    pub positions: Vec<Position>,
+    /// The remains of the deletes and edits among them.
+    pub remains: Vec<(Position, Publish)>,
+    /// The last message that was checked.
+    pub last: Position,
+}
+
 impl PartitionIndex {
-    /// Checks the next kept messages above `after`. Returns the erased ones and where to continue; `None` if no message is left.
+    /// Checks the next kept messages above `after`. Returns `None` if no message is left.
     ///
     /// The index knows only topics and positions, so records are read to find senders, edits and expired messages. The result may then
     /// include the messages of later erasures.
@@ -20,7 +30,7 @@ impl PartitionIndex {
         &self,
         erasures: &Erasures,
         after: Position,
-    ) -> io::Result<Option<(Vec<Position>, Position)>> {
+    ) -> io::Result<Option<ErasedKept>> {
         let installs = self.group.installs();
         let kept = self
             .kept_after(after, MESSAGES_MAX.get(), MESSAGES_MAX.get(), BYTES_MAX)
@@ -35,16 +45,28 @@ impl PartitionIndex {
         let (mut erased, mut suspects) = (Vec::new(), Vec::new());
         for it in &kept.messages {
             let topic = kept.topics[it.topic as usize].as_str().as_bytes();
-            if erasures.hides_original(topic, &[], it.position) {
+            if erasures.hides_topic(topic, it.position) {
                 erased.push(it.position);
             } else if reads_all || topics.binary_search(&topic).is_ok() {
                 suspects.push(it.position);
             }
         }
-        erased.extend(self.read(|it| (it.index.at(&suspects), ())).await?.1);
+        let (mut records, found, ()) = self.read(|it| (it.index.at(&suspects), ())).await?;
+        let mut remains = Vec::new();
+        for position in records.positions {
+            let publish = Publish::decode(&mut records.bytes).map_err(io::Error::other)?;
+            if found.binary_search(&position).is_ok() {
+                remains.push((position, publish));
+            }
+        }
+        erased.extend(found);
         erased.sort_unstable();
         match self.group.installs() == installs {
-            true => Ok(Some((erased, last))),
+            true => Ok(Some(ErasedKept {
+                positions: erased,
+                remains,
+                last,
+            })),
             false => Err(io::Error::other("a snapshot has replaced the rows")),
         }
     }

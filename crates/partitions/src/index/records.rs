@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use magpie_failpoint::Size;
 use magpie_raft::Stored;
-use magpie_state::{Erasures, Position, StateMachine as _};
+use magpie_state::{Erasures, Position, RecordFate, StateMachine as _};
 
 use super::PartitionIndex;
 use super::cache::Cache;
@@ -26,8 +26,8 @@ pub struct Records {
 }
 
 impl PartitionIndex {
-    /// Reads the records of the messages that `find` selects from the current index, in order. Erased messages are left out, and their
-    /// positions are returned. A message that no session needs may be gone by now, and is left out too. If one that is needed
+    /// Reads the records of the messages that `find` selects from the current index, in order. Erased messages are left out or
+    /// reduced to their remains, and their positions are returned. A message that no session needs may be gone by now, and is left out too. If one that is needed
     /// cannot be read, that is an error, and another replica must serve it.
     pub(super) async fn read<T>(
         &self,
@@ -107,15 +107,17 @@ fn collect(
                     magpie_failpoint::case!("a queued message is unreadable");
                 })?,
             };
-            match record {
-                Some(record) if erasures.hides_record(&record, found.position) => {
-                    erased.push(found.position)
-                }
-                Some(record) => {
-                    bytes.extend_from_slice(&record);
-                    positions.push(found.position);
-                }
-                None => absent.push(*found),
+            let Some(mut record) = record else {
+                absent.push(*found);
+                continue;
+            };
+            let fate = erasures.fate(&record, found.position);
+            if fate != RecordFate::Intact {
+                erased.push(found.position);
+            }
+            if fate.apply(&mut record) {
+                bytes.extend_from_slice(&record);
+                positions.push(found.position);
             }
         }
         rest = others;

@@ -209,7 +209,7 @@ impl<'a> NewSeries<'a> {
 }
 
 fn pass(found: &Found<'_>, push: Push<'_>) -> ControlFlow<Error> {
-    let pushed = found.entry().map_or(Ok(()), push);
+    let pushed = found.stored().map_or(Ok(()), |it| push(&it));
     pushed.map_or_else(ControlFlow::Break, ControlFlow::Continue)
 }
 

@@ -91,6 +91,11 @@ pub enum PartitionCommand {
         /// The position of the last erasure.
         upto: Position,
     },
+    /// Records that the erasures of users are announced in all topics that had their messages.
+    AnnounceErasures {
+        /// The position of the last erasure.
+        upto: Position,
+    },
     /// Forgets erasures whose messages every replica has scrubbed from its disk.
     ForgetErasures {
         /// The position of the last erasure.
@@ -260,6 +265,7 @@ layout! {
         60 => History(command),
         61 => ReleaseErasures { upto },
         62 => ForgetErasures { upto },
+        63 => AnnounceErasures { upto },
         65 => Sinks(command),
     }
     except { Append }

@@ -2,12 +2,12 @@
 //!
 //! It consists of numbered pages. A page's row is written once, and then stays in the store: the state keeps only its summary.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut as _, Bytes};
 
 use super::{Changed, PartitionState, table};
-use crate::wire::{Wire, finish, layout, read, read_position, read_u64};
+use crate::wire::{Wire as _, finish, layout, read, read_position, read_u64};
 use crate::{DecodeError, Erasure, Position, RecordedErasure, Version};
 
 /// The most erasures in one page. All replicas must use the same value.
@@ -16,13 +16,20 @@ const PAGE_ERASURES_MAX: usize = 1024;
 const PAGE_OVERHEAD_BYTES: u64 = 256;
 /// The size of a recorded delete, which is the largest kind.
 const ERASURE_BYTES: u64 = 67;
+/// A user with this many deletes in a batch gets separate pages. Fewer are not worth the overhead.
+const OWN_PAGE_ERASURES_MIN: usize = 16;
+/// In a full record, the separate pages of one user keep at most one of this many parts.
+const USER_PARTS: u64 = 16;
+/// The [kind](kind_of) of the deletes of clients. Since data format 7.
+const CLIENT_DELETES: u8 = 3;
 
 /// The limits on a partition's record of erasures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordLimits {
     /// The erasures that were completed before this time are dropped, in Unix milliseconds.
     pub from_ms: u64,
-    /// Above this size, the oldest of the most numerous kind are dropped. So users' deletes do not displace an operator's erasures.
+    /// Above this size, the oldest are dropped: first those of the users with more than their share,
+    /// and then those of the most numerous kind.
     pub bytes_max: u64,
 }
 
@@ -30,6 +37,8 @@ pub struct RecordLimits {
 #[derive(Debug, Clone, Default)]
 pub struct ErasureRecord {
     summaries: BTreeMap<u64, Summary>,
+    /// By page: the digest of the user, if it is a separate page. Since data format 7.
+    owners: BTreeMap<u64, u64>,
     /// The pages that no checkpoint has taken yet.
     unwritten: BTreeMap<u64, Vec<u8>>,
     /// The newest erasure of messages that is neither pending nor recorded. `None` before the record has begun.
@@ -106,7 +115,9 @@ impl PartitionState {
         let (record, changed) = (&mut self.erasure_record, &mut self.changed);
         if completed_ms.is_some() {
             let recorded = forgotten.iter().filter_map(|(at, it)| {
-                RecordedErasure::new(*at, &it.erasure, it.at_ms, completed_ms)
+                let recorded = RecordedErasure::new(*at, &it.erasure, it.at_ms, completed_ms)?;
+                let user = it.user.filter(|_| self.version >= Version::ERASURE_OWNERS);
+                Some((recorded, user))
             });
             record.add(recorded.collect(), changed);
             record.raise_unrecorded(unrecorded, changed);
@@ -146,27 +157,49 @@ impl ErasureRecord {
             unrecorded: (!erasures.is_empty()).then_some(Position::START),
             ..Self::default()
         };
-        record.add(erasures, &mut Changed::default());
+        let erasures = erasures.into_iter().map(|it| (it, None));
+        record.add(erasures.collect(), &mut Changed::default());
         record
     }
 
-    /// Adds completed erasures, oldest first.
-    fn add(&mut self, mut erasures: Vec<RecordedErasure>, changed: &mut Changed) {
-        erasures.sort_by_key(kind_of);
-        let kinds =
-            erasures.chunk_by(|a, b| kind_of(a) == kind_of(b) && a.completed_ms == b.completed_ms);
-        for page in kinds.flat_map(|it| it.chunks(PAGE_ERASURES_MAX)) {
+    /// Adds completed erasures, oldest first. A client's delete comes with the digest of its user.
+    fn add(&mut self, erasures: Vec<(RecordedErasure, Option<u64>)>, changed: &mut Changed) {
+        let mut counts = BTreeMap::<u64, usize>::new();
+        for user in erasures.iter().filter_map(|it| it.1) {
+            *counts.entry(user).or_default() += 1;
+        }
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for (erasure, user) in erasures {
+            let kind = user.map_or_else(|| kind_of(&erasure), |_| CLIENT_DELETES);
+            let owner = user.filter(|it| counts[it] >= OWN_PAGE_ERASURES_MIN);
+            groups.entry((kind, owner)).or_default().push(erasure);
+        }
+        for ((kind, owner), erasures) in groups {
+            self.add_pages(kind, owner, &erasures, changed);
+        }
+    }
+
+    fn add_pages(
+        &mut self,
+        kind: u8,
+        owner: Option<u64>,
+        erasures: &[RecordedErasure],
+        changed: &mut Changed,
+    ) {
+        let batches = erasures.chunk_by(|a, b| a.completed_ms == b.completed_ms);
+        for page in batches.flat_map(|it| it.chunks(PAGE_ERASURES_MAX)) {
             let mut bytes = Vec::new();
             page.iter().for_each(|it| it.encode(&mut bytes));
             let named = page.iter().filter(|it| it.erasure.names_messages());
             let summary = Summary {
-                kind: kind_of(&page[0]),
+                kind,
                 bytes: bytes.len() as u64 + PAGE_OVERHEAD_BYTES,
                 completed_ms: page[0].completed_ms.unwrap_or(0),
                 last: named.map(|it| it.at).max().unwrap_or_default(),
             };
             let number = self.summaries.keys().next_back().map_or(0, |last| last + 1);
             self.summaries.insert(number, summary);
+            self.owners.extend(owner.map(|it| (number, it)));
             self.unwritten.insert(number, bytes);
             changed.extend(keys_of(number));
         }
@@ -183,6 +216,7 @@ impl ErasureRecord {
                 self.overflowed_ms = completed_ms;
                 changed.insert(vec![table::ERASURE_RECORD]);
             }
+            self.owners.remove(&number);
             self.unwritten.remove(&number);
             changed.extend(keys_of(number));
             self.raise_unrecorded(last, changed);
@@ -190,27 +224,56 @@ impl ErasureRecord {
     }
 
     /// The pages that are beyond the limits.
-    fn excess(&self, limits: RecordLimits) -> Vec<u64> {
-        let mut excess = Vec::new();
-        // The size and the pages of each kind, newest first.
-        let mut kinds: BTreeMap<u8, (u64, Vec<u64>)> = BTreeMap::new();
-        for (number, page) in self.summaries.iter().rev() {
-            if page.completed_ms < limits.from_ms {
-                excess.push(*number);
-            } else {
-                let (bytes, numbers) = kinds.entry(page.kind).or_default();
+    fn excess(&self, limits: RecordLimits) -> BTreeSet<u64> {
+        let pages = self.summaries.iter();
+        let aged = pages.filter(|(_, page)| page.completed_ms < limits.from_ms);
+        let mut excess = aged.map(|(number, _)| *number).collect();
+        let owner = |number| self.owners.get(&number).copied();
+        self.evict(
+            &mut excess,
+            limits.bytes_max,
+            limits.bytes_max / USER_PARTS,
+            owner,
+        );
+        let kind = |number| Some(self.summaries[&number].kind.into());
+        self.evict(&mut excess, limits.bytes_max, 0, kind);
+        excess
+    }
+
+    /// Adds the oldest pages of the largest holder to `excess`, until the rest fits into
+    /// `bytes_max` or no holder has more than `share` bytes.
+    fn evict(
+        &self,
+        excess: &mut BTreeSet<u64>,
+        bytes_max: u64,
+        share: u64,
+        holder_of: impl Fn(u64) -> Option<u64>,
+    ) {
+        let mut total = 0;
+        // The size and the pages of each holder, newest first.
+        let mut holders: BTreeMap<u64, (u64, Vec<u64>)> = BTreeMap::new();
+        for (number, page) in self
+            .summaries
+            .iter()
+            .rev()
+            .filter(|it| !excess.contains(it.0))
+        {
+            total += page.bytes;
+            if let Some(holder) = holder_of(*number) {
+                let (bytes, numbers) = holders.entry(holder).or_default();
                 *bytes += page.bytes;
                 numbers.push(*number);
             }
         }
-        while kinds.values().map(|it| it.0).sum::<u64>() > limits.bytes_max
-            && let Some((bytes, numbers)) = kinds.values_mut().max_by_key(|it| it.0)
+        while total > bytes_max
+            && let Some((bytes, numbers)) = holders.values_mut().max_by_key(|it| it.0)
+            && *bytes > share
             && let Some(number) = numbers.pop()
         {
             *bytes -= self.summaries[&number].bytes;
-            excess.push(number);
+            total -= self.summaries[&number].bytes;
+            excess.insert(number);
         }
-        excess
     }
 
     fn raise_unrecorded(&mut self, to: Position, changed: &mut Changed) {
@@ -253,7 +316,15 @@ impl ErasureRecord {
             }
             return Some(out);
         }
-        self.summaries.get(&number_of(key)?).map(Wire::to_row)
+        let number = number_of(key)?;
+        let mut out = self.summaries.get(&number)?.to_row();
+        out.extend(
+            self.owners
+                .get(&number)
+                .into_iter()
+                .flat_map(|it| it.to_le_bytes()),
+        );
+        Some(out)
     }
 
     pub(super) fn load(&mut self, key: &[u8], mut value: Bytes) -> Result<(), DecodeError> {
@@ -264,11 +335,11 @@ impl ErasureRecord {
                 self.overflowed_ms = read_u64(&mut value, WHAT)?;
             }
         } else {
-            let summary = read(&mut value, WHAT)?;
-            self.summaries.insert(
-                number_of(key).ok_or(DecodeError::new(WHAT, "not 8 bytes"))?,
-                summary,
-            );
+            let number = number_of(key).ok_or(DecodeError::new(WHAT, "not 8 bytes"))?;
+            self.summaries.insert(number, read(&mut value, WHAT)?);
+            if !value.is_empty() {
+                self.owners.insert(number, read_u64(&mut value, WHAT)?);
+            }
         }
         finish(&value, WHAT)
     }

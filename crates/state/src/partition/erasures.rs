@@ -29,6 +29,9 @@ const DELETES_BYTES_MAX: usize = ERASURE_BYTES_MAX / 2;
 /// The share of one user: about 7,000 deletes.
 const USER_BYTES_MAX: usize = DELETES_BYTES_MAX / 8;
 
+/// The key of the row with the first erasure that is not announced.
+const UNANNOUNCED: [u8; 2] = [table::ERASURE, 0];
+
 /// An erasure that some replica has not completed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingErasure {
@@ -37,7 +40,7 @@ pub struct PendingErasure {
     /// When it was requested, in Unix milliseconds.
     pub at_ms: u64,
     /// For a delete over MQTT: a digest of the user name. Since data format 5.
-    user: Option<u64>,
+    pub(super) user: Option<u64>,
 }
 
 impl PendingErasure {
@@ -72,6 +75,8 @@ pub struct ErasureProgress {
 pub struct PendingErasures {
     by_position: BTreeMap<Position, PendingErasure>,
     progress: ErasureProgress,
+    /// From this position on, the erasures of users await their notices. Since data format 7.
+    unannounced: Option<Position>,
     /// Derived from `by_position`, as are the sizes.
     index: Erasures,
     bytes: usize,
@@ -111,6 +116,34 @@ impl PendingErasures {
             .copied()
             .unwrap_or_default()
             .max(self.progress.forgotten)
+    }
+
+    /// No erasure up to this position awaits its notices.
+    #[must_use]
+    pub fn announced(&self) -> Position {
+        Position(
+            self.unannounced
+                .map_or(u64::MAX, |it| it.0.saturating_sub(1)),
+        )
+    }
+
+    /// The erased users whose notices are still to be published, oldest erasure first.
+    pub fn unannounced(&self) -> impl Iterator<Item = (Position, &Text)> {
+        self.users_above(self.announced())
+    }
+
+    fn users_above(&self, above: Position) -> impl Iterator<Item = (Position, &Text)> {
+        self.above(above).filter_map(|(at, it)| match &it.erasure {
+            Erasure::Sender(user) => Some((at, user)),
+            _ => None,
+        })
+    }
+
+    /// Applies [`AnnounceErasures`](super::PartitionCommand::AnnounceErasures).
+    pub(super) fn announce(&mut self, upto: Position, changed: &mut Changed) {
+        let next = self.users_above(upto.max(self.announced())).next();
+        self.unannounced = next.map(|(at, _)| at);
+        changed.insert(UNANNOUNCED.to_vec());
     }
 
     /// The memory of the pending erasures; see [`ERASURE_BYTES_MAX`].
@@ -175,7 +208,17 @@ impl PendingErasures {
         }
     }
 
-    pub(super) fn add(&mut self, at: Position, new: PendingErasure, changed: &mut Changed) {
+    pub(super) fn add(
+        &mut self,
+        at: Position,
+        new: PendingErasure,
+        version: Version,
+        changed: &mut Changed,
+    ) {
+        if matches!(new.erasure, Erasure::Sender(_)) && version >= Version::FORMER_CHAT_NOTICES {
+            self.unannounced.get_or_insert(at);
+            changed.insert(UNANNOUNCED.to_vec());
+        }
         self.insert(at, new);
         changed.insert(key(at));
     }
@@ -209,6 +252,7 @@ impl PendingErasures {
             return forgotten;
         }
         let before = std::mem::take(self);
+        self.unannounced = before.unannounced;
         self.progress = ErasureProgress {
             forgotten: upto,
             cleared,
@@ -239,10 +283,15 @@ impl PendingErasures {
 
     pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
         let progress = (self.progress.released_at > 0).then(|| vec![table::ERASURE]);
-        self.by_position.keys().map(|at| key(*at)).chain(progress)
+        let unannounced = self.unannounced.map(|_| UNANNOUNCED.to_vec());
+        let erasures = self.by_position.keys().map(|at| key(*at));
+        erasures.chain(progress).chain(unannounced)
     }
 
     pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
+        if *key == UNANNOUNCED[1..] {
+            return Some(self.unannounced?.0.to_le_bytes().to_vec());
+        }
         let mut out = Vec::new();
         if key.is_empty() {
             let ErasureProgress {
@@ -288,6 +337,8 @@ impl PendingErasures {
                 cleared,
                 last_forgotten,
             };
+        } else if key == UNANNOUNCED[1..] {
+            self.unannounced = Some(read_position(&mut value)?);
         } else {
             let at_ms = read_u64(&mut value, "time of an erasure")?;
             let erasure = Erasure::decode(&mut value)?;

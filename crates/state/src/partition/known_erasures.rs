@@ -6,7 +6,9 @@ use bytes::Bytes;
 
 use super::erasure_record::ErasureRecord;
 use super::{PartitionState, table};
-use crate::{Archived, DecodeError, Erasures, Position, RecordedErasure, Row, name_digest};
+use crate::{
+    Archived, DecodeError, ErasedBy, Erasures, Position, RecordedErasure, Row, name_digest,
+};
 
 /// The recorded and pending erasures of one partition, from any number of sources.
 #[derive(Debug, Default)]
@@ -111,7 +113,7 @@ impl KnownErasures {
         let (filter, changed) = (&self.filter, &mut state.changed);
         state
             .retained
-            .erase_if(|message, at| filter.hides(message, at), changed);
+            .erase_if(|message, at| filter.reason(message, at).is_some(), changed);
         state.scheduled.erase_if(
             |message, at| filter.names(message.topic, message.sender, at),
             changed,
@@ -130,23 +132,21 @@ impl DigestFilter {
         self.0.insert(recorded.at, &recorded.erasure);
     }
 
-    /// Whether a message is erased.
+    /// Why a message is erased; `None` if it is not.
     #[must_use]
-    pub fn hides(&self, message: &Archived<'_>, position: Position) -> bool {
-        !self.0.is_empty() && {
-            let (topic, sender) = (&name_digest(message.topic), &name_digest(message.sender));
-            self.0.hides(
-                &Archived {
-                    topic,
-                    sender,
-                    ..*message
-                },
-                position,
-            )
+    pub fn reason(&self, message: &Archived<'_>, position: Position) -> Option<ErasedBy> {
+        if self.0.is_empty() {
+            return None;
         }
+        let digested = Archived {
+            topic: &name_digest(message.topic),
+            sender: &name_digest(message.sender),
+            ..*message
+        };
+        self.0.reason(&digested, position)
     }
 
-    /// As [`hides`](Self::hides), without regard to edits and expiry.
+    /// Whether a message is erased, without regard to edits and expiry.
     fn names(&self, topic: &[u8], sender: &[u8], position: Position) -> bool {
         self.0
             .hides_original(&name_digest(topic), &name_digest(sender), position)

@@ -341,7 +341,7 @@ impl MessageHandler<'_> {
         if let Erasure::Expired { until_ms } = new.erasure {
             self.expiries.pass(until_ms, self.changed);
         }
-        self.erasures.add(at, new, self.changed);
+        self.erasures.add(at, new, self.version, self.changed);
     }
 
     /// Has the disks cleared up to a dropped record, whose text may be a version of a message that was erased before it.

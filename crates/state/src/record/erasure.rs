@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes};
 use magpie_codec::{Message, Text, TopicName};
 
 use crate::wire::{Wire, layout, read, read_compact};
-use crate::{Archived, DecodeError, Position};
+use crate::{Archived, DecodeError, ErasedBy, Position, RecordFate};
 
 /// The messages to erase. An erasure covers only those that precede it in the partition's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -151,75 +151,90 @@ impl Erasures {
         self.end == Position::START
     }
 
-    /// Whether a message is erased.
+    /// Why a message is erased; `None` if it is not.
     #[inline]
     #[must_use]
-    pub fn hides(&self, message: &Archived<'_>, position: Position) -> bool {
-        let Archived { topic, sender, .. } = *message;
-        position < self.end
-            && self.hides_candidate(
-                &Candidate {
-                    topic,
-                    sender,
-                    edits: message.edits(),
-                    expires_ms: message.expires_ms(),
-                },
-                position,
-            )
+    pub fn reason(&self, message: &Archived<'_>, position: Position) -> Option<ErasedBy> {
+        if position >= self.end {
+            return None;
+        }
+        let candidate = Candidate {
+            topic: message.topic,
+            sender: message.sender,
+            edits: message.edits(),
+            expires_ms: message.expires_ms(),
+        };
+        self.look_up(&candidate, position)
     }
 
-    /// As [`hides`](Self::hides), for the bytes of one record.
+    /// Their effect on the bytes of one record.
     #[must_use]
-    pub fn hides_record(&self, record: &[u8], position: Position) -> bool {
-        position < self.end
-            && Archived::of_record(record).is_some_and(|it| self.hides(&it, position))
+    pub fn fate(&self, record: &Bytes, position: Position) -> RecordFate {
+        if position >= self.end {
+            return RecordFate::Intact;
+        }
+        RecordFate::of(record, |it| self.reason(it, position))
     }
 
-    /// As [`hides`](Self::hides), for a decoded message. It does not consider the expiry.
+    /// As [`reason`](Self::reason), for a decoded message. It does not consider the expiry.
     #[must_use]
-    pub fn hides_message(&self, message: &Message, position: Position) -> bool {
+    pub fn reason_of_message(&self, message: &Message, position: Position) -> Option<ErasedBy> {
         let candidate = Candidate {
             topic: message.topic.as_str().as_bytes(),
             sender: message.sender.as_deref().unwrap_or_default().as_bytes(),
             edits: message.edits().map(Position),
             expires_ms: None,
         };
-        self.hides_candidate(&candidate, position)
+        self.look_up(&candidate, position)
     }
 
     /// Whether a message is erased by its position, its topic or its sender, which is empty if it has none.
     #[must_use]
     pub fn hides_original(&self, topic: &[u8], sender: &[u8], position: Position) -> bool {
-        self.hides_candidate(
-            &Candidate {
-                topic,
-                sender,
-                edits: None,
-                expires_ms: None,
-            },
-            position,
-        )
+        let candidate = Candidate {
+            topic,
+            sender,
+            edits: None,
+            expires_ms: None,
+        };
+        self.look_up(&candidate, position).is_some()
     }
 
-    fn hides_candidate(&self, message: &Candidate<'_>, position: Position) -> bool {
-        let is_later = |at: &Position| *at > position;
-        let is_named_by = |index: &Arc<Index>| {
-            let is_single = |position| {
-                let named = index
-                    .messages
-                    .range((position, Bytes::new())..)
-                    .take_while(|(at, _)| *at == position);
-                named.into_iter().any(|(_, of)| of == message.topic)
-            };
-            index.topics.get(message.topic).is_some_and(is_later)
-                || index.senders.get(message.sender).is_some_and(is_later)
-                || is_single(position)
-                || message.edits.is_some_and(is_single)
+    /// Whether a whole topic was erased after a position.
+    #[must_use]
+    pub fn hides_topic(&self, topic: &[u8], position: Position) -> bool {
+        let mut erasures = self.indexes.iter().filter_map(|it| it.topics.get(topic));
+        erasures.any(|at| *at > position)
+    }
+
+    fn look_up(&self, message: &Candidate<'_>, position: Position) -> Option<ErasedBy> {
+        if position >= self.end {
+            return None;
+        }
+        let is_single = |position| {
+            self.indexes.iter().any(|index| {
+                let named = index.messages.range((position, Bytes::new())..);
+                named
+                    .take_while(|(at, _)| *at == position)
+                    .any(|(_, of)| of == message.topic)
+            })
         };
         let has_expired =
-            |(at, until_ms)| is_later(&at) && message.expires_ms.is_some_and(|it| it <= until_ms);
-        position < self.end
-            && (self.expired.is_some_and(has_expired) || self.indexes.iter().any(is_named_by))
+            |(at, until_ms)| at > position && message.expires_ms.is_some_and(|it| it <= until_ms);
+        if self.expired.is_some_and(has_expired)
+            || self.hides_topic(message.topic, position)
+            || message.edits.is_some_and(is_single)
+        {
+            return Some(ErasedBy::Context);
+        }
+        if is_single(position) {
+            return Some(ErasedBy::Id);
+        }
+        let indexes = self.indexes.iter();
+        let at = indexes
+            .filter_map(|it| it.senders.get(message.sender))
+            .max()?;
+        (*at > position).then_some(ErasedBy::Sender(*at))
     }
 
     /// The topics that are erased wholly or in part, ascending and each once.

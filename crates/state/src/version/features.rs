@@ -182,6 +182,14 @@ impl Version {
     pub const HISTORY_QUOTA: Self = Self(7);
     /// A marker that was set without the option `receipts` is never shown to other members.
     pub const PRIVATE_MARKERS: Self = Self(7);
+    /// A chat list reports a gap in its row, and not by a reset.
+    pub const CHAT_GAPS: Self = Self(7);
+    /// The record of erasures keeps the deletes of heavy users apart.
+    pub const ERASURE_OWNERS: Self = Self(7);
+    /// History keeps an erased delete or edit without its sender and text.
+    pub const ERASURE_REMAINS: Self = Self(7);
+    /// The erasure of a user is announced in all topics that have messages of that user.
+    pub const FORMER_CHAT_NOTICES: Self = Self(7);
     /// A node that is slow or drained can be taken out of service.
     pub const SERVICE_STATES: Self = Self(7);
     /// A sink can pause only for the rejected messages of several senders.

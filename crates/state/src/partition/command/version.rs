@@ -36,6 +36,7 @@ impl PartitionCommand {
             Self::ComputeDigest { part: _, parts: _ } => Version::REPLICA_COMPARISON,
             Self::ReleaseErasures { upto: _ }
             | Self::ForgetErasures { upto: _ } => Version::ERASURE,
+            Self::AnnounceErasures { upto: _ } => Version::FORMER_CHAT_NOTICES,
             Self::Push(_) => Version::PUSH_EVENTS,
             Self::ExpireRetained { now_ms: _ } => Version::RETAINED_EXPIRY,
             Self::ConfirmMemberships { upto: _ } => Version::MEMBERSHIPS,

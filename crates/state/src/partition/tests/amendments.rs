@@ -4,7 +4,7 @@ use magpie_codec::AmendmentKind::{Delete, Edit};
 use magpie_codec::{Amendment, AmendmentKind};
 
 use super::*;
-use crate::{Condition, EncodedRecords, Erasure};
+use crate::{Condition, EncodedRecords, Erasure, Erasures, RecordFate};
 
 const ORIGINAL: Position = Position::at(1, 0);
 
@@ -52,10 +52,10 @@ fn a_delete_erases_the_original_and_its_edits_and_wins_every_race() {
 
     let state = replica.reloaded();
     let is_hidden = |ordinal: u32| {
-        state.erasures().hides_record(
+        state.erasures().fate(
             &EncodedRecords::of(&records[ordinal as usize..][..1]).into_bytes(),
             Position::at(replica.index, ordinal),
-        )
+        ) == RecordFate::Erased
     };
     assert_eq!([0, 1, 2].map(is_hidden), [true, false, false]);
     assert!(state.erasures().hides_original(b"chat", b"", ORIGINAL));
@@ -124,4 +124,75 @@ fn check_capacity(version: Version, late: [usize; 2]) {
             .refused,
         [0; 0]
     );
+}
+
+#[test]
+fn a_queued_delete_or_backends_edit_outlives_its_sender() {
+    let at = Position::at(2, 0);
+    let sender = Erasure::Sender(Text::from_static("ann"));
+    let itself = Erasure::Message(topic("chat"), at);
+    for (kind, id, erasure, remains) in [
+        (Delete, "phone", &sender, true),
+        (Delete, "phone", &itself, true),
+        (Delete, "phone", &Erasure::Topic(topic("chat")), false),
+        (Edit, "", &sender, true),
+        (Edit, "", &itself, false),
+        (Edit, "phone", &sender, false),
+    ] {
+        let publish = Publish {
+            client: client(id),
+            ..amending(kind, ORIGINAL, "ann")
+        };
+        let amendment = publish.message.amendment();
+        let mut record = EncodedRecords::of(&[Record::Publish(publish)]).into_bytes();
+        let erasures = Erasures::from_iter([(Position::at(3, 0), erasure)]);
+        assert_eq!(erasures.fate(&record, at).apply(&mut record), remains);
+        if remains {
+            assert_eq!(erasures.fate(&record, at), RecordFate::Intact);
+            let left = Publish::decode(&mut record).unwrap();
+            assert!(left.message.is_blank() && left.client.0.is_empty());
+            assert_eq!(left.message.amendment(), amendment);
+        }
+    }
+}
+
+#[test]
+fn one_users_deletes_displace_only_her_own_from_the_record() {
+    for (version, survivors) in [(Version(6), 0), (Version::ERASURE_OWNERS, 22)] {
+        let mut replica = Replica::of_version(version);
+        let mut originals = (0..).map(|it| Position::at(1, it));
+        let others = [
+            ("backend", "", 1),
+            ("ben", "phone", 1),
+            ("cat", "phone", 20),
+        ];
+        for (user, id, count) in others.into_iter().chain([("ann", "phone", 100); 4]) {
+            let deletes = originals.by_ref().take(count).map(|original| {
+                Record::Publish(Publish {
+                    client: client(id),
+                    condition: Some(Condition::Verified(Position::end_of(replica.index))),
+                    ..amending(Delete, original, user)
+                })
+            });
+            let deletes = Vec::from_iter(deletes);
+            replica.send(A1, &deletes);
+            let upto = Position::end_of(replica.index);
+            replica.apply(&PartitionCommand::Trim {
+                upto: upto.index(),
+                keep: Vec::new(),
+            });
+            replica.apply(&PartitionCommand::ReleaseErasures { upto });
+            replica.apply(&PartitionCommand::CompleteErasures { upto, now_ms: 9 });
+        }
+        replica.state = replica.reloaded();
+        let limits = RecordLimits {
+            from_ms: 0,
+            bytes_max: 20_000,
+        };
+        replica.apply(&PartitionCommand::TrimErasureRecord(limits));
+        assert!(replica.state.erasure_record().bytes() <= limits.bytes_max);
+        let mut stored = erasure_record::stored(&replica);
+        stored.retain(|it| matches!(it.erasure, Erasure::Message(_, at) if at.ordinal() < 22));
+        assert_eq!(stored.len(), survivors);
+    }
 }

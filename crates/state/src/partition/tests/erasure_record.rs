@@ -25,7 +25,7 @@ fn complete(replica: &mut Replica, erasure: Erasure, now_ms: Option<u64>) -> Pos
     upto
 }
 
-fn stored(replica: &Replica) -> Vec<RecordedErasure> {
+pub(super) fn stored(replica: &Replica) -> Vec<RecordedErasure> {
     let rows = replica
         .checkpoint
         .iter()

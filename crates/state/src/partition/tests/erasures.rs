@@ -1,7 +1,7 @@
 //! The messages that an erasure hides, and when the partition forgets it.
 
 use super::*;
-use crate::Erasure;
+use crate::{Erasure, RecordFate};
 
 fn retained(to: &'static str, sender: Option<&'static str>) -> Record {
     let mut publish = message(to, "phone", Epoch(1));
@@ -231,10 +231,19 @@ fn the_times_of_expiry_are_kept_until_an_erasure_covers_them() {
                 .next_expiry_ms()
                 .is_some_and(|it| it <= until_ms)
         );
-        assert!(!replica.state.erasures().hides_record(&record, first));
+        assert_eq!(
+            replica.state.erasures().fate(&record, first),
+            RecordFate::Intact
+        );
         let at = erase(&mut replica, Erasure::Expired { until_ms });
-        assert!(replica.reloaded().erasures().hides_record(&record, first));
-        assert!(!replica.state.erasures().hides_record(&record, at));
+        assert_eq!(
+            replica.reloaded().erasures().fate(&record, first),
+            RecordFate::Erased
+        );
+        assert_eq!(
+            replica.state.erasures().fate(&record, at),
+            RecordFate::Intact
+        );
     }
     erase(
         &mut replica,
@@ -299,5 +308,28 @@ fn topics_and_users_stay_pending_until_old_history_is_clear() {
         let progress = replica.reloaded().pending_erasures().progress();
         assert_eq!((progress.forgotten, progress.cleared), (upto, cleared));
         assert_eq!(progress.last_forgotten, delete.max(cleared));
+    }
+}
+
+#[test]
+fn erased_users_await_their_notices_from_format_7_on() {
+    let waiting = |replica: &Replica| {
+        Vec::from_iter(
+            replica
+                .reloaded()
+                .pending_erasures()
+                .unannounced()
+                .map(|it| it.0),
+        )
+    };
+    let user = |name| Erasure::Sender(Text::from_static(name));
+    let mut replica = Replica::of_version(Version(6));
+    erase(&mut replica, user("old"));
+    replica.apply(&PartitionCommand::RaiseVersion { to: Version(7) });
+    let [ann, ben] = ["ann", "ben"].map(|it| erase(&mut replica, user(it)));
+    assert_eq!(waiting(&replica), [ann, ben]);
+    for (upto, left) in [(ann, vec![ben]), (ben, vec![]), (ann, vec![])] {
+        replica.apply(&PartitionCommand::AnnounceErasures { upto });
+        assert_eq!(waiting(&replica), left);
     }
 }
