@@ -178,6 +178,10 @@ mod schema {
         /// True if `newest` and `unread` may lack older messages, which are still being restored or lie behind too many quiet ones. Otherwise absent.
         #[cfg_attr(test, schemars(default, skip_serializing_if = "std::ops::Not::not"))]
         incomplete: bool,
+        /// True if history may lack a message of this chat after `since`: drop your copy of it.
+        /// `latest` is then the id of no message, and `upto` is null. Otherwise absent.
+        #[cfg_attr(test, schemars(default, skip_serializing_if = "std::ops::Not::not"))]
+        gap: bool,
     }
 
     /// A user's marker in a chat.

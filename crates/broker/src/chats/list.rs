@@ -87,6 +87,9 @@ pub struct Chat {
     /// `newest` and `unread` may lack older messages: they are still being restored from a backup, or the search has stopped early.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub incomplete: bool,
+    /// History may lack a message after `since`, so a copy of this chat must start over.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub gap: bool,
     /// The time of `newest`, or else of the join.
     #[serde(skip)]
     active_ms: u64,
@@ -180,9 +183,9 @@ impl Chats {
             }
             (Some(since), Some(_)) => {
                 let is_partial = first.is_some_and(|it| it.1);
-                if is_partial {
+                if since.cluster == point.cluster {
                     let changes = self.changes(&rows, since).await?;
-                    rows.retain(|it| changes.has(it));
+                    changes.apply(&mut rows, is_partial);
                 }
                 is_partial
             }
@@ -190,7 +193,7 @@ impl Chats {
         let has_next = self
             .fill_page(user, query, cursor.as_ref().map(|it| it.rank), &mut rows)
             .await?;
-        list.chats = rows.into_iter().map(|it| it.chat).collect();
+        list.chats = rows.into_iter().map(|it| self.finish(it)).collect();
         // The cursor of an older release has no point to continue from.
         if self.cluster.allows(Version::LIVE_CHATS)
             && cursor.as_ref().is_none_or(|it| it.first.is_some())
@@ -207,6 +210,16 @@ impl Chats {
             .filter(|_| has_next)
             .map(|it| it.cursor(&list.cursor_prefix));
         Ok(list)
+    }
+
+    /// Clients of release 0.5.0 do not know `gap`. A `latest` above their cursor makes them request
+    /// a page, which reports the gap. Its library also drops the range of a row without `upto`.
+    fn finish(&self, mut row: Row) -> Chat {
+        if row.chat.gap {
+            row.chat.latest = Some(self.history.id(row.partition, Position::end_of(row.index)));
+            row.chat.upto = None;
+        }
+        row.chat
     }
 
     /// The user's chats without their messages, and the point up to which those are to be read.
@@ -310,6 +323,7 @@ impl Chats {
                 newest_edit: None,
                 upto: None,
                 incomplete: false,
+                gap: false,
                 active_ms: membership.start.at_ms,
             },
             partition,

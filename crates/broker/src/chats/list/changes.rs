@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures::future::try_join_all;
 use magpie_cluster::{HISTORY_SELECTIONS_MAX, HistorySelection, HistoryWindow};
-use magpie_state::{PartitionId, Position};
+use magpie_state::{PartitionId, Position, Version};
 
 use super::sync::SyncPoint;
 use super::{ChatList, Row, by_partition};
@@ -15,12 +15,20 @@ use crate::delivery::history::Failure;
 #[derive(Default)]
 pub(super) struct Changes {
     topics: BTreeSet<String>,
-    /// History may lack a message since then, which could be a delete.
-    has_gap: bool,
+    /// The topics whose history may lack a message since then, which could be a delete.
+    gaps: BTreeSet<String>,
 }
 
 impl Changes {
-    pub(super) fn has(&self, row: &Row) -> bool {
+    /// Marks the rows that have a gap. A partial list keeps only the rows that have changed.
+    pub(super) fn apply(&self, rows: &mut Vec<Row>, is_partial: bool) {
+        rows.retain(|it| !is_partial || self.has(it));
+        for row in rows {
+            row.chat.gap = self.gaps.contains(&row.chat.marked.topic);
+        }
+    }
+
+    fn has(&self, row: &Row) -> bool {
         self.topics.contains(&row.chat.marked.topic)
     }
 }
@@ -35,10 +43,12 @@ impl Chats {
         bytes_max: usize,
     ) -> Result<bool, Failure> {
         let changes = match since.cluster == now.cluster {
-            true => Some(self.changes(rows, since).await?).filter(|it| !it.has_gap),
+            true => Some(self.changes(rows, since).await?),
             false => None,
         };
-        let Some(changes) = changes else {
+        // A node of release 0.5.0 would leave the gaps out of a later page.
+        let shows_gaps = self.cluster.allows(Version::CHAT_GAPS);
+        let Some(changes) = changes.filter(|it| shows_gaps || it.gaps.is_empty()) else {
             metrics::counter!("magpie_chat_list_resets_total").increment(1);
             list.reset = true;
             return Ok(false);
@@ -51,7 +61,7 @@ impl Chats {
             is_partial &= serde_json::to_vec(&unchanged).is_ok_and(|it| it.len() <= bytes_max / 2);
             list.unchanged = Some(if is_partial { unchanged } else { Vec::new() });
         }
-        rows.retain(|it| !is_partial || changes.has(it));
+        changes.apply(rows, is_partial);
         Ok(is_partial)
     }
 
@@ -65,7 +75,7 @@ impl Chats {
         let mut all = Changes::default();
         for mut some in try_join_all(Vec::from_iter(reads)).await? {
             all.topics.append(&mut some.topics);
-            all.has_gap |= some.has_gap;
+            all.gaps.append(&mut some.gaps);
         }
         let marked = rows
             .iter()
@@ -104,8 +114,11 @@ impl Chats {
                 let is_below = |(floor, floor_ms)| {
                     above.max(permitted.above) < floor && permitted.from_ms < floor_ms
                 };
-                changes.has_gap |= page.crosses_gap || page.floor.is_some_and(is_below);
-                if page.count > 0 || page.next.is_some() || page.is_awaited {
+                let has_gap = page.crosses_gap || page.floor.is_some_and(is_below);
+                if has_gap {
+                    changes.gaps.insert(selection.filter.to_string());
+                }
+                if has_gap || page.count > 0 || page.next.is_some() || page.is_awaited {
                     changes.topics.insert(selection.filter.to_string());
                 }
             }
