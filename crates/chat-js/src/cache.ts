@@ -37,7 +37,7 @@ export class Cache {
       time = row.newest?.published_ms ?? time - 1;
       const known = this.copies.get(row.topic);
       const isSame = known?.data.joined === row.joined && known.data.scope === row.scope;
-      if (isSame && !startsOver) {
+      if (isSame && !startsOver && !row.gap) {
         known.takeRow(row);
         continue;
       }

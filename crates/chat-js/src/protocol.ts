@@ -49,6 +49,7 @@ export interface Row {
   newest_edit: HistoryMessage | null;
   muted_until_ms: number | null;
   incomplete?: boolean;
+  gap?: boolean;
   upto: string | null;
 }
 

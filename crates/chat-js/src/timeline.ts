@@ -47,14 +47,25 @@ export function merge(entries: readonly Entry[], added: readonly Entry[]): Entry
     else if (erased) erasedUpto.set(erased, properties[ERASED_UPTO] ?? '');
   }
   const names = new Map<string, string>();
-  const isErased = ({ id, sender }: Entry): boolean => {
-    if (id < (erasedUpto.get('topic') ?? '')) return true;
-    if (sender === undefined) return false;
+  const hasErasedSender = ({ id, sender }: Entry): boolean => {
+    if (sender === undefined || erasedUpto.size === 0) return false;
     const name = names.get(sender) ?? `user:${bytesToHex(sha256(utf8ToBytes(sender))).slice(0, 32)}`;
     names.set(sender, name);
     return id < (erasedUpto.get(name) ?? '');
   };
-  return all.filter((entry) => !removed.has(entry.id) && !removed.has(entry.properties[EDITS]) && !(erasedUpto.size > 0 && isErased(entry)));
+  return all.flatMap((entry) => {
+    const { id, properties } = entry;
+    if (id < (erasedUpto.get('topic') ?? '') || removed.has(properties[EDITS])) return [];
+    if (ERASED in properties || !(removed.has(id) || hasErasedSender(entry))) return [entry];
+    return remainsOf(entry, DELETES in properties || removed.has(id) ? DELETES : EDITS);
+  });
+}
+
+/** An erased delete or edit stays without its sender and text, or the original would return. */
+function remainsOf(entry: Entry, property: string): Entry[] {
+  const original = entry.properties[property];
+  if (!original) return [];
+  return [{ ...entry, sender: undefined, text: '', properties: { [property]: original } }];
 }
 
 /** Takes entries that `merge` has returned. Edits and reactions whose original is missing show nothing. */
