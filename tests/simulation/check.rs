@@ -14,6 +14,7 @@ mod moderation;
 mod order;
 mod owed;
 mod push;
+mod remains;
 mod retained;
 mod sessions;
 mod wills;
@@ -49,6 +50,7 @@ pub(crate) fn safety(record: &Record) -> Vec<Violation> {
     }
     for report in &record.caches {
         caches::equal_a_fresh_read(record, report, &mut found);
+        remains::reach_a_cache(record, report, &mut found);
     }
     amendments::needless_deletes_leave_nothing(record, &mut found);
     amendments::no_edit_follows_a_delete(record, &mut found);
@@ -94,6 +96,7 @@ pub(crate) fn liveness(record: &Record) -> Vec<Violation> {
     }
     wills::due_ones_are_published(record, &mut found);
     workers::group_gets_all(record, &mut found);
+    remains::reach_the_sink(record, &mut found);
     workers::sink_gets_all(record, &mut found);
     found.0
 }

@@ -25,6 +25,8 @@ pub(crate) const CANARIES: &str = "canary";
 /// The filter of the history rule, the sink, push events and the share group.
 pub(crate) const CHATS: &str = "chat/#";
 pub(crate) const USERS: usize = 2;
+/// A user without devices and memberships, in whose name a backend edits and deletes.
+pub(crate) const MODERATOR: usize = 99;
 /// The edit window of the history rule, in a plan that [has edits](Plan::has_edits).
 pub(crate) const EDIT_WITHIN_S: u32 = 12;
 /// A plan with this setting removes expired and erased messages from the disks soon, without a flush.
@@ -335,6 +337,11 @@ pub(crate) enum Call {
     },
     /// As `Publish`.
     Amend(Amend),
+    /// As `Amend`, with the [`MODERATOR`] as the sender.
+    Moderate(Amend),
+    EraseModerator,
+    /// Keeps the devices with a cache offline for this many seconds.
+    PauseCaches(u64),
     /// As `Publish`.
     Schedule {
         topic: String,

@@ -44,6 +44,8 @@ pub(crate) struct Record {
     pub(crate) seen_unchanged: BTreeSet<MessageId>,
     /// The messages that the sink's receiver has accepted, in order.
     pub(crate) sunk: Vec<MessageId>,
+    /// The broker's ids of the originals whose deletes a webhook has accepted.
+    pub(crate) sunk_deletes: BTreeSet<String>,
     pub(crate) dead_letters: BTreeSet<MessageId>,
     pub(crate) faults: Vec<(Trouble, Span)>,
     /// Changes of permissions and failures of the publish check, which may close connections.
@@ -368,6 +370,7 @@ impl Record {
             silent_erasures: 0,
             seen_unchanged: BTreeSet::new(),
             sunk: Vec::new(),
+            sunk_deletes: BTreeSet::new(),
             dead_letters: BTreeSet::new(),
             faults: Vec::new(),
             revocations: Vec::new(),
@@ -394,6 +397,10 @@ impl Record {
     pub(crate) fn identify(&mut self, payload: &[u8]) -> Option<MessageId> {
         if payload.is_empty() && self.plan.announces_erasures {
             count("erasure: a notice");
+            return None;
+        }
+        if payload.is_empty() && self.may_have_remains() {
+            count("erasure: a blank delete or edit");
             return None;
         }
         let parts: Vec<_> = payload

@@ -46,6 +46,8 @@ pub(crate) struct World {
     pub(crate) fault_turn: RwLock<()>,
     /// Held by each [`Change`](crate::plan::Change).
     pub(crate) change_turn: Mutex<Denials>,
+    /// Held shared while the devices with a cache must be offline.
+    pub(crate) cache_pause: RwLock<()>,
     pub(crate) backups: RefCell<Backups>,
     /// Held while a backup is added to them.
     pub(crate) backup_turn: Mutex<()>,
@@ -83,6 +85,7 @@ pub(crate) fn run(plan: Plan) -> Vec<Violation> {
         acknowledged: Notify::new(),
         fault_turn: RwLock::default(),
         change_turn: Mutex::default(),
+        cache_pause: RwLock::default(),
         backups: RefCell::default(),
         backup_turn: Mutex::default(),
         plan,

@@ -55,7 +55,10 @@ pub(super) fn are_answered_rightly(record: &Record, found: &mut Found) {
                 };
                 let has_only_edits =
                     amendment.deletes && may_be_gone && record.messages.iter().any(is_foreign_edit);
-                !message.is_by_backend && (is_foreign(original) || has_only_edits)
+                // The remains of an erased edit or delete have no sender.
+                let may_be_blank =
+                    original.amendment.is_some() && record.may_be_erased(amendment.original, at);
+                !message.is_by_backend && (is_foreign(original) || may_be_blank || has_only_edits)
             }
             Amended::TooLate => {
                 !message.is_by_backend && (has_wrong_clock || since.sent.plus_s(EDIT_WITHIN_S) < at)
@@ -199,6 +202,15 @@ pub(super) fn broken_newest_edit(
                 && it.span.precedes(view.span)
                 && record.keeps_all(it.span.sent, view.span.answered)
         });
+    if row.has_blank_edit {
+        let stored = Vec::from_iter(stored);
+        let is_explained = record.all_messages().any(|(id, _)| {
+            is_edit(id)
+                && record.may_be_erased(id, view.span.answered)
+                && !stored.iter().any(|it| follows(record, it.1, id))
+        });
+        return (!is_explained).then_some("only an erased edit is listed as blank");
+    }
     let is_outdated = stored.any(|it| {
         row.newest_edit
             .is_none_or(|listed| follows(record, it.1, listed))

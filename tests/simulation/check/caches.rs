@@ -31,6 +31,9 @@ pub(super) fn equal_a_fresh_read(record: &Record, report: &CacheReport, found: &
             violate("a cache keeps no deleted or erased message", id);
         }
     }
+    if report.was_reset && record.restores.is_empty() {
+        violate("only a restore resets all chats", &"a list has reset");
+    }
     let mut of_chat = record.all_messages().filter(|it| it.1.topic == CHAT);
     let has_only_records = record.silent_erasures == 0
         && !of_chat.any(|it| may_age_out(it.0) || it.1.schedule.is_some());
@@ -48,7 +51,9 @@ pub(super) fn equal_a_fresh_read(record: &Record, report: &CacheReport, found: &
     for field in &fields[..if has_only_records { fields.len() } else { 5 }] {
         let [cached, fresh] =
             [&report.rows.0, &report.rows.1].map(|row| row.as_ref().map(|it| &it[field]));
-        if cached != fresh {
+        // With a gap, `latest` is the id of no message.
+        let has_gap = report.rows.0.as_ref().is_some_and(|it| it["gap"] == true);
+        if cached != fresh && !(has_gap && *field == "latest") {
             violate(
                 "a list with since tells each change",
                 &format_args!("{field} is {cached:?}, and not {fresh:?}"),

@@ -133,6 +133,18 @@ impl Record {
         })
     }
 
+    /// Whether an erasure may have taken the text of a delete or an edit.
+    pub(super) fn may_have_remains(&self) -> bool {
+        self.erasures.iter().any(|(erased, _)| match erased {
+            Erased::Topic(_) => false,
+            Erased::Message(id) => self.message(*id).amendment.is_some(),
+            Erased::User(user) => {
+                let mut messages = self.messages.iter();
+                messages.any(|it| it.amendment.is_some() && it.user == Some(*user))
+            }
+        })
+    }
+
     pub(crate) fn may_amend(&self, message: &Message, original: MessageId) -> bool {
         let original = self.message(original);
         original.amendment.is_none()

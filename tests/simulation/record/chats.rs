@@ -32,6 +32,7 @@ pub(crate) struct ChatRow {
     pub(crate) more: bool,
     pub(crate) newest: Option<MessageId>,
     pub(crate) newest_edit: Option<MessageId>,
+    pub(crate) has_blank_edit: bool,
 }
 
 /// The notice that a marker has moved.
@@ -67,6 +68,10 @@ pub(crate) struct CacheReport {
     pub(crate) fresh: BTreeSet<MessageId>,
     /// Without those before the cached range.
     pub(crate) fresh_in_range: BTreeSet<MessageId>,
+    /// The messages that the cache or the fresh read shows without an edit.
+    pub(crate) unedited: BTreeSet<MessageId>,
+    /// Whether a list has told the device to start over.
+    pub(crate) was_reset: bool,
     /// The members' markers as the notices of a watch have left them, and as a new watch has them.
     pub(crate) members: Option<(Markers, Markers)>,
 }

@@ -1,13 +1,15 @@
 //! What backends do: publish, read history, and erase.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::api::{RETRY_AFTER, Request, in_path};
+use super::token;
 use crate::os::EPOCH_MS;
-use crate::plan::{CHAT, Call, QUEUE_LIMIT};
+use crate::plan::{Amend, CHAT, Call, MODERATOR, QUEUE_LIMIT};
 use crate::record::{Amended, At, Erased, HistoryRead, Message, MessageId, Record, Schedule, Span};
 use crate::story::{count, kind, tell};
 use crate::world::World;
@@ -19,14 +21,12 @@ pub(crate) async fn call(world: Rc<World>, call: Call) {
             let id = world.record.borrow_mut().add(by_backend(&topic));
             publish(&world, id).await;
         }
-        Call::Amend(amend) => {
-            let added = world
-                .record
-                .borrow_mut()
-                .add_amendment(by_backend(&amend.topic), &amend);
-            if let Some(id) = added {
-                publish(&world, id).await;
-            }
+        Call::Amend(it) => amend(&world, &it, None).await,
+        Call::Moderate(it) => amend(&world, &it, Some(MODERATOR)).await,
+        Call::EraseModerator => erase_user(&world, MODERATOR).await,
+        Call::PauseCaches(seconds) => {
+            let _pause = world.cache_pause.read().await;
+            sleep(Duration::from_secs(seconds)).await;
         }
         Call::Schedule { topic, delay_s } => {
             let id = world.record.borrow_mut().add(Message {
@@ -62,16 +62,7 @@ pub(crate) async fn call(world: Rc<World>, call: Call) {
             let recent = world.record.borrow().recent(&topic, back);
             if let Some((message, id)) = recent {
                 let path = format!("messages/{}/{id}", in_path(&topic));
-                // A device that has missed a delete does not learn of it from the erasure of that delete.
-                let is_delete = world
-                    .record
-                    .borrow()
-                    .message(message)
-                    .amendment
-                    .as_ref()
-                    .is_some_and(|it| it.deletes);
-                let erasing =
-                    async { erase(&world, Erased::Message(message), path).await && !is_delete };
+                let erasing = erase(&world, Erased::Message(message), path);
                 announced(&world, topic == CHAT, erasing).await;
             }
         }
@@ -86,11 +77,23 @@ fn by_backend(topic: &str) -> Message {
     }
 }
 
+async fn amend(world: &World, amend: &Amend, user: Option<usize>) {
+    let message = Message {
+        user,
+        ..by_backend(&amend.topic)
+    };
+    let added = world.record.borrow_mut().add_amendment(message, amend);
+    if let Some(id) = added {
+        publish(world, id).await;
+    }
+}
+
 async fn publish(world: &World, id: MessageId) {
     let body = {
         let record = world.record.borrow();
         let message = record.message(id);
         let mut body = json!({"topic": message.topic, "payload": id.payload(world.plan.padding), "qos": 1, "key": id.0.to_string()});
+        body["sender"] = json!(message.user.map(token::user_name));
         body["delay_s"] = json!(message.schedule.as_ref().map(|it| it.delay_s));
         if let Some(it) = &message.amendment {
             body[if it.deletes { "deletes" } else { "edits" }] = json!(it.id);
@@ -165,12 +168,17 @@ pub(crate) async fn read_losses(world: &World) {
     }
 }
 
-/// Counts an erasure as silent if it `is_of_chat`, unless the rule announces it and `erasing` returns that it has reached the chat.
-pub(super) async fn announced(
-    world: &World,
-    is_of_chat: bool,
-    erasing: impl Future<Output = bool>,
-) {
+pub(super) async fn erase_user(world: &World, user: usize) {
+    let path = format!("users/{}/data?messages=true", token::user_name(user));
+    let erasing = async {
+        while !erase(world, Erased::User(user), path.clone()).await {}
+        true
+    };
+    announced(world, true, erasing).await;
+}
+
+/// Counts an erasure as silent if it `is_of_chat`, unless the rule announces it and `erasing` returns that it has succeeded.
+async fn announced(world: &World, is_of_chat: bool, erasing: impl Future<Output = bool>) {
     world.record.borrow_mut().silent_erasures += usize::from(is_of_chat);
     if erasing.await && world.plan.announces_erasures {
         world.record.borrow_mut().silent_erasures -= usize::from(is_of_chat);
@@ -178,7 +186,7 @@ pub(super) async fn announced(
 }
 
 /// One attempt. Returns whether it has succeeded.
-pub(super) async fn erase(world: &World, erased: Erased, path: String) -> bool {
+async fn erase(world: &World, erased: Erased, path: String) -> bool {
     tell("backend", format_args!("erases {erased:?}"));
     let index = world.record.borrow().erasures.len();
     world

@@ -17,6 +17,9 @@ pub(super) struct Range {
 /// All that a device stores.
 #[derive(Default)]
 pub(super) struct Cache {
+    /// Whether it has the rules of release 0.5.0, which know no `gap` in a row and no blank edits.
+    pub(super) is_old: bool,
+    pub(super) was_reset: bool,
     pub(super) sync: Option<String>,
     pub(super) row: Option<Value>,
     pub(super) range: Option<Range>,
@@ -34,6 +37,7 @@ fn property<'a>(message: &'a Value, name: &str) -> Option<&'a str> {
 impl Cache {
     /// Takes a list. Returns whether the range must catch up.
     pub(super) fn take_list(&mut self, list: &Value) -> bool {
+        self.was_reset |= list["reset"] == true;
         let names_all =
             list["reset"] == true || self.sync.is_none() || list["unchanged"].is_array();
         if list["reset"] == true || self.sync.is_none() {
@@ -46,7 +50,9 @@ impl Cache {
             return false;
         };
         let before = self.row.replace(row.clone());
-        if before.is_none_or(|it| it["joined"] != row["joined"] || it["scope"] != row["scope"]) {
+        if before.is_none_or(|it| it["joined"] != row["joined"] || it["scope"] != row["scope"])
+            || (row["gap"] == true && !self.is_old)
+        {
             self.range = None;
         }
         self.range
@@ -94,6 +100,20 @@ impl Range {
             self.cursor.clone_from(&id);
             self.messages.insert(id, message);
         }
+    }
+
+    /// The messages that are shown in their first version. Only the old rules drop erased edits.
+    pub(super) fn unedited(&self, is_old: bool) -> impl Iterator<Item = &Value> {
+        let edits = if is_old {
+            Vec::from_iter(self.kept())
+        } else {
+            Vec::from_iter(self.messages.values())
+        };
+        self.kept().filter(move |message| {
+            edits
+                .iter()
+                .all(|it| property(it, "magpie-edits") != message["id"].as_str())
+        })
     }
 
     /// The messages that no delete and no notice of an erasure removes.

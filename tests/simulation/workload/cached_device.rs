@@ -49,10 +49,14 @@ struct Visit<'a> {
 /// Runs until `is_over` is set and it has compared its cache with a fresh read.
 pub(crate) async fn run(world: Rc<World>, user: usize, is_over: Rc<Cell<bool>>) {
     let (mut cache, mut rng) = (
-        Cache::default(),
+        Cache {
+            is_old: user == 1,
+            ..Cache::default()
+        },
         Rng::with_seed(world.plan.seed ^ (user as u64 + 1) << 40),
     );
     loop {
+        drop(world.cache_pause.write().await);
         let visiting = async {
             let mut visit = Visit::connect(&world, user, &mut cache, &mut rng).await?;
             visit.converse(user, &is_over).await
@@ -137,7 +141,8 @@ impl<'a> Visit<'a> {
             true => u32::MAX,
             false => [0, 0, 1, 4, 30][self.rng.usize(..5)],
         };
-        for _ in (0..seconds).take_while(|_| !is_over.get()) {
+        let pause = &self.world.cache_pause;
+        for _ in (0..seconds).take_while(|_| !is_over.get() && pause.try_write().is_ok()) {
             self.stay(Duration::from_secs(1)).await?;
         }
         let is_last = is_over.get();
@@ -181,6 +186,9 @@ impl<'a> Visit<'a> {
             "cache: a list with {}",
             kind.unwrap_or("changes only")
         ));
+        if list["chats"][0]["gap"] == true && self.cache.range.is_some() {
+            count("cache: a row with a gap");
+        }
         let (mut is_behind, has_row) =
             (self.cache.take_list(&list), list["chats"].get(0).is_some());
         if has_row && self.cache.range.is_none() && self.rng.bool() {
@@ -331,7 +339,19 @@ impl<'a> Visit<'a> {
         let range = self.cache.range.as_ref();
         let in_range =
             |it: &&Value| range.is_none_or(|range: &Range| text(&it["id"]) > range.above);
+        for blank in fresh.messages.values().filter(|it| it["payload"] == "") {
+            if blank["deletes"].is_string() {
+                count("cache: a delete has outlived its erasure");
+            }
+            if !blank["sender"].is_null() {
+                let mut record = self.world.record.borrow_mut();
+                record.violate("the remains of a message name no sender", blank);
+            }
+        }
+        let ranges = range.into_iter().chain([&fresh]);
         let report = CacheReport {
+            unedited: ids(&mut ranges.flat_map(|it| it.unedited(self.cache.is_old))),
+            was_reset: self.cache.was_reset,
             user,
             caught_up,
             rows: (self.cache.row.clone(), fresh_row),

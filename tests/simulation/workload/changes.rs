@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::api::{Request, in_path};
 use super::{backend, other_broker, receiver, token};
 use crate::plan::{CHATS, Change, EDIT_WITHIN_S, GROUPS, Plan, Right, Rule, USERS};
-use crate::record::{At, Erased, MemberList, Source, Span, Timeline, Withheld, outside, withheld};
+use crate::record::{MemberList, Source, Span, Timeline, Withheld, outside, withheld};
 use crate::story::{count, kind, tell};
 use crate::world::{CLIENTS, World};
 
@@ -215,16 +215,8 @@ async fn erase_user(world: &World, user: usize) {
             );
         }
     };
-    let membership = Source::Membership(user, 0);
-    let was_member =
-        world.record.borrow().access[&membership].certain_since(At::now(), |it| *it != outside(0));
     each_membership(&|it, group| it.begin(outside(group)));
-    let path = format!("users/{}/data?messages=true", token::user_name(user));
-    let erasing = async {
-        while !backend::erase(world, Erased::User(user), path.clone()).await {}
-        was_member.is_some()
-    };
-    backend::announced(world, true, erasing).await;
+    backend::erase_user(world, user).await;
     each_membership(&|it, _| it.end());
 }
 

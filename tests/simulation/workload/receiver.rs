@@ -69,6 +69,8 @@ async fn respond(world: Rc<World>, request: Request<Incoming>) -> Response<Full<
                 400
             } else {
                 record.sunk.extend(messages);
+                let deletes = events.iter().filter_map(|it| it["deletes"].as_str());
+                record.sunk_deletes.extend(deletes.map(String::from));
                 204
             }
         }

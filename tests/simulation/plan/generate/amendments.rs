@@ -21,7 +21,13 @@ impl Generator {
             Use::Amend if self.can_amend(device, topic) => {
                 Step::Device(device, Action::Amend(amend, qos))
             }
-            Use::AmendByHttp if self.has_history(topic) => Step::Backend(Call::Amend(amend)),
+            Use::AmendByHttp if self.has_history(topic) => {
+                Step::Backend(match self.pick(&[0, 0, 0, 1, 1, 2]) {
+                    0 => Call::Amend(amend),
+                    1 => Call::Moderate(amend),
+                    _ => Call::EraseModerator,
+                })
+            }
             Use::Schedule if topic != LIVE => Step::Device(
                 device,
                 Action::Schedule {
@@ -117,7 +123,28 @@ impl Generator {
             steps.push(Step::Device(device, message));
             // A cache needs this time to fetch the message.
             steps.extend((0..10).map(|_| Step::Backend(Call::Resume { topic: topic() })));
+            if self.one_in(2) {
+                steps.push(Step::Change(Change::Leave { user, group }));
+            }
             steps.push(Step::Change(Change::EraseUser(user)));
+        }
+        if self.plan.has_edits && self.plan.has_caches && self.one_in(2) {
+            let moderate = |back, deletes| {
+                Call::Moderate(Amend {
+                    topic: topic(),
+                    back,
+                    of_user: None,
+                    deletes,
+                })
+            };
+            steps.extend((0..6).map(|_| publish()));
+            let calls = [
+                Call::PauseCaches(5),
+                moderate(4, false),
+                moderate(6, true),
+                Call::EraseModerator,
+            ];
+            steps.extend(calls.map(Step::Backend));
         }
         for step in steps {
             self.at_ms += 1000;

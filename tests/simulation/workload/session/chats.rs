@@ -87,6 +87,7 @@ impl ClientSession {
             more: row["more"] == true,
             newest: identify("newest"),
             newest_edit: identify("newest_edit"),
+            has_blank_edit: row["newest_edit"]["payload"] == "",
         }
     }
 
