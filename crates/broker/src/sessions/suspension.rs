@@ -11,7 +11,7 @@ use futures::future::try_join_all;
 use magpie_access::Policy;
 use magpie_audit::What;
 use magpie_cluster::{Cluster, Error, Watch};
-use magpie_codec::TopicFilter;
+use magpie_codec::{SubscriptionOptions, TopicFilter};
 use magpie_session::Session;
 use magpie_state::partition::StoredSession;
 use magpie_state::{
@@ -142,20 +142,21 @@ async fn count_queued(
         .map_or(0, |it| it.messages)
 }
 
-/// Determines the changes for a closing connection. Denied subscriptions are suspended only if it closes because it `lost_permission`.
+/// Determines the changes for a closing connection. Subscriptions that it has started are
+/// suspended only if it closes because it `lost_permission`.
 pub(crate) fn on_close(
     permissions: &mut Permissions,
     access: &Access,
     session: &Session,
     lost_permission: bool,
 ) -> SuspensionChanges {
+    let mut suspended = denied_memberships(permissions, access, session);
     let mut to_reactivate = permissions.take_suspended();
     to_reactivate.retain(|it| {
         session.subscription(&it.filter).is_none()
             && permissions.may_subscribe(access, &it.filter, it.granted_qos())
     });
     permissions.set_bases(access, &mut to_reactivate);
-    let mut suspended = Vec::new();
     if lost_permission {
         for (filter, state) in session.subscriptions() {
             if !permissions.may_subscribe(access, filter, state.options.qos) {
@@ -174,6 +175,35 @@ pub(crate) fn on_close(
         suspended,
         to_reactivate,
     }
+}
+
+/// Suspends the memberships that a rule has kept the connection from starting. The stored session
+/// got them without a check, so it would queue their messages, and be named in their push events.
+fn denied_memberships(
+    permissions: &mut Permissions,
+    access: &Access,
+    session: &Session,
+) -> Vec<StoredSubscription> {
+    let memberships = permissions.memberships().cloned();
+    let mut suspended = Vec::new();
+    for (filter, qos) in memberships.iter().flat_map(|it| it.subscriptions()) {
+        if session.subscription(filter).is_none()
+            && !permissions.is_suspended(filter)
+            && !permissions.may_subscribe(access, filter, qos)
+        {
+            suspended.extend(suspend(&mut StoredSubscription {
+                filter: filter.clone(),
+                options: SubscriptionOptions {
+                    qos,
+                    ..SubscriptionOptions::default()
+                },
+                id: None,
+                since: Vec::new(),
+                basis: Basis::Membership(qos),
+            }));
+        }
+    }
+    suspended
 }
 
 impl SuspensionChanges {

@@ -12,6 +12,7 @@ use magpie_state::{
 use crate::authentication::{now_s, token, with_tokens};
 use crate::client::{Greeting, TestClient, text};
 use crate::node::TestNode;
+use crate::token_acl::ann;
 
 const QOS1: QoS = QoS::AtLeastOnce;
 
@@ -130,4 +131,28 @@ async fn a_resumed_session_delivers_nothing_from_before_a_subscribe_during_the_j
         phone.next_payloads(2).await,
         ["unacknowledged", "while offline"]
     );
+}
+
+#[tokio::test]
+async fn nothing_is_queued_for_a_membership_that_the_token_denies() {
+    let (node, _secret) = with_tokens().await;
+    join(&node, "ann", "private/a").await;
+    let greeting = Greeting {
+        user: ann(r#""acl":[{"permission":"deny","topic":"private/+"}]"#).user,
+        ..Greeting::durable()
+    };
+    let (phone, _) = TestClient::greet(node.address, "ann", greeting).await;
+    join(&node, "ann", "private/b").await;
+    drop(phone);
+    node.gone("ann").await;
+    let mut writer = connect(&node, "writer").await;
+    let topics = ["private/a", "private/b"];
+    for topic in topics {
+        writer.publish(topic, QOS1, "denied").await;
+    }
+    let mut phone = connect(&node, "ann").await;
+    for topic in topics {
+        writer.publish(topic, QOS1, "allowed").await;
+        assert_eq!(text(&phone.next().await), "allowed");
+    }
 }
