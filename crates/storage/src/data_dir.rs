@@ -3,6 +3,7 @@
 //! ```text
 //! LOCK      held while a process runs; its process id
 //! FORMAT    the number of the data format
+//! LOG_END   a position up to which the log was durable
 //! reserve   room for small files on a full disk; removed when it is needed
 //! log/      the node-wide log
 //! db/       the key-value store; while it is rewritten, also db.new/ and db.old/
@@ -11,26 +12,30 @@
 //! While a restore fills the directory, it has `restoring/` and no `FORMAT`.
 //! Further small files belong to the caller and are written with [`DataDir::write_file`].
 
+mod deleted;
 mod offline;
 
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use crate::ballast;
 use crate::disk::{Disk as _, RealDisk, descriptors};
 use crate::error::Error;
-use crate::log::segment_number_of;
+use crate::log::{LogEnd, segment_number_of};
 pub use offline::{StoppedDataDir, UnfinishedDataDir};
 
 /// The format of a new directory, which everybody reads.
 const FORMAT_FIRST: u32 = 1;
 const LOCK_FILE: &str = "LOCK";
 const FORMAT_FILE: &str = "FORMAT";
+const LOG_END_FILE: &str = "LOG_END";
 const RESERVE_FILE: &str = "reserve";
 const RESTORING_DIR: &str = "restoring";
 const LOST_AND_FOUND: &str = "lost+found";
@@ -43,7 +48,16 @@ const PLENTY_BYTES: u64 = 64 << 20;
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    _lock: File,
+    lock: Mutex<File>,
+    /// By name. Locked while one of them is written.
+    small_files: Mutex<BTreeMap<String, SmallFile>>,
+}
+
+/// A small file as this process has written or accepted it.
+#[derive(Debug)]
+struct SmallFile {
+    file: File,
+    content: Vec<u8>,
 }
 
 impl DataDir {
@@ -55,20 +69,33 @@ impl DataDir {
         let path = path.as_ref().to_owned();
         std::fs::create_dir_all(&path).map_err(Error::io("create", &path))?;
         refuse_foreign(&path)?;
-        let lock = lock(&path)?;
-        let dir = Self { path, _lock: lock };
+        let dir = Self::new(&path, lock(&path)?);
         if dir.free_bytes() < u64::from(RESERVE_BYTES) {
             dir.give_reserve();
         }
         match dir.read_file(FORMAT_FILE)? {
             None => dir.set_format(FORMAT_FIRST)?,
-            Some(content) => dir.refuse_newer(dir.parse_format(&content)?, newest)?,
+            Some(content) => {
+                dir.refuse_newer(dir.parse_format(&content)?, newest)?;
+                let path = path.join(FORMAT_FILE);
+                let file = File::open(&path).map_err(Error::io("open", &path))?;
+                let format = SmallFile { file, content };
+                dir.small_files.lock().insert(FORMAT_FILE.into(), format);
+            }
         }
         for sub in [dir.log_dir(), dir.db_dir()] {
             std::fs::create_dir_all(&sub).map_err(Error::io("create", &sub))?;
         }
         dir.sync()?;
         Ok(dir)
+    }
+
+    fn new(path: &Path, lock: File) -> Self {
+        Self {
+            path: path.to_owned(),
+            lock: Mutex::new(lock),
+            small_files: Mutex::default(),
+        }
     }
 
     /// The data format: nothing in the directory is of a newer one, and who does not know it opens nothing here.
@@ -122,6 +149,25 @@ impl DataDir {
         self.has_log()?.then_some(()).ok_or_else(deleted)
     }
 
+    /// The last [recorded](Self::record_log_end) end of the log that has reached the disk.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn log_end(&self) -> Result<LogEnd, Error> {
+        let content = self.read_file(LOG_END_FILE)?.unwrap_or_default();
+        Ok(LogEnd::decode(&content).unwrap_or_default())
+    }
+
+    /// Records the end of the log, without a sync. A failure leaves an older record or none.
+    pub fn record_log_end(&self, end: LogEnd) {
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).truncate(false);
+        let file = options.open(self.path.join(LOG_END_FILE));
+        if let Err(error) = file.and_then(|it| it.write_all_at(&end.encode(), 0)) {
+            tracing::debug!(%error, "cannot record the end of the log");
+        }
+    }
+
     /// Whether the key-value store has any file.
     #[must_use]
     pub fn has_store(&self) -> bool {
@@ -162,6 +208,14 @@ impl DataDir {
     /// # Errors
     /// [`Error::Io`].
     pub fn write_file(&self, name: &str, content: &[u8]) -> Result<(), Error> {
+        let mut small_files = self.small_files.lock();
+        let file = self.replace_using_reserve(name, content)?;
+        let content = content.to_vec();
+        small_files.insert(name.to_owned(), SmallFile { file, content });
+        Ok(())
+    }
+
+    fn replace_using_reserve(&self, name: &str, content: &[u8]) -> Result<File, Error> {
         match self.replace_file(name, content) {
             Err(error) if error.is_shortage() && self.give_reserve() => {
                 self.replace_file(name, content)
@@ -195,17 +249,17 @@ impl DataDir {
         RealDisk.free_bytes(&self.path).unwrap_or(u64::MAX)
     }
 
-    fn replace_file(&self, name: &str, content: &[u8]) -> Result<(), Error> {
+    fn replace_file(&self, name: &str, content: &[u8]) -> Result<File, Error> {
         let path = self.path.join(name);
         let new = self.path.join(format!("{name}.new"));
-        descriptors::open(|| File::create(&new))
+        let file = descriptors::open(|| File::create(&new))
             .and_then(|mut file| {
                 file.write_all(content)?;
-                file.sync_all()
+                file.sync_all().map(|()| file)
             })
             .map_err(Error::io("write", &new))?;
         std::fs::rename(&new, &path).map_err(Error::io("rename", &new))?;
-        self.sync()
+        self.sync().map(|()| file)
     }
 
     fn sync(&self) -> Result<(), Error> {

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use real::RealDisk;
+pub(crate) use real::is_at;
 pub use simulated::SimulatedDisk;
 
 /// A file system. Names become durable with [`sync_dir`](Self::sync_dir), contents with
@@ -40,6 +41,8 @@ pub trait Disk: Debug + Send + Sync + 'static {
 pub trait DiskFile: Debug + Send + Sync {
     /// The length in bytes.
     fn bytes(&self) -> io::Result<u64>;
+    /// Whether `path` names this file. It does not after the file was deleted, moved or replaced.
+    fn is_at(&self, path: &Path) -> io::Result<bool>;
     /// Reserves room for this length and extends the file to it. Fails with
     /// [`io::ErrorKind::StorageFull`] when there is no room.
     fn allocate(&self, bytes: u64) -> io::Result<()>;

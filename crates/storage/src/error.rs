@@ -81,6 +81,18 @@ pub enum Error {
         /// The process that wrote the lock file last, if it can be read.
         pid: Option<u32>,
     },
+    /// The data directory was moved while it was open.
+    #[error("{}: the data directory was moved or unmounted while the node ran: put it back", path.display())]
+    Moved {
+        /// Where the directory was opened.
+        path: PathBuf,
+    },
+    /// Another data directory has taken the place of the open one. Nothing may be written into it.
+    #[error("{}: the data directory was replaced by another one while the node ran: put the right one there", path.display())]
+    Replaced {
+        /// Where the directory was opened.
+        path: PathBuf,
+    },
     /// The data directory was written by a newer version of this software.
     #[error(
         "{}: data format {found}, but this version knows only up to {known}: start a newer version", path.display()
@@ -162,6 +174,10 @@ impl Error {
             self,
             Self::Damaged { .. } | Self::Absent { .. } | Self::KeyValue { .. }
         )
+    }
+
+    pub(crate) fn is_not_found(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
 
     /// Whether the system was short of room on the disk or of file descriptors, which passes when others give some back.

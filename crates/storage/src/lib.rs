@@ -24,6 +24,7 @@ pub use error::Error;
 pub use group_id::GroupId;
 pub use key_value::{Batch, KeyValue, MemoryStore, SledStore, StoreUsage, Tree};
 pub use log::{
-    Entry, FsyncHistogram, Log, Metrics, Options, Purged, ReadOnlyLog, Recovered, Space, TornTail,
+    Entry, FsyncHistogram, Log, LogEnd, Metrics, Options, Purged, ReadOnlyLog, Recovered, Space,
+    TornTail,
 };
 pub use payloads::{Claim, Location, PayloadDir, PayloadFiles, PayloadReader};

@@ -17,6 +17,8 @@
 
 mod committer;
 mod compaction;
+mod deleted;
+mod end;
 mod group;
 mod keeper;
 mod metrics;
@@ -35,7 +37,7 @@ mod spares;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::task::{Poll, Waker};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -46,6 +48,7 @@ use magpie_failpoint::Size;
 use parking_lot::{Mutex, RwLock};
 
 use crate::GroupId;
+pub use end::LogEnd;
 pub use group::{Entry, Purged};
 pub use metrics::{FsyncHistogram, Metrics};
 pub use read_only::ReadOnlyLog;
@@ -138,6 +141,10 @@ struct OpenLog {
     /// The segment in which the last completed batch ended. The live byte counts of earlier segments include all their records, so the
     /// keeper may compact or drop those.
     completed_segment: AtomicU32,
+    /// The position at which the last sync ended.
+    synced: AtomicU64,
+    /// Held while a segment is retired or saved, so that a retired one does not come back.
+    names: Mutex<()>,
     groups: RwLock<HashMap<u32, Arc<GroupCell>, foldhash::fast::RandomState>>,
     metrics: metrics::Counters,
     space: space::Watched,
@@ -159,9 +166,24 @@ impl Log {
         options: Options,
         disk: impl Disk,
     ) -> Result<(Self, Recovered), Error> {
+        Self::open_complete(dir, options, disk, None)
+    }
+
+    /// Like [`open`](Self::open). With `known`, it refuses a log that ends before that position or
+    /// lacks its newest segments. Pass `None` if release 0.5.0 or earlier may have written last,
+    /// because those could seal a segment before the next one existed.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub fn open_complete(
+        dir: impl AsRef<Path>,
+        options: Options,
+        disk: impl Disk,
+        known: Option<LogEnd>,
+    ) -> Result<(Self, Recovered), Error> {
         let dir = dir.as_ref().to_owned();
         let disk: Arc<dyn Disk> = Arc::new(disk);
-        let found = recovery::recover(&*disk, &dir, &options)?;
+        let found = recovery::recover(&*disk, &dir, &options, known)?;
         let recovered = Recovered {
             groups: recovery::group_ids(&found.groups),
             records: found.records,
@@ -180,6 +202,8 @@ impl Log {
             segments: found.segments,
             spares: Spares::default(),
             completed_segment: AtomicU32::new(found.active.number),
+            synced: AtomicU64::new(record::Position::new(found.active.number, found.end).0),
+            names: Mutex::default(),
             groups: RwLock::new(groups),
             metrics: metrics::Counters::default(),
             space: space::Watched::default(),

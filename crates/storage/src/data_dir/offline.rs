@@ -41,10 +41,7 @@ impl StoppedDataDir {
             let (path, pid) = (path.to_owned(), read_holder(&mut lock));
             return Err(Error::InUse { path, pid });
         }
-        let dir = DataDir {
-            path: path.to_owned(),
-            _lock: lock,
-        };
+        let dir = DataDir::new(path, lock);
         dir.refuse_newer(dir.format()?, newest)?;
         Ok(Self(dir))
     }
@@ -72,6 +69,14 @@ impl StoppedDataDir {
     pub fn log(&self) -> Result<ReadOnlyLog, Error> {
         self.0.check_log()?;
         ReadOnlyLog::open(&self.0.log_dir())
+    }
+
+    /// Checks the end of this directory's log, as [`open_complete`](crate::Log::open_complete) does.
+    ///
+    /// # Errors
+    /// [`Error::Damaged`], [`Error::Io`].
+    pub fn check_log_end(&self, log: &ReadOnlyLog) -> Result<(), Error> {
+        log.check_end(&self.0.log_dir(), self.0.log_end()?)
     }
 
     /// The payload files.
@@ -133,10 +138,7 @@ impl UnfinishedDataDir {
         }
         // The first check keeps the lock file out of a directory that is refused. The second one is safe from races.
         check_empty(path)?;
-        let dir = DataDir {
-            path: path.to_owned(),
-            _lock: lock(path)?,
-        };
+        let dir = DataDir::new(path, lock(path)?);
         check_empty(path)?;
         let this = Self { dir };
         let scratch = this.scratch();

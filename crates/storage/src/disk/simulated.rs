@@ -308,6 +308,12 @@ impl DiskFile for SimulatedFile {
         Ok(inner.files[self.file].current.len() as u64)
     }
 
+    fn is_at(&self, path: &Path) -> io::Result<bool> {
+        let inner = self.disk.inner.lock();
+        inner.running()?;
+        Ok(inner.names.get(path) == Some(&self.file))
+    }
+
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         let mut inner = self.disk.inner.lock();
         inner.operate()?;

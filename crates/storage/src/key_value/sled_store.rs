@@ -105,6 +105,22 @@ impl SledStore {
         })
     }
 
+    /// Rewrites the store if another program has deleted or replaced its file, after passing the
+    /// path to `found`. sled creates its other files again when it opens. Blocks.
+    ///
+    /// # Errors
+    /// As [`rewrite`](KeyValue::rewrite).
+    pub fn save_deleted(&self, found: &dyn Fn(&Path)) -> Result<(), Error> {
+        // The lock keeps a rewrite from moving the file during the check.
+        if self.shared.database.read().room.is_in_place()? {
+            return Ok(());
+        }
+        let dir = &self.shared.directories.current;
+        found(dir);
+        std::fs::create_dir_all(dir).map_err(Error::io("create", dir))?;
+        self.rewrite()
+    }
+
     /// The directory that has all data of the closed store in `dir`, whose rewrite may have been interrupted. Changes nothing.
     pub(crate) fn complete_dir(dir: &Path) -> PathBuf {
         Directories::complete(dir)

@@ -19,7 +19,7 @@ use super::record::{HEADER_BYTES, Header, Kind, Position, encode, record_bytes};
 use super::segment::Segment;
 use super::slots::Slot;
 use super::space::Space;
-use crate::error::{Error, is_out_of_space};
+use crate::error::Error;
 
 /// Writes are padded to a page boundary, so that the kernel need not read a partly written page first.
 const PAGE_BYTES: usize = 4096;
@@ -295,12 +295,14 @@ impl Committer {
 
     /// Seals and syncs the active segment, and continues in a spare one.
     fn begin_segment(&mut self) -> Result<(), Error> {
+        // The successor is durable before the seal, so recovery knows that it must exist.
+        let segment = self.shared.spares.first()?;
         let offset = self.end();
         self.encode_at(offset, record(Kind::Seal, 0, 0, 0), &[]);
         self.write()?;
         self.sync()?;
-        let segment = Arc::new(self.shared.spares.take()?);
         self.shared.segments.push(segment.clone());
+        self.shared.spares.remove_first();
         self.segment = segment;
         self.offset = super::segment::DATA_START;
         // The new segment has no records yet, so the whole log is durable.
@@ -318,14 +320,10 @@ impl Committer {
             .next_multiple_of(PAGE_BYTES)
             .min(self.segment.bytes as usize);
         self.buffer.resize(padded - self.offset as usize, 0);
-        while let Err(error) = self
-            .segment
-            .file
-            .write_at(&self.buffer, u64::from(self.offset))
-        {
+        while let Err(error) = self.segment.write_at(&self.buffer, u64::from(self.offset)) {
             // No record in the buffer has been acknowledged, so the write can be retried when the disk has space again.
-            if !is_out_of_space(&error) || self.shared.queue.is_closed() {
-                return Err(Error::io("write", &self.segment.path)(error));
+            if !error.is_shortage() || self.shared.queue.is_closed() {
+                return Err(error);
             }
             self.shared
                 .write_hit_full_disk
@@ -346,6 +344,7 @@ impl Committer {
         self.segment.sync()?;
         self.shared.metrics.synced(start.elapsed());
         self.synced = Position::new(self.segment.number, self.offset);
+        self.shared.synced.store(self.synced.0, Ordering::Relaxed);
         Ok(())
     }
 

@@ -96,6 +96,11 @@ impl Keeper {
                 self.abandon_scrub();
                 Ok(())
             }
+            // The file was deleted, or its directory moved. The committer waits as on a full disk.
+            Err(error) if error.is_not_found() => {
+                self.shared.spares.set_full();
+                Ok(())
+            }
             result => {
                 self.is_full = false;
                 result
@@ -177,7 +182,11 @@ impl Keeper {
             };
             let file = Arc::clone(&free.file);
             let begun = Segment::begin(disk, dir, &free.path, file, free.bytes, self.next);
-            let segment = begun.inspect_err(|_| self.free.push(free))?;
+            let segment = begun.inspect_err(|error| {
+                if !error.is_not_found() {
+                    self.free.push(free);
+                }
+            })?;
             self.next += 1;
             self.shared.spares.add(segment);
         }
@@ -202,10 +211,12 @@ impl Keeper {
     }
 
     fn retire(&mut self) -> Result<(), Error> {
-        let Some(segment) = self.shared.segments.pop_oldest() else {
+        let shared = Arc::clone(&self.shared);
+        let names = shared.names.lock();
+        let Some(segment) = shared.segments.pop_oldest() else {
             return Ok(());
         };
-        let shared = Arc::clone(&self.shared);
+        drop(names);
         let disk = &*shared.disk;
         let wanted = self.scrub.is_none()
             && self.free.len() < shared.options.spare_segments
@@ -218,13 +229,13 @@ impl Keeper {
                 match disk.rename(&old_path, &path) {
                     Ok(()) => Some(FreeFile {
                         path,
-                        file: segment.file,
+                        file: segment.file.into_inner(),
                         bytes: segment.bytes,
                     }),
                     Err(error) => {
                         let error = Error::io("rename", &old_path)(error);
                         // A name may need room, a removal gives some.
-                        if !error.is_shortage() {
+                        if !error.is_shortage() && !error.is_not_found() {
                             return Err(error);
                         }
                         None
@@ -233,10 +244,10 @@ impl Keeper {
             }
             _ => None,
         };
-        if kept.is_none() {
-            self.insist(|| remove(disk, &old_path))?;
-        }
         self.insist(|| {
+            if kept.is_none() {
+                remove(disk, &old_path)?;
+            }
             disk.sync_dir(&shared.dir)
                 .map_err(Error::io("sync", &shared.dir))
         })?;
@@ -254,10 +265,11 @@ impl Keeper {
     }
 
     /// Does what must be done before anything else, again and again while the machine is short of room or descriptors.
+    /// It also waits while the directory is missing.
     fn insist(&mut self, act: impl Fn() -> Result<(), Error>) -> Result<(), Error> {
         loop {
             match act() {
-                Err(error) if error.is_shortage() => {}
+                Err(error) if error.is_shortage() || error.is_not_found() => {}
                 result => return result,
             }
             if !self.shared.spares.wait_as_keeper(REST) {
@@ -305,8 +317,12 @@ fn unless_closed(result: Result<(), Error>) -> Result<(), Error> {
     }
 }
 
-fn remove(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
-    disk.remove(path).map_err(Error::io("remove", path))
+/// Removes a file, unless another program has done that.
+pub(super) fn remove(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
+    match disk.remove(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(Error::io("remove", path)),
+    }
 }
 
 /// How a new file is filled with zeros.

@@ -8,8 +8,9 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 
 use super::group::{Entry, GroupCell};
+use super::record::Position;
 use super::segment::{Segment, Segments};
-use super::{read, recovery};
+use super::{LogEnd, read, recovery};
 use crate::GroupId;
 use crate::disk::{Disk as _, RealDisk};
 use crate::error::Error;
@@ -17,6 +18,7 @@ use crate::error::Error;
 /// A log that no process writes. Its methods answer as those of [`Log`](super::Log) would after recovery.
 pub struct ReadOnlyLog {
     segments: Segments,
+    end: Option<Position>,
     groups: HashMap<u32, GroupCell, foldhash::fast::RandomState>,
 }
 
@@ -30,13 +32,23 @@ impl ReadOnlyLog {
         let open = |number| Segment::open_read_only(dir, number).map(Arc::new);
         let numbers = recovery::segment_numbers(dir, &names)?.into_iter();
         let files: Vec<_> = numbers.map(open).collect::<Result<_, _>>()?;
-        let mut groups = recovery::replay(dir, &files)?.groups;
+        let replayed = recovery::replay(dir, &files)?;
+        let end = replayed.end(&files);
+        let mut groups = replayed.groups;
         let segments = Segments::default();
         files.into_iter().for_each(|file| segments.push(file));
         recovery::count_live(&mut groups, &segments)?;
         let cell = |(id, group)| (id, GroupCell::new(GroupId(id), group));
         let groups = groups.into_iter().map(cell).collect();
-        Ok(Self { segments, groups })
+        Ok(Self {
+            segments,
+            end,
+            groups,
+        })
+    }
+
+    pub(crate) fn check_end(&self, dir: &Path, known: LogEnd) -> Result<(), Error> {
+        recovery::check_end(dir, self.end, known)
     }
 
     /// The indexes of the group's entries.

@@ -19,7 +19,7 @@ use super::record::{Kind, Position};
 use super::scan::{End, Scan, Scanned, scan};
 use super::segment::{self, DATA_START, Segment, Segments};
 use super::slots::Slot;
-use super::{GroupId, Options};
+use super::{GroupId, LogEnd, Options};
 use crate::disk::Disk;
 use crate::error::Error;
 
@@ -49,13 +49,24 @@ pub(super) struct Found {
     pub(super) torn_tail: Option<TornTail>,
 }
 
-pub(super) fn recover(disk: &dyn Disk, dir: &Path, options: &Options) -> Result<Found, Error> {
+pub(super) fn recover(
+    disk: &dyn Disk,
+    dir: &Path,
+    options: &Options,
+    known: Option<LogEnd>,
+) -> Result<Found, Error> {
     disk.create_dir(dir).map_err(Error::io("create", dir))?;
     let (segments, free) = open_files(disk, dir)?;
     if segments.is_empty() {
         return fresh(disk, dir, options, free);
     }
 
+    let replayed = replay(dir, &segments)?;
+    if let Some(known) = known {
+        check_end(dir, replayed.end(&segments), known)?;
+    }
+    // A killed process may have left a spare whose name is not durable yet.
+    disk.sync_dir(dir).map_err(Error::io("sync", dir))?;
     let Replay {
         mut groups,
         first_live: _,
@@ -63,12 +74,12 @@ pub(super) fn recover(disk: &dyn Disk, dir: &Path, options: &Options) -> Result<
         is_torn,
         records,
         watermark,
-    } = replay(dir, &segments)?;
+    } = replayed;
 
     let mut segments = segments;
     let (active, end) = match cut {
         Some(cut) => cut,
-        // The last segment is sealed, and power went before the next one had its name.
+        // An earlier release sealed the last segment, and stopped before the next one had its name.
         None => {
             let number = segments[segments.len() - 1].number + 1;
             let path = dir.join("filling.new");
@@ -186,6 +197,18 @@ pub(super) fn replay(dir: &Path, segments: &[Arc<Segment>]) -> Result<Replay, Er
     Ok(replay)
 }
 
+/// Refuses a log whose [end](Replay::end) is missing, or is before the `known` one.
+pub(super) fn check_end(dir: &Path, end: Option<Position>, known: LogEnd) -> Result<(), Error> {
+    let reason = match end {
+        None => "the newest segments of the write-ahead log are missing",
+        Some(end) if end < known.0 => {
+            "the newest writes are missing, as in an older copy of the write-ahead log"
+        }
+        Some(_) => return Ok(()),
+    };
+    Err(Error::damaged(dir.to_owned(), reason))
+}
+
 /// Scans on two threads while this one replays, in order.
 fn replay_all(segments: &[Arc<Segment>], replay: &mut Replay) -> Result<(), Error> {
     std::thread::scope(|scope| {
@@ -226,6 +249,12 @@ pub(super) struct Replay {
 }
 
 impl Replay {
+    /// The position after the last record; `None` if the last segment is sealed.
+    pub(super) fn end(&self, segments: &[Arc<Segment>]) -> Option<Position> {
+        let (last, offset) = self.cut?;
+        Some(Position::new(segments[last].number, offset))
+    }
+
     fn add(
         &mut self,
         number: usize,

@@ -4,6 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
+use super::keeper::remove;
 use crate::ballast;
 use crate::disk::Disk;
 use crate::error::Error;
@@ -58,13 +59,13 @@ impl Reserve {
         others_bytes: u64,
     ) -> Result<(), Error> {
         match self.state {
-            State::Held if need => match disk.remove(&self.path) {
+            State::Held if need => match remove(disk, &self.path) {
                 Ok(()) => {
                     self.state = State::Given;
                     Ok(())
                 }
                 // Some file systems need room to remove something: the next round tries again.
-                Err(error) => unless_shortage(Error::io("remove", &self.path)(error)),
+                Err(error) => unless_transient(error),
             },
             State::Wanted | State::Given
                 if !need && free_bytes >= u64::from(self.bytes) + others_bytes =>
@@ -76,15 +77,15 @@ impl Reserve {
                     // What there is of it is wanted elsewhere.
                     let _ = disk.remove(&self.path);
                 }
-                filled.or_else(unless_shortage)
+                filled.or_else(unless_transient)
             }
             _ => Ok(()),
         }
     }
 }
 
-fn unless_shortage(error: Error) -> Result<(), Error> {
-    match error.is_shortage() {
+fn unless_transient(error: Error) -> Result<(), Error> {
+    match error.is_shortage() || error.is_not_found() {
         true => Ok(()),
         false => Err(error),
     }

@@ -28,7 +28,8 @@ pub(super) struct Segment {
     pub(super) salt: u64,
     pub(super) bytes: u32,
     pub(super) path: PathBuf,
-    pub(super) file: Arc<dyn DiskFile>,
+    /// Locked exclusively only while a deleted file is replaced by its copy.
+    pub(super) file: RwLock<Arc<dyn DiskFile>>,
     /// Bytes of records that still count. Changes only after the change is durable.
     live_bytes: AtomicU64,
 }
@@ -51,17 +52,20 @@ impl Segment {
 
     /// Fills `buffer` from `offset`, as far as the file reaches. Returns the number of bytes read.
     pub(super) fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize, Error> {
-        let read = self.file.read_at(buffer, offset);
+        let read = self.file.read().read_at(buffer, offset);
         read.map_err(Error::io("read", &self.path))
     }
 
     pub(super) fn write_at(&self, bytes: &[u8], offset: u64) -> Result<(), Error> {
-        let written = self.file.write_at(bytes, offset);
+        let written = self.file.read().write_at(bytes, offset);
         written.map_err(Error::io("write", &self.path))
     }
 
     pub(super) fn sync(&self) -> Result<(), Error> {
-        self.file.sync().map_err(Error::io("sync", &self.path))
+        self.file
+            .read()
+            .sync()
+            .map_err(Error::io("sync", &self.path))
     }
 
     /// A segment gets its name at its full length, so no crash shortens it.
@@ -69,6 +73,7 @@ impl Segment {
         let reason = "the segment is truncated, as by an interrupted copy";
         match self
             .file
+            .read()
             .bytes()
             .map_err(Error::io("measure", &self.path))?
             < self.bytes.into()
@@ -115,7 +120,7 @@ impl Segment {
             salt: u64_at(&prefix, 16),
             bytes: u32_at(&prefix, 24),
             path,
-            file,
+            file: RwLock::new(file),
             live_bytes: AtomicU64::new(0),
         })
     }
@@ -157,7 +162,7 @@ impl Segment {
             salt,
             bytes,
             path,
-            file,
+            file: RwLock::new(file),
             live_bytes: AtomicU64::new(0),
         })
     }

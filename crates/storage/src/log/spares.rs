@@ -1,6 +1,7 @@
 //! Segments prepared in advance, so that the committer never waits for one to be filled.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
@@ -16,7 +17,7 @@ pub(super) struct Spares {
 
 #[derive(Debug, Default)]
 struct State {
-    ready: VecDeque<Segment>,
+    ready: VecDeque<Arc<Segment>>,
     /// Something happened that the keeper should look at.
     keeper_called: bool,
     is_closed: bool,
@@ -28,13 +29,11 @@ struct State {
 
 impl Spares {
     /// The next segment. Waits while there is none, that is, while the disk is full.
-    pub(super) fn take(&self) -> Result<Segment, Error> {
+    pub(super) fn first(&self) -> Result<Arc<Segment>, Error> {
         let mut state = self.state.lock();
         loop {
-            if let Some(segment) = state.ready.pop_front() {
-                state.keeper_called = true;
-                self.changed.notify_all();
-                return Ok(segment);
+            if let Some(segment) = state.ready.front() {
+                return Ok(Arc::clone(segment));
             }
             if let Some(error) = &state.failed {
                 return Err(error.clone());
@@ -44,6 +43,16 @@ impl Spares {
             }
             self.changed.wait(&mut state);
         }
+    }
+
+    pub(super) fn remove_first(&self) {
+        self.state.lock().ready.pop_front();
+        self.call_keeper();
+    }
+
+    pub(super) fn get(&self, number: u32) -> Option<Arc<Segment>> {
+        let state = self.state.lock();
+        state.ready.iter().find(|it| it.number == number).cloned()
     }
 
     /// Waits at most this long; true if there is a spare, or will be none any more.
@@ -59,7 +68,7 @@ impl Spares {
 
     pub(super) fn add(&self, segment: Segment) {
         let mut state = self.state.lock();
-        state.ready.push_back(segment);
+        state.ready.push_back(Arc::new(segment));
         state.is_full = false;
         drop(state);
         self.changed.notify_all();

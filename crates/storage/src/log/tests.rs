@@ -249,7 +249,7 @@ fn write_chance_header(disk: &SimulatedDisk, segment: u32, offset: u32, watermar
     };
     let mut bytes = Vec::new();
     record::encode(&mut bytes, segment.salt, offset, header, b"");
-    segment.file.write_at(&bytes, u64::from(offset)).unwrap();
+    segment.write_at(&bytes, u64::from(offset)).unwrap();
 }
 
 #[test]

@@ -31,6 +31,12 @@ impl PayloadReader {
         read.or_else(|error| self.claim.check().and(Err(error)))
     }
 
+    /// Whether the file with this number is known not to exist. Blocks.
+    #[must_use]
+    pub fn is_missing(&self, file: u32) -> bool {
+        matches!(self.claim.path(file).try_exists(), Ok(false))
+    }
+
     fn read_verified(&mut self, id: u64, location: Location) -> Result<Bytes, Error> {
         let path = || self.claim.path(location.file);
         let damaged = |reason| Error::Damaged {

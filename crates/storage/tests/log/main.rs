@@ -4,6 +4,7 @@
 
 mod common;
 mod damage;
+mod deleted;
 mod kill;
 mod power_loss;
 mod rewrite;

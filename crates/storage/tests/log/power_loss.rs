@@ -175,17 +175,18 @@ fn run(seed: u64) {
     let mut before: BTreeMap<u32, Model> = (0..GROUPS).map(|g| (g, Model::default())).collect();
     let mut steps: Vec<Step> = Vec::new();
     let mut acknowledged = 0;
+    let mut end = None;
     for round in 0..ROUNDS {
         // A start may be cut short, too.
         if random.below(4) == 0 {
             disk.stop_after(random.below(40));
-            if let Err(error) = Log::open("/log", small(), disk.clone()).map(drop) {
+            if let Err(error) = Log::open_complete("/log", small(), disk.clone(), end).map(drop) {
                 let ordinary = matches!(error, Error::Io { .. });
                 assert!(ordinary, "seed {seed} round {round}: {error}");
             }
             disk = disk.power_loss(random.next());
         }
-        let (log, _) = Log::open("/log", small(), disk.clone())
+        let (log, _) = Log::open_complete("/log", small(), disk.clone(), end)
             .unwrap_or_else(|error| panic!("seed {seed} round {round}: {error}"));
         let found = recovered(&log).unwrap();
         for step in &steps[..acknowledged] {
@@ -219,6 +220,7 @@ fn run(seed: u64) {
             0 => disk.process_killed(),
             _ => disk.power_loss(random.next()),
         };
+        end = Some(log.end());
         drop(log);
         disk = crashed;
         acknowledged = driver.acknowledged.load(Ordering::SeqCst);

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use magpie_platform::disk::{can_reserve, reserve};
 
-use crate::disk::{Disk as _, RealDisk};
+use crate::disk::{Disk as _, RealDisk, is_at};
 use crate::error::{Error, is_out_of_space};
 
 /// Set aside while there is room.
@@ -84,8 +84,10 @@ impl Room {
         if self.can_hold && held >= HELD_BYTES / 4 * 3 {
             return Ok(true);
         }
+        // The file may have been deleted, even with its directory.
+        let existing = self.path.ancestors().find(|it| it.exists());
         let free = RealDisk
-            .free_bytes(&self.path)
+            .free_bytes(existing.unwrap_or(&self.path))
             .map_err(Error::io("check free space for", &self.path))?;
         if !self.can_hold {
             return Ok(free >= NEEDED_BYTES);
@@ -143,6 +145,10 @@ impl Room {
 
     pub(super) fn file_bytes(&self) -> Result<u64, Error> {
         Ok(self.held()?.0)
+    }
+
+    pub(super) fn is_in_place(&self) -> Result<bool, Error> {
+        is_at(&self.file, &self.path).map_err(Error::io("inspect", &self.path))
     }
 
     pub(super) fn path(&self) -> &Path {
