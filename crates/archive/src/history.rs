@@ -14,6 +14,7 @@
 
 mod clock;
 pub(crate) mod completeness;
+mod deleted;
 mod expiry;
 pub(crate) mod export;
 pub(crate) mod fill;

@@ -189,6 +189,26 @@ fn after_a_rotation_the_new_file_is_written() {
 }
 
 #[test]
+fn a_deleted_file_is_saved_unless_it_was_rotated() {
+    let (_directory, path) = file();
+    let audit = Audit::start("n1", Some(&path)).unwrap();
+    let lines_after_a_change = || {
+        audit.change(&change("any"));
+        audit.flush(SOON);
+        lines(&path).len()
+    };
+    assert_eq!(lines_after_a_change(), 1);
+    std::fs::remove_file(&path).unwrap();
+    assert_eq!(lines_after_a_change(), 2);
+    std::fs::remove_file(&path).unwrap();
+    audit.reopen();
+    assert_eq!(lines_after_a_change(), 1);
+    std::fs::remove_file(&path).unwrap();
+    std::fs::write(&path, "").unwrap();
+    assert_eq!(lines_after_a_change(), 1);
+}
+
+#[test]
 fn a_rotation_is_not_missed_when_the_queue_is_full() {
     let (directory, path) = file();
     let log = AuditFile::open(&path).unwrap();

@@ -2,7 +2,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender};
@@ -47,6 +47,8 @@ pub(crate) struct WriterSignals {
 pub(crate) struct AuditFile {
     path: PathBuf,
     file: File,
+    /// The same file, unless it is a pipe or a device, or may not be read.
+    reader: Option<File>,
     warned_at: Option<Instant>,
 }
 
@@ -55,6 +57,7 @@ impl AuditFile {
         Ok(Self {
             path: path.to_owned(),
             file: append_to(path)?,
+            reader: reader_of(path),
             warned_at: None,
         })
     }
@@ -64,6 +67,13 @@ impl AuditFile {
         while let Ok(message) = messages.recv() {
             if signals.is_moved.swap(false, Ordering::AcqRel) {
                 self.reopen();
+            }
+            if self
+                .file
+                .metadata()
+                .is_ok_and(|it| it.is_file() && it.nlink() == 0)
+            {
+                self.save_deleted();
             }
             match message {
                 Message::Change(line) => self.write(&line),
@@ -80,13 +90,34 @@ impl AuditFile {
 
     fn reopen(&mut self) {
         match append_to(&self.path) {
-            Ok(file) => self.file = file,
+            Ok(file) => self.continue_in(file),
             Err(error) => tracing::error!(
                 %error,
                 path = %self.path.display(),
                 "cannot reopen the audit log, still writing to the old file"
             ),
         }
+    }
+
+    fn continue_in(&mut self, file: File) {
+        self.file = file;
+        self.reader = reader_of(&self.path);
+    }
+
+    /// Continues in a new file that begins with the deleted lines. If the path exists, the file
+    /// was rotated without a reload, and its lines are not copied.
+    fn save_deleted(&mut self) {
+        let is_rotated = self.path.exists();
+        let Ok(mut file) = append_to(&self.path) else {
+            return metrics::counter!("magpie_files_unsaved_total").increment(1);
+        };
+        if !is_rotated {
+            let copy = |reader| io::copy(reader, &mut file).is_ok();
+            let is_saved = self.reader.as_mut().is_some_and(copy);
+            metrics::counter!("magpie_files_deleted_total").increment(1);
+            tracing::error!(path = %self.path.display(), is_saved, "another program has deleted the audit log");
+        }
+        self.continue_in(file);
     }
 
     /// Writes a line in one call, so that the lines of two processes do not interleave.
@@ -103,6 +134,10 @@ impl AuditFile {
             tracing::error!(%error, path = %self.path.display(), "cannot write the audit log, lines are lost");
         }
     }
+}
+
+fn reader_of(path: &Path) -> Option<File> {
+    path.is_file().then(|| File::open(path).ok())?
 }
 
 pub(crate) fn append_to(path: &Path) -> io::Result<File> {

@@ -59,7 +59,7 @@ impl<T> Budget<T> {
         is_current: impl FnOnce(&T) -> bool,
         load: impl FnOnce() -> Result<(T, u64), Error>,
     ) -> Result<Arc<Cached<T>>, Error> {
-        let known = slot.value.lock().clone();
+        let known = slot.peek();
         if let Some(known) = known.filter(|it| is_current(it)) {
             slot.was_used.store(true, Relaxed);
             return Ok(known);
@@ -97,6 +97,13 @@ impl<T> Budget<T> {
             queue.slots.retain(|it| it.strong_count() > 0);
             queue.live = queue.slots.len();
         }
+    }
+}
+
+impl<T> Slot<T> {
+    /// The value, if it is loaded.
+    pub(crate) fn peek(&self) -> Option<Arc<Cached<T>>> {
+        self.value.lock().clone()
     }
 }
 

@@ -73,11 +73,30 @@ impl Mark {
 
     pub(crate) fn raise(&self, dir: &Path, to: Erased) -> Result<(), Error> {
         let _writing = self.writing.lock();
-        let (known, prefix) = (self.get(), self.prefix);
-        let raised @ Erased { recent, old } = to.max(known);
-        if raised == known {
+        let raised = to.max(self.get());
+        if raised == self.get() {
             return Ok(());
         }
+        self.write(dir, raised)
+    }
+
+    /// Writes the file again if it was deleted from its directory. Returns whether it was.
+    pub(crate) fn save_deleted(&self, dir: &Path) -> Result<bool, Error> {
+        let _writing = self.writing.lock();
+        let names = file_names(dir)?;
+        // An empty directory stays empty, so that the next start sees that all files are missing.
+        let is_deleted = self.get() != Erased::default()
+            && !names.is_empty()
+            && !names.iter().any(|it| it.starts_with(self.prefix));
+        if is_deleted {
+            self.write(dir, self.get())?;
+        }
+        Ok(is_deleted)
+    }
+
+    fn write(&self, dir: &Path, raised: Erased) -> Result<(), Error> {
+        let Erased { recent, old } = raised;
+        let prefix = self.prefix;
         create_dir(dir)?;
         // The deletion of the runs with erased messages must be durable first.
         sync_dir(dir)?;

@@ -18,7 +18,7 @@ mod writer;
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -145,6 +145,11 @@ impl Run {
 
     pub(crate) fn is_damaged(&self) -> bool {
         self.is_damaged.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_deleted_but_open(&self) -> bool {
+        let metadata = self.file.peek().and_then(|it| it.file.metadata().ok());
+        metadata.is_some_and(|it| it.nlink() == 0)
     }
 
     /// Marks the run as damaged.
@@ -392,7 +397,7 @@ impl Run {
     }
 
     /// Distinguishes a loss of data from a passing failure, such as a lack of file descriptors.
-    fn failed(&self, error: io::Error) -> Error {
+    pub(crate) fn failed(&self, error: io::Error) -> Error {
         match error.kind() {
             io::ErrorKind::NotFound => self.absent("it is missing"),
             io::ErrorKind::UnexpectedEof => self.absent("it is too short"),

@@ -4,6 +4,7 @@
 //! maintenance. Neither touches a run that the other may replace.
 
 mod absent;
+mod deleted;
 mod directories;
 mod erasure;
 mod expiry;

@@ -207,6 +207,15 @@ impl Store {
         self.erased.raise(&self.dir, erased)
     }
 
+    /// Writes the marks of erasures again if another program has deleted them. Returns their number.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn save_deleted_marks(&self) -> Result<usize, Error> {
+        let save = |mark: &Mark| mark.save_deleted(&self.dir).map(usize::from);
+        Ok(save(&self.erased)? + save(&self.discarded)?)
+    }
+
     /// Whether these erasures were completed, or the files were [discarded](Self::discard) after them.
     #[must_use]
     pub fn is_clear_of(&self, erasures: Erased) -> bool {

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod deleted;
 mod directories;
 mod expiry;
 

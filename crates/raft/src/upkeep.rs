@@ -16,13 +16,21 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The shortest pause after a compaction. It is otherwise as long as the compaction took, which leaves the disk to the log.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
+const FIND_MISSING_EVERY: Duration = Duration::from_secs(60);
 /// Bytes of records that one step verifies.
 const VERIFY_BYTES: usize = 16 << 20;
 
 /// Never returns.
 pub(super) async fn run<M: StateMachine>(shared: Arc<AppliedState<M>>, group: crate::GroupId) {
+    let mut searched = Instant::now();
     loop {
         let began = Instant::now();
+        if began - searched >= FIND_MISSING_EVERY {
+            searched = began;
+            let mut records = shared.records();
+            // It fails only if it panics, which ends the process.
+            let _ = magpie_task::spawn_blocking(move || records.find_missing_files()).await;
+        }
         match step(&shared).await {
             Ok(true) => tokio::time::sleep(began.elapsed().max(PAUSE_MIN)).await,
             Ok(false) => magpie_task::tick(LOOK_EVERY).await,

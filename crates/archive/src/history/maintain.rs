@@ -10,6 +10,7 @@ use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_state::{PartitionId, Position, Version};
 use tokio::time::Instant;
 
+use super::deleted::SEARCH_EVERY;
 use super::{HistoryTasks, blocking};
 use crate::replica::erasure::rewrites;
 use crate::replica::{Archive, FREE_BYTES_MIN, in_turn};
@@ -39,6 +40,7 @@ impl HistoryTasks {
         let (mut gauges, mut has_failed) = (None, false);
         // Since when the rounds have ended with a hole.
         let mut stalled_since: Option<Instant> = None;
+        let mut searched = Instant::now();
         loop {
             magpie_task::tick(ROUND_EVERY).await;
             // Only a replica that has caught up knows the rules. Before that, it would delete the files of a new one.
@@ -54,6 +56,12 @@ impl HistoryTasks {
             gauges
                 .get_or_insert_with(|| LeaderGauges::new(partition, &GAUGES))
                 .set(measure(&archive, stalled_s));
+            if searched.elapsed() >= SEARCH_EVERY {
+                searched = Instant::now();
+                if let Err(error) = self.save_deleted(partition, &archive).await {
+                    tracing::warn!(target: LOG, %partition, %error, "cannot find or save deleted history files");
+                }
+            }
             let failure = self.round(partition, &archive).await.err();
             magpie_failpoint::case!(
                 "a hole is filled during its repair",

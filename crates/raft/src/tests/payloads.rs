@@ -245,6 +245,19 @@ fn a_sparse_file_is_compacted_and_a_scrub_leaves_nothing_of_deleted_records() {
 }
 
 #[test]
+fn a_missing_file_is_found_without_a_reader() {
+    let node = Node::new();
+    let mut checkpoint = node.start();
+    change(&mut checkpoint, 0..100, 0..0).unwrap();
+    let mut records = checkpoint.records();
+    records.find_missing_files();
+    assert_eq!(records.usage().1, 0);
+    std::fs::remove_file(&node.files()[0]).unwrap();
+    records.find_missing_files();
+    assert_eq!(records.usage().1, 1);
+}
+
+#[test]
 fn damage_is_isolated_and_repaired() {
     /// Damages a file, and returns how many of its 100 records that makes unreadable.
     type Damage = fn(&Path) -> usize;

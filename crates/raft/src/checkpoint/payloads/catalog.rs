@@ -63,6 +63,21 @@ impl Catalog {
         entries.filter(move |entry| entry.location.file == file)
     }
 
+    pub(super) fn one_record_per_file(&self) -> BTreeMap<u32, Position> {
+        let mut records = BTreeMap::new();
+        for page in self.pages.values() {
+            // Most pages are in one file, so few of their entries are visited.
+            if !page.files.clone().all(|file| records.contains_key(&file)) {
+                records.extend(
+                    page.entries
+                        .iter()
+                        .map(|it| (it.location.file, it.position)),
+                );
+            }
+        }
+        records
+    }
+
     pub(super) fn files_with(&self, damage: Damage) -> impl Iterator<Item = u32> {
         let files = self.damaged.iter().filter(move |(_, it)| **it == damage);
         files.map(|(file, _)| *file)

@@ -134,6 +134,17 @@ impl Records {
         entries.map(|entry| entry.position).collect()
     }
 
+    /// Reads a record of each missing file, so that it is repaired before a session needs it. Blocks.
+    pub(crate) fn find_missing_files(&mut self) {
+        let samples = self.catalog.read().one_record_per_file();
+        for (file, position) in samples {
+            if self.files.is_missing(file) {
+                // The read itself reports the failure.
+                let _ = self.get(position);
+            }
+        }
+    }
+
     /// Whether damage was found, and [`verify`](Self::verify) has not read all records since.
     pub(crate) fn is_verification_due(&self) -> bool {
         self.catalog.read().verify_from.is_some()
