@@ -77,6 +77,16 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Partition {{ $labels.partition }} lost queued messages: no replica had an intact copy. Check the disks"
+      - alert: MagpieFilesDeleted
+        expr: increase(magpie_files_deleted_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A program deletes or replaces files of {{ $labels.instance }}. Stop it; the node's log names the files"
+      - alert: MagpieFilesUnsaved
+        expr: increase(magpie_files_unsaved_total[5m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot save a missing file. Keep it running, take a backup, and read its log"
       - alert: MagpieHistoryLost
         expr: increase(magpie_history_losses_total[1h]) > 0
         labels: {severity: critical}

@@ -304,6 +304,14 @@ fn describe_messages() {
         "magpie_payload_files_damaged",
         "Payload files of this node's replica of a partition that have messages which are waiting for repair."
     );
+    count(
+        "magpie_files_deleted_total",
+        "Times that the node found one of its files deleted or replaced by another program.",
+    );
+    count(
+        "magpie_files_unsaved_total",
+        "Failed attempts to save a missing file. It rises for as long as the file is missing.",
+    );
     describe_gauge!(
         "magpie_disk_size_bytes",
         "Capacity of the file system that has the data directory."

@@ -100,6 +100,7 @@ pub struct Features {
     pub(crate) feeds: Feeds,
     pub(crate) is_formed: watch::Sender<bool>,
     pub(crate) fatal: FatalSwitch,
+    pub(crate) is_saving_files: watch::Sender<bool>,
     pub(crate) stopped: CancellationToken,
 }
 
@@ -181,6 +182,13 @@ impl Cluster {
             self.partitions.stop.cancel();
             self.stopped.cancelled().await;
         })
+    }
+
+    /// Waits while the node is saving deleted files, which the end of the process would lose.
+    pub async fn files_saved(&self) {
+        let mut is_saving = self.is_saving_files.subscribe();
+        // The sender lives as long as `self`.
+        let _ = is_saving.wait_for(|it| !it).await;
     }
 
     /// Derives a key for one purpose. It is the same on all nodes, and secret outside the cluster. It changes when the cluster secret is

@@ -7,6 +7,7 @@
 //! | modules | subject |
 //! |---|---|
 //! | `start` | builds the parts, runs them, and stops them |
+//! | `files` | saves open files that another program has deleted |
 //! | `services` | the gRPC servers for other nodes |
 //! | `api` | the [`Cluster`] handle, which no module below names |
 //! | `backup`, `operator` | backups; operators' queries |
@@ -20,6 +21,7 @@ extern crate self as magpie_cluster;
 mod api;
 mod backup;
 mod erasure;
+mod files;
 mod operator;
 mod permission;
 mod scheduled;

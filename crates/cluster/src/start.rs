@@ -28,7 +28,7 @@ use magpie_partitions::{Partitions, clock, proto};
 use magpie_raft::Stores;
 use magpie_rpc::{Channels, Directory, Guard, Identity, MESSAGE_BYTES_MAX, NodeTls, Secret};
 use magpie_state::control::Settings;
-use magpie_state::{NodeIncarnation, PartitionId};
+use magpie_state::{NodeIncarnation, PartitionId, Version};
 use magpie_storage::{DataDir, Log, PayloadDir, RealDisk, SledStore};
 use magpie_task::OpaqueArc;
 use tokio::sync::{mpsc, watch};
@@ -39,6 +39,7 @@ use tonic::service::interceptor::InterceptedService;
 use crate::api::{Cluster, Features};
 use crate::backup::Backups;
 use crate::erasure::Eraser;
+use crate::files::OpenFiles;
 use crate::operator::fan_out::NodeQueries;
 use crate::operator::inspect::Inspector;
 use crate::scheduled::Scheduler;
@@ -200,6 +201,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         feeds,
         is_formed: watch::Sender::new(false),
         fatal,
+        is_saving_files: watch::Sender::new(false),
         stopped: CancellationToken::new(),
     }));
     let services = add_services(services, &cluster, &guard, events);
@@ -212,6 +214,7 @@ struct OnDisk {
     dir: Arc<DataDir>,
     identity_file: IdentityFile,
     log: Log,
+    store: Arc<SledStore>,
     stores: Stores,
     identity: Arc<Identity>,
 }
@@ -238,15 +241,18 @@ async fn open_disk(config: &Arc<Config>) -> Result<OnDisk, StartError> {
             identity_file.incarnation(),
             secret,
         );
+        let end = dir.log_end().map_err(in_dir)?;
+        let end = (identity_file.format() >= Version::LOG_END).then_some(end);
         let (log, recovered) =
-            Log::open(dir.log_dir(), Default::default(), RealDisk).map_err(in_dir)?;
+            Log::open_complete(dir.log_dir(), Default::default(), RealDisk, end).map_err(in_dir)?;
         tracing::info!(
             records = recovered.records,
             torn_tail = recovered.torn_tail.is_some(),
             "log recovered"
         );
+        let store = Arc::new(SledStore::open(dir.db_dir(), STORE_CACHE_BYTES).map_err(in_dir)?);
         let stores = Stores {
-            rows: Arc::new(SledStore::open(dir.db_dir(), STORE_CACHE_BYTES).map_err(in_dir)?),
+            rows: Arc::<SledStore>::clone(&store),
             payloads: PayloadDir::new(dir.payload_dir(), RealDisk),
         };
         magpie_raft::erase_remains(&log, &stores, |group| group != CONTROL).map_err(|error| {
@@ -260,6 +266,7 @@ async fn open_disk(config: &Arc<Config>) -> Result<OnDisk, StartError> {
             dir,
             identity_file,
             log,
+            store,
             stores,
             identity,
         })
@@ -367,6 +374,15 @@ async fn run(cluster: Cluster, disk: OnDisk, listener: TcpListener, services: Se
         services,
         stop.clone().cancelled_owned(),
     ));
+    let files = OpenFiles {
+        dir: Arc::clone(&disk.dir),
+        identity_file: disk.identity_file.clone(),
+        log: disk.log.clone(),
+        store: Arc::clone(&disk.store),
+        fatal: cluster.fatal.clone(),
+        is_saving: cluster.is_saving_files.clone(),
+    };
+    let watched = magpie_task::spawn(files.watch(stop.clone()));
     cluster.queued.start();
     cluster.history.start(cluster.health.clone());
     magpie_task::spawn(cluster.erasures.clone().run());
@@ -405,6 +421,8 @@ async fn run(cluster: Cluster, disk: OnDisk, listener: TcpListener, services: Se
             "the listener for other nodes failed: {failed:?}"
         ))),
     }
+    // It fails only if it panics, which ends the process.
+    let _ = watched.await;
     drop(disk);
     cluster.stopped.cancel();
 }

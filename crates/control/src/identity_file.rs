@@ -135,6 +135,13 @@ impl IdentityFile {
         self.inner.content.lock().node
     }
 
+    /// Whether the file on disk is now that of another node. Blocks.
+    pub fn is_foreign(&self) -> bool {
+        let stored = self.inner.dir.read_file(FILE).ok().flatten();
+        let stored = serde_json::from_slice::<Content>(&stored.unwrap_or_default());
+        stored.is_ok_and(|it| it.node != self.node())
+    }
+
     /// The incarnation of this start.
     pub fn incarnation(&self) -> Incarnation {
         self.inner.content.lock().incarnation

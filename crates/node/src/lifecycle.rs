@@ -2,7 +2,7 @@
 //!
 //! The HTTP server starts first, so that health checks see a node that is starting. The cluster follows, then the broker once the cluster has
 //! formed, then the MQTT listeners once the node is ready. A stop drains the node, closes the remaining clients, and stops the HTTP server and the
-//! cluster. Each stage of a stop has a deadline.
+//! cluster. Each stage of a stop has a deadline, except the saving of deleted files.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -136,8 +136,12 @@ impl Node {
             Ok(()) | Err(Error::Start(_)) => STOP_DEADLINE,
             Err(_) => FATAL_DEADLINE,
         };
+        let stopping = async {
+            let _ = timeout(deadline, cluster.stop()).await;
+            cluster.files_saved().await;
+        };
         tokio::select! {
-            _ = timeout(deadline, cluster.stop()) => {}
+            () = stopping => {}
             _ = self.channels.stops.next() => {}
         }
         result

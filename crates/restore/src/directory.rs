@@ -31,6 +31,8 @@ pub(crate) struct Directory {
     pub(crate) path: PathBuf,
     pub(crate) identity: StoredIdentity,
     pub(crate) format: u32,
+    /// Describes the damage if the end of the log is missing. The rest can still be restored.
+    pub(crate) missing_end: Option<String>,
     log: Arc<ReadOnlyLog>,
     stores: Stores,
     _locked: StoppedDataDir,
@@ -50,13 +52,20 @@ impl Directory {
             _ => Error::io(path)(error),
         })?;
         let log = Arc::new(dir.log().map_err(of_source)?);
+        let format = dir.format()?;
+        let missing_end = match dir.check_log_end(&log) {
+            Err(error) if !error.is_damage() => return Err(error.into()),
+            Err(error) if format >= Version::LOG_END.0 => Some(error.to_string()),
+            _ => None,
+        };
         let store = dir.copy_of_store(copy, STORE_CACHE_BYTES);
         let store = store.map_err(of_source)?;
         check_space(copy)?;
         Ok(Self {
             path: path.to_owned(),
             identity,
-            format: dir.format()?,
+            format,
+            missing_end,
             log,
             stores: Stores {
                 rows: Arc::new(store),

@@ -25,6 +25,12 @@ pub enum Error {
     /// The log, the store or the identity in a source directory is damaged.
     #[error("{0}. {DAMAGE_ADVICE}")]
     Damaged(String),
+    /// The end of a directory's log is missing.
+    #[error(
+        "{0}. Do not delete the directory. Put the files back, or replace this node if the others are ready. Otherwise a restore can \
+         use what remains: follow docs/guides/recovery.md"
+    )]
+    MissingEnd(String),
     /// A node runs on a directory.
     #[error("{0}: stop that node first; the directory of a running node cannot be read")]
     Running(magpie_storage::Error),

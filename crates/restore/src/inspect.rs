@@ -40,6 +40,9 @@ pub struct Inspected {
 pub fn inspect(path: &Path) -> Result<Inspected, Error> {
     let scratch = tempfile::tempdir().map_err(Error::io(std::env::temp_dir()))?;
     let directory = Directory::open(path, &scratch.path().join("db"))?;
+    if let Some(damage) = &directory.missing_end {
+        return Err(Error::MissingEnd(damage.clone()));
+    }
     let control = directory.replica(Group::Control)?;
     let control: ControlState = control
         .map(|it| it.state())

@@ -117,7 +117,10 @@ pub(crate) fn choose(
     let Some(newest) = newest else {
         return Ok(None);
     };
-    let nodes = replicas.iter().map(|it| it.directory.identity.node);
+    let complete = replicas
+        .iter()
+        .filter(|it| it.directory.missing_end.is_none());
+    let nodes = complete.map(|it| it.directory.identity.node);
     Ok(Some(Choice {
         source: newest.directory.path.clone(),
         index: newest.last().1,

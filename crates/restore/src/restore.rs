@@ -224,8 +224,10 @@ impl Loader {
         {
             list.add_to(&mut erasures);
         }
-        let fenced = directories.iter();
-        let fenced = fenced.filter_map(|it| Some((it.path.clone(), it.identity.fenced.clone()?)));
+        let fenced = directories.iter().filter_map(|it| {
+            let why = it.missing_end.as_ref().or(it.identity.fenced.as_ref())?;
+            Some((it.path.clone(), why.clone()))
+        });
         Ok(Self {
             plan: Plan {
                 cluster,

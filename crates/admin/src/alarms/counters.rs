@@ -30,7 +30,7 @@ const fn rising(
     }
 }
 
-pub(super) const RISING: [Rising; 20] = [
+pub(super) const RISING: [Rising; 22] = [
     rising(
         Critical,
         "magpie_publish_checks_total",
@@ -72,6 +72,18 @@ pub(super) const RISING: [Rising; 20] = [
         "magpie_history_write_errors_total",
         "",
         "attempts to write history failed, and the Raft log grows until one succeeds: the node's log has the cause; check the free space and the disk",
+    ),
+    rising(
+        Critical,
+        "magpie_files_deleted_total",
+        "",
+        "times, a file that the node needs was found deleted or replaced: its log names the files; stop the program that does this",
+    ),
+    rising(
+        Critical,
+        "magpie_files_unsaved_total",
+        "",
+        "attempts to save a missing file failed, and a restart may lose its data: keep the node running, take a backup, and correct the cause that its log names",
     ),
     rising(
         Warning,

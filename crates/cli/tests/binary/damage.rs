@@ -82,6 +82,34 @@ fn damage_is_named_with_what_to_do() {
     }
 }
 
+#[test]
+fn a_deleted_directory_is_saved_and_an_older_log_is_only_restored() {
+    let home = scratch_dir();
+    let home = home.path();
+    let mut node = Node::at(home, "data", &[]).started();
+    node.prints("pub -q 1 -r -t a -m first");
+    node.freeze();
+    assert_eq!(sh(home, "cp -a data/log older && rm -r data").0, 0);
+    node.thaw();
+    node.prints("pub -q 1 -r -t a -m second");
+    node.wait_for("the deleted files are saved");
+    let alarms = node.sh("magpie ctl alarms").1;
+    assert!(alarms.contains("found deleted or replaced"), "{alarms}");
+    assert_eq!(sh(home, "rm data/log/*.log").0, 0);
+    node.stop();
+
+    let output = after(home, "rm -r log && mv ../older log", inspect(), 1);
+    assert!(output.contains("the newest writes are missing"), "{output}");
+    let (code, output) = sh(
+        home,
+        "magpie restore --yes --data-dir new --from-data-dir copy",
+    );
+    let warns = output.contains("the newest writes are missing");
+    assert!(code == 0 && warns, "{output}");
+    node.start();
+    assert_eq!(node.prints("sub -t a -C 1 -W 60"), "second\n");
+}
+
 /// The simulation covers the repair from other replicas.
 #[test]
 fn a_queued_message_without_an_intact_copy_is_counted_as_lost() {

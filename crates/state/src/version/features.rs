@@ -190,6 +190,8 @@ impl Version {
     pub const ERASURE_REMAINS: Self = Self(7);
     /// The erasure of a user is announced in all topics that have messages of that user.
     pub const FORMER_CHAT_NOTICES: Self = Self(7);
+    /// The data directory records the end of its log, and a sealed segment has a successor.
+    pub const LOG_END: Self = Self(7);
     /// A node that is slow or drained can be taken out of service.
     pub const SERVICE_STATES: Self = Self(7);
     /// A sink can pause only for the rejected messages of several senders.

@@ -1,0 +1,78 @@
+//! Watches the files that this node holds open. If another program deletes one, writes to it still
+//! succeed, and would be lost when the process ends. So the node writes it again, and raises an
+//! alarm.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_control::identity_file::IdentityFile;
+use magpie_partitions::interface::status::fatal_switch::FatalSwitch;
+use magpie_state::Version;
+use magpie_storage::{DataDir, Error, Log, SledStore};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::Fatal;
+
+const LOG: &str = "magpie_cluster::files";
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+#[derive(Clone)]
+pub(crate) struct OpenFiles {
+    pub(crate) dir: Arc<DataDir>,
+    pub(crate) identity_file: IdentityFile,
+    pub(crate) log: Log,
+    pub(crate) store: Arc<SledStore>,
+    pub(crate) fatal: FatalSwitch,
+    /// While this is true, the process has the only copy of a file and must not end.
+    pub(crate) is_saving: watch::Sender<bool>,
+}
+
+impl OpenFiles {
+    /// Checks periodically, and once more after `stop`.
+    pub(crate) async fn watch(self, stop: CancellationToken) {
+        let mut pause = CHECK_EVERY;
+        let mut is_last = false;
+        while !is_last {
+            stop.run_until_cancelled(magpie_task::tick(pause)).await;
+            is_last = stop.is_cancelled();
+            pause = CHECK_EVERY;
+            let files = self.clone();
+            match magpie_task::spawn_blocking(move || files.check()).await {
+                Ok(Err(error @ Error::Replaced { .. })) => {
+                    self.fatal.trip(Fatal::Disk(error.to_string()));
+                }
+                Ok(Err(error)) => {
+                    metrics::counter!("magpie_files_unsaved_total").increment(1);
+                    tracing::error!(target: LOG, %error, "cannot save a missing file; a restart would lose it");
+                    pause = RETRY_AFTER;
+                }
+                _ if *self.is_saving.borrow() => {
+                    tracing::info!(target: LOG, "the deleted files are saved");
+                }
+                _ => {}
+            }
+            self.is_saving.send_replace(false);
+        }
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        let found = |path: &Path| {
+            self.is_saving.send_replace(true);
+            metrics::counter!("magpie_files_deleted_total").increment(1);
+            tracing::error!(target: LOG, file = %path.display(), "another program has deleted or replaced an open file; saving it");
+        };
+        self.dir
+            .keep_lock(|| self.identity_file.is_foreign(), &found)?;
+        if self.identity_file.format() >= Version::LOG_END {
+            self.dir.record_log_end(self.log.end());
+        }
+        let small_files = self.dir.save_deleted(&found);
+        let log = self.log.save_deleted(&found);
+        let store = self.store.save_deleted(&found);
+        small_files.and(log).and(store)
+    }
+}
