@@ -37,6 +37,8 @@ pub(crate) struct Machine {
     running: RefCell<Option<Running>>,
     /// The number of faults that keep the supervisor from starting the node.
     pub(crate) held_down: Cell<u32>,
+    /// Set until the node has refused to start because a part of its log is missing.
+    pub(crate) has_short_log: Cell<bool>,
     /// Whether its node belongs to the cluster, or is joining it.
     pub(crate) is_in_use: Cell<bool>,
     pub(crate) is_mounted: Cell<bool>,
@@ -92,6 +94,7 @@ impl Machine {
             metrics,
             running: RefCell::default(),
             held_down: Cell::default(),
+            has_short_log: Cell::default(),
             is_in_use: Cell::new(index < plan.nodes),
             is_mounted: Cell::new(true),
             is_clone: Cell::default(),
@@ -155,6 +158,10 @@ impl Machine {
                     Err(Error::Fenced(why)) if why.contains("a clone") && self.is_clone.take() => {
                         count("node: a clone is refused");
                     }
+                    Err(Error::Fenced(why))
+                        if why.contains("log")
+                            && why.contains("missing")
+                            && self.has_short_log.take() => {}
                     Err(Error::DeclaredDown(_)) => count("node: declared down"),
                     Err(Error::DiskFull(_)) => count("node: stopped for a full disk"),
                     other => return other,

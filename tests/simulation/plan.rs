@@ -446,6 +446,17 @@ pub(crate) enum Fault {
     /// Changes the permissions of members of its own, kills their node for the duration, and checks
     /// what outlives that. It needs [access](Plan::has_access), and occurs only once in a plan.
     Revocations,
+    /// Deletes the files in these directories of all running nodes. They are stopped at once, or
+    /// else lose power later.
+    DeleteFiles {
+        directories: Vec<String>,
+        stops: bool,
+    },
+    /// For one start, the node's log is an older copy, or else lacks its newest segments.
+    ShortenLog {
+        node: usize,
+        is_older: bool,
+    },
     /// Adds a node, which dies for good this many milliseconds after it has started.
     LoseNewNode(u64),
     /// The node gets an empty disk.

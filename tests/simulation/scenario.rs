@@ -17,7 +17,7 @@ use crate::workload::api::Request;
 use crate::workload::backups;
 use crate::workload::device::Device;
 use crate::workload::{
-    backend, cached_device, changes, faults, moderator, other_broker, receiver, teardown,
+    backend, cached_device, changes, deletions, faults, moderator, other_broker, receiver, teardown,
 };
 use crate::world::World;
 
@@ -50,6 +50,9 @@ pub(crate) async fn play(world: &Rc<World>) -> Result<(), Violation> {
     finish_erasures(world).await?;
     sleep(AFTERMATH).await;
     check::disks(world, flushed)?;
+    world
+        .within("a read of metrics", deletions::check_alarms(world))
+        .await??;
     count_metrics(world).await;
     let Some(seconds) = world.plan.empty_within_s else {
         return Ok(());

@@ -7,6 +7,7 @@ mod cache;
 pub(crate) mod cached_device;
 pub(crate) mod changes;
 mod chats;
+pub(crate) mod deletions;
 pub(crate) mod device;
 pub(crate) mod faults;
 mod hoarder;

@@ -35,6 +35,10 @@ struct State {
     files: BTreeMap<u64, Tracked>,
     /// The files of each directory at its last sync, with their inodes.
     directories: BTreeMap<PathBuf, BTreeMap<OsString, u64>>,
+    /// Numbers the syncs of directories as they begin.
+    directory_syncs: u64,
+    /// The highest number of each directory's completed syncs.
+    last_syncs: BTreeMap<PathBuf, u64>,
     /// No sync returns before this time.
     stalled_until: Duration,
     /// Each sync that begins before `slow_until` takes this much longer.
@@ -283,7 +287,7 @@ enum Sync {
         bytes: u64,
         writes: usize,
     },
-    Directory(PathBuf, BTreeMap<OsString, u64>),
+    Directory(PathBuf, BTreeMap<OsString, u64>, u64),
 }
 
 impl State {
@@ -313,7 +317,8 @@ impl State {
     fn begin_sync(&mut self, path: PathBuf) -> io::Result<Sync> {
         if path.is_dir() {
             let listing = self.list(&path)?;
-            return Ok(Sync::Directory(path, listing));
+            self.directory_syncs += 1;
+            return Ok(Sync::Directory(path, listing, self.directory_syncs));
         }
         let tracked = self.track(&path)?;
         let metadata = tracked.file.metadata()?;
@@ -336,8 +341,13 @@ impl State {
                     it.overwritten.drain(..writes.min(it.overwritten.len()));
                 }
             }
-            Sync::Directory(path, mut listing) => {
+            Sync::Directory(path, mut listing, number) => {
                 // A later sync of the directory may have ended first.
+                let last = self.last_syncs.entry(path.clone()).or_default();
+                if *last > number {
+                    return;
+                }
+                *last = number;
                 listing.retain(|_, inode| self.files.contains_key(inode));
                 let earlier = self.directories.insert(path, listing).unwrap_or_default();
                 for inode in earlier.values() {

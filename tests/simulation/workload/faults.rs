@@ -8,7 +8,9 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
-use super::{hoarder, operator, partial_partition, permissions, refill, slips, slowness};
+use super::{
+    deletions, hoarder, operator, partial_partition, permissions, refill, slips, slowness,
+};
 use crate::hooks::ARMED;
 use crate::machine::Machine;
 use crate::os::{lock, random};
@@ -43,6 +45,8 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
     });
     let turn = match fault {
         Fault::RemoveNode(_)
+        | Fault::DeleteFiles { .. }
+        | Fault::ShortenLog { .. }
         | Fault::ObservedSlow(_)
         | Fault::Hoard
         | Fault::LoseNewNode(_)
@@ -191,6 +195,13 @@ async fn apply(
                 span.end();
                 world.record.borrow_mut().revocations.push(span);
             }
+        }
+        Fault::DeleteFiles {
+            ref directories,
+            stops,
+        } => deletions::delete_open_files(world, directories, stops).await?,
+        Fault::ShortenLog { node, is_older } => {
+            deletions::shorten_log(world, node, is_older).await?
         }
         Fault::Drain(node) => operator::drain(world, node, time).await,
         Fault::AddNode => {

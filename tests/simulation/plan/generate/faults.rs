@@ -17,7 +17,7 @@ const BLACKOUT: Kind = |it, _, _| {
 };
 const FAIL_RECEIVER: Kind = |_, _, _| Some(Fault::FailReceiver);
 
-const KINDS: [Kind; 26] = [
+const KINDS: [Kind; 27] = [
     |_, node, _| Some(Fault::Stop(node)),
     |_, node, _| Some(Fault::Kill(node)),
     |it, _, _| Some(Fault::KillAt(it.pick(&POINTS).into())),
@@ -46,6 +46,7 @@ const KINDS: [Kind; 26] = [
         Some(Fault::WrongClock { node, ahead_ms })
     },
     FAIL_RECEIVER,
+    |it, node, _| it.one_in(2).then(|| it.deletion(node)),
     |_, node, _| Some(Fault::Drain(node)),
     |it, _, _| {
         if it.one_in(4) {
@@ -139,6 +140,18 @@ impl Generator {
         if self.plan.has_access && self.is_disturbed() && self.one_in(4) {
             self.push_fault(Fault::Revocations);
         }
+    }
+
+    fn deletion(&mut self, node: usize) -> Fault {
+        if self.one_in(2) {
+            let is_older = self.one_in(2);
+            return Fault::ShortenLog { node, is_older };
+        }
+        let mut directories = ["log", "db", ""].map(String::from).to_vec();
+        self.rng.shuffle(&mut directories);
+        directories.truncate(self.rng.usize(1..=3));
+        let stops = self.one_in(2);
+        Fault::DeleteFiles { directories, stops }
     }
 
     fn slowness(&mut self, node: usize) -> Slowness {
