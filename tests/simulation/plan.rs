@@ -33,6 +33,15 @@ pub(crate) const EDIT_WITHIN_S: u32 = 12;
 pub(crate) const EXPIRE_WITHIN: &str = "history.expire_within";
 /// A plan with this setting may lose queued messages, if their session counts them.
 pub(crate) const QUEUE_LIMIT: &str = "cluster.session_bytes_max";
+/// The settings for [`Fault::Greed`]. The plan's devices need less than a third of each limit.
+pub(crate) const SMALL_LIMITS: [(&str, &str); 6] = [
+    ("partitions", "1"),
+    ("cluster.delayed", "true"),
+    ("cluster.delayed_max", "120"),
+    ("cluster.keys_max", "120"),
+    ("cluster.retained_max", "32"),
+    ("cluster.sessions_max", "32"),
+];
 /// `cluster.message_hold_bytes` in a plan with [`Fault::Hoard`]. The devices queue far less.
 pub(crate) const HOLD_BYTES: usize = 2 << 20;
 
@@ -446,6 +455,8 @@ pub(crate) enum Fault {
     /// Changes the permissions of members of its own, kills their node for the duration, and checks
     /// what outlives that. It needs [access](Plan::has_access), and occurs only once in a plan.
     Revocations,
+    /// One user fills the [`SMALL_LIMITS`] and a history quota. It occurs only once in a plan.
+    Greed,
     /// Deletes the files in these directories of all running nodes. They are stopped at once, or
     /// else lose power later.
     DeleteFiles {

@@ -10,6 +10,7 @@ mod chats;
 pub(crate) mod deletions;
 pub(crate) mod device;
 pub(crate) mod faults;
+mod greed;
 mod hoarder;
 pub(crate) mod moderator;
 pub(crate) mod operator;

@@ -179,6 +179,7 @@ impl Plan {
         it.maybe_end_with_memberships();
         it.maybe_end_with_revocations();
         it.maybe_add_hoarder();
+        it.maybe_add_greedy_user();
         it.plan
     }
 }

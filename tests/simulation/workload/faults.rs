@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
 use super::{
-    deletions, hoarder, operator, partial_partition, permissions, refill, slips, slowness,
+    deletions, greed, hoarder, operator, partial_partition, permissions, refill, slips, slowness,
 };
 use crate::hooks::ARMED;
 use crate::machine::Machine;
@@ -51,6 +51,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::Hoard
         | Fault::LoseNewNode(_)
         | Fault::Revocations
+        | Fault::Greed
         | Fault::ReplaceNode(_)
         | Fault::MoveFilesAway(_)
         | Fault::CloneNode(_)
@@ -176,6 +177,7 @@ async fn apply(
         Fault::Hoard => Box::pin(hoarder::observe(world)).await?,
         Fault::Slow(it) => slowness::inject(world, it, time).await,
         Fault::ObservedSlow(it) => Box::pin(slowness::observe(world, it, time)).await?,
+        Fault::Greed => Box::pin(greed::observe(world)).await?,
         Fault::Revocations => Box::pin(permissions::observe(world, time)).await?,
         Fault::WrongClock { node, ahead_ms } => {
             let process = machines[node].process();

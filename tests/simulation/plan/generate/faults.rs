@@ -3,8 +3,8 @@
 use super::{Generator, Use};
 use crate::hooks::POINTS;
 use crate::plan::{
-    Action, CHAT, Call, Change, Fault, HOLD_BYTES, Leave, Mark, QUEUE_LIMIT, Slowness, Sources,
-    Step,
+    Action, CHAT, Call, Change, Fault, HOLD_BYTES, Leave, Mark, QUEUE_LIMIT, SMALL_LIMITS,
+    Slowness, Sources, Step,
 };
 
 /// Makes a fault of one kind, given a node and another one; `None` skips it this time.
@@ -133,6 +133,15 @@ impl Generator {
             .settings
             .extend(settings.map(|(key, value)| (key.into(), value.into())));
         self.plan.steps.insert(0, (0, Step::Fault(Fault::Hoard, 0)));
+    }
+
+    /// In some plans without faults, a user fills the shared limits while the devices work.
+    pub(super) fn maybe_add_greedy_user(&mut self) {
+        if !self.is_disturbed() && self.one_in(2) {
+            let settings = SMALL_LIMITS.map(|(key, value)| (key.into(), value.into()));
+            self.plan.settings.extend(settings);
+            self.plan.steps.insert(0, (0, Step::Fault(Fault::Greed, 0)));
+        }
     }
 
     /// Plans without faults stay so, because some guarantees are checked only there.
