@@ -7,6 +7,7 @@ export type ErrorCode =
   | 'not_enabled'
   | 'offline'
   | 'outbox_full'
+  | 'quota_exceeded'
   | 'rate_limited'
   | 'storage'
   | 'token'

@@ -11,6 +11,7 @@ const ANSWER_WITHIN_MS = 60_000;
 /** Below the broker's default of 32 unanswered requests. */
 const IN_FLIGHT_MAX = 16;
 const WANTED = ['id', 'sender'];
+const QUOTA_EXCEEDED = 0x97;
 const BANNED = 0x8a;
 const NOT_AUTHORIZED = [0x86, 0x87, BANNED];
 /** The DISCONNECT codes that blame a packet. */
@@ -186,7 +187,8 @@ export class Link {
     );
     const { 'magpie-id': id, 'magpie-final': final } = firstValues(told?.userProperties);
     if (reasonCode < 0x80) return id;
-    const code = final === undefined ? 'unavailable' : NOT_AUTHORIZED.includes(reasonCode) ? 'not_authorized' : 'bad_request';
+    const cause = reasonCode === QUOTA_EXCEEDED ? 'quota_exceeded' : NOT_AUTHORIZED.includes(reasonCode) ? 'not_authorized' : 'bad_request';
+    const code = final === undefined ? 'unavailable' : cause;
     throw new ChatError(code, told?.reasonString ?? `the broker refused the message with ${hex(reasonCode)}`);
   }
 

@@ -58,6 +58,14 @@ test('the retry of a message that was refused at its only attempt needs no searc
   assert.deepEqual(topics, ['$chats/', 'chat/1', 'chat/1']);
 });
 
+test('a message beyond the quota fails, and delays no other', async (context) => {
+  const refused = { cmd: 'puback', reasonCode: 0x97, properties: { userProperties: { 'magpie-final': 'true' } } };
+  const [client] = await start(context, [refused], [ACCEPTED]);
+  const chat = client.chat('chat/1');
+  await assert.rejects((await chat.send('a long text')).published, { code: 'quota_exceeded' });
+  assert.equal(await (await chat.send('hi')).published, ID);
+});
+
 test('a message overtakes the requests of closed chats', async (context) => {
   const [client, topics] = await start(context, [ACCEPTED]);
   await new Promise((resolve) => client.status.subscribe(({ state }) => state === 'online' && resolve()));

@@ -152,7 +152,14 @@ impl User {
         for _ in 0..requests {
             match self.client.receive(Instant::now() + ANSWER_WITHIN).await? {
                 Some(Packet::PubAck(ack)) if !ack.reason.is_error() => accepted += 1,
-                Some(Packet::PubAck(ack)) if ack.reason == ReasonCode::QuotaExceeded => {}
+                Some(Packet::PubAck(ack)) if ack.reason == ReasonCode::QuotaExceeded => {
+                    let mut properties = ack.properties.iter().flat_map(|it| &it.user_properties);
+                    let is_final = properties.any(|(name, _)| name == "magpie-final");
+                    ensure!(
+                        is_final == (limit == Limit::History),
+                        "{ack:?} at {limit:?}"
+                    );
+                }
                 other => bail!("{} received {other:?}", self.name),
             }
         }

@@ -464,7 +464,7 @@ impl From<NotPublished> for ApiError {
                 RefusalCause::Forbidden => StatusCode::FORBIDDEN,
                 RefusalCause::Missing => StatusCode::NOT_FOUND,
                 RefusalCause::NotEnabled => StatusCode::CONFLICT,
-                RefusalCause::Full => StatusCode::INSUFFICIENT_STORAGE,
+                RefusalCause::Full | RefusalCause::Quota => StatusCode::INSUFFICIENT_STORAGE,
                 RefusalCause::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             },
         };

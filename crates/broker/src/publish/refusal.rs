@@ -43,6 +43,9 @@ pub enum Cause {
     NotEnabled,
     /// A limit is reached.
     Full,
+    /// The user's quota is used up. It is final, because retries would hold up the client's later
+    /// messages and deletes for hours.
+    Quota,
     /// A retry may succeed.
     Unavailable,
 }
@@ -60,7 +63,7 @@ impl Cause {
             Self::InvalidDelay => ReasonCode::TopicNameInvalid,
             // Clients retry 0x83.
             Self::Forbidden | Self::Missing => ReasonCode::NotAuthorized,
-            Self::Full => ReasonCode::QuotaExceeded,
+            Self::Full | Self::Quota => ReasonCode::QuotaExceeded,
         }
     }
 
@@ -78,7 +81,7 @@ Rejection::Outdated => Cause::Unavailable.because("the original could not be con
 Rejection::ErasuresFull => Cause::Full.because("too many deleted messages are waiting to leave the disks: retry later"),
 Rejection::ScheduleFull => Cause::Full.because("too many messages are scheduled (cluster.delayed_max, cluster.delayed_bytes_max)"),
 Rejection::UserScheduleFull => Cause::Full.because("the user has too many scheduled messages (cluster.user_delayed_max, cluster.user_delayed_bytes_max)"),
-Rejection::HistoryQuota => Cause::Full.because("the message exceeds the user's daily history quota (user_bytes_per_day): it is renewed within a day"),
+Rejection::HistoryQuota => Cause::Quota.because("the message exceeds the user's daily history quota (user_bytes_per_day): it is renewed within a day"),
 }
     }
 }
