@@ -1,6 +1,7 @@
 //! The check before publish: an HTTP service that allows a message, denies it, or replaces its payload.
 
 mod config;
+mod turns;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -14,10 +15,10 @@ use magpie_config::Problem;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use tokio::sync::Semaphore;
 use tracing::{info, warn};
 
 pub use self::config::{OnFailure, PublishCheckConfig};
+use self::turns::Turns;
 use crate::web::{ANSWER_BYTES_MAX, TOO_LARGE, Web};
 
 /// A longer reason of a denial is cut.
@@ -32,7 +33,7 @@ pub struct PublishCheck {
     url: String,
     filters: Vec<TopicFilter>,
     access: Mutex<(Web, Option<HeaderValue>)>,
-    places: Semaphore,
+    turns: Turns,
     /// Set while the service fails, so that an outage is logged once.
     is_down: AtomicBool,
 }
@@ -98,7 +99,7 @@ impl PublishCheck {
                 .filter_map(|it| it.as_str().try_into().ok())
                 .collect(),
             access: Mutex::new(config.read_files()?),
-            places: Semaphore::new(config.concurrency.min(Semaphore::MAX_PERMITS)),
+            turns: Turns::new(config.concurrency),
             is_down: AtomicBool::new(false),
         }))
     }
@@ -121,7 +122,8 @@ impl PublishCheck {
     /// Asks the service. Returns `None` if it fails, or does not answer within the timeout, which includes the wait for a turn.
     pub async fn decide(&self, request: &CheckRequest<'_>) -> Option<Verdict> {
         let asking = async {
-            let _place = self.places.acquire().await;
+            let user = request.username.unwrap_or(request.client_id);
+            let _place = self.turns.wait(user).await;
             self.ask(request).await
         };
         let result = tokio::time::timeout(self.config.timeout, asking).await;

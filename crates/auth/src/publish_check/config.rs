@@ -31,7 +31,8 @@ pub struct PublishCheckConfig {
     /// The treatment of a message that has no valid answer in time: `deny` refuses it, so that its client retries; `allow` publishes it
     /// unchecked. Default `deny`.
     pub on_failure: OnFailure,
-    /// The most concurrent requests of this node. Further messages wait, within the timeout. Default 128.
+    /// The most concurrent requests of this node. Further messages wait, within the timeout, and
+    /// their users take turns. Default 128.
     pub concurrency: usize,
 }
 
