@@ -29,7 +29,7 @@ def shows_ids(page, ids):
 
 
 def limits(node):
-    return [(rule["filter"], rule["for_s"], rule["bytes_max"]) for rule in json.loads(ctl(node, "history", "list", "--json"))["rules"]]
+    return [(rule["filter"], rule["for_s"], rule["bytes_max"], rule["user_bytes_per_day"]) for rule in json.loads(ctl(node, "history", "list", "--json"))["rules"]]
 
 
 def rules(page, nodes):
@@ -42,6 +42,7 @@ def rules(page, nodes):
     page.fill("Topic filter", "kept/#")
     page.fill("Keep for", "36")
     page.choose("Keep for: unit", "hours")
+    page.fill("Daily quota", "512")
     page.press("Add")
     page.see("1 d 12 h")
     page.press("Add a rule")
@@ -60,7 +61,12 @@ def rules(page, nodes):
     page.fill("Budget", "1.5")
     page.press("Save")
     page.see("1.5 GiB")
-    check(limits(nodes[1]) == [("kept/#", 36 * 3600, 3 << 29)], f"the rules are {limits(nodes[1])}")
+    check(limits(nodes[1]) == [("kept/#", 36 * 3600, 3 << 29, 512 << 10)], f"the rules are {limits(nodes[1])}")
+    page.see("512 KiB")
+    page.press("Edit kept/#")
+    page.fill("Daily quota", "0")
+    page.press("Save")
+    wait_until("the quota is removed", 15, lambda: limits(nodes[1]) == [("kept/#", 36 * 3600, 3 << 29, 0)])
 
 
 def browse_and_erase(page, nodes):

@@ -4,6 +4,7 @@ import json
 import subprocess
 from urllib.parse import quote
 
+from backend import post
 from clients import mosquitto_pub
 from nodes import http
 from report import check, wait_until
@@ -47,6 +48,17 @@ def filters(page, _):
 
 def shows(page, names):
     wait_until(f"the list has {names}", 15, lambda: page.lines("main tbody td:first-child") == names)
+
+
+def top(page, nodes):
+    page.open("top")
+    page.see("Top users")
+    post(nodes[1], {"topic": "heavy", "payload": "x" * (500 << 10), "qos": 1, "retain": True, "sender": MARKUP})
+    page.press("Refresh")
+    cells = 'table[aria-label="Size of retained messages"] td'
+    wait_until("the sender is listed first", 15, lambda: page.lines(cells)[:2] == [MARKUP, "500 KiB"])
+    check(page.count("img") == 0, "a user name became markup")
+    ctl(nodes[1], "retained", "clear", "heavy")
 
 
 def trace(page, nodes):

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 mod counters;
+mod heavy_users;
 mod history;
 mod limits;
 mod nodes;
@@ -22,6 +23,7 @@ mod zones;
 
 pub(crate) use counters::Counts;
 use counters::{CERTIFICATE, CLUSTER_CERTIFICATE, RISING};
+pub(crate) use heavy_users::name_heavy_users;
 pub(crate) use history::of_history;
 pub(crate) use limits::of_access_limits;
 pub(crate) use settings::{export_digest, of_settings};

@@ -36,6 +36,7 @@ pub mod sessions;
 pub mod sinks;
 pub mod status;
 pub mod subscriptions;
+pub mod top;
 pub(crate) mod topics;
 pub mod trace;
 pub(crate) mod traffic;
@@ -64,6 +65,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
             join(&[
                 status::routes,
                 alarms::routes,
+                top::routes,
                 traffic::routes,
                 nodes::routes,
                 resources::routes,

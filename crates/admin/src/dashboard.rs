@@ -54,6 +54,7 @@ const FILES: &[(&str, &str)] = &files![
     "messages.js",
     "sink.js",
     "sinks.js",
+    "top.js",
 ];
 
 /// Nothing but the page's own files runs, and nobody may frame it. The test client connects to whichever port speaks MQTT over WebSocket.

@@ -17,6 +17,7 @@ use crate::api::online::OnlineQuery;
 use crate::api::receivers::{ConnectedReceiversQuery, OfflineReceiversQuery};
 use crate::api::resources::ResourcesQuery;
 use crate::api::subscriptions::SubscriptionsQuery;
+use crate::api::top::TopQuery;
 use crate::api::topics::FiltersQuery;
 use crate::api::trace::TraceQuery;
 use crate::api::traffic::TrafficQuery;
@@ -57,6 +58,7 @@ async fn answer(state: &State, kind: &str, query: &[u8]) -> Result<Vec<u8>, Quer
         ResourcesQuery::KIND => run::<ResourcesQuery>(state, query).await,
         SettingsQuery::KIND => run::<SettingsQuery>(state, query).await,
         SubscriptionsQuery::KIND => run::<SubscriptionsQuery>(state, query).await,
+        TopQuery::KIND => run::<TopQuery>(state, query).await,
         TraceQuery::KIND => run::<TraceQuery>(state, query).await,
         UserRetainedQuery::KIND => run::<UserRetainedQuery>(state, query).await,
         UserSessionsQuery::KIND => run::<UserSessionsQuery>(state, query).await,

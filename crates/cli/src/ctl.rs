@@ -31,6 +31,7 @@ mod sessions;
 mod sink;
 mod status;
 pub(crate) mod table;
+mod top;
 mod trace;
 mod upgrade;
 mod user;
@@ -59,6 +60,8 @@ enum Command {
     Status,
     /// List the alarms of all nodes: what is wrong now, and what to do
     Alarms,
+    /// List the users who take most of each shared limit, in the whole cluster
+    Top,
     /// List the nodes of the cluster
     Nodes,
     /// Check that all nodes have the same cluster secret
@@ -141,6 +144,7 @@ impl CtlArgs {
         match self.command {
             Command::Status => status::status(&node, self.json),
             Command::Alarms => alarms::alarms(&node, self.json),
+            Command::Top => top::top(&node, self.json),
             Command::Nodes => nodes::nodes(&node, self.json),
             Command::Secrets => secrets::secrets(&node, self.json),
             Command::Remove(args) => args.run(&node, self.json),

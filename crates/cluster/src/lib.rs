@@ -64,6 +64,7 @@ pub use magpie_rpc::TlsFiles;
 pub use magpie_storage::holder as data_dir_holder;
 pub use magpie_task::OpaqueArc;
 pub use operator::fan_out::{NodeQueries, NodeReply, QueryError, QueryHandler};
+pub use operator::heavy_users::{ReplicaUsage, SharedResource};
 pub use operator::inspect::{Inspector, WaitingMessages};
 pub use operator::scan::OfflineSubscription;
 pub use scheduled::Scheduler;

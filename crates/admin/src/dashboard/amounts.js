@@ -17,7 +17,7 @@ export const SIZES = [[2 ** 40, 'TiB'], [2 ** 30, 'GiB'], [2 ** 20, 'MiB'], [2 *
  * @param {Units} units
  */
 export function amount(label, name, value, units) {
-  const [unit] = units.find(([size]) => Number(value) % size === 0);
+  const [unit] = value ? units.find(([size]) => Number(value) % size === 0) : units.at(-2);
   return make('fieldset', {}, make('div', { class: 'row' },
     field(label, { name, type: 'number', min: 0, step: 'any', required: true, value: Number(value) / unit }),
     field('Unit', { name: `${name}_unit`, value: unit, 'aria-label': `${label}: unit` }, units)));

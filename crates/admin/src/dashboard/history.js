@@ -8,7 +8,7 @@ import { list } from './list.js';
 import { adminButton, isAdmin } from './login.js';
 import { bytes, moment, span } from './words.js';
 
-/** @typedef {{ filter: string, for_s: number, bytes_max: number, bytes: number | null, complete_from_ms: number | null, warnings: string[] }} Rule */
+/** @typedef {{ filter: string, for_s: number, bytes_max: number, user_bytes_per_day?: number, bytes: number | null, complete_from_ms: number | null, warnings: string[] }} Rule */
 
 const NEW_RULE = { for_s: 30 * 86_400, bytes_max: 10 * 2 ** 30 };
 
@@ -28,6 +28,7 @@ export function show(main, { query, signal }) {
       { title: 'Kept for', is: 'brief', cell: (rule) => span(rule.for_s) },
       { title: 'Size', is: 'n', cell: (rule) => bytes(rule.bytes) },
       { title: 'Budget', is: 'n', cell: (rule) => bytes(rule.bytes_max) },
+      { title: 'Daily quota', is: 'n', cell: (rule) => bytes(rule.user_bytes_per_day || null) },
       { title: 'Complete from', is: 'brief', cell: ({ complete_from_ms: ms }) => (ms === null ? '–' : moment(ms)) },
       { title: '', is: 'do', cell: (rule) => [
         act('Edit', () => edit(rule), { class: 'quiet', 'aria-label': `Edit ${rule.filter}` }),
@@ -51,7 +52,7 @@ export function warnings(item) {
  * Adds a rule, or changes its limits.
  * @param {Partial<Rule>} rule
  */
-function edit({ filter, for_s: period, bytes_max: budget }) {
+function edit({ filter, for_s: period, bytes_max: budget, user_bytes_per_day: quota = 0 }) {
   const isNew = filter === undefined;
   return dialog({
     title: isNew ? 'Add a history rule' : `Edit the history rule ${filter}`,
@@ -62,12 +63,17 @@ function edit({ filter, for_s: period, bytes_max: budget }) {
       isNew && field('Topic filter', { name: 'filter', required: true, autofocus: true, placeholder: 'chat/#' }),
       amount('Keep for', 'period', period, PERIODS),
       amount('Budget', 'budget', budget, SIZES),
+      amount('Daily quota', 'quota', quota, SIZES),
+      make('p', { class: 'soft' }, 'One user may add this much to each partition per day. 0 means no quota.'),
     ],
     yes: isNew ? 'Add' : 'Save',
     submit: async (given) => {
       // The request would replace that rule's limits, and might delete its history.
       if (isNew && (await ask('history-rules')).rules.some((rule) => rule.filter === given.filter)) throw new Error('This filter has a rule already. Edit that one.');
-      return ask(one('history-rules', filter ?? given.filter), { method: 'PUT', body: { for_s: amountOf(given, 'period'), bytes_max: amountOf(given, 'budget') } });
+      const body = { for_s: amountOf(given, 'period'), bytes_max: amountOf(given, 'budget') };
+      // A load balancer may choose a node of an older release, which refuses this field.
+      if (amountOf(given, 'quota') !== quota) body.user_bytes_per_day = amountOf(given, 'quota');
+      return ask(one('history-rules', filter ?? given.filter), { method: 'PUT', body });
     },
   });
 }

@@ -19,16 +19,17 @@ import * as sessions from './sessions.js';
 import * as sinks from './sinks.js';
 import * as subscriptions from './subscriptions.js';
 import * as tester from './tester.js';
+import * as top from './top.js';
 import * as topics from './topics.js';
 import * as trace from './trace.js';
 import * as user from './user.js';
 import * as users from './users.js';
 
 /** Each has `show(main, { id, query, signal })`, which fills the page until `signal`. */
-const VIEWS = { overview, clients, client, subscriptions, topics, retained, sessions, history, messages, sinks, user, users, groups, rules, bans, keys, trace, tester };
+const VIEWS = { overview, top, clients, client, subscriptions, topics, retained, sessions, history, messages, sinks, user, users, groups, rules, bans, keys, trace, tester };
 const ADMIN_VIEWS = ['keys', 'messages', 'sinks'];
 const MENU = [
-  [null, [['overview', 'Overview']]],
+  [null, [['overview', 'Overview'], ['top', 'Top users']]],
   ['Messaging', [
     ['clients', 'Clients'], ['subscriptions', 'Subscriptions'], ['topics', 'Topics'], ['retained', 'Retained messages'], ['sessions', 'Sessions'],
     ['history', 'History'], ['sinks', 'Sinks'],

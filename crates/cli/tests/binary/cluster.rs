@@ -23,4 +23,5 @@ mod sessions;
 mod shares;
 mod split;
 mod sys_topics;
+mod top;
 mod traces;

@@ -47,7 +47,7 @@ pub struct WaitingMessages {
 pub struct Inspector {
     pub(super) partitions: Partitions,
     sessions: Sessions,
-    queued: Queued,
+    pub(super) queued: Queued,
 }
 
 impl Inspector {

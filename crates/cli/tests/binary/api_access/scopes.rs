@@ -32,6 +32,7 @@ const EXPECTED: [(&str, &[&str]); 8] = [
         &[
             "GET /status",
             "GET /alarms",
+            "GET /top",
             "GET /history",
             "GET /resources",
             "GET /nodes",

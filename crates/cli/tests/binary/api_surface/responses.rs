@@ -448,6 +448,7 @@ fn nodes(api: &mut Api, cluster: &mut Cluster) {
             .contains(r#""down""#)
     });
     api.list("GET /alarms", "alarms");
+    api.list("GET /top", "limits");
     api.call("GET /status", &NO_BODY, 200);
     api.delete("/nodes/node3", 204);
     // Without a quorum.

@@ -1,0 +1,46 @@
+//! `ctl top`.
+
+use bytesize::ByteSize;
+use magpie_admin::api::top::TopList;
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use super::table::{Table, or_dash};
+use crate::node_http::NodeHttp;
+
+pub(super) fn top(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
+    let value: Value = node.get("/top")?;
+    let list = TopList::deserialize(&value)?;
+    for missing in &list.missing {
+        eprintln!("magpie: warning: {} {}", missing.node, missing.error);
+    }
+    for limit in &list.limits {
+        if !limit.missing_partitions.is_empty() {
+            eprintln!(
+                "magpie: the result is incomplete: {} lacks the partitions {:?}",
+                limit.name, limit.missing_partitions
+            );
+        }
+    }
+    if json {
+        println!("{value:#}");
+    } else {
+        print!("{}", table(&list));
+    }
+    Ok(())
+}
+
+fn table(list: &TopList) -> Table {
+    let mut table = Table::new(&["LIMIT", "AT LEAST", "USER"]);
+    for limit in &list.limits {
+        for it in &limit.users {
+            let amount = if limit.in_bytes {
+                ByteSize(it.amount).to_string()
+            } else {
+                it.amount.to_string()
+            };
+            table.row([&limit.name, &amount, &or_dash(it.user.as_ref())]);
+        }
+    }
+    table
+}
