@@ -9,6 +9,7 @@ x-node: &node
   depends_on:
     keys: {condition: service_completed_successfully}
   volumes:
+    # It has the limits of docs/guides/public-sign-up.md.
     - ../../docs/examples/messenger/magpie.toml:/etc/magpie/messenger.toml:ro
     - messenger-keys:/keys:ro
   # The paths of the keys in the configuration file are relative.
@@ -16,7 +17,7 @@ x-node: &node
   environment:
     MAGPIE_CONFIG: ${MAGPIE_CONFIG:-/etc/magpie/messenger.toml}
     MAGPIE_ALLOW_ANONYMOUS: "false"
-    MAGPIE_PUBLISH_CHECK__URL: ${MAGPIE_PUBLISH_CHECK__URL:-http://backend:8000/check}
+    MAGPIE_PUBLISH_CHECK__URL: ${MAGPIE_PUBLISH_CHECK__URL:-http://check:8002/check}
     JWT_AUDIENCE: ""
     # Twice the usual timeouts, for debug builds on a laptop.
     MAGPIE_CLUSTER__HEARTBEAT: ${MAGPIE_CLUSTER__HEARTBEAT:-400ms}
@@ -96,6 +97,12 @@ services:
       BROKER_API: http://balancer:9883
       BROKER_WEBSOCKET: ${PAGE_WEBSOCKET:-}
     ports: ["${PAGE_ADDRESS:-127.0.0.1}:${PAGE_PORT:-8000}:8000"]
+
+  check:
+    <<: *program
+    command: [python, /messenger/check.py]
+    environment:
+      CHECK_LISTEN: 0.0.0.0:8002
 
   push:
     <<: *program

@@ -36,6 +36,8 @@ WRITERS_MAX = 10
 CHURNERS_MAX = 8
 # Messages per second of each writer, about.
 RATE = 1.2
+# All devices come from the address of the load balancer.
+ONE_ADDRESS = {"MAGPIE_MAX_CONNECT_RATE_PER_ADDRESS": "0"}
 
 
 class World:
@@ -330,11 +332,11 @@ def main():
     users = arguments.users or (200 if arguments.long else 20)
     long_chat = arguments.long_chat or (100_000 if arguments.long else 1200)
     suite = Suite("messenger", arguments.seed)
-    suite.step("what fails at the broker can be done again", messenger_alone.try_all)
+    suite.step("what fails at the broker can be done again, and one user is limited", messenger_alone.try_all)
     with contextlib.ExitStack() as ends:
         push = ends.enter_context(contextlib.closing(PushService()))
         try:
-            service = ends.enter_context(Service(arguments.magpie, push.url, {} if arguments.long else STEADY))
+            service = ends.enter_context(Service(arguments.magpie, push.url, ONE_ADDRESS | ({} if arguments.long else STEADY)))
         except Exception as error:  # noqa: BLE001 - told as a step
             suite.step("nodes and programs start", fail, error)
             return suite.end()

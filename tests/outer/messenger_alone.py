@@ -64,13 +64,12 @@ class Broker:
 
 def load(home, broker):
     """The example's modules, as a program of its own would have them."""
-    for key in ("token", "session", "api", "check"):
+    for key in ("token", "session", "api"):
         (home / f"{key}.key").write_bytes(base64.b64encode(os.urandom(32)))
     environment = {
         "DATABASE": str(home / "alone.db"),
         "TOKEN_KEY": str(home / "token.key"),
         "SESSION_KEY": str(home / "session.key"),
-        "CHECK_KEY": str(home / "check.key"),
         "API_KEY": str(home / "api.key"),
         "BROKER_API": f"http://127.0.0.1:{broker.server.server_port}",
     }
@@ -91,7 +90,8 @@ def try_all():
         check(token.keys() == {"sub", "client", "aud", "exp"}, f"a token carries more than the identity: {token}")
         one_to_one(broker, anna, ben)
         devices(service, anna, ben)
-        anna("POST", "/check", 401, qos=1, retain=False, payload="hello")
+        limits_of_users(service, broker)
+        limits_of_addresses(service)
         lose_the_database(Path(home), broker, service, chat)
 
 
@@ -161,6 +161,47 @@ def devices(service: ModuleType, anna: Ask, ben: Ask) -> None:
     check(phones() == [("phone", "ben")], f"the phones are {phones()}")
     ben("POST", "/api/logout", 200, address="phone")
     check(not phones(), "a phone is notified after its logout")
+
+
+def limits_of_users(service: ModuleType, broker: Broker) -> None:
+    limits = service.limits
+    eve, cem = (sign_up(service, name) for name in ("eve", "cem"))
+    cem("PUT", "/api/push", 200, address="cem")
+    for number in range(limits.PHONES_MAX + 1):
+        eve("PUT", "/api/push", 200, address=str(number))
+    with contextlib.closing(service.database.connect()) as database:
+        phones = {row["address"] for row in database.execute("SELECT address FROM phones")}
+    check(phones == {"cem", *map(str, range(1, limits.PHONES_MAX + 1))}, f"the phones are {phones}")
+
+    def add(inviter: Ask, chat: int, name: str, status: int) -> None:
+        broker.asked.clear()
+        broker.failures = [("GET", "/memberships", 200, {"memberships": [{"filter": f"chat/{chat}"}], "next": None})]
+        inviter("POST", f"/api/chats/{chat}/members", status, names=[name])
+        check(broker.times("POST", "/memberships") == (status == 200), f"{status} comes with {broker.asked}")
+
+    with patch.multiple(limits, INVITATIONS_MAX=2, INVITATIONS_OF_ONE_USER_MAX=1):
+        add(eve, 1, "cem", 200)
+        add(eve, 2, "cem", 409)
+        add(eve, 2, "anna", 200)
+        add(eve, 2, "ben", 409)
+        add(cem, 3, "anna", 200)
+        cem("DELETE", "/api/chats/1/members/me", 200)
+        add(eve, 2, "ben", 200)
+    for rate in ("GROUPS", "REQUESTS"):
+        with patch.object(limits, rate, limits.Rate("", 1, 3600)) as limited:
+            for user, status in ((eve, 200), (eve, 429), (cem, 200)):
+                user("POST", "/api/chats", status, name="group")
+            limited.ends = 0
+            eve("POST", "/api/chats", 200, name="group")
+
+
+def limits_of_addresses(service: ModuleType) -> None:
+    """The first two addresses are in one network. The third gets the name that the second was refused."""
+    for rate, path in (("SIGN_UPS", "/api/users"), ("PASSWORDS", "/api/login")):
+        with patch.object(service.limits, rate, service.limits.Rate("", 1, 3600)):
+            for name, address, status in (("dan", "2001:db8::1", 200), ("fay", "2001:db8::2", 429), ("fay", "192.0.2.1", 200)):
+                answer = service.app.test_client().post(path, json={"name": name, "password": PASSWORD}, environ_base={"REMOTE_ADDR": address})
+                check(answer.status_code == status, f"{path} from {address} gets {answer.status_code}, and not {status}")
 
 
 def lose_the_database(home: Path, broker: Broker, service: ModuleType, chat: str) -> None:

@@ -202,6 +202,9 @@ class Device:
         self.raw.send(packets.publish(f"$history/{topic}", json.dumps(request).encode()))
         while not (response := self.receive()):
             pass
+        if response.get("code") == "rate_limited":
+            time.sleep(0.1)
+            return self.ask(topic, **request)
         check(response["request_id"] == request["request_id"] and "error" not in response, f"the response to {request} for {topic} is {response}")
         return response
 

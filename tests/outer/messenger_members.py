@@ -8,6 +8,7 @@ import time
 from collections import Counter, defaultdict
 from dataclasses import dataclass
 
+from messenger_service import SETTINGS
 from report import Failure, check, wait_until
 
 NEVER = float("inf")
@@ -103,7 +104,7 @@ def churn(world, random, users, is_over):
             refusal = world.say(chat, user, random, may_fail=True)
             if refusal != (None if is_joining else NOT_AUTHORIZED):
                 world.fleet.errors.append(f"after {'joining' if is_joining else 'leaving'} chat {chat}, {user} publishes with the error {refusal}")
-        if random.random() < 0.1:
+        if random.random() < 0.1 and len(world.devices_of(user)) < SETTINGS["cluster"]["user_sessions_max"]:
             world.add_device(user, is_phone=True)
         time.sleep(random.uniform(0, 1))
     return changes

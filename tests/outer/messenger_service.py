@@ -2,12 +2,14 @@
 
 import base64
 import contextlib
+import itertools
 import json
 import os
 import shutil
 import subprocess
 import sys
 import time
+import tomllib
 import urllib.error
 import urllib.request
 from http.cookiejar import CookieJar
@@ -19,6 +21,8 @@ from nodes import Cluster, free_ports, http
 from report import Failure, check, wait_until
 
 EXAMPLE = Path(__file__).parents[2] / "docs" / "examples" / "messenger"
+SETTINGS = tomllib.loads((EXAMPLE / "magpie.toml").read_text())
+NETWORKS = itertools.count()
 PASSWORD = "correct horse"
 
 
@@ -54,6 +58,7 @@ class Service:
         for key in ("token", "session", "webhook", "check"):
             (self.home / f"{key}.key").write_bytes(base64.b64encode(os.urandom(32)))
         self.port, self.push_port = free_ports(1), free_ports(1)
+        self.check_port = free_ports(1)
         self.url = f"http://127.0.0.1:{self.port}"
         self.magpie, self.push_url = Path(magpie).resolve(), push_url
         for node in self.cluster.nodes:
@@ -62,7 +67,7 @@ class Service:
             node.environment = {"MAGPIE_AUTH__JWT_SECRET_FILE": str(self.home / "token.key"), "MAGPIE_CLUSTER__EVENTS": "true"}
             # History moves from the log into its files within seconds, and a node that was down has holes to fill.
             node.environment["MAGPIE_CLUSTER__LOG_RETAIN"] = "4s"
-            node.environment["MAGPIE_PUBLISH_CHECK__URL"] = f"{self.url}/check"
+            node.environment["MAGPIE_PUBLISH_CHECK__URL"] = f"http://127.0.0.1:{self.check_port}/check"
             node.environment["MAGPIE_PUBLISH_CHECK__TOKEN_FILE"] = str(self.home / "check.key")
         self.disks = None if disks.why_not() else disks.Disks(self.cluster)
         self.programs = []
@@ -72,9 +77,6 @@ class Service:
             ends.enter_context(self.cluster.keeping_home())
             ends.enter_context(self.disks or contextlib.nullcontext())
             ends.enter_context(self.cluster)
-            self.ctl("acl", "add", "allow", "subscribe", "user/%u")
-            self.ctl("history", "set", "chat/+", "--for", "365d", "--bytes", "1GiB", "--edit-within", "48h")
-            (self.home / "api.key").write_text(self.ctl("api-key", "add", "messenger", "--scope", "backend"))
             self.phones = ends.enter_context(balancer(self.cluster.nodes))
             environment = {
                 **os.environ,
@@ -83,20 +85,28 @@ class Service:
                 "ORIGIN": self.url,
                 "LISTEN": f"127.0.0.1:{self.port}",
                 "PUSH_LISTEN": f"127.0.0.1:{self.push_port}",
+                "CHECK_LISTEN": f"127.0.0.1:{self.check_port}",
                 "PUSH_URL": self.push_url,
             }
-            for command in ("service.py", "push.py"):
+            for command in ("service.py", "push.py", "check.py"):
                 self.programs.append(Program(command, self.home, environment))
                 ends.callback(self.programs[-1].kill)
             wait_until("the service answers", 30, lambda: http(self.port, "/")[0] == 200)
             wait_until("push.py refuses a request without a signature", 30, lambda: http(self.push_port, "/", "POST")[0] == 401)
-            webhook = ("--url", f"http://127.0.0.1:{self.push_port}/", "--secret-file", "webhook.key", "--batch", "20")
-            self.ctl("sink", "add", "push", "--filter", "$events/push/+", *webhook)
+            wait_until("check.py refuses a request without its key", 30, lambda: http(self.check_port, "/check", "POST")[0] == 401)
+            self.configure()
             self.ends = ends.pop_all()
         return self
 
     def __exit__(self, *error):
         self.ends.__exit__(*error)
+
+    def configure(self):
+        self.ctl("acl", "add", "allow", "subscribe", "user/%u")
+        self.ctl("history", "set", "chat/+", "--for", "365d", "--bytes", "1GiB", "--edit-within", "48h")
+        (self.home / "api.key").write_text(self.ctl("api-key", "add", "messenger", "--scope", "backend"))
+        webhook = ("--url", f"http://127.0.0.1:{self.push_port}/", "--secret-file", "webhook.key", "--batch", "20")
+        self.ctl("sink", "add", "push", "--filter", "$events/push/+", *webhook)
 
     def ctl(self, *arguments):
         node = self.cluster.nodes[0]
@@ -116,6 +126,8 @@ class Person:
     def __init__(self, service: Service, name: str, path: str = "/api/users") -> None:
         self.service, self.name = service, name
         self.opener = urllib.request.build_opener(urllib.request.HTTPCookieProcessor(CookieJar()))
+        # As a proxy would report it: each person has an address of their own.
+        self.opener.addheaders = [("X-Forwarded-For", f"2001:db8:{next(NETWORKS):x}::1")]
         self.ask("POST", path, name=name, password=PASSWORD)
 
     def ask(self, method, path, **body):

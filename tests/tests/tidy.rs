@@ -12,6 +12,7 @@ mod tidy {
     mod modules;
     mod papers;
     mod platform;
+    mod public_sign_up;
     mod skipped_tests;
     mod source;
     mod tree;

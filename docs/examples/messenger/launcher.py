@@ -1,4 +1,4 @@
-"""Sets up and starts the messenger on this machine: three nodes, service.py and push.py. It can be repeated, and Ctrl-C stops everything."""
+"""Sets up and starts the messenger on this machine: three nodes, service.py, check.py and push.py. It can be repeated, and Ctrl-C stops everything."""
 
 import argparse
 import contextlib
@@ -20,7 +20,7 @@ CHECKOUT = HERE.parents[2]
 LIBRARY = CHECKOUT / "crates" / "chat-js"
 NODES = 3
 # The distances from the page's port. The broker's are those of the first node.
-PUSH, WEBSOCKET, MQTT, HTTP, CLUSTER = 1, 10, 20, 30, 40
+PUSH, CHECK, WEBSOCKET, MQTT, HTTP, CLUSTER = 1, 2, 10, 20, 30, 40
 START_WITHIN_S = 120
 Program = subprocess.Popen[bytes]
 
@@ -59,7 +59,7 @@ def find_magpie(given: Path | None) -> Path:
 
 
 def check_ports(first: int) -> None:
-    for distance in (0, PUSH, *(base + node for base in (WEBSOCKET, MQTT, HTTP, CLUSTER) for node in range(NODES))):
+    for distance in (0, PUSH, CHECK, *(base + node for base in (WEBSOCKET, MQTT, HTTP, CLUSTER) for node in range(NODES))):
         try:
             socket.create_server(("127.0.0.1", first + distance)).close()
         except OSError as error:
@@ -96,19 +96,21 @@ def serve(magpie: Path, port: int, programs: contextlib.ExitStack) -> None:
     for name in [name for name in os.environ if name.startswith("MAGPIE_")]:
         del os.environ[name]
     origin, push = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{port + PUSH}/"
+    check = f"http://127.0.0.1:{port + CHECK}/check"
     ports = ("--mqtt-port", port + MQTT, "--http-port", port + HTTP, "--cluster-port", port + CLUSTER)
     flags = ("--config", "magpie.toml", "--ws-listen", f"127.0.0.1:{port + WEBSOCKET}", "--log-level", "warn")
-    running = [start(programs, {"MAGPIE_PUBLISH_CHECK__URL": f"{origin}/check"}, magpie, "dev", "--nodes", NODES, "--data-dir", "cluster", *ports, "--", *flags)]
+    running = [start(programs, {"MAGPIE_PUBLISH_CHECK__URL": check}, magpie, "dev", "--nodes", NODES, "--data-dir", "cluster", *ports, "--", *flags)]
     wait_until(lambda: all(map(responds, addresses("http", HTTP, "/readyz"))), running)
     step("Configuring the cluster", HERE / "provision", "cluster", magpie, f"127.0.0.1:{port + HTTP}", push)
     environment = {
         "ORIGIN": origin,
         "LISTEN": f"127.0.0.1:{port}",
         "PUSH_LISTEN": f"127.0.0.1:{port + PUSH}",
+        "CHECK_LISTEN": f"127.0.0.1:{port + CHECK}",
         "BROKER_API": ",".join(addresses("http", HTTP)),
         "BROKER_WEBSOCKET": ",".join(addresses("ws", WEBSOCKET, "/mqtt")),
     }
-    running += [start(programs, environment, "venv/bin/python", "-B", HERE / name) for name in ("service.py", "push.py")]
+    running += [start(programs, environment, "venv/bin/python", "-B", HERE / name) for name in ("check.py", "service.py", "push.py")]
     wait_until(lambda: responds(origin), running)
     print(f"\nThe messenger is running: open {origin}\nSign up a second user in a private window. Ctrl-C stops everything.\n", flush=True)
     while True:

@@ -1,4 +1,4 @@
-"""The service: it logs users in, issues tokens to their devices, manages members, and checks messages.
+"""The service: it logs users in, issues tokens to their devices, and manages members.
 
 python service.py
 """
@@ -14,6 +14,7 @@ from urllib.parse import quote
 
 import broker
 import database
+import limits
 import waitress
 from flask import Flask, Response, abort, g, render_template, request, send_file, session
 from werkzeug.exceptions import HTTPException
@@ -22,12 +23,13 @@ from werkzeug.security import check_password_hash, generate_password_hash
 # Where people open the page, and where it finds the nodes or their load balancer, separated by commas.
 ORIGIN = os.environ.get("ORIGIN", "http://127.0.0.1:8000")
 WEBSOCKET = os.environ.get("BROKER_WEBSOCKET", "ws://127.0.0.1:8083/mqtt")
-CHECK_KEY = Path(os.environ.get("CHECK_KEY", "check.key")).read_text().strip()
 # page/app.js with all that it imports.
 BUNDLE = Path(os.environ.get("BUNDLE", "app.js")).resolve()
 PAGE = Path(__file__).resolve().with_name("page")
+# The address whose X-Forwarded-For is believed. With HTTPS, every request has passed a proxy.
+PROXY = "*" if ORIGIN.startswith("https:") else "127.0.0.1"
+BODY_BYTES_MAX = 64 * 1024
 TOKEN_S = 3600
-TEXT_MAX = 4000
 NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")
 # For names that do not exist, so that an answer does not tell whether one does.
 NO_PASSWORD = generate_password_hash(secrets.token_hex())
@@ -38,7 +40,6 @@ app.config.update(
     SECRET_KEY=Path(os.environ.get("SESSION_KEY", "session.key")).read_text().strip(),
     SESSION_COOKIE_SAMESITE="Strict",
     SESSION_COOKIE_SECURE=ORIGIN.startswith("https:"),
-    MAX_CONTENT_LENGTH=512 * 1024,  # The largest packet, escaped as JSON, must fit into a check.
 )
 
 
@@ -66,6 +67,13 @@ def not_done(error: Exception) -> tuple[Json, int]:
     """The client can only retry, so the reason goes to the log."""
     app.logger.error("%s", error)
     return {"error": "this does not work at the moment: try again"}, 503
+
+
+@app.before_request
+def limit_requests() -> None:
+    """Each route counts separately: strangers can make a page ask for names, and it still needs tokens."""
+    if request.path.startswith("/api/"):
+        limits.REQUESTS.take(f"{request.endpoint} {session.get('user') or limits.address()}")
 
 
 def given(name: str) -> Any:
@@ -125,9 +133,11 @@ def sign_up() -> Json:
     # After a restore, the broker may know users that the database lacks. A stranger must not inherit their chats.
     if broker.call("GET", f"/users/{name}/memberships?limit=1")["memberships"]:
         abort(409, f"somebody else is {name}")
+    limits.PASSWORDS.take(limits.address())
     try:
         with db():
             db().execute("INSERT INTO users VALUES (?, ?)", [name, generate_password_hash(password)])
+            limits.SIGN_UPS.take(limits.address())
     except sqlite3.IntegrityError:
         abort(409, f"somebody else is {name}")
     return begin_session(name)
@@ -136,6 +146,7 @@ def sign_up() -> Json:
 @app.post("/api/login")
 def log_in() -> Json:
     name, password = field("name", 32), field("password", 200)
+    limits.PASSWORDS.take(limits.address())
     user = db().execute("SELECT password FROM users WHERE name = ?", [name]).fetchone()
     if not check_password_hash(user["password"] if user else NO_PASSWORD, password) or not user:
         abort(403, "wrong name or password")
@@ -165,6 +176,8 @@ def set_push() -> Json:
     """Registers a phone's address at the push service, and takes it from any previous user of the phone."""
     with db():
         db().execute("INSERT OR REPLACE INTO phones VALUES (?, ?)", [field("address", 4096), me()])
+        oldest = "SELECT rowid FROM phones WHERE user = ? ORDER BY rowid DESC LIMIT -1 OFFSET ?"
+        db().execute(f"DELETE FROM phones WHERE rowid IN ({oldest})", [me(), limits.PHONES_MAX])
     return {}
 
 
@@ -185,6 +198,7 @@ def begin_chat() -> Json:
         users = sorted([*users, name[1:]])
         chat = ":".join(users)
     else:
+        limits.GROUPS.take(me())
         # A counter would repeat after a restore of the database, and lead into an existing group.
         chat = str(secrets.randbits(53))
         with db():
@@ -208,6 +222,7 @@ def join(chat: str, users: list[str]) -> None:
     known = {row["name"] for row in db().execute("SELECT name FROM users WHERE name IN (SELECT value FROM json_each(?))", [json.dumps(users)])}
     if unknown := set(users) - known:
         abort(404, f"there is nobody called {min(unknown)}")
+    count_invitations(chat, known)
     options = {"filter": f"chat/{chat}", "publish": True, "history": "all", "receipts": True}
     result = broker.call("POST", "/memberships", {"add": [{"user": user, **options} for user in known]})
     if result["warning"]:
@@ -216,28 +231,24 @@ def join(chat: str, users: list[str]) -> None:
         abort(409, f"{one['user']}: {one['error']}")
 
 
+def count_invitations(chat: str, users: set[str]) -> None:
+    """An invitation counts until its user leaves the chat. A refusal rolls the transaction back."""
+    with db():
+        db().executemany("INSERT OR IGNORE INTO invitations VALUES (?, ?, ?)", [(user, chat, me()) for user in users])
+        counts = dict(db().execute("SELECT user, count(*) FROM invitations WHERE inviter = ? GROUP BY user", [me()]).fetchall())
+        if sum(counts.values()) > limits.INVITATIONS_MAX:
+            abort(409, "you have added too many members: ask another member to add these")
+        for user in users - {me()}:
+            if counts.get(user, 0) > limits.INVITATIONS_OF_ONE_USER_MAX:
+                abort(409, f"you have added {user} to too many chats: ask another member to do it")
+
+
 @app.delete("/api/chats/<chat>/members/me")
 def leave(chat: str) -> Json:
     broker.call("POST", "/memberships", {"remove": [{"user": me(), "filter": f"chat/{chat}"}]})
+    with db():
+        db().execute("DELETE FROM invitations WHERE user = ? AND chat = ?", [me(), chat])
     return {}
-
-
-# Messages
-
-
-@app.post("/check")
-def check_message() -> Json:
-    """The broker asks here before it publishes a device's message."""
-    if not secrets.compare_digest(request.headers.get("Authorization", "").encode(), f"Bearer {CHECK_KEY}".encode()):
-        abort(401)
-    message = request.get_json()
-    is_delete = any(name == "magpie-deletes" for name, _ in message["user_properties"])
-    is_text = "payload" in message and (0 if is_delete else 1) <= len(message["payload"]) <= TEXT_MAX
-    if message["qos"] == 0 or message["retain"]:
-        return {"result": "deny", "reason": "a message must have QoS 1 or 2, and must not be retained"}
-    if not is_text:
-        return {"result": "deny", "reason": f"a message is a text of 1 to {TEXT_MAX:,} characters"}
-    return {"result": "allow"}
 
 
 # The page
@@ -259,4 +270,11 @@ def asset(name: str) -> Response:
 
 
 if __name__ == "__main__":
-    waitress.serve(app, listen=os.environ.get("LISTEN", "127.0.0.1:8000"), threads=16)
+    waitress.serve(
+        app,
+        listen=os.environ.get("LISTEN", "127.0.0.1:8000"),
+        threads=16,
+        max_request_body_size=BODY_BYTES_MAX,
+        trusted_proxy=PROXY,
+        trusted_proxy_headers={"x-forwarded-for"},
+    )

@@ -168,11 +168,11 @@ class Tutorial:
 
     def occupy(self, count):
         """Connects further clients for a moment, and returns their nodes."""
-        script = f"import broker; [print(broker.token('probe', f'probe{{number}}', 600)) for number in range({count})]"
+        script = f"import broker; [print(broker.token(f'probe{{number}}', f'probe{{number}}', 600)) for number in range({count})]"
         tokens = self.compose.inside("backend", "env", "PYTHONPATH=/messenger", "python", "-c", script).split()
         with contextlib.ExitStack() as clients:
             for number, token in enumerate(tokens):
-                clients.callback(Paho(self.compose.ws, 5, f"probe{number}", user=("probe", token)).close)
+                clients.callback(Paho(self.compose.ws, 5, f"probe{number}", user=(f"probe{number}", token)).close)
             return {client["node"] for client in self.compose.clients() if client["id"].startswith("probe")}
 
     def api(self, path):
