@@ -19,11 +19,12 @@ class Connection(asyncio.Protocol):
     """Queues each packet for `receive`, unless a subclass overrides `handle`."""
 
     version = 5
+    local_address: tuple[str, int] | None = None
 
     async def open(self, port: int, host: str = "127.0.0.1") -> Self:
         loop = asyncio.get_running_loop()
         self.unread, self.closed, self.received = b"", loop.create_future(), asyncio.Queue[Packet | None]()
-        self.transport, _ = await loop.create_connection(lambda: self, host, port)
+        self.transport, _ = await loop.create_connection(lambda: self, host, port, local_addr=self.local_address)
         return self
 
     def send(self, data: bytes) -> None:

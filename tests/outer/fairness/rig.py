@@ -1,0 +1,149 @@
+"""The example messenger with small shared limits, and its devices."""
+
+import asyncio
+import itertools
+import json
+import os
+import re
+import secrets
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import jwt
+import packets
+from commands import output
+from messenger_history import call
+from messenger_service import Service
+from mqtt_kit.asynchronous import PATIENCE_S, AsyncClient
+from mqtt_kit.decoding import Packet
+from nodes import CALM, http
+from report import check
+
+PARTITIONS = 8
+# One partition's share of each limit. The limits for one user stay those of the example.
+HISTORY_BYTES = 4 << 20
+KEYS = 512
+QUEUED_BYTES = 256 << 10
+RETAINED_BYTES = 256 << 10
+SESSIONS = 16
+SCALED_DOWN = {
+    "MAGPIE_PARTITIONS": str(PARTITIONS),
+    "MAGPIE_CLUSTER__KEYS_MAX": str(KEYS * PARTITIONS),
+    "MAGPIE_CLUSTER__MESSAGE_HOLD_BYTES": f"{QUEUED_BYTES}B",
+    "MAGPIE_CLUSTER__RETAINED_BYTES_MAX": f"{RETAINED_BYTES * PARTITIONS}B",
+    "MAGPIE_CLUSTER__SESSIONS_MAX": str(SESSIONS * PARTITIONS),
+}
+PERSISTENT_S = 3600
+
+
+@dataclass(frozen=True)
+class Login:
+    user: str
+    client: str
+    token: str
+    port: int
+
+
+class Device(AsyncClient):
+    """Returns refusals to its caller, and keeps what it receives."""
+
+    def __init__(self, login: Login) -> None:
+        super().__init__(login.client)
+        self.login = login
+        self.deliveries: list[Packet] = []
+
+    async def log_in(self, expiry_s: int) -> Packet:
+        await self.open(self.login.port)
+        properties = packets.session_expiry(expiry_s)
+        return await self.request(0, packets.connect(self.name, 5, False, 0, properties, username=self.login.user, password=self.login.token))
+
+    async def attempt(self, topic: str, payload: str, **options: Any) -> Packet:
+        packet_id = next(self.packet_ids)
+        return await self.request(packet_id, packets.publish(topic, payload.encode(), 1, packet_id, **options))
+
+    def handle(self, packet: Packet) -> None:
+        if packet.kind == packets.PUBLISH:
+            self.deliveries.append(packet)
+        super().handle(packet)
+
+    def messages(self) -> set[tuple[str, str]]:
+        return {(it.topic, it.payload.decode()) for it in self.deliveries}
+
+    def notices(self, topic: str) -> list[dict[str, Any]]:
+        return [json.loads(it.payload) for it in self.deliveries if it.topic == f"$chats/{topic}"]
+
+
+class Rig(Service):
+    def __init__(self, magpie: Path, archive_url: str) -> None:
+        super().__init__(magpie, "", CALM | SCALED_DOWN)
+        self.disks = None
+        self.archive_url = archive_url
+        self.nodes = itertools.cycle(self.cluster.nodes)
+        for node in self.cluster.nodes:
+            del node.environment["MAGPIE_CLUSTER__EVENTS"]
+
+    def configure(self) -> None:
+        node = self.cluster.nodes[0]
+        command = ["./provision", "configure", str(self.magpie), f"127.0.0.1:{node.http}", f"http://127.0.0.1:{self.push_port}/"]
+        output(command, 120, cwd=self.home, env={**os.environ, "MAGPIE_API_TOKEN": node.token})
+        self.ctl("history", "set", "chat/+", "--for", "1d", "--bytes", f"{HISTORY_BYTES * PARTITIONS}B", "--yes")
+        # The example permits no retained messages, and has no receiver that rejects a user's text.
+        self.ctl("acl", "add", "allow", "publish", "status/%u/+")
+        like_push = ("--pause-senders", str(self.sink("push")["pause_senders"]))
+        self.ctl("sink", "add", "archive", "--filter", "chat/+", "--url", self.archive_url, "--batch", "20", "--no-probe", *like_push)
+
+    def login(self, user: str, partition: int | None = None) -> Login:
+        """A new device, with a token like the service's, on the next node."""
+        client = f"{user}-{secrets.token_hex(8)}" if partition is None else name_in(partition, f"{user}-")
+        claims = {"sub": user, "client": client, "aud": "messenger", "exp": int(time.time()) + 3600}
+        return Login(user, client, jwt.encode(claims, (self.home / "token.key").read_text(), "HS256"), next(self.nodes).mqtt)
+
+    def chat(self, partition: int, users: list[str]) -> str:
+        """A group like the service's, which cannot choose the partition."""
+        topic = name_in(partition, "chat/")
+        options = {"filter": topic, "publish": True, "history": "all", "receipts": True}
+        call(next(self.nodes), "POST", "/memberships", {"add": [{"user": user, **options} for user in users]})
+        return topic
+
+    def sink(self, name: str) -> Any:
+        return next(it for it in call(next(self.nodes), "GET", "/sinks")["sinks"] if it["name"] == name)
+
+    def total(self, metric: str) -> float:
+        """The sum over all nodes and labels."""
+        texts = [http(node.http, "/metrics", seconds=PATIENCE_S)[1] for node in self.cluster.nodes]
+        return sum(map(float, re.findall(rf"(?m)^{metric}(?:{{.*}})? (\S+)$", "\n".join(texts))))
+
+
+async def connected(login: Login, expiry_s: int = 0) -> Device:
+    device = Device(login)
+    connack = await device.log_in(expiry_s)
+    check(connack.code == 0, f"{login.user} gets CONNACK {connack.code:#x} {connack.reason()}")
+    return device
+
+
+async def eventually(holds: Callable[[], object]) -> bool:
+    """Waits for a condition while the devices keep running. Returns whether it came true."""
+    deadline = time.monotonic() + PATIENCE_S
+    while not holds():
+        if time.monotonic() > deadline:
+            return False
+        await asyncio.sleep(0.3)
+    return True
+
+
+def new_key() -> bytes:
+    return bytes(packets.user_property("magpie-key", secrets.token_hex(8)))
+
+
+def name_in(partition: int, prefix: str) -> str:
+    """A random topic or client id in a partition, by the hash of `partition_of` in crates/state."""
+    while True:
+        name = prefix + secrets.token_hex(8)
+        value = 0xCBF29CE484222325
+        for byte in name.encode():
+            value = (value ^ byte) * 0x100000001B3 % 2**64
+        if ((value ^ value >> 32) * 0x9E3779B97F4A7C15 % 2**64 >> 32) % PARTITIONS == partition:
+            return name
