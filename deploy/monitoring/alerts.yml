@@ -98,6 +98,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write history, so its Raft log grows. Check its log and its disk"
+      - alert: MagpieReplicaRolledBack
+        # The counter rises before the first scrape, which increase() would miss.
+        expr: magpie_replicas_rolled_back_total > 0 unless magpie_replicas_rolled_back_total offset 1h == magpie_replicas_rolled_back_total
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} had lost acknowledged writes, and copies them again. Find out whether a volume snapshot was restored, or its disk ignores fsync"
 
       # Investigate within a day.
       - alert: MagpiePayloadFileDamaged

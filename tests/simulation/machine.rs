@@ -42,6 +42,8 @@ pub(crate) struct Machine {
     /// Whether its node belongs to the cluster, or is joining it.
     pub(crate) is_in_use: Cell<bool>,
     pub(crate) is_mounted: Cell<bool>,
+    /// While the node is expected to stop for a rollback, how often it has.
+    pub(crate) fenced_starts: Cell<Option<u32>>,
     /// Whether it runs a clone of another node, until that is refused.
     pub(crate) is_clone: Cell<bool>,
 }
@@ -97,6 +99,7 @@ impl Machine {
             has_short_log: Cell::default(),
             is_in_use: Cell::new(index < plan.nodes),
             is_mounted: Cell::new(true),
+            fenced_starts: Cell::default(),
             is_clone: Cell::default(),
         }
     }
@@ -164,6 +167,11 @@ impl Machine {
                             && self.has_short_log.take() => {}
                     Err(Error::DeclaredDown(_)) => count("node: declared down"),
                     Err(Error::DiskFull(_)) => count("node: stopped for a full disk"),
+                    Err(Error::Fenced(why))
+                        if self.fenced_starts.get().is_some() && why.contains("is intact") =>
+                    {
+                        self.fenced_starts.update(|it| it.map(|it| it + 1));
+                    }
                     other => return other,
                 }
             }

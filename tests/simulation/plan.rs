@@ -479,6 +479,14 @@ pub(crate) enum Fault {
     CloneNode(usize),
     /// All nodes start without their volumes.
     Unmount,
+    /// The node's disk goes back by the duration.
+    RollBack(usize),
+    /// The same while a second node is down. The two go on while the third is away, which
+    /// `restarts` or is only cut off.
+    RollBackMajority {
+        node: usize,
+        restarts: bool,
+    },
     /// Takes a backup, loses the cluster after the duration, and restores it.
     Restore {
         sources: Sources,

@@ -17,7 +17,8 @@ use crate::workload::api::Request;
 use crate::workload::backups;
 use crate::workload::device::Device;
 use crate::workload::{
-    backend, cached_device, changes, deletions, faults, moderator, other_broker, receiver, teardown,
+    backend, cached_device, changes, deletions, faults, moderator, other_broker, receiver,
+    rollback, teardown,
 };
 use crate::world::World;
 
@@ -53,6 +54,7 @@ pub(crate) async fn play(world: &Rc<World>) -> Result<(), Violation> {
     world
         .within("a read of metrics", deletions::check_alarms(world))
         .await??;
+    rollback::none_is_imagined(world)?;
     count_metrics(world).await;
     let Some(seconds) = world.plan.empty_within_s else {
         return Ok(());

@@ -19,6 +19,7 @@ mod partial_partition;
 mod permissions;
 pub(crate) mod receiver;
 mod refill;
+pub(crate) mod rollback;
 mod session;
 mod slips;
 mod slowness;

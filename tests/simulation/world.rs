@@ -40,6 +40,8 @@ pub(crate) struct World {
     rng: RefCell<Rng>,
     /// The number of faults that make the sink's receiver fail.
     pub(crate) receiver_faults: Cell<u32>,
+    /// The reports of a rollback that a fault accounts for.
+    pub(crate) rollbacks: Cell<u64>,
     /// Notified when a device receives the acknowledgement of a message.
     pub(crate) acknowledged: Notify,
     /// Held shared by each fault, and exclusively by one that the cluster survives only alone.
@@ -82,6 +84,7 @@ pub(crate) fn run(plan: Plan) -> Vec<Violation> {
         record: Record::new(plan.clone()).into(),
         partitions: Cell::new(plan.settings["partitions"].parse().expect("a number")),
         receiver_faults: Cell::default(),
+        rollbacks: Cell::default(),
         acknowledged: Notify::new(),
         fault_turn: RwLock::default(),
         change_turn: Mutex::default(),

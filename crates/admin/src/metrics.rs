@@ -293,6 +293,10 @@ fn describe_messages() {
         "The part of magpie_messages_lost_total that was not added to the lost messages of the affected sessions."
     );
     describe_counter!(
+        "magpie_replicas_rolled_back_total",
+        "Replicas of this node that had lost log entries which they had acknowledged."
+    );
+    describe_counter!(
         "magpie_messages_repaired_total",
         "Queued messages that were damaged on this node, and were replaced by an intact copy."
     );

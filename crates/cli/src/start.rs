@@ -110,6 +110,8 @@ fn exit_code(result: Result<(), Error>) -> ExitCode {
         Err(Error::Start(why)) => (why, 1),
         Err(Error::DeclaredDown(_) | Error::DiskFull(_)) => (restart::exec(), EXIT_BROKEN),
         Err(Error::Disk(why)) => (why, EXIT_BROKEN),
+        // This reason names its own procedure.
+        Err(Error::Fenced(why)) if why.contains("docs/guides/recovery.md#") => (why, EXIT_FENCED),
         Err(Error::Fenced(why)) => (format!("{why}. {FENCED_ADVICE}"), EXIT_FENCED),
         Err(Error::NewerFormat(why)) => (why, EXIT_NEWER_FORMAT),
     };

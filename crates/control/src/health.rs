@@ -57,6 +57,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) is_draining: bool,
     pub(crate) is_set_aside: bool,
     pub(crate) has_lease: bool,
+    pub(crate) is_rolled_back: bool,
     /// Why the seeds keep a cluster of one from being ready.
     pub(crate) seeds_objection: Option<String>,
     /// By how much this node's clock is off, and what is allowed.
@@ -90,6 +91,11 @@ fn readiness(facts: &Facts<'_>) -> Readiness {
     if facts.is_disk_full {
         return not(String::from(
             "the disk is full: free up space on the file system of the data directory",
+        ));
+    }
+    if facts.is_rolled_back {
+        return not(String::from(
+            "the disk was rolled back, and the node is copying what it has lost; if this lasts, see docs/guides/cluster.md",
         ));
     }
     if !(facts.is_confirmed)(CONTROL) {
@@ -287,6 +293,7 @@ impl Health {
             is_draining: self.is_draining(),
             is_set_aside: self.is_set_aside(),
             has_lease: self.lease.is_valid(Instant::now().into_std()),
+            is_rolled_back: self.announcer.registry.is_rolled_back(),
             seeds_objection: self.seed_check.seeds_objection(),
             clock_off: self.members.peers.clock_off(age),
             clock_off_max: CLOCK_DIFFERENCE_MAX,
@@ -334,6 +341,7 @@ mod tests {
             is_draining: false,
             is_set_aside: false,
             has_lease: true,
+            is_rolled_back: false,
             seeds_objection: None,
             clock_off: Duration::from_millis(40),
             clock_off_max: Duration::from_secs(5),

@@ -32,6 +32,7 @@ mod access;
 mod archives;
 mod disk;
 mod follow;
+mod fork;
 mod formation;
 mod formation_service;
 mod formats;

@@ -137,6 +137,7 @@ impl Pinger {
             clock_ahead_ms: reply.wall_ms as i64 - here_ms,
             hosted: reply.hosted.iter().copied().map(GroupId).collect(),
             is_draining: reply.is_draining,
+            is_recovering: reply.is_recovering,
             load: reply.load.map_or_else(Load::default, Load::from),
             supported_versions: SupportedVersions::of(
                 reply.newest,
@@ -177,6 +178,7 @@ impl Pinger {
             led: self.members.led_here(),
             hosted: control.into_iter().chain(partitions).collect(),
             is_draining: self.health.is_draining(),
+            is_recovering: self.announcer.registry.is_recovering(),
             load: Some(self.loads.own_load().into()),
             newest: supported_versions.newest.0,
             confirmed: supported_versions.confirmed,

@@ -17,6 +17,7 @@ use crate::access::Access;
 use crate::archives::Archives;
 use crate::disk::Disk;
 use crate::follow::Follower;
+use crate::fork::stop_at_fork;
 use crate::formation::Formation;
 use crate::formation::announce::Announcer;
 use crate::formation::foreign_seeds::SeedCheck;
@@ -280,6 +281,7 @@ impl ControlPlane {
             follower.start_control().await?;
             replicas.start_partitions_on_disk().await?;
         }
+        spawn(stop_at_fork(node.clone(), registry.clone()));
         spawn(formation.clone().find_cluster());
         spawn(announcer.run());
         spawn(members.clone().look_for_members());
@@ -311,6 +313,7 @@ impl ControlPlane {
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let for_strangers = FormationServer::new(formation_service);
         let services = Routes::new(registry.service(&node.guard))
+            .add_service(registry.lineage_service(&node.guard))
             .add_service(InterceptedService::new(for_members, node.guard.members()))
             .add_service(InterceptedService::new(
                 for_strangers,

@@ -6,6 +6,7 @@
 //! ```text
 //! tree "raft"                 group (u32)        -> slot: 0 or 1      the active slot
 //! tree "raft-<group>-<slot>"  'm'                -> SnapshotMeta      applied index and membership
+//!                             'l'                -> Lineage           may be ahead of 'm'
 //!                             'r' key            -> 0 value | 1 parts (u32)
 //!                             'p' key part (u32) -> part of a long value
 //!                             'd' number (u32)   -> piece of a redo record
@@ -40,11 +41,13 @@ use self::payloads::{Payloads, Update};
 pub(super) use self::rows::Rows;
 use self::rows::{part_count, part_key, prefixed};
 use super::entry::SnapshotMeta;
+use super::lineage::Lineage;
 use super::row::StoredRow;
 use super::{proto, wire};
 
 const SLOTS: &str = "raft";
 const META: u8 = b'm';
+const LINEAGE: u8 = b'l';
 const ROW: u8 = b'r';
 const PART: u8 = b'p';
 /// The first byte of the keys of rows that belong to the checkpoint and not to the state. They sort last.
@@ -156,6 +159,21 @@ impl Checkpoint {
     /// The last entry that the checkpoint includes, and the membership at that entry.
     pub(super) fn meta(&self) -> &SnapshotMeta {
         &self.meta
+    }
+
+    /// The lineage up to the checkpoint's last entry.
+    pub(super) fn lineage(&self) -> io::Result<Lineage> {
+        let stored = Lineage::decode(self.get(&[LINEAGE])?.unwrap_or_default());
+        Ok(stored
+            .map_err(io::Error::other)?
+            .until(self.meta.last_log_id))
+    }
+
+    /// Stores the lineage for the next [`write`](Self::write), which makes it durable.
+    pub(super) fn put_lineage(&mut self, lineage: &Lineage) -> io::Result<()> {
+        let mut batch = Batch::default();
+        batch.put(vec![LINEAGE], lineage.encode_to_vec());
+        self.exclusively(|this| this.apply(batch))
     }
 
     /// Durably writes the rows that changed since the last checkpoint.
@@ -503,6 +521,14 @@ impl Staging {
             staged.payloads.publish(update);
             Ok(())
         })
+    }
+
+    /// Stores the sender's lineage. It has terms only if the data format allows storing them.
+    pub(super) fn put_lineage(&mut self, lineage: &Lineage) -> io::Result<()> {
+        if lineage.starts.is_empty() {
+            return Ok(());
+        }
+        self.0.put_lineage(lineage)
     }
 
     /// Completes the snapshot with its applied index and membership, after the last row.

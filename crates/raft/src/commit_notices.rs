@@ -86,7 +86,7 @@ impl<S: Stream<Item = Request> + Unpin> Notices<S> {
     fn record(&mut self, request: &Request) {
         let is_awaited = |payload: &Payload| match payload {
             Payload::Normal(command) => (self.awaited.command)(self.follower, &command.0),
-            Payload::Blank | Payload::Membership(_) => true,
+            Payload::Blank(_) | Payload::Membership(_) | Payload::Unread => true,
         };
         let (first, entries) = (request.prev_log_id.next_index(), &request.entries);
         let end = first + entries.len() as u64;

@@ -97,8 +97,9 @@ impl Config {
             enable_pre_vote: Some(true),
             // A restarted leader must be elected again, because its state may be behind what it acknowledged before.
             enable_leader_restore: Some(false),
-            // A follower whose log was rolled back has lost entries that it acknowledged, and must not count towards a quorum.
-            allow_log_reversion: Some(false),
+            // Otherwise a leader would keep counting the entries that a follower has lost, and never
+            // send them again. `rollback` makes the follower's return safe.
+            allow_log_reversion: Some(true),
             ..openraft::Config::default()
         };
         Ok(Arc::new(config.validate()?))

@@ -17,15 +17,17 @@ use magpie_failpoint::fail_point;
 use magpie_state::{NodeId, Position, StateMachine};
 use magpie_storage::GroupId;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
-use openraft::{EntryPayload, OptionalSend, alias};
+use openraft::{OptionalSend, alias};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::sync::{oneshot, watch};
 
 use super::checkpoint::{self, Checkpoint, LatestMeta, Records, Staging, Stores};
-use super::entry::{LogId, Reply, SnapshotMeta, StoredMembership, Types};
+use super::entry::{LogId, Payload, Reply, SnapshotMeta, StoredMembership, Types};
+use super::lineage::Lineage;
 use super::log_store::LogStore;
 use super::snapshot::SnapshotBody;
 use super::stored::{RawAccess, ReadBack};
+use super::unread;
 
 /// The most entries applied under one write lock.
 const APPLY_ENTRIES: usize = 512;
@@ -79,6 +81,8 @@ impl<M: StateMachine> Clone for Driver<M> {
 pub(super) struct AppliedState<M: StateMachine> {
     state: RwLock<State<M>>,
     applied: watch::Sender<u64>,
+    /// Changes with `state`, and is locked after it. Its readers need not wait for `apply`.
+    pub(super) lineage: Arc<Mutex<Lineage>>,
     /// The callers of [`until`](Self::until). Locked after `state`.
     conditions: Mutex<Vec<Condition<M>>>,
     store: LogStore,
@@ -156,6 +160,7 @@ impl<M: StateMachine> Driver<M> {
                     membership: meta.last_membership,
                 }),
                 applied: watch::Sender::new(applied),
+                lineage: Arc::new(checkpoint.lineage()?.into()),
                 conditions: Mutex::default(),
                 observer,
                 checkpoint: Arc::new(tokio::sync::RwLock::new(checkpoint)),
@@ -324,7 +329,7 @@ impl<M: StateMachine> AppliedState<M> {
         // Do most of the waiting before taking the lock, so that snapshots can still be sent and installed while the disk is full.
         self.wait_for_log().await?;
         let mut checkpoint = Arc::clone(&self.checkpoint).write_owned().await;
-        let (mut rows, meta, purge_bound) = {
+        let (mut rows, meta, lineage, purge_bound) = {
             let mut state = self.write();
             if state.is_broken {
                 return Err(io::Error::other(
@@ -335,11 +340,15 @@ impl<M: StateMachine> AppliedState<M> {
             self.checkpointed_bytes.store(bytes, Ordering::Relaxed);
             checkpoint.raise_format(state.machine.format_of_rows());
             let rows = state.machine.take_changed();
-            (rows, state.meta(), state.machine.purge_bound())
+            let lineage = self.lineage.lock().clone();
+            (rows, state.meta(), lineage, state.machine.purge_bound())
         };
         self.wait_for_log().await?;
         let store = self.store.clone();
         let meta = magpie_task::spawn_blocking(move || {
+            if store.may_store_lineage() {
+                checkpoint.put_lineage(&lineage)?;
+            }
             // Rows copied from the log are keyed by position, so this order reads the log sequentially.
             rows.sort_unstable_by(|a, b| a.key.cmp(&b.key));
             let mut log = ReadBack::<M>::new(store);
@@ -371,7 +380,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
         S: futures::Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
         let shared = &*self.shared;
-        let mut entries = entries.fuse();
+        let mut entries = pin!(unread::read(&shared.store, entries).fuse());
         while let Some(first) = entries.next().await {
             // `ready_chunks` would allocate the largest batch for every commit.
             let ready = std::iter::from_fn(|| entries.next().now_or_never().flatten());
@@ -389,9 +398,11 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
                     }
                 };
                 let index = entry.log_id.index;
+                let nonce = entry.payload.nonce();
                 let answer = match entry.payload {
-                    EntryPayload::Blank => None,
-                    EntryPayload::Normal(command) => {
+                    Payload::Blank(_) => None,
+                    Payload::Unread => unreachable!("placeholders are replaced above"),
+                    Payload::Normal(command) => {
                         bytes += command.0.len() as u64;
                         let answer = state.machine.apply(index, &command.0);
                         if let Some(unreadable) = M::unreadable(&answer) {
@@ -402,12 +413,13 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
                         }
                         Some((command.0, answer))
                     }
-                    EntryPayload::Membership(membership) => {
+                    Payload::Membership(membership) => {
                         state.membership = StoredMembership::new(Some(entry.log_id), membership);
                         None
                     }
                 };
                 state.last = Some(entry.log_id);
+                shared.lineage.lock().advance(entry.log_id, nonce);
                 done.push((index, answer, responder));
             }
             shared.applied_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -457,11 +469,11 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
         };
         let mut checkpoint = Arc::clone(&self.shared.checkpoint).write_owned().await;
         let store = self.shared.store.clone();
-        let (machine, checkpoint, receiving) = magpie_task::spawn_blocking(move || {
+        let (machine, lineage, checkpoint, receiving) = magpie_task::spawn_blocking(move || {
             let (staging, receiving) = *staged;
             let machine: M = load(&store, staging.checkpoint())?;
             checkpoint.install(staging)?;
-            Ok::<_, io::Error>((machine, checkpoint, receiving))
+            Ok::<_, io::Error>((machine, checkpoint.lineage()?, checkpoint, receiving))
         })
         .await
         .map_err(io::Error::other)??;
@@ -475,6 +487,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
             .store(machine.purge_bound(), Ordering::Release);
         {
             let mut state = shared.write();
+            *shared.lineage.lock() = lineage;
             *state = State {
                 machine,
                 is_broken: false,

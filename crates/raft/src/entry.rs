@@ -8,6 +8,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use openraft::alias;
+use openraft::entry::RaftPayload;
 use openraft::vote::leader_id_std;
 use parking_lot::Mutex;
 
@@ -29,7 +30,7 @@ impl openraft::RaftTypeConfig for Types {
     type Vote = openraft::impls::Vote<Self::LeaderId>;
     type Membership = Membership;
     type MembershipEdit = openraft::ChangeMembers<u64, ()>;
-    type Payload = openraft::EntryPayload<Command, Membership>;
+    type Payload = Payload;
     type Entry = openraft::impls::Entry<leader_id_std::CommittedLeaderId<u64>, Self::Payload>;
     type AsyncRuntime = openraft_rt_tokio::TokioRuntime;
     type Responder<T>
@@ -46,10 +47,68 @@ impl openraft::RaftTypeConfig for Types {
 pub(super) type LogId = alias::LogIdOf<Types>;
 pub(super) type Vote = alias::VoteOf<Types>;
 pub(super) type Entry = alias::EntryOf<Types>;
-pub(super) type Payload = alias::PayloadOf<Types>;
 pub(super) type StoredMembership = alias::StoredMembershipOf<Types>;
 pub(super) type Membership = openraft::Membership<u64, ()>;
 pub(super) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
+
+/// Tells apart two leaders of one term, which a vote that was rolled back makes possible. `None`
+/// before data format 7.
+pub(super) type Nonce = Option<u64>;
+
+/// The content of an entry.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Payload {
+    /// The first entry of a leader.
+    Blank(Nonce),
+    Normal(Command),
+    Membership(Membership),
+    /// A committed command on its way to the driver; see [`unread`](super::unread).
+    Unread,
+}
+
+impl Payload {
+    pub(super) const fn nonce(&self) -> Nonce {
+        match self {
+            Self::Blank(nonce) => *nonce,
+            _ => None,
+        }
+    }
+}
+
+impl RaftPayload for Payload {
+    type D = Command;
+    type Membership = Membership;
+
+    fn blank() -> Self {
+        Self::Blank(getrandom::u64().ok())
+    }
+
+    // The default would draw a nonce for each command.
+    fn normal(command: Command) -> Self {
+        Self::Normal(command)
+    }
+
+    fn with_normal(self, command: Command) -> Self {
+        Self::Normal(command)
+    }
+
+    fn with_membership(self, membership: Membership) -> Self {
+        Self::Membership(membership)
+    }
+
+    fn get_membership(&self) -> Option<Membership> {
+        match self {
+            Self::Membership(membership) => Some(membership.clone()),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Payload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
+    }
+}
 
 /// An encoded command of the state machine. `Debug` shows only its length, because it may contain payloads.
 #[derive(Clone, PartialEq, Eq)]
@@ -128,7 +187,11 @@ pub(super) fn encode(entry: Entry) -> (u64, Bytes) {
     let term = term_of(&entry.log_id) & TERM_MASK;
     match entry.payload {
         Payload::Normal(Command(bytes)) => ((NORMAL << KIND_SHIFT) | term, bytes),
-        Payload::Blank => ((BLANK << KIND_SHIFT) | term, Bytes::new()),
+        Payload::Blank(nonce) => (
+            (BLANK << KIND_SHIFT) | term,
+            nonce.into_iter().flat_map(u64::to_le_bytes).collect(),
+        ),
+        Payload::Unread => unreachable!("only the driver gets placeholders"),
         Payload::Membership(membership) => (
             (MEMBERSHIP << KIND_SHIFT) | term,
             members_codec::encode(&membership),
@@ -140,7 +203,7 @@ pub(super) fn decode(index: u64, tag: u64, payload: Bytes) -> Result<Entry, BadE
     let bad = |reason| BadEntry { index, reason };
     let payload = match tag >> KIND_SHIFT {
         NORMAL => Payload::Normal(Command(payload)),
-        BLANK => Payload::Blank,
+        BLANK => Payload::Blank(payload.first_chunk().copied().map(u64::from_le_bytes)),
         MEMBERSHIP => Payload::Membership(
             members_codec::decode(&payload).ok_or_else(|| bad("invalid membership"))?,
         ),

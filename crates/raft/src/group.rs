@@ -37,6 +37,7 @@ use super::metrics::{Metrics, Replication};
 use super::proposal::{self, Completion, ProposeError};
 use super::read_index::{ReadError, ReadQueue};
 use super::read_log::{self, LogRange};
+use super::rollback::ReplicaGuard;
 use super::service::Registry;
 use super::stored::{RawAccess, Stored};
 use super::transport::Transport;
@@ -161,7 +162,7 @@ impl<M: StateMachine> RaftGroup<M> {
             reason: error.to_string(),
         })?;
         let config = Arc::new(config);
-        let store = LogStore::new(log, group, config.append_bytes_max);
+        let store = LogStore::new(log, group, config.append_bytes_max).with_format(format.clone());
         observer.started(RawAccess {});
         let (read_index, asked) = (watch::Sender::new(0), Arc::clone(&observer));
         let awaited = Awaited {
@@ -182,12 +183,21 @@ impl<M: StateMachine> RaftGroup<M> {
             .and_then(|opened| opened)
             .map_err(start_error)?;
         let shared = Arc::clone(driver.shared());
+        let skipping = store.clone().skip_to(shared.latest.meta().last_log_id);
+        skipping.await.map_err(start_error)?;
+        let guard = ReplicaGuard::new(
+            Arc::clone(&registry.participation),
+            store.clone(),
+            Arc::clone(&shared.lineage),
+            channels.clone(),
+            config.call_within,
+        );
         let excerpt = || -> Box<dyn LogExcerpt> { Box::new(M::LogExcerpt::default()) };
         let transport = Transport::new(
             group,
             channels,
             registry.heartbeats(),
-            store.clone(),
+            Arc::clone(&guard),
             Arc::clone(&config),
             excerpt,
             awaited,
@@ -221,7 +231,7 @@ impl<M: StateMachine> RaftGroup<M> {
         let candidacy = Candidacy::new(raft.clone(), node.0);
         registry.add(
             group,
-            (raft.clone(), Arc::clone(&candidacy)),
+            (raft.clone(), Arc::clone(&candidacy), guard),
             Arc::clone(&shared),
             Arc::clone(&config),
             leadership.clone(),

@@ -10,9 +10,12 @@ use tonic::Status;
 use tracing::Span;
 
 use super::entry::Types;
+use super::lineage::Lineage;
 use super::proto::AppendRequest;
 use super::wire;
 
+/// A request, with the lineage of its leader if it is the first.
+type Append = (AppendEntriesRequest<Types>, Option<Lineage>);
 type Received = BoxStream<'static, Result<AppendRequest, Status>>;
 
 /// Decodes the requests. A transport error or a malformed request notifies `broken` and ends them, and the leader opens a new stream.
@@ -20,7 +23,7 @@ pub(super) fn decode(
     received: Received,
     broken: Arc<Notify>,
     span: Span,
-) -> BoxStream<'static, AppendEntriesRequest<Types>> {
+) -> BoxStream<'static, Append> {
     let incoming = Incoming {
         received: received.fuse(),
         broken,
@@ -37,8 +40,11 @@ struct Incoming {
 }
 
 impl Incoming {
-    async fn next(&mut self) -> Option<AppendEntriesRequest<Types>> {
-        let request = self.received.next().await?.and_then(wire::to_append);
+    async fn next(&mut self) -> Option<Append> {
+        let request = self.received.next().await?.and_then(|mut request| {
+            let lineage = request.lineage.take();
+            Ok((wire::to_append(request)?, lineage))
+        });
         if let Err(status) = &request {
             tracing::debug!(parent: &self.span, %status, "append stream failed");
             self.broken.notify_one();

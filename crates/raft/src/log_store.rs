@@ -11,16 +11,16 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use futures::stream::{self, Stream};
+use magpie_state::Version;
 use magpie_storage::{GroupId, Log, Purged, Space};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::oneshot;
 
-use super::entry::{self, BadEntry, Entry, LogId, Types, Vote};
+use super::entry::{self, BadEntry, Entry, LogId, Payload, Types, Vote};
+use super::format::ClusterFormat;
 use super::log_growth::LogGrowth;
-
-/// Bytes of entries read from the log at a time.
-const READ_BYTES: usize = 1 << 20;
+use super::unread;
 
 /// One group's view of the node-wide log. Cheap to clone.
 #[derive(Clone)]
@@ -29,6 +29,7 @@ pub(super) struct LogStore {
     group: GroupId,
     /// The limit on payload bytes in one AppendEntries request.
     append_bytes_max: usize,
+    format: ClusterFormat,
     growth: Arc<LogGrowth>,
     unreadable: Arc<OnceLock<Arc<str>>>,
 }
@@ -40,9 +41,19 @@ impl LogStore {
             log,
             group,
             append_bytes_max,
+            format: ClusterFormat::new(Version::FIRST),
             growth,
             unreadable: Arc::default(),
         }
+    }
+
+    /// Allows what newer data formats store, once the cluster has them.
+    pub(super) fn with_format(self, format: ClusterFormat) -> Self {
+        Self { format, ..self }
+    }
+
+    pub(super) fn may_store_lineage(&self) -> bool {
+        self.format.get() >= Version::LINEAGE
     }
 
     /// Records that the group has met intact data of an unknown format, and returns the error that stops it. openraft passes errors on as
@@ -77,9 +88,38 @@ impl LogStore {
     }
 
     /// The last entry, or the last purged one if there are none.
-    fn last(&self) -> Option<LogId> {
+    pub(super) fn last(&self) -> Option<LogId> {
         let (index, tag) = self.log.last(self.group)?;
         Some(entry::log_id(entry::term_of_tag(tag), index))
+    }
+
+    pub(super) fn id_at(&self, index: u64) -> Option<LogId> {
+        let tag = self.log.term(self.group, index)?;
+        Some(entry::log_id(entry::term_of_tag(tag), index))
+    }
+
+    pub(super) fn is_command(&self, index: u64) -> bool {
+        self.log
+            .term(self.group, index)
+            .is_some_and(entry::is_command)
+    }
+
+    /// The term of the saved vote. Unlike that in openraft's metrics, it never lags behind the log.
+    pub(super) fn vote_term(&self) -> u64 {
+        let vote = self
+            .log
+            .vote(self.group)
+            .and_then(|it| decode_vote(it).ok());
+        vote.map_or(0, |it| it.leader_id.term)
+    }
+
+    /// Purges a log that ends before the checkpoint, as a crash during a snapshot's installation
+    /// leaves it. openraft overlooks one whose uncommitted end has a later term.
+    pub(super) async fn skip_to(mut self, checkpoint: Option<LogId>) -> io::Result<()> {
+        match self.last().zip(checkpoint) {
+            Some((last, id)) if last.index < id.index => self.purge(id).await,
+            _ => Ok(()),
+        }
     }
 
     /// Reads undecoded entries from the start of `range`: as many as fit into `bytes_max`, and at least one if there is any. A read that
@@ -115,7 +155,11 @@ impl LogStore {
         self.log.needs_disk(self.group, range)
     }
 
-    async fn read_entries(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    pub(super) async fn read_entries(
+        &self,
+        range: Range<u64>,
+        bytes_max: usize,
+    ) -> io::Result<Vec<Entry>> {
         self.read(range, bytes_max)
             .await?
             .into_iter()
@@ -168,36 +212,20 @@ impl RaftLogReader<Types> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        // Read in chunks, so that a long replay does not hold the whole log in memory.
-        let chunks = stream::try_unfold(
-            (self.clone(), to_range(&range)),
-            |(store, range)| async move {
-                let chunk = store.read_entries(range.clone(), READ_BYTES).await?;
-                let Some(last) = chunk.last() else {
-                    return Ok(None);
-                };
-                let next = last.log_id.index + 1..range.end;
-                let chunk = stream::iter(chunk.into_iter().map(io::Result::Ok));
-                Ok::<_, io::Error>(Some((chunk, (store, next))))
-            },
-        );
-        Box::pin(futures::TryStreamExt::try_flatten(chunks))
+        let (entries, error) = match unread::entries(self, to_range(&range)).await {
+            Ok(entries) => (entries, None),
+            Err(error) => (Vec::new(), Some(Err(error))),
+        };
+        stream::iter(entries.into_iter().map(Ok).chain(error))
     }
 
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        let mut range = to_range(&range);
-        let mut entries = Vec::new();
-        loop {
-            let chunk = self.read_entries(range.clone(), READ_BYTES).await?;
-            let Some(last) = chunk.last() else {
-                return Ok(entries);
-            };
-            range.start = last.log_id.index + 1;
-            entries.extend(chunk);
-        }
+        // One read, so that no truncation or purge falls between its parts. openraft asks for at
+        // most 64 entries.
+        self.read_entries(to_range(&range), usize::MAX).await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -264,8 +292,11 @@ impl RaftLogStorage<Types> for LogStore {
         let mut bytes = 0;
         let entries: Vec<magpie_storage::Entry> = entries
             .into_iter()
-            .map(|entry| {
+            .map(|mut entry| {
                 let index = entry.log_id.index;
+                if let Payload::Blank(nonce) = &mut entry.payload {
+                    *nonce = nonce.filter(|_| self.may_store_lineage());
+                }
                 let (term, payload) = entry::encode(entry);
                 bytes += payload.len() as u64 + ENTRY_OVERHEAD_BYTES;
                 magpie_storage::Entry {

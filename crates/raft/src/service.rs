@@ -3,18 +3,18 @@
 //! `magpie_rpc` has authenticated the caller by then, and `transport` is the sending side.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
-use futures::stream::{BoxStream, StreamExt as _};
+use futures::stream::{self, BoxStream, StreamExt as _};
 use magpie_rpc::{Guard, MESSAGE_BYTES_MAX, MemberGuard, Peer};
-use magpie_state::StateMachine;
+use magpie_state::{NodeId, StateMachine};
 use magpie_storage::GroupId;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::raft::{AppendEntriesRequest, AppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
 use tokio::task::coop::unconstrained;
@@ -34,8 +34,9 @@ use super::leadership::Leadership;
 use super::proto::raft_server::{Raft as RaftRpcs, RaftServer};
 use super::proto::{
     AppendReply, AppendRequest, Heartbeat, HeartbeatResult, HeartbeatsReply, HeartbeatsRequest,
-    SnapshotPart, SnapshotReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
+    Replica, SnapshotPart, SnapshotReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
 };
+use super::rollback::{Participation, ReplicaGuard};
 use super::transport::GROUP;
 use super::{snapshot, wire};
 
@@ -47,7 +48,7 @@ pub struct Registry {
     groups: Arc<Handlers>,
     heartbeats: Arc<Heartbeats>,
     timer: Arc<OnceLock<()>>,
-    is_held_back: Arc<AtomicBool>,
+    pub(super) participation: Arc<Participation>,
     broken: Arc<Notify>,
     /// Ends the heartbeat streams when it turns false, because a server that stops waits for them.
     has_groups: watch::Sender<bool>,
@@ -70,14 +71,18 @@ impl Registry {
     /// Groups that start meanwhile begin no election.
     ///
     /// A data directory that was restored from a copy has lost entries that it acknowledged. If the node took part before that is detected,
-    /// a majority could lose committed entries, and a leader would stop on finding a follower's log rolled back.
+    /// a majority could lose committed entries.
     pub fn hold_back(&self) {
-        self.is_held_back.store(true, Ordering::Release);
+        let it = &self.participation;
+        it.is_held_back.store(true, Ordering::Release);
+        it.is_recovering.store(true, Ordering::Release);
     }
 
     /// Accepts RPCs again after [`hold_back`](Self::hold_back).
     pub fn open(&self) {
-        self.is_held_back.store(false, Ordering::Release);
+        self.participation
+            .is_held_back
+            .store(false, Ordering::Release);
         for group in self.groups.read().values() {
             group.review_candidacy();
         }
@@ -86,7 +91,7 @@ impl Registry {
     /// Whether RPCs are accepted.
     #[must_use]
     pub fn is_open(&self) -> bool {
-        !self.is_held_back.load(Ordering::Acquire)
+        self.participation.check().is_ok()
     }
 
     /// Notified whenever an incoming append stream fails, which may mean that a leader's process has died.
@@ -97,7 +102,7 @@ impl Registry {
     pub(super) fn add<M: StateMachine>(
         &self,
         group: GroupId,
-        (raft, candidacy): (Raft, Arc<Candidacy>),
+        (raft, candidacy, guard): (Raft, Arc<Candidacy>, Arc<ReplicaGuard>),
         shared: Arc<AppliedState<M>>,
         config: Arc<Config>,
         leadership: watch::Receiver<Leadership>,
@@ -109,9 +114,9 @@ impl Registry {
             magpie_task::spawn(run_timer(groups, self.heartbeats(), Arc::clone(&config)));
         });
         let handler = GroupHandler {
-            is_held_back: Arc::clone(&self.is_held_back),
             raft,
             candidacy,
+            guard,
             shared,
             config,
             leadership,
@@ -121,6 +126,10 @@ impl Registry {
         handler.review_candidacy();
         groups.insert(group.0, Arc::new(handler));
         self.has_groups.send_replace(true);
+    }
+
+    pub(super) fn handlers(&self) -> Vec<Arc<dyn Handler>> {
+        self.groups.read().values().cloned().collect()
     }
 
     pub(super) fn heartbeats(&self) -> Arc<Heartbeats> {
@@ -159,11 +168,7 @@ impl Registry {
     }
 
     fn get(&self, group: u32) -> Result<Arc<dyn Handler>, Status> {
-        if !self.is_open() {
-            return Err(Status::unavailable(
-                "this node is still checking whether it may rejoin the cluster",
-            ));
-        }
+        self.participation.check()?;
         self.groups
             .read()
             .get(&group)
@@ -185,7 +190,9 @@ async fn run_timer(groups: Weak<Handlers>, heartbeats: Arc<Heartbeats>, config: 
 }
 
 /// The RPC handlers of one group, independent of its state machine type.
-trait Handler: Send + Sync {
+pub(super) trait Handler: Send + Sync {
+    fn guard(&self) -> &ReplicaGuard;
+    fn describe_to(&self, caller: NodeId) -> Replica;
     fn span(&self) -> Span;
     fn heartbeat_every(&self) -> Duration;
     /// Turns elections on, unless the node is held back or the membership is outdated.
@@ -206,9 +213,9 @@ trait Handler: Send + Sync {
 }
 
 struct GroupHandler<M: StateMachine> {
-    is_held_back: Arc<AtomicBool>,
     raft: Raft,
     candidacy: Arc<Candidacy>,
+    guard: Arc<ReplicaGuard>,
     shared: Arc<AppliedState<M>>,
     config: Arc<Config>,
     leadership: watch::Receiver<Leadership>,
@@ -239,6 +246,26 @@ async fn commit_from_log(raft: &Raft, vote: Vote, last: Option<LogId>) -> Result
 }
 
 impl<M: StateMachine> Handler for GroupHandler<M> {
+    fn guard(&self) -> &ReplicaGuard {
+        &self.guard
+    }
+
+    fn describe_to(&self, caller: NodeId) -> Replica {
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let matched = metrics.replication.and_then(|it| *it.get(&caller.0)?);
+        let is_voter = metrics
+            .membership_config
+            .voter_ids()
+            .any(|it| it == metrics.id);
+        let last = self.guard.store.last().filter(|_| is_voter);
+        Replica {
+            last: last.as_ref().map(wire::log_id),
+            lineage: Some(self.shared.lineage.lock().clone()),
+            term: metrics.current_term,
+            matched: matched.as_ref().map(wire::log_id),
+        }
+    }
+
     fn span(&self) -> Span {
         self.span.clone()
     }
@@ -248,7 +275,7 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
     }
 
     fn review_candidacy(&self) {
-        if !self.is_held_back.load(Ordering::Acquire) {
+        if self.guard.participation.check().is_ok() {
             self.candidacy.review();
         }
     }
@@ -280,9 +307,16 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
     fn heartbeat(&self, request: AppendRequest) -> BoxFuture<'_, Result<AppendReply, Status>> {
         Box::pin(async move {
             let request = wire::to_append(request)?;
+            self.guard.check_append(&request)?;
             self.candidacy.receive_entries(&request.entries);
-            let answer = self.raft.append_entries(request).await;
-            Ok(wire::append_reply(answer.map_err(stopped)?))
+            let committed = request.leader_commit;
+            let answer = self.raft.append_entries(request).await.map_err(stopped)?;
+            // A heartbeat names the last entry that this replica has acknowledged.
+            if matches!(answer, Err(AppendError::Conflict { .. })) {
+                self.guard.learn_committed(committed);
+                self.guard.report_rollback();
+            }
+            Ok(wire::append_reply(answer))
         })
     }
 
@@ -290,6 +324,7 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
         Box::pin(async move {
             let own = self.raft.server_metrics().borrow_watched().vote;
             let request = wire::to_vote_request(request, own)?;
+            self.guard.check_candidate(&request)?;
             let reply = if pre {
                 self.raft.pre_vote(request).await
             } else {
@@ -324,6 +359,8 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
                 self.config.snapshot_progress_within,
             )
             .await?;
+            self.guard
+                .check_lineage(&received.vote, &received.lineage)?;
             if commit_from_log(&self.raft, received.vote, received.meta.last_log_id).await? {
                 return Ok(SnapshotReply {
                     vote: Some(wire::vote(&received.vote)),
@@ -373,7 +410,17 @@ impl RaftRpcs for Service {
         let group = self.registry.find(request.metadata())?;
         let received = request.into_inner().boxed();
         let requests = incoming_appends::decode(received, self.registry.broken(), group.span());
-        let answers = group.stream_append(requests);
+        let state = (requests, self.registry.clone(), Arc::clone(&group));
+        // A refused request ends the stream, and the leader opens another one.
+        let admitted = stream::unfold(state, async |(mut requests, registry, group)| {
+            let (request, lineage) = requests.next().await?;
+            registry
+                .admit(group.guard(), &request, lineage)
+                .await
+                .ok()?;
+            Some((request, (requests, registry, group)))
+        });
+        let answers = group.stream_append(admitted.boxed());
         let replies = answers.map(|answer| answer.map(wire::append_reply));
         Ok(Response::new(replies.boxed()))
     }
@@ -435,6 +482,8 @@ impl RaftRpcs for Service {
         request: Request<Streaming<SnapshotPart>>,
     ) -> Result<Response<SnapshotReply>, Status> {
         let group = self.registry.find(request.metadata())?;
+        let leader = Peer::of(&request)?.node;
+        self.registry.allow_discard(group.guard(), leader).await?;
         respond(group.snapshot(request.into_inner()), group.span()).await
     }
 }

@@ -20,6 +20,7 @@ use tonic::{Request, Status, Streaming};
 use super::checkpoint::{self, Checkpoint, Staging};
 use super::config::Config;
 use super::entry::{self, SnapshotMeta, Types, Vote};
+use super::lineage::Lineage;
 use super::log_store::LogStore;
 use super::proto::snapshot_part::Part;
 use super::proto::{SnapshotHead, SnapshotPart, SnapshotRows, SnapshotTail};
@@ -115,11 +116,13 @@ async fn feed(
         .map_err(|_| Status::deadline_exceeded("the follower stopped reading the snapshot"))?
         .map_err(|_| Status::aborted("the follower closed the snapshot stream"))
     };
+    let (lineage, checkpoint) = blocking(move || Ok((checkpoint.lineage()?, checkpoint))).await?;
     let meta = wire::snapshot_meta(checkpoint.meta());
     send(Part::Head(SnapshotHead {
         vote: Some(wire::vote(&vote)),
         meta: Some(meta),
         data_format: checkpoint.format().0,
+        lineage: Some(lineage),
     }))
     .await?;
     let mut rows = AllRows::new(checkpoint, log, excerpt);
@@ -242,6 +245,7 @@ impl AllRows {
 pub(super) struct Received {
     pub(super) vote: Vote,
     pub(super) meta: SnapshotMeta,
+    pub(super) lineage: Lineage,
     pub(super) body: SnapshotBody,
 }
 
@@ -264,7 +268,7 @@ pub(super) async fn receive(
             "the snapshot does not begin with a head",
         ));
     };
-    let vote = wire::to_vote(head.vote)?;
+    let vote = wire::to_leader_vote(head.vote)?;
     let meta = head
         .meta
         .and_then(wire::to_snapshot_meta)
@@ -299,10 +303,16 @@ pub(super) async fn receive(
         ));
     }
     let finished = meta.clone();
-    let staging = blocking(move || staging.finish(finished).map(|()| staging)).await?;
+    let lineage = head.lineage.unwrap_or_default().until(meta.last_log_id);
+    let (staging, lineage) = blocking(move || {
+        staging.put_lineage(&lineage)?;
+        staging.finish(finished).map(|()| (staging, lineage))
+    })
+    .await?;
     Ok(Received {
         vote,
         meta,
+        lineage,
         body: SnapshotBody::Staged(Box::new((staging, receiving))),
     })
 }

@@ -12,6 +12,7 @@ mod log_suite;
 mod payloads;
 mod peer;
 mod power_loss;
+mod rollback;
 
 /// Stores for a state that has no records.
 pub(crate) fn in_memory(rows: impl magpie_storage::KeyValue) -> crate::Stores {

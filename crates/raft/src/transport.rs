@@ -35,9 +35,9 @@ use super::commit_notices::{Awaited, only_awaited};
 use super::config::Config;
 use super::entry::{Types, Vote};
 use super::heartbeats::{Follower, Heartbeats};
-use super::log_store::LogStore;
 use super::proto::raft_client::RaftClient;
 use super::proto::{AppendReply, AppendRequest};
+use super::rollback::ReplicaGuard;
 use super::snapshot::{self, SnapshotBody};
 use super::wire;
 use super::wire::Client;
@@ -56,7 +56,7 @@ pub(super) struct Transport {
     group: GroupId,
     channels: Channels,
     heartbeats: Arc<Heartbeats>,
-    log: LogStore,
+    guard: Arc<ReplicaGuard>,
     config: Arc<Config>,
     excerpt: NewExcerpt,
     awaited: Awaited,
@@ -67,7 +67,7 @@ impl Transport {
         group: GroupId,
         channels: Channels,
         heartbeats: Arc<Heartbeats>,
-        log: LogStore,
+        guard: Arc<ReplicaGuard>,
         config: Arc<Config>,
         excerpt: NewExcerpt,
         awaited: Awaited,
@@ -76,7 +76,7 @@ impl Transport {
             group,
             channels,
             heartbeats,
-            log,
+            guard,
             config,
             excerpt,
             awaited,
@@ -93,7 +93,7 @@ impl Transport {
             group: MetadataValue::from(self.group.0),
             follower: (purpose == Purpose::Control)
                 .then(|| self.heartbeats.follower(self.group.0, target)),
-            log: self.log.clone(),
+            guard: Arc::clone(&self.guard),
             config: Arc::clone(&self.config),
             failures: 0,
             excerpt: self.excerpt,
@@ -127,7 +127,7 @@ pub(super) struct MemberClient {
     group: MetadataValue<Ascii>,
     /// Set if this client sends heartbeats.
     follower: Option<Follower>,
-    log: LogStore,
+    guard: Arc<ReplicaGuard>,
     config: Arc<Config>,
     /// The number of consecutive failures to open an append stream.
     failures: u32,
@@ -214,7 +214,11 @@ impl NetStreamAppend<Types> for MemberClient {
         let input = input.take_until(ended.clone().cancelled_owned());
         let ended = ended.drop_guard();
         let unanswered = Unanswered::default();
-        let request = self.request(requests(input, self.log.clone(), Arc::clone(&unanswered)));
+        let request = self.request(requests(
+            input,
+            Arc::clone(&self.guard),
+            Arc::clone(&unanswered),
+        ));
         Box::pin(async move {
             let within = self.config.append_within;
             let opened = tokio::time::timeout(within, self.client.stream_append(request))
@@ -255,9 +259,10 @@ struct Pending {
 /// an error and restarts replication.
 fn requests(
     input: impl Stream<Item = AppendEntriesRequest<Types>>,
-    log: LogStore,
+    guard: Arc<ReplicaGuard>,
     unanswered: Unanswered,
 ) -> impl Stream<Item = AppendRequest> {
+    let log = guard.store.clone();
     let pending = Arc::clone(&unanswered);
     let end = stream::poll_fn(move |_| {
         pending.lock().has_ended = true;
@@ -271,7 +276,10 @@ fn requests(
             let is_report = *number == 0 && request.entries.is_empty();
             std::future::ready(is_report || request.prev_log_id.next_index() >= log.range().start)
         })
-        .map(|(_, request)| wire::append(request))
+        .map(move |(number, request)| AppendRequest {
+            lineage: (number == 0).then(|| guard.lineage.lock().clone()),
+            ..wire::append(request)
+        })
         .chain(end)
 }
 
@@ -356,6 +364,7 @@ impl NetVote<Types> for MemberClient {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.guard.check_candidate(&request).map_err(unreachable)?;
         let call = async |mut client: Client, request| client.vote(request).await;
         let reply = self.call(wire::vote_request(&request), call).await?;
         wire::to_vote_reply(reply).map_err(unreachable)
@@ -366,6 +375,7 @@ impl NetVote<Types> for MemberClient {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.guard.check_candidate(&request).map_err(unreachable)?;
         let call = async |mut client: Client, request| client.pre_vote(request).await;
         let reply = self.call(wire::vote_request(&request), call).await?;
         wire::to_vote_reply(reply).map_err(unreachable)
@@ -402,7 +412,7 @@ impl NetSnapshot<Types> for MemberClient {
             self.client.clone(),
             |parts| self.request(parts),
             checkpoint,
-            self.log.clone(),
+            self.guard.store.clone(),
             (self.excerpt)(),
             vote,
             &self.config,

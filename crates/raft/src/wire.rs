@@ -30,6 +30,11 @@ pub(super) fn to_vote(vote: Option<proto::Vote>) -> Result<Vote, Status> {
     })
 }
 
+pub(super) fn to_leader_vote(vote: Option<proto::Vote>) -> Result<Vote, Status> {
+    let vote = Some(to_vote(vote)?).filter(|it| it.committed);
+    vote.ok_or_else(|| Status::invalid_argument("the sender is not a leader"))
+}
+
 pub(super) fn log_id(log_id: &LogId) -> proto::LogId {
     proto::LogId {
         term: entry::term_of(log_id),
@@ -57,6 +62,7 @@ pub(super) fn append(request: AppendEntriesRequest<Types>) -> proto::AppendReque
         vote: Some(vote(&request.vote)),
         prev: request.prev_log_id.as_ref().map(log_id),
         leader_commit: commit.as_ref().map(log_id),
+        lineage: None,
         entries: request
             .entries
             .into_iter()
@@ -78,12 +84,18 @@ pub(super) fn to_append(
         Some(first)
     });
     let first = first.ok_or_else(|| Status::invalid_argument("an index is out of range"))?;
-    let entries = (first..)
+    let entries: Vec<_> = (first..)
         .zip(request.entries)
         .map(|(index, entry)| entry::decode(index, entry.tag, entry.payload))
         .collect::<Result<_, _>>()
         .map_err(|bad| Status::invalid_argument(bad.to_string()))?;
-    let vote = to_vote(request.vote)?;
+    let vote = to_leader_vote(request.vote)?;
+    // openraft only asserts this, and would store a log that it cannot search.
+    let terms = request.prev.map(|it| it.term).into_iter();
+    let terms = terms.chain(entries.iter().map(|it| entry::term_of(&it.log_id)));
+    if !terms.chain([vote.leader_id.term]).is_sorted() {
+        return Err(Status::invalid_argument("the terms are out of order"));
+    }
     let commit = request.leader_commit.map(to_log_id);
     Ok(AppendEntriesRequest {
         vote,

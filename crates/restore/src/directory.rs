@@ -34,6 +34,8 @@ pub(crate) struct Directory {
     /// Describes the damage if the end of the log is missing. The rest can still be restored.
     pub(crate) missing_end: Option<String>,
     log: Arc<ReadOnlyLog>,
+    /// The logs of the directories whose replicas are used instead of this one's.
+    preferred: Vec<Arc<ReadOnlyLog>>,
     stores: Stores,
     _locked: StoppedDataDir,
 }
@@ -67,6 +69,7 @@ impl Directory {
             format,
             missing_end,
             log,
+            preferred: Vec::new(),
             stores: Stores {
                 rows: Arc::new(store),
                 payloads: dir.payloads(),
@@ -75,8 +78,22 @@ impl Directory {
         })
     }
 
-    /// The node's replica of a group, if it has one.
+    /// Makes the nodes that stopped at a fork the only sources of their groups. The other replicas
+    /// have later terms, and other messages at the same positions.
+    pub(crate) fn prefer_forked(all: &mut [Self]) {
+        let forked = all.iter().filter(|it| it.identity.is_forked());
+        let logs: Vec<_> = forked.map(|it| Arc::clone(&it.log)).collect();
+        for other in all.iter_mut().filter(|it| !it.identity.is_forked()) {
+            other.preferred.clone_from(&logs);
+        }
+    }
+
+    /// The node's replica of a group, if it has one and no other is preferred.
     pub(crate) fn replica(&self, group: Group) -> Result<Option<Replica<'_>>, Error> {
+        let mut preferred = self.preferred.iter();
+        if preferred.any(|log| log.range(group_id(group)).end > 0) {
+            return Ok(None);
+        }
         let log = Arc::clone(&self.log);
         let stopped = StoppedReplica::open(log, &self.stores, group_id(group), record_table(group));
         let stopped = stopped.map_err(|error| self.unreadable(group, error))?;

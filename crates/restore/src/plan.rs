@@ -102,6 +102,7 @@ pub(crate) fn choose(
         (replicas.iter()).max_by_key(|it| (it.last(), it.directory.identity.fenced.is_none()));
     if let Some(backup) = backup
         && let Some(section) = backup.section(group)
+        && newest.is_none_or(|it| !it.directory.identity.is_forked())
         && newest.is_none_or(|it| it.last() < (section.term, section.index))
     {
         return Ok(Some(Choice {

@@ -157,9 +157,10 @@ impl Restore {
 
 impl Loader {
     fn open(sources: Sources, scratch: &Path, partitions: Option<u32>) -> Result<Self, Error> {
-        let directories = (sources.directories.iter().enumerate())
+        let mut directories = (sources.directories.iter().enumerate())
             .map(|(number, path)| Directory::open(path, &scratch.join(number.to_string())))
             .collect::<Result<Vec<_>, _>>()?;
+        Directory::prefer_forked(&mut directories);
         let parts = if sources.is_state_only {
             Parts::Skip
         } else {

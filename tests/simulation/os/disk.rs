@@ -183,12 +183,7 @@ impl Disk {
                 count("disk: a directory reverted");
                 state.revert(&directory, &present, &synced)?;
             }
-            let listing = state.list(&directory)?;
-            for inode in listing.values() {
-                let tracked = state.files.get_mut(inode).expect("tracked");
-                tracked.synced_bytes = tracked.file.metadata()?.len();
-            }
-            state.directories.insert(directory, listing);
+            state.make_durable(directory)?;
         }
         Ok(())
     }
@@ -223,6 +218,24 @@ impl Disk {
     pub(crate) fn wipe(&self) -> io::Result<()> {
         *lock(&self.state) = State::default();
         fs::create_dir_all(&self.root).and_then(|()| fs::remove_dir_all(&self.root))
+    }
+
+    /// Copies all files at one instant.
+    pub(crate) fn take_snapshot(&self) -> io::Result<()> {
+        let snapshot = self.root.with_extension("snapshot");
+        fs::create_dir_all(&snapshot).and_then(|()| fs::remove_dir_all(&snapshot))?;
+        copy_directory(&self.root, &snapshot)
+    }
+
+    /// Durably returns to the snapshot.
+    pub(crate) fn roll_back(&self) -> io::Result<()> {
+        self.wipe()?;
+        fs::rename(self.root.with_extension("snapshot"), &self.root)?;
+        let mut state = lock(&self.state);
+        let directories = self.modelled_directories(&self.root)?;
+        directories
+            .into_iter()
+            .try_for_each(|it| state.make_durable(it))
     }
 
     /// Moves the data directory away.
@@ -290,7 +303,31 @@ enum Sync {
     Directory(PathBuf, BTreeMap<OsString, u64>, u64),
 }
 
+fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let copy = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            copy_directory(&entry.path(), &copy)?;
+        } else {
+            fs::copy(entry.path(), copy)?;
+        }
+    }
+    Ok(())
+}
+
 impl State {
+    fn make_durable(&mut self, directory: PathBuf) -> io::Result<()> {
+        let listing = self.list(&directory)?;
+        for inode in listing.values() {
+            let tracked = self.files.get_mut(inode).expect("tracked");
+            tracked.synced_bytes = tracked.file.metadata()?.len();
+        }
+        self.directories.insert(directory, listing);
+        Ok(())
+    }
+
     fn track(&mut self, path: &Path) -> io::Result<&mut Tracked> {
         Ok(match self.files.entry(fs::metadata(path)?.ino()) {
             Entry::Occupied(known) => known.into_mut(),

@@ -9,7 +9,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
 use super::{
-    deletions, greed, hoarder, operator, partial_partition, permissions, refill, slips, slowness,
+    deletions, greed, hoarder, operator, partial_partition, permissions, refill, rollback, slips,
+    slowness,
 };
 use crate::hooks::ARMED;
 use crate::machine::Machine;
@@ -26,7 +27,9 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
     let (time, mut backup) = (Duration::from_millis(ms), None);
     // A restore would undo changes, and the operator would have to repeat them.
     let _no_changes = match fault {
-        Fault::Restore { .. } => Some(world.change_turn.lock().await),
+        Fault::RollBackMajority { .. } | Fault::Restore { .. } => {
+            Some(world.change_turn.lock().await)
+        }
         _ => None,
     };
     if matches!(fault, Fault::Restore { sources, .. } if sources != Sources::AllDirectories) {
@@ -56,6 +59,8 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::MoveFilesAway(_)
         | Fault::CloneNode(_)
         | Fault::Unmount
+        | Fault::RollBack(_)
+        | Fault::RollBackMajority { .. }
         | Fault::Restore { .. } => (None, Some(world.fault_turn.write().await)),
         _ => (Some(world.fault_turn.read().await), None),
     };
@@ -93,7 +98,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
 }
 
 async fn apply(
-    world: &World,
+    world: &Rc<World>,
     fault: &Fault,
     time: Duration,
     backup: Option<(Backups, Span)>,
@@ -215,12 +220,17 @@ async fn apply(
         Fault::ReplaceNode(node) => operator::replace(world, node, time).await,
         Fault::MoveFilesAway(ref directory) => slips::move_away(world, directory, time).await,
         Fault::CloneNode(node) => slips::clone_node(world, node).await?,
+        Fault::RollBack(node) => Box::pin(rollback::of_minority(world, node, time)).await?,
+        Fault::RollBackMajority { node, restarts } => {
+            Box::pin(rollback::of_majority(world, node, restarts, time)).await?;
+        }
         Fault::Unmount => operator::unmount(world, time).await?,
         Fault::Restore {
             sources,
             doubles_partitions,
             is_state_only,
         } => {
+            world.all_ready().await?;
             operator::restore(world, sources, (doubles_partitions, is_state_only), backup).await?;
         }
     }

@@ -125,7 +125,6 @@ pub(super) async fn restore(
     (doubles_partitions, is_state_only): (bool, bool),
     backup: Option<(Backups, Span)>,
 ) -> Result<(), Violation> {
-    world.all_ready().await?;
     tell("operator", "the cluster is lost");
     count(format_args!("restore: {sources:?}"));
     let span = backup.as_ref().map_or_else(Span::begin, |it| it.1);

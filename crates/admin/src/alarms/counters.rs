@@ -30,7 +30,7 @@ const fn rising(
     }
 }
 
-pub(super) const RISING: [Rising; 22] = [
+pub(super) const RISING: [Rising; 23] = [
     rising(
         Critical,
         "magpie_publish_checks_total",
@@ -54,6 +54,12 @@ pub(super) const RISING: [Rising; 22] = [
         "magpie_messages_repaired_total",
         "",
         "queued messages were damaged, and were copied from another replica: the node's log names the files; check its disk",
+    ),
+    rising(
+        Critical,
+        "magpie_replicas_rolled_back_total",
+        "",
+        "replicas were rolled back, and copy what they had acknowledged from their leaders: stop no node until magpie health --synced passes here, and find out whether a volume snapshot was restored or the disk ignores fsync",
     ),
     rising(
         Critical,

@@ -17,6 +17,7 @@ mod people;
 mod probes;
 mod replay;
 mod rights;
+mod rollback;
 mod search;
 mod secrets;
 mod sessions;

@@ -173,7 +173,8 @@ impl Announcer {
         started: Instant,
     ) -> bool {
         let calls = others.iter().map(async |(node, channel)| {
-            self.is_cleared_at(channel.clone()).await.then_some(*node)
+            let is_cleared = self.is_cleared_at(channel.clone()).await;
+            (is_cleared && self.agrees_with(*node).await).then_some(*node)
         });
         let answers = futures::future::join_all(calls).await.into_iter().flatten();
         let clearing: BTreeSet<NodeId> = answers.chain([self.node.id()]).collect();
@@ -194,6 +195,16 @@ impl Announcer {
         let is_majority = voters.intersection(&clearing).count() * 2 > voters.len();
         let is_complete = clearing.len() > others.len();
         is_majority && (is_complete || started.elapsed() > self.node.config.election_timeout / 2)
+    }
+
+    /// Whether `node` responds, and its replicas have the same history as this node's. An
+    /// incarnation does not reveal a copy that was made since the node's last start.
+    async fn agrees_with(&self, node: NodeId) -> bool {
+        let comparing = self.registry.compare(&self.node.channels, node);
+        matches!(
+            tokio::time::timeout(JUDGE_WITHIN, comparing).await,
+            Ok(Ok(()))
+        )
     }
 
     /// Whether the node at `channel` responds, and has no objection to this incarnation. An objection fences this node.

@@ -13,9 +13,15 @@ use super::Health;
 use crate::members::peers::Report;
 
 impl Health {
-    /// Why this node does not count towards its majorities yet. Once there is no reason, none returns until the next start: a replica that
-    /// moves here later keeps its old voter until it has caught up.
+    /// Why this node does not count towards its majorities yet. Once there is no reason, none
+    /// returns until the next start or rollback: a replica that moves here later keeps its old
+    /// voter until it has caught up.
     pub fn sync_objection(&self) -> Option<String> {
+        if self.announcer.registry.is_recovering() {
+            return Some(String::from(
+                "the node is still catching up with committed entries",
+            ));
+        }
         if self.has_synced.load(Ordering::Relaxed) {
             return None;
         }
@@ -48,7 +54,7 @@ impl Health {
             // An outdated report counts too, because the group may be electing a leader.
             let report = peers.report_of(group)?;
             let responds = |node| peers.hears(node, age);
-            let stays = |node| self.members.is_dependable(node);
+            let stays = |node| self.members.is_dependable(node) && !peers.is_recovering(node, age);
             is_needed(&report, self.node.id(), responds, stays).then(|| {
                 format!(
                     "{} needs this node for its majority: another node is down, slow, draining or catching up. Run magpie ctl nodes",

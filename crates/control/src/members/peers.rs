@@ -61,6 +61,8 @@ pub(crate) struct Answer {
     pub(crate) control_applied: u64,
     /// Whether its control state has this node set aside.
     pub(crate) is_caller_set_aside: bool,
+    /// Whether a replica may lack committed entries after a restart or a rollback.
+    pub(crate) is_recovering: bool,
     /// The previous incarnation, and the time of its last reply. Set by [`Peers::answered`].
     pub(crate) former: Option<(NodeIncarnation, Instant)>,
 }
@@ -206,6 +208,11 @@ impl Peers {
     /// Whether `node` answered within the last `age` that it is draining.
     pub(crate) fn is_draining(&self, node: NodeId, age: Duration) -> bool {
         self.recent(node, age, |answer| answer.is_draining) == Some(true)
+    }
+
+    /// Whether `node` said within the last `age` that a replica may lack committed entries.
+    pub(crate) fn is_recovering(&self, node: NodeId, age: Duration) -> bool {
+        self.recent(node, age, |answer| answer.is_recovering) == Some(true)
     }
 
     /// Whether `node` said that it has a replica of `group`.
@@ -364,6 +371,7 @@ mod tests {
             vitals: None,
             control_applied: 0,
             is_caller_set_aside: false,
+            is_recovering: false,
             former: None,
         };
         let start = Instant::now();

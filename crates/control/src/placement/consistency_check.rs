@@ -171,7 +171,7 @@ impl ConsistencyChecker {
             .is_some_and(|since| self.can_be_spared(since))
         {
             let why = format!(
-                "its copy of partition {partition} differs from those of the other nodes at log index {}. Test the memory and the disk of this machine",
+                "its copy of partition {partition} differs from those of the other nodes at log index {}. Test the memory and the disk of this machine, unless another node's disk was rolled back: then this copy may be the intact one",
                 own.index
             );
             let why = self.node.file.fence(&why);

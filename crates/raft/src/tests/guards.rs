@@ -94,6 +94,7 @@ fn send_snapshot(nodes: &Nodes, last: LogId) -> Result<Vote, Status> {
         vote: Some(wire::vote(&vote())),
         meta: Some(wire::snapshot_meta(&meta)),
         data_format: 0,
+        lineage: None,
     };
     let parts = [Part::Head(head), Part::Tail(SnapshotTail::default())];
     let parts = stream::iter(parts.map(|part| SnapshotPart { part: Some(part) }));
@@ -117,7 +118,13 @@ async fn link_with(node: &Node, config: Config) -> MemberClient {
         GROUP,
         channels,
         Arc::default(),
-        other_log(node),
+        crate::rollback::ReplicaGuard::new(
+            Arc::default(),
+            other_log(node),
+            Arc::default(),
+            node.channels.clone(),
+            config.call_within,
+        ),
         config,
         || Box::new(()),
         Awaited {
@@ -162,7 +169,7 @@ fn a_snapshot_of_a_later_term_is_not_sent() {
         let mut driver = Driver::<Tally>::open(rows, GROUP, other_log(node), Arc::new(())).unwrap();
         let later = Entry {
             log_id: log_id(2, 1),
-            payload: Payload::Blank,
+            payload: Payload::Blank(None),
         };
         driver
             .apply(stream::iter([Ok((later, None))]))

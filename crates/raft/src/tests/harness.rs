@@ -138,6 +138,7 @@ pub(super) struct Node {
     pub(super) hold: Arc<AtomicU64>,
     pub(super) channels: Channels,
     pub(super) guard: Guard,
+    pub(super) registry: Registry,
     runtime: Runtime,
     pub(super) log: Log,
 }
@@ -146,6 +147,23 @@ impl Node {
     pub(super) fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
         self.runtime
             .block_on(async { tokio::time::timeout(SOON, work).await.unwrap() })
+    }
+
+    /// Starts a replica of a further group.
+    pub(super) fn add_group(&self, group: GroupId) -> RaftGroup<Tally> {
+        let parts = GroupParts {
+            group,
+            node: self.id,
+            log: self.log.clone(),
+            stores: super::in_memory(magpie_storage::MemoryStore::default()),
+            channels: self.channels.clone(),
+            registry: self.registry.clone(),
+            config: steady(),
+            format: ClusterFormat::new(Version::NEWEST),
+            observer: Arc::new(()),
+            hold: Arc::clone(&self.hold),
+        };
+        self.block_on(RaftGroup::start(parts)).unwrap().0
     }
 
     pub(super) fn put(&self, key: &str, value: &str) -> Result<(u64, u64), ProposeError> {
@@ -232,10 +250,11 @@ impl Nodes {
             hold: Arc::clone(&hold),
         };
         let (directory, service) = (self.directory.clone(), registry.service(&guard));
+        let lineages = registry.lineage_service(&guard);
         let group = runtime.block_on(async move {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             directory.set(NodeId(id), listener.local_addr().unwrap().to_string());
-            let services = Routes::new(service);
+            let services = Routes::new(service).add_service(lineages);
             magpie_task::spawn(magpie_rpc::serve(
                 listener.into(),
                 None,
@@ -251,6 +270,7 @@ impl Nodes {
             hold,
             channels,
             guard,
+            registry,
             runtime,
             log,
         };

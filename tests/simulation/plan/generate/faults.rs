@@ -17,7 +17,7 @@ const BLACKOUT: Kind = |it, _, _| {
 };
 const FAIL_RECEIVER: Kind = |_, _, _| Some(Fault::FailReceiver);
 
-const KINDS: [Kind; 27] = [
+const KINDS: [Kind; 28] = [
     |_, node, _| Some(Fault::Stop(node)),
     |_, node, _| Some(Fault::Kill(node)),
     |it, _, _| Some(Fault::KillAt(it.pick(&POINTS).into())),
@@ -56,6 +56,7 @@ const KINDS: [Kind; 27] = [
     },
     |_, node, _| Some(Fault::RemoveNode(node)),
     |_, node, _| Some(Fault::ReplaceNode(node)),
+    |it, node, _| it.rollback(node),
     |it, _, _| {
         it.one_in(2)
             .then(|| Fault::LoseNewNode(it.rng.u64(200..2500)))
@@ -261,6 +262,25 @@ impl Generator {
                 in_sync: self.rng.u32(1..12),
             },
         }
+    }
+
+    /// A rollback takes long, so a plan has at most one.
+    fn rollback(&mut self, node: usize) -> Option<Fault> {
+        let is_one = |it: &Step| {
+            matches!(
+                it,
+                Step::Fault(Fault::RollBack(_) | Fault::RollBackMajority { .. }, _)
+            )
+        };
+        if self.plan.steps.iter().any(|it| is_one(&it.1)) {
+            return None;
+        }
+        let restarts = self.one_in(2);
+        Some(if self.one_in(3) {
+            Fault::RollBackMajority { node, restarts }
+        } else {
+            Fault::RollBack(node)
+        })
     }
 
     fn restore(&mut self) -> Option<Fault> {
