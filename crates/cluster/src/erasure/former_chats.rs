@@ -49,11 +49,14 @@ impl Eraser {
                 .until(|it| it.pending_erasures().unannounced().next().is_some())
                 .await;
             let mut announcement = group.with_state(|it| Announcement::new(&self, partition, it));
+            let mut has_failed = false;
             while !announcement.searches.is_empty() {
                 tokio::time::sleep(REQUEST_WITHIN).await;
-                if let Err(error) = announcement.resume().await {
+                if let Err(error) = announcement.resume().await
+                    && !std::mem::replace(&mut has_failed, true)
+                {
                     magpie_failpoint::case!("the search for former chats waits");
-                    tracing::debug!(%partition, error, "the notices of erased users are delayed");
+                    tracing::warn!(%partition, error, "cannot announce erased users in their former chats yet; their erasures stay pending, and the leader retries");
                 }
             }
             let upto = announcement
