@@ -11,7 +11,7 @@ from amendments import WANTS_IDS, accepted, refused
 from lists import same
 from mqtt_kit.blocking import Client
 from nodes import Cluster
-from packets import user_property
+from packets import PUBLISH, publish, user_property
 from report import check, wait_until
 from rig import ask, call, device, join, marker_path, send, take
 from scale_out import metric
@@ -110,7 +110,10 @@ def limits_of_watches(cluster: Cluster) -> None:
     same([ask(uma, chat, watch=True).get("code") for chat in chats], [None] * 16 + ["rate_limited"])
     ask(uma, chats[1], watch=False)
     same(ask(uma, chats[16], watch=True)["more"], False)
-    join(node, [(f"fan{number:04}", chats[0]) for number in range(1000)], receipts=True)
+    join(node, [(f"fan{number:04}", chats[0]) for number in range(999)], receipts=True)
+    notice(uma, "stale", topic=chats[0])
+    same(ask(uma, chats[0], watch=True)["more"], False)
+    join(node, [("fan0999", chats[0])], receipts=True)
     notice(uma, "stale", topic=chats[0])
     crowd = ask(uma, chats[0], watch=True)
     same((len(crowd["members"]), crowd["more"]), (1000, True))
@@ -156,9 +159,45 @@ def notices_of_erasures(cluster: Cluster) -> None:
     notices = call(first, "GET", path)["messages"]
     expected = [f"user:{hashlib.sha256(b'val').hexdigest()[:32]}", f"message:{message}", "topic"]
     same([(dict(it["user_properties"])["magpie-erased"], it["sender"]) for it in notices], [(it, None) for it in expected])
+    join(first, [("vic", chat)], history="all")
+    vic = device(first, "vic")
+    vic.send(publish(f"$history/{chat}", b'{"limit": 1, "bytes_max": 340}', version=4))
+    same(json.loads(take(vic, "$history/")).get("code"), "too_large")
     refused(device(first, "eve", version=5).publish(chat, b"", user_property("magpie-erased", "topic")), 0x83, "reserved")
     call(first, "POST", "/publish", {"topic": chat, "user_properties": {"magpie-erased": "topic"}}, 400)
     call(first, "PUT", "/history-rules/chat%2F%23", {"for_s": 86_400, "announce_erasures": False})
+
+
+def notice_behind_messages(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    join(node, [("ida", "loud/1")])
+    ida = device(node, "ida")
+    ask(ida)
+    for _ in range(12):
+        send(node, "loud/1", "x" * 600_000)
+    join(node, [("ida", "loud/2")])
+    notice(ida, "joined", topic="loud/2")
+
+
+def queued_deletes(cluster: Cluster) -> None:
+    node, chat = cluster.nodes[0], "queued/1"
+    call(node, "PUT", "/history-rules/queued%2F%23", {"for_s": 3600, "edit_within_s": 3600})
+    join(node, [("kim", chat)])
+    original = send(node, chat, "spam")
+    for name in ("early", "late"):
+        phone = device(node, "kim", name, clean=False)
+        ask(phone)
+        phone.close()
+    send(node, chat, "reason", sender="mod", deletes=original)
+    call(node, "DELETE", "/users/mod/data?messages=true")
+
+    def check_queue(name: str) -> None:
+        packet = device(node, "kim", name, version=5, clean=False, properties=WANTS_IDS).receive(PUBLISH, 20)
+        check(packet.payload == b"" and packet.user_properties()["magpie-deletes"] == original, f"{name} got {packet}")
+
+    check_queue("early")
+    call(node, "POST", "/erasures/flush")
+    check_queue("late")
 
 
 def deletes_outside_history(cluster: Cluster) -> None:
@@ -212,6 +251,8 @@ CASES = {
     "a busy member neither hides other typists nor ends watches": busy_member,
     "the marks of a stranger are not written to the log": refused_marks,
     "erasures are announced under a rule that asks for it": notices_of_erasures,
+    "a notice reaches a client whose buffer is full of messages": notice_behind_messages,
+    "a queued delete outlives its sender, before and after the batch": queued_deletes,
     "a delete reaches scheduled and retained messages of its sender": deletes_outside_history,
     "members with a wildcard get push events": push_to_wildcards,
 }

@@ -15,7 +15,7 @@ use crate::delivery::history::Failure;
 #[derive(Default)]
 pub(super) struct Changes {
     topics: BTreeSet<String>,
-    /// The topics whose history may lack a message since then, which could be a delete.
+    /// The topics whose history may lack a later message, which could be a delete.
     gaps: BTreeSet<String>,
 }
 

@@ -175,6 +175,10 @@ impl Roster {
         online: &BTreeMap<Text, Option<bool>>,
     ) {
         let has_more = memberships.len() > MEMBERS_MAX as usize;
+        // Only the answer to a new watch can say that some members are no longer covered.
+        if has_more && self.last.is_none() {
+            self.end_watches();
+        }
         memberships.truncate(MEMBERS_MAX as usize);
         self.last = memberships
             .last()
