@@ -176,7 +176,14 @@ pub(crate) fn of_node(
         let what = "has queued messages that it cannot read, and is waiting for intact copies: start the nodes that are down, put back \
                     the files of payloads/ that its log names, and check its disk. If they are \
                     lost, remove those nodes, and run magpie ctl give-up-files";
-        raise(Severity::Warning, what.into());
+        // Without another replica, the sessions wait for the operator.
+        let mut partitions = status.groups.iter().filter(|it| it.holds.is_some());
+        let severity = if partitions.any(|it| it.voters.len() == 1) {
+            Severity::Critical
+        } else {
+            Severity::Warning
+        };
+        raise(severity, what.into());
     }
     // Every replica counts these, so only the leader reports them.
     let led = status.groups.iter().filter(|group| group.leading);

@@ -65,6 +65,7 @@ async fn serve_status(
     let revision = archive.group.with_state(|state| state.history().revision());
     follow(&archive, archive.group.applied()).await?;
     let rules = archive.dated_rules().await.map_err(unavailable)?;
+    let lacks_payloads = archive.group.lacks_payloads().await;
     let expected = Span {
         above: if request.counts_awaited {
             0
@@ -90,6 +91,6 @@ async fn serve_status(
     Ok(proto::HistoryStatusReply {
         revision,
         usage: usage.collect(),
-        lacks_payloads: archive.group.payload_usage().1 > 0,
+        lacks_payloads,
     })
 }

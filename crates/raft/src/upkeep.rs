@@ -27,9 +27,7 @@ pub(super) async fn run<M: StateMachine>(shared: Arc<AppliedState<M>>, group: cr
         let began = Instant::now();
         if began - searched >= FIND_MISSING_EVERY {
             searched = began;
-            let mut records = shared.records();
-            // It fails only if it panics, which ends the process.
-            let _ = magpie_task::spawn_blocking(move || records.find_missing_files()).await;
+            find_missing_files(&shared).await;
         }
         match step(&shared).await {
             Ok(true) => tokio::time::sleep(began.elapsed().max(PAUSE_MIN)).await,
@@ -40,6 +38,12 @@ pub(super) async fn run<M: StateMachine>(shared: Arc<AppliedState<M>>, group: cr
             }
         }
     }
+}
+
+async fn find_missing_files<M: StateMachine>(shared: &AppliedState<M>) {
+    let mut records = shared.records();
+    // It fails only if it panics, which ends the process.
+    let _ = magpie_task::spawn_blocking(move || records.find_missing_files()).await;
 }
 
 /// Returns whether more may be due. It never queues for the checkpoint's lock, where it would hold up others behind a backup.
@@ -110,6 +114,12 @@ impl<M: StateMachine> RaftGroup<M> {
     #[must_use]
     pub fn may_return(&self, position: Position, error: &io::Error) -> bool {
         self.inner.shared.records().may_return(position, error)
+    }
+
+    /// Looks for missing payload files now. Returns whether any is missing or known to be damaged.
+    pub async fn lacks_payloads(&self) -> bool {
+        find_missing_files(&self.inner.shared).await;
+        self.payload_usage().1 > 0
     }
 
     /// Declares the payload files lost that are damaged now. Returns whether there are any.

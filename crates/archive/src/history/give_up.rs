@@ -50,7 +50,7 @@ async fn serve(
 ) -> Result<proto::GiveUpFilesReply, Status> {
     let mut partitions = Vec::new();
     for (partition, group) in groups.partitions() {
-        let payloads = group.give_up_payloads();
+        let payloads = group.lacks_payloads().await && group.give_up_payloads();
         let history = Archive::of(groups, partition).is_some_and(|it| it.give_up_files());
         if payloads || history {
             tracing::warn!(target: LOG, %partition, payloads, history, "an operator has given up missing files");

@@ -250,17 +250,15 @@ fn missing_files_are_awaited_until_the_operator_gives_them_up() {
 
 #[test]
 fn the_only_intact_copy_of_a_queue_is_removed_only_by_force() {
-    let settings = [("partitions", "1"), ("history.verify_every", "1s")];
-    let mut cluster = Cluster::new(&settings).started();
+    let mut cluster = Cluster::new(&[("partitions", "1")]).started();
     let nodes = &mut cluster.nodes;
     queue_in_files(&nodes[0]);
     nodes[2].kill();
     for node in &nodes[..2] {
         fs::remove_dir_all(node.data_dir().join("payloads")).unwrap();
     }
-    until("the damage is found, and the node is down", || {
-        let is_found = |node: &Node| node.http.metric("magpie_payload_files_damaged") > Some(0);
-        nodes[..2].iter().all(is_found) && nodes[0].prints("ctl status").contains("1 down")
+    until("the node is down", || {
+        nodes[0].prints("ctl status").contains("1 down")
     });
     until("the refusal", || {
         let refusal = nodes[0].try_ctl("remove node3", "").unwrap_err();

@@ -225,7 +225,7 @@ impl PartitionLeader {
         wanted: &BTreeSet<NodeId>,
     ) -> Option<Vec<NodeId>> {
         let archives = &self.node.archives;
-        let lacks_payloads = group.payload_usage().1 > 0;
+        let lacks_payloads = group.lacks_payloads().await;
         let mut donors = if lacks_payloads || archives.has_holes(partition).unwrap_or(true) {
             self.control
                 .state(|state| state.members().keys().copied().collect())
