@@ -16,7 +16,7 @@ use crate::story::count;
 use crate::world::World;
 
 /// It leaves time for a second attempt.
-const SAVED_WITHIN: Duration = Duration::from_secs(12);
+const SAVED_WITHIN: Duration = Duration::from_secs(9);
 const RECORDED_WITHIN: Duration = Duration::from_secs(4);
 const REFUSED_WITHIN: Duration = Duration::from_secs(10);
 const DELETED: &str = "magpie_files_deleted_total";
