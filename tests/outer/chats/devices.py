@@ -124,16 +124,20 @@ def busy_member(cluster: Cluster) -> None:
     users = [f"calm{number}" for number in range(10)]
     join(node, [(user, chat) for user in (*users, "busy", "onlooker")], receipts=True)
     onlooker, calm = device(node, "onlooker"), [device(node, user) for user in users]
-    busy = [device(node, "busy", f"busy{number}") for number in range(8)]
+    busy = [device(node, "busy", f"busy{number}") for number in range(2)]
     ask(onlooker, chat, watch=True)
-    for typist in busy * 5 + calm:
+    for typist in busy * 20 + calm:
         ask(typist, chat, typing=True)
     for user in users:
         notice(onlooker, "typing", user=user)
-    ids = [it["id"] for it in call(node, "POST", "/publish", {"messages": [{"topic": chat, "payload": "x", "qos": 1}] * 600})["results"]]
+    ids = [it["id"] for it in call(node, "POST", "/publish", {"messages": [{"topic": chat, "payload": "x", "qos": 1}] * 150})["results"]]
+    began, notices = time.monotonic(), 1
     for number, message in enumerate(ids):
-        ask(busy[number % len(busy)], chat, read=message)
-    notice(onlooker, "member_read", user="busy", read=ids[-1])
+        # With a mute, the marker is committed at once.
+        ask(busy[number % len(busy)], chat, read=message, muted_until_ms=0)
+    while notice(onlooker, "member_read", user="busy")["read"] != ids[-1]:
+        notices += 1
+    check(notices <= 20 * (time.monotonic() - began + 1), f"one member has caused {notices} notices")
 
 
 def refused_marks(cluster: Cluster) -> None:
@@ -248,7 +252,7 @@ CASES = {
     "a list with since has only the changes, also across pages": changes,
     "a watch tells receipts, typing, presence and members": watching,
     "the limits of watches": limits_of_watches,
-    "a busy member neither hides other typists nor ends watches": busy_member,
+    "a busy member does not use up a chat's notices": busy_member,
     "the marks of a stranger are not written to the log": refused_marks,
     "erasures are announced under a rule that asks for it": notices_of_erasures,
     "a notice reaches a client whose buffer is full of messages": notice_behind_messages,

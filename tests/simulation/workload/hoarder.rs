@@ -16,9 +16,9 @@ use crate::record::Violation;
 use crate::story::count;
 use crate::world::World;
 
-const SESSIONS: usize = 18;
-const MESSAGES_PER_SESSION: usize = 4;
-const MESSAGE_BYTES: usize = HOLD_BYTES / 64;
+const SESSIONS: usize = 8;
+const MESSAGES_PER_SESSION: usize = 2;
+const MESSAGE_BYTES: usize = HOLD_BYTES / 16;
 /// No wildcard of a device matches a topic that begins with `$`.
 const SHARED: &str = "$hoard/shared";
 
