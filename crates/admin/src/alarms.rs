@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 mod counters;
-mod heavy_users;
 mod history;
 mod limits;
 mod nodes;
+mod resources;
 mod settings;
 mod sinks;
 mod slow;
@@ -23,9 +23,9 @@ mod zones;
 
 pub(crate) use counters::Counts;
 use counters::{CERTIFICATE, CLUSTER_CERTIFICATE, RISING};
-pub(crate) use heavy_users::name_heavy_users;
 pub(crate) use history::of_history;
 pub(crate) use limits::of_access_limits;
+pub(crate) use resources::resource_of;
 pub(crate) use settings::{export_digest, of_settings};
 pub(crate) use sinks::of_sinks;
 pub(crate) use slow::of_slow_node;

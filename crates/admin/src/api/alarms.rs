@@ -1,5 +1,7 @@
 //! `/alarms`: the alarms of all nodes.
 
+mod heavy_users;
+
 use std::collections::BTreeMap;
 
 use axum::Json;
@@ -10,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::alarms::{Alarm, Severity};
 use crate::alarms::{
-    Counts, name_heavy_users, of_access_limits, of_api_key, of_history, of_node, of_settings,
-    of_sinks, of_slow_node, of_stalled_members,
+    Counts, of_access_limits, of_api_key, of_history, of_node, of_settings, of_sinks, of_slow_node,
+    of_stalled_members,
 };
 use crate::error::ApiError;
 use crate::peer_query::{self, MissingNode, PeerQuery};
@@ -119,7 +121,7 @@ async fn show(State(state): State<SharedState>) -> Result<Json<AlarmList>, ApiEr
     alarms.sort();
     alarms.dedup();
     if let Ok(cluster) = state.formed_cluster() {
-        name_heavy_users(cluster, &mut alarms).await;
+        heavy_users::name_heavy_users(cluster, &mut alarms).await;
     }
     Ok(Json(AlarmList { alarms, missing }))
 }
