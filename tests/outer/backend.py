@@ -19,10 +19,10 @@ PHONES = 60
 TOLD_WITHIN_S = 20
 
 
-def post(node, body):
+def post(node, body, path="/publish"):
     """Status and answer; 0 when the node is gone."""
     request = urllib.request.Request(
-        f"http://{node.host}:{node.http}/api/v1/publish",
+        f"http://{node.host}:{node.http}/api/v1{path}",
         json.dumps(body).encode(),
         {"Content-Type": "application/json", "Authorization": f"Bearer {node.token}"},
     )

@@ -75,6 +75,7 @@ def alternate(suite: Suite, loop: asyncio.Runner, member: Greedy) -> tuple[list[
         start = time.monotonic()
         loop.run(asyncio.sleep(PHASE_S))
         quiet.append((start, time.monotonic()))
+        member.phase = (0, 0)
         suite.step(f"she {name}", loop.run, act(member))
         greedy.append(member.phase)
         suite.step("  the others are refused nothing", loop.run, member.others.are_served())

@@ -14,13 +14,14 @@ from typing import Any
 
 import jwt
 import packets
+from backend import post
 from commands import output
 from messenger_history import call
 from messenger_service import Service
 from mqtt_kit.asynchronous import PATIENCE_S, AsyncClient
 from mqtt_kit.decoding import Packet
 from nodes import CALM, http
-from report import check
+from report import check, wait_until
 
 PARTITIONS = 8
 # One partition's share of each limit. The limits for one user stay those of the example.
@@ -105,7 +106,9 @@ class Rig(Service):
         """A group like the service's, which cannot choose the partition."""
         topic = name_in(partition, "chat/")
         options = {"filter": topic, "publish": True, "history": "all", "receipts": True}
-        call(next(self.nodes), "POST", "/memberships", {"add": [{"user": user, **options} for user in users]})
+        body = {"add": [{"user": user, **options} for user in users]}
+        # On a busy machine, the answer can be 503, which asks for a retry.
+        wait_until(f"{topic} has its members", PATIENCE_S, lambda: post(next(self.nodes), body, path="/memberships")[0] == 200)
         return topic
 
     def sink(self, name: str) -> Any:
