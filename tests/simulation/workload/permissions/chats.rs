@@ -92,12 +92,12 @@ pub(super) async fn deny_rows(world: &World) -> anyhow::Result<()> {
         .insist(world)
         .await;
     let id = publish(world, &chat).await;
-    let row = list.insist(world).await["chats"][0].take();
+    let row = list.insist(world).await["chats"][0].clone();
     ensure!(row["newest"]["id"] == id, "{row}");
     for (action, has_row) in [("history", true), ("subscribe", false)] {
         let undo = deny(world, user, action, &chat).await;
         sleep(RULE_HOLDS_AFTER).await;
-        let row = list.insist(world).await["chats"][0].take();
+        let row = list.insist(world).await["chats"][0].clone();
         ensure!(
             row.is_object() == has_row && row["newest"].is_null(),
             "without {action}: {row}"
