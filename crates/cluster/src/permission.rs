@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use magpie_access::{Action, OwnRules, Policy, Subject};
 use magpie_chats::memberships::TopicMemberships;
 use magpie_codec::Text;
 use magpie_control::Access;
 use magpie_failpoint::wall_ms;
 use magpie_state::{Permit, Publish, TopicMembership, any_covering};
+
+/// The most concurrent reads of memberships for one batch. They share their read indexes.
+pub(crate) const READS_MAX: usize = 64;
 
 /// The standing of a due message's publisher.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,13 +30,13 @@ enum Verdict<'a> {
     ByMembership(&'a Text),
 }
 
-/// Decides by every change that was committed before the call. Returns `None` if a user's partition does not respond.
+/// Decides by the local policy, which the caller confirms, and by the current memberships.
+/// Returns `None` if a user's partition does not respond.
 pub(crate) async fn check(
     access: &Access,
     memberships: &TopicMemberships,
     due: &[(Permit, Publish)],
 ) -> Option<Vec<Permission>> {
-    access.confirm_policy(Duration::ZERO).await;
     let policy = Arc::clone(&access.policy().borrow());
     let verdicts = Vec::from_iter(
         due.iter()
@@ -50,7 +52,10 @@ pub(crate) async fn check(
             .await
             .map(|(_, all)| (user.as_str(), all))
     });
-    let by_user = BTreeMap::from_iter(try_join_all(Vec::from_iter(reads)).await.ok()?);
+    let reads = stream::iter(Vec::from_iter(reads))
+        .buffer_unordered(READS_MAX)
+        .boxed();
+    let by_user: BTreeMap<_, _> = reads.try_collect().await.ok()?;
     let is_allowed = |verdict: Verdict<'_>, publish: &Publish| match verdict {
         Verdict::Decided(is_allowed) => is_allowed,
         Verdict::ByMembership(user) => any_covering(

@@ -103,6 +103,7 @@ impl Scheduler {
         due: Vec<(Position, Scheduled)>,
     ) -> Option<()> {
         let publishes = Vec::from_iter(due.iter().map(|(_, it)| (it.permit, it.publish())));
+        self.access.confirm_policy(Duration::ZERO).await;
         let checked = permission::check(&self.access, &self.memberships, &publishes).await?;
         let allowed = checked.into_iter().map(|it| it == Permission::Granted);
         let published_ms = wall_ms();

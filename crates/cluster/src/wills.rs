@@ -1,19 +1,24 @@
 //! Decides whether a due will is published.
 //!
-//! It needs the same permission as a scheduled message. But a ban stops only a post to a group:
+//! It needs the same permission as a scheduled message. But a ban stops only a post to a chat:
 //! without its status will, a banned device would appear to be online for ever.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::future::join_all;
+use futures::stream::{self, StreamExt as _};
 use magpie_archive::History;
 use magpie_chats::memberships::TopicMemberships;
+use magpie_codec::TopicFilter;
 use magpie_control::Access;
 use magpie_delivery::sessions::outbox::WillCheck;
 use magpie_state::{Permit, Publish};
 
-use crate::permission::{self, Permission};
+use crate::permission::{self, Permission, READS_MAX};
 
+/// How long wills wait for the control group to confirm the local policy.
+const CONFIRM_WITHIN: Duration = Duration::from_millis(500);
 /// The most members among which another publisher is looked for.
 const MEMBERS_MAX: u32 = 1000;
 
@@ -31,10 +36,20 @@ impl Wills {
     }
 
     async fn check(self: Arc<Self>, due: Vec<(Permit, Publish)>) -> Option<Vec<bool>> {
+        let confirming = self.access.confirm_policy(Duration::ZERO);
+        let is_confirmed = tokio::time::timeout(CONFIRM_WITHIN, confirming)
+            .await
+            .is_ok();
+        if !is_confirmed && !self.access.is_policy_current() {
+            return None;
+        }
         let checked = permission::check(&self.access, &self.memberships, &due).await?;
         let all = checked.into_iter().zip(&due);
         let decisions = Vec::from_iter(all.map(|(it, (_, will))| self.allows(it, will)));
-        join_all(decisions).await.into_iter().collect()
+        let decisions = stream::iter(decisions).buffered(READS_MAX).boxed();
+        let allowed: Vec<_> = Option::from_iter(decisions.collect::<Vec<_>>().await)?;
+        // An unconfirmed policy may be outdated, which is no reason to drop a will for good.
+        (is_confirmed || !allowed.contains(&false)).then_some(allowed)
     }
 
     async fn allows(&self, permission: Permission, will: &Publish) -> Option<bool> {
@@ -45,33 +60,32 @@ impl Wills {
         }
     }
 
-    /// Whether the will is no post to a group. A status topic can have members too, who follow it.
-    /// It then has a retained value, no history, and one publisher.
+    /// Whether the will is no post to a chat. A status topic can have members too, who follow it.
+    /// But it then has no history, and only one publisher.
     async fn is_status(&self, will: &Publish) -> Option<bool> {
-        let Some(user) = will.user() else {
-            return Some(true);
-        };
         let topic = &will.message.topic;
-        let (_, own) = self.memberships.of_user(user, "", u32::MAX).await.ok()?;
-        for group in own {
-            if !group.options.may_publish || !group.filter.matches(topic) {
-                continue;
-            }
-            if !will.retain
-                || self
-                    .history
-                    .rules()
-                    .iter()
-                    .any(|it| it.filter.matches(topic))
-            {
-                return Some(false);
-            }
-            let reading = self.memberships.of_filter(&group.filter, "", MEMBERS_MAX);
-            let members = reading.await.ok()?;
-            if members
-                .iter()
-                .any(|it| it.options.may_publish && it.user != *user)
-            {
+        let mut rules = self.history.rules();
+        rules.retain(|it| it.filter.matches(topic));
+        let mut grants = match will.user() {
+            Some(user) => self.memberships.of_user(user, "", u32::MAX).await.ok()?.1,
+            None => Vec::new(),
+        };
+        grants.retain(|it| it.options.may_publish && it.filter.matches(topic));
+        let has_edits = rules.iter().any(|it| it.edit_within_s > 0);
+        if has_edits || (!grants.is_empty() && !will.retain) {
+            return Some(false);
+        }
+        let mut groups = BTreeSet::from_iter(grants.into_iter().map(|it| it.filter));
+        groups.insert(TopicFilter::from(topic.clone()));
+        for group in groups {
+            let members = self
+                .memberships
+                .of_filter(&group, "", MEMBERS_MAX)
+                .await
+                .ok()?;
+            let has_history = !members.is_empty() && !rules.is_empty();
+            let mut others = members.iter().filter(|it| Some(&it.user) != will.user());
+            if has_history || others.any(|it| it.options.may_publish) {
                 return Some(false);
             }
         }

@@ -117,7 +117,7 @@ impl Access {
 
     /// Whether the policy includes everything committed before this start. Until then no client may connect, because a node without the ACL
     /// rules would allow everything.
-    pub(crate) fn is_policy_current(&self) -> bool {
+    pub fn is_policy_current(&self) -> bool {
         self.is_policy_current.load(Ordering::Relaxed)
     }
 

@@ -30,6 +30,8 @@ enum Case {
     Banned,
     /// Its will is retained like a status, but goes to the group.
     BannedRetaining,
+    /// It is no member, but its token allows the group.
+    BannedGuest,
     /// Its token allows a status topic.
     BannedWithStatus,
     /// A membership allows a status topic.
@@ -37,13 +39,14 @@ enum Case {
 }
 
 /// Each with whether its wills are published.
-const CASES: [(Case, bool); 8] = [
+const CASES: [(Case, bool); 9] = [
     (Case::Unchanged, true),
     (Case::Removed, false),
     (Case::ReadOnly, false),
     (Case::Denied, false),
     (Case::Banned, false),
     (Case::BannedRetaining, false),
+    (Case::BannedGuest, false),
     (Case::BannedWithStatus, true),
     (Case::BannedWithStatusGroup, true),
 ];
@@ -58,10 +61,7 @@ pub(super) async fn revoke(world: &World, downtime: Duration) -> anyhow::Result<
     let mut listener = Canary::connect(other.index, "listener", SUPERUSER).await?;
     listener.subscribe(&topic("wills/#")).await?;
     // A retained will is a post only while another member may publish, so all join first.
-    for (case, _) in CASES
-        .into_iter()
-        .filter(|it| it.0 != Case::BannedWithStatus)
-    {
+    for (case, _) in CASES.into_iter().filter(|it| it.0.is_member()) {
         join(&case.user(), &case.topic()).insist(world).await;
     }
     let revoked = try_join_all(CASES.map(|it| it.0.connect_and_revoke(world, dying))).await?;
@@ -121,7 +121,7 @@ impl Case {
 
     async fn connect(self, node: usize, delay_s: u32) -> anyhow::Result<Canary> {
         let mut claims = json!({"sub": self.user()});
-        if self == Self::BannedWithStatus {
+        if !self.is_member() {
             claims["acl"] = json!([{"topic": self.topic()}]);
         }
         let will = Will {
@@ -153,6 +153,7 @@ impl Case {
             Self::ReadOnly => (join(&user, &topic).with(json!({"publish": false})), None),
             Self::Banned
             | Self::BannedRetaining
+            | Self::BannedGuest
             | Self::BannedWithStatus
             | Self::BannedWithStatusGroup => (
                 ban("PUT").with(json!({})),
@@ -163,13 +164,18 @@ impl Case {
         undo
     }
 
+    const fn is_member(self) -> bool {
+        !matches!(self, Self::BannedGuest | Self::BannedWithStatus)
+    }
+
     fn user(self) -> String {
         format!("{self:?}")
     }
 
     fn topic(self) -> String {
         match self {
-            Self::BannedWithStatus | Self::BannedWithStatusGroup => topic("wills/status"),
+            Self::BannedWithStatus => topic("wills/status"),
+            Self::BannedWithStatusGroup => topic("wills/followed"),
             _ => topic("wills/group"),
         }
     }
