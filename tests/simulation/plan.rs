@@ -481,7 +481,7 @@ pub(crate) enum Fault {
     Unmount,
     /// The node's disk goes back by the duration.
     RollBack(usize),
-    /// The same while a second node is down. The two go on while the third is away, which
+    /// The same while a second node is down. The two go on while the third is offline, which
     /// `restarts` or is only cut off.
     RollBackMajority {
         node: usize,
