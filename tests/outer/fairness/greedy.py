@@ -135,9 +135,10 @@ class Greedy:
     async def sink(self) -> str:
         topic = self.own_chat()
         codes = await self.flood(lambda it: it.attempt(topic, REJECTED), refused_or(300))
-        is_rejected = await eventually(lambda: self.rig.sink("archive")["dead_letters"] >= codes[0])
-        sink = self.rig.sink("archive")
-        check(codes[0] >= 300 and is_rejected and sink["state"] == "running", f"after {shown(codes)}, the sink is {sink}")
+        while (sink := self.rig.sink("archive"))["dead_letters"] < codes[0]:
+            has_advanced = await eventually(lambda: self.rig.sink("archive")["dead_letters"] > sink["dead_letters"])
+            check(has_advanced, f"after {shown(codes)}, the sink has stalled: {sink}")
+        check(codes[0] >= 300 and sink["state"] == "running", f"after {shown(codes)}, the sink is {sink}")
         return f"{sink['dead_letters']} dead letters"
 
     async def typing(self) -> str:
