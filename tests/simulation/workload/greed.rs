@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{bail, ensure};
 use futures::future::join_all;
 use magpie_codec::{MessageProperties, Packet, PacketId, Publish, QoS, ReasonCode, Text};
 use serde_json::json;
@@ -88,9 +88,7 @@ async fn fill_history(world: &World, greedy: &mut User, modest: &mut User) -> an
     let is_refused = greedy.fill(Limit::History).await?;
     modest.expect_service(Limit::History).await?;
     sleep(DROPPED_WITHIN).await;
-    let path = format!("messages/{}", in_path(&modest.chat()));
-    let page = Request::new("GET", path).insist(world).await;
-    let kept = page["messages"].as_array().context("no page")?.len();
+    let kept = count_history(world, &modest.chat()).await;
     let sent = usize::from(2 * MODEST_REQUESTS);
     ensure!(
         kept == sent,
@@ -102,6 +100,20 @@ async fn fill_history(world: &World, greedy: &mut User, modest: &mut User) -> an
         .insist(world)
         .await;
     Ok(())
+}
+
+async fn count_history(world: &World, topic: &str) -> usize {
+    let mut messages = 0;
+    let mut query = String::new();
+    loop {
+        let path = format!("messages/{}{query}", in_path(topic));
+        let page = Request::new("GET", path).insist(world).await;
+        messages += page["messages"].as_array().expect("a list").len();
+        match page["next"].as_str() {
+            Some(next) => query = format!("?before={next}"),
+            None => return messages,
+        }
+    }
 }
 
 impl User {
