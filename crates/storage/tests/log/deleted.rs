@@ -101,6 +101,7 @@ fn a_busy_log_outlasts_the_deletion_of_its_files_and_the_return_of_old_ones() {
         });
         assert!(found.get() > 0);
         // The keeper may have been preparing a deleted spare.
+        eventually("all spares", || log.metrics().spare_segments == 2);
         log.save_deleted(&|_| {}).unwrap();
     }
     log.close();
