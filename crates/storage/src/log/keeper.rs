@@ -32,6 +32,13 @@ pub(super) struct FreeFile {
     pub(super) bytes: u32,
 }
 
+impl FreeFile {
+    /// Whether it has this length, and no other program has deleted or replaced it.
+    fn is_reusable(&self, bytes: u32) -> bool {
+        self.bytes == bytes && self.file.is_at(&self.path).unwrap_or(false)
+    }
+}
+
 pub(super) struct Keeper {
     pub(super) shared: Arc<OpenLog>,
     /// Number of the next segment to prepare.
@@ -154,7 +161,7 @@ impl Keeper {
             }
             let (disk, dir) = (&*self.shared.disk, &self.shared.dir);
             let free = match self.free.pop() {
-                Some(free) if free.bytes != self.shared.options.segment_bytes => {
+                Some(free) if !free.is_reusable(self.shared.options.segment_bytes) => {
                     remove(disk, &free.path)?;
                     continue;
                 }
@@ -182,11 +189,7 @@ impl Keeper {
             };
             let file = Arc::clone(&free.file);
             let begun = Segment::begin(disk, dir, &free.path, file, free.bytes, self.next);
-            let segment = begun.inspect_err(|error| {
-                if !error.is_not_found() {
-                    self.free.push(free);
-                }
-            })?;
+            let segment = begun.inspect_err(|_| self.free.push(free))?;
             self.next += 1;
             self.shared.spares.add(segment);
         }
