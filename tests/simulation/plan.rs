@@ -453,7 +453,7 @@ pub(crate) enum Fault {
     /// One user queues more than [`HOLD_BYTES`] in the only partition. No other may lose a message.
     Hoard,
     /// Changes the permissions of members of its own, kills their node for the duration, and checks
-    /// what outlives that. It needs [access](Plan::has_access), and occurs only once in a plan.
+    /// the consequences. It needs [access](Plan::has_access), and occurs only once in a plan.
     Revocations,
     /// One user fills the [`SMALL_LIMITS`] and a history quota. It occurs only once in a plan.
     Greed,
