@@ -93,6 +93,10 @@ pub(super) fn recover(
     let spares = segments.split_off(active + 1);
     let active = segments[active].clone();
     secure_end(&segments, end, watermark)?;
+    // A truncated spare has lost nothing, but would count as damaged once it has records.
+    for spare in spares.iter().filter(|it| it.check_length().is_err()) {
+        zero(spare, DATA_START)?;
+    }
 
     let table = Segments::default();
     for segment in &segments {

@@ -43,6 +43,21 @@ fn a_seal_shows_that_the_newest_segments_are_missing() {
 }
 
 #[test]
+fn a_truncated_spare_is_usable_after_a_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || Log::open(dir.path(), small(), RealDisk).unwrap().0;
+    let log = open();
+    eventually("all spares", || log.metrics().spare_segments == 2);
+    log.close();
+    let spare = dir.path().join("0000000002.log");
+    fs::write(&spare, &fs::read(&spare).unwrap()[..5000]).unwrap();
+    let log = open();
+    fill(&log, 0..500);
+    log.close();
+    assert_eq!(read_all(&open(), 1), entries(0..500, 1));
+}
+
+#[test]
 fn no_segment_is_sealed_before_its_successor_exists() {
     // The append needs a third segment, and the disk has space for two.
     let disk = SimulatedDisk::new(150 << 10);
