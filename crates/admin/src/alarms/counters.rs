@@ -53,7 +53,7 @@ pub(super) const RISING: [Rising; 23] = [
         Warning,
         "magpie_messages_repaired_total",
         "",
-        "queued messages were damaged, and were copied from another replica: the node's log names the files; check its disk",
+        "queued messages were damaged or missing, and have been recovered: the node's log names the files; check its disk",
     ),
     rising(
         Critical,
