@@ -250,6 +250,13 @@ fn print_plan(plan: &Plan, has_directories: bool) {
              another node's directory."
         );
     }
+    for path in &plan.forked {
+        println!(
+            "{} has writes that the other nodes lost in a rollback, and is preferred. Their later \
+             writes to its groups are discarded, except for erasures.",
+            path.display()
+        );
+    }
     for (path, why) in &plan.fenced {
         println!(
             "{} is fenced, and may be outdated or wrong: {why}.",

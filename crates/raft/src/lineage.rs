@@ -42,6 +42,18 @@ impl Lineage {
         self.excludes_end_of(other) || other.excludes_end_of(self)
     }
 
+    /// The first index at which the two are known to have different entries. A term begins there
+    /// in at least one of them.
+    pub(super) fn fork_index(&self, other: &Self) -> Option<u64> {
+        let end = self.applied?.index.min(other.applied?.index);
+        let starts = self.starts.iter().chain(&other.starts);
+        let disputed = starts.filter(|it| {
+            let id = entry::log_id(it.term, it.index);
+            it.index <= end && (self.excludes(id, it.nonce) || other.excludes(id, it.nonce))
+        });
+        disputed.map(|it| it.index).min()
+    }
+
     fn excludes_end_of(&self, other: &Self) -> bool {
         let start = other.starts.last();
         start.is_some_and(|it| self.excludes(entry::log_id(it.term, it.index), it.nonce))
@@ -101,6 +113,21 @@ mod tests {
         let intact = of(&[1, 3, 3], None);
         for terms in [&[1, 2][..], &[1, 3, 4, 4], &[1, 1, 3, 3], &[1, 1, 1, 1]] {
             assert!(intact.is_forked_from(&of(terms, None)), "{terms:?}");
+        }
+    }
+
+    #[test]
+    fn a_fork_begins_at_the_first_different_entry() {
+        let intact = of(&[1, 3, 3], None);
+        for (terms, index) in [
+            (&[1, 1, 4][..], Some(2)),
+            (&[1, 3, 4, 5], Some(3)),
+            (&[1, 3, 3, 4], None),
+            (&[1], None),
+        ] {
+            let other = of(terms, None);
+            assert_eq!(intact.fork_index(&other), index, "{terms:?}");
+            assert_eq!(other.fork_index(&intact), index, "{terms:?}");
         }
     }
 

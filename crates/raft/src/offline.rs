@@ -11,6 +11,7 @@ use magpie_storage::{GroupId, Log, Purged, ReadOnlyLog};
 
 use super::checkpoint::{Checkpoint, Staging, Stores};
 use super::entry::{self, Membership, Payload, SnapshotMeta, StoredMembership, Vote};
+use super::lineage::Lineage;
 use super::log_store::{decode_committed, encode_vote};
 use super::row::StoredRow;
 
@@ -103,6 +104,31 @@ impl StoppedReplica {
         Ok(sets
             .map(|voters| voters.iter().copied().map(NodeId).collect())
             .collect())
+    }
+
+    /// The index of the first committed entry of this replica that `other` lacks, if there is one.
+    ///
+    /// # Errors
+    /// A checkpoint or a log cannot be read.
+    pub fn first_missing_from(&self, other: &Self) -> io::Result<Option<u64>> {
+        let fork = self.lineage()?.fork_index(&other.lineage()?);
+        let first = fork.unwrap_or(other.last.1 + 1);
+        let committed = self.log.committed(self.group).map(decode_committed);
+        let committed = committed.transpose()?.map_or(0, |id| id.index);
+        Ok((first <= committed.max(self.checkpointed())).then_some(first))
+    }
+
+    /// The lineage up to the last entry.
+    fn lineage(&self) -> io::Result<Lineage> {
+        let mut lineage = self.checkpoint.lineage()?;
+        for index in lineage.last().map_or(0, |id| id.index + 1)..self.entries.end {
+            for entry in self.read(index..index + 1)? {
+                let entry = entry::decode(entry.index, entry.term, entry.payload);
+                let entry = entry.map_err(io::Error::other)?;
+                lineage.advance(entry.log_id, entry.payload.nonce());
+            }
+        }
+        Ok(lineage)
     }
 
     /// The rows from which the checkpoint's state is loaded. Stop at the first error.

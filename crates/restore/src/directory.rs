@@ -94,6 +94,10 @@ impl Directory {
         if preferred.any(|log| log.range(group_id(group)).end > 0) {
             return Ok(None);
         }
+        self.open_replica(group)
+    }
+
+    fn open_replica(&self, group: Group) -> Result<Option<Replica<'_>>, Error> {
         let log = Arc::clone(&self.log);
         let stopped = StoppedReplica::open(log, &self.stores, group_id(group), record_table(group));
         let stopped = stopped.map_err(|error| self.unreadable(group, error))?;
@@ -230,6 +234,27 @@ impl Replica<'_> {
             }
             Ok(())
         }))
+    }
+
+    /// If this replica stopped at a fork, adds the erasures that the other side has made since.
+    pub(crate) fn add_erasures_after_fork(
+        &self,
+        all: &[Directory],
+        known: &mut KnownErasures,
+    ) -> Result<(), Error> {
+        for other in all.iter().filter(|it| !it.preferred.is_empty()) {
+            if self.directory.identity.is_forked()
+                && let Some(other) = other.open_replica(self.group)?
+                && let Some(first) =
+                    other.checked(other.stopped.first_missing_from(&self.stopped))?
+            {
+                let mut forked = KnownErasures::default();
+                other.add_erasures(&other.state()?, &mut forked)?;
+                let common = Position::end_of(first.saturating_sub(1));
+                known.insert_forked(forked, common, Position::end_of(self.last().1));
+            }
+        }
+        Ok(())
     }
 
     /// Passes this replica's copies of the messages that are `damaged` in the `newest` replica to `message`.

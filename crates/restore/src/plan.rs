@@ -21,7 +21,9 @@ pub struct Plan {
     pub partitions: u16,
     /// Whether the only source is a backup without message history.
     pub omits_history: bool,
-    /// The directories on which no node may start again, each with the reason. They still count as sources.
+    /// The directories whose nodes stopped at a fork. They are preferred to newer sources.
+    pub forked: Vec<PathBuf>,
+    /// The other directories on which no node may start again, each with the reason. They still count as sources.
     pub fenced: Vec<(PathBuf, String)>,
     /// The number of files in the backup's chain.
     pub backup_files: usize,

@@ -225,8 +225,11 @@ impl Loader {
         {
             list.add_to(&mut erasures);
         }
+        let forked = directories.iter().filter(|it| it.identity.is_forked());
         let fenced = directories.iter().filter_map(|it| {
-            let why = it.missing_end.as_ref().or(it.identity.fenced.as_ref())?;
+            let fence = it.identity.fenced.as_ref();
+            let fence = fence.filter(|_| !it.identity.is_forked());
+            let why = it.missing_end.as_ref().or(fence)?;
             Some((it.path.clone(), why.clone()))
         });
         Ok(Self {
@@ -236,6 +239,7 @@ impl Loader {
                 partitions: split.partitions(),
                 omits_history: directories.is_empty()
                     && backup.as_ref().is_some_and(|it| it.header.omits_history),
+                forked: forked.map(|it| it.path.clone()).collect(),
                 fenced: fenced.collect(),
                 backup_files: backup.as_ref().map_or(0, BackupFile::files),
                 incomplete_backups: backup
@@ -337,6 +341,13 @@ impl Loader {
         let groups = (0..).map(PartitionId).zip(&self.plan.groups[1..]);
         for ((parent, (group, choice)), mut known) in groups.zip(std::mem::take(&mut self.erasures))
         {
+            let replica = choice
+                .as_ref()
+                .map(|it| chosen(&self.directories, *group, it))
+                .transpose()?;
+            if let Some(Some(replica)) = &replica {
+                replica.add_erasures_after_fork(&self.directories, &mut known)?;
+            }
             let (filter, mut left_out) = (known.filter().clone(), Vec::new());
             let message = &mut |mut row: StoredRow| {
                 let position = PartitionState::message_of_row(&row.0).unwrap_or_default();
@@ -347,10 +358,7 @@ impl Loader {
                 let child = self.split.place_message(parent, position, &row.1);
                 new[usize::from(child.0)].put(row)
             };
-            let replica = choice
-                .as_ref()
-                .map(|it| chosen(&self.directories, *group, it));
-            let mut state = match (replica.transpose()?, &mut self.backup) {
+            let mut state = match (replica, &mut self.backup) {
                 (Some(Some(replica)), backup) => {
                     let (state, lost) =
                         load_replica(&replica, &self.directories, backup.as_mut(), message)?;

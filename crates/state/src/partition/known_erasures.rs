@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::erasure_record::ErasureRecord;
 use super::{PartitionState, table};
 use crate::{
-    Archived, DecodeError, ErasedBy, Erasures, Position, RecordedErasure, Row, name_digest,
+    Archived, DecodeError, ErasedBy, Erasure, Erasures, Position, RecordedErasure, Row, name_digest,
 };
 
 /// The recorded and pending erasures of one partition, from any number of sources.
@@ -67,6 +67,18 @@ impl KnownErasures {
         completed
             .chain(state.pending_erasures().as_recorded(Position::START))
             .for_each(|it| self.insert(it));
+    }
+
+    /// Adds the erasures of a log that equals the restored one only up to `common`, as if they
+    /// followed the restored one's `end`. Those of single messages after `common` are left out,
+    /// because the restored log has other messages at their positions.
+    pub fn insert_forked(&mut self, forked: Self, common: Position, end: Position) {
+        for mut recorded in forked.all.into_values().filter(|it| it.at > common) {
+            if !matches!(recorded.erasure, Erasure::Message(_, original) if original > common) {
+                recorded.at = Position(recorded.at.0 - common.0 + end.0);
+                self.insert(recorded);
+            }
+        }
     }
 
     /// The test for messages.

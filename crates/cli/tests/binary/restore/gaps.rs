@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use magpie_tests::{Node, scratch_dir, sh, within};
+use serde_json::Value;
 
 use super::{Ids, TOPICS, add, files_with, offline, start, wait_flushed};
 
@@ -81,6 +82,38 @@ fn pages_and_replays_report_the_messages_that_restores_have_lost() {
     ] {
         assert_eq!(replay_begins(&node, start, filter), expected, "{start}");
     }
+}
+
+#[test]
+fn a_restore_of_one_side_of_a_fork_applies_the_erasures_of_the_other() {
+    let home = scratch_dir();
+    let (home, mut ids) = (home.path(), Ids::new());
+    let node = start(home, "kept", false);
+    node.prints("ctl history set chat/# --for 1d");
+    add(&node, "common", &mut ids);
+    drop(node);
+    assert_eq!(sh(home, "cp -a kept other").0, 0);
+    add(&start(home, "kept", false), "kept", &mut ids);
+
+    let node = start(home, "other", false);
+    node.prints("ctl erasure topic chat/23");
+    add(&node, "other", &mut ids);
+    node.prints(&format!("ctl erasure message chat/0 {}", ids[&0][0]));
+    // After the fork, an id means something else on each side.
+    node.prints(&format!("ctl erasure message chat/1 {}", ids[&1][1]));
+    drop(node);
+
+    let file = home.join("kept/node.json");
+    let mut identity: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+    identity["fenced"] = "it has acknowledged writes that other nodes have lost".into();
+    fs::write(file, identity.to_string()).unwrap();
+    let line = "restore --from-data-dir kept other --data-dir new --yes --resume-sessions";
+    let plan = offline(home, line, 0);
+    let node = start(home, "new", false);
+    let pages = [0, 1, 2, 23].map(|topic| page(&node, topic, ""));
+    assert_eq!(pages, ["kept", "kept common", "kept common", ""]);
+    assert!(plan.contains("are discarded"), "{plan}");
+    assert!(!plan.contains("outdated or wrong"), "{plan}");
 }
 
 /// Restores from a directory whose files with the first messages are lost, and from sources that are older than an erasure. Returns the output.
