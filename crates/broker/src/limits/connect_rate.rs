@@ -131,8 +131,7 @@ mod tests {
         assert!(addresses.take(address("192.0.2.1"), now));
         for number in 0..5 * ADDRESSES_MAX as u32 {
             addresses.take(std::net::Ipv4Addr::from(number).into(), now);
-            assert!(addresses.buckets.newer_len() <= ADDRESSES_MAX);
-            assert!(addresses.older.len() <= ADDRESSES_MAX);
+            assert!(addresses.buckets.largest_generation() <= ADDRESSES_MAX);
         }
     }
 

@@ -29,8 +29,8 @@ impl<K: Hash + Eq> RecentBuckets<K> {
     }
 
     #[cfg(test)]
-    pub(super) fn newer_len(&self) -> usize {
-        self.newer.len()
+    pub(super) fn largest_generation(&self) -> usize {
+        self.newer.len().max(self.older.len())
     }
 }
 

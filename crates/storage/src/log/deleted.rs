@@ -37,7 +37,7 @@ impl Log {
                 log.prepare_dir(oldest)?;
                 log.save(&segment)?;
             }
-            result = result.and(segment.check_length());
+            result = result.and_then(|()| segment.check_length());
         }
     }
 }
