@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use magpie_tests::{Node, scratch_dir, sh, within};
-use serde_json::Value;
 
 use super::{Ids, TOPICS, add, files_with, offline, start, wait_flushed};
 
@@ -104,9 +103,9 @@ fn a_restore_of_one_side_of_a_fork_applies_the_erasures_of_the_other() {
     drop(node);
 
     let file = home.join("kept/node.json");
-    let mut identity: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
-    identity["fenced"] = "it has acknowledged writes that other nodes have lost".into();
-    fs::write(file, identity.to_string()).unwrap();
+    let identity = fs::read_to_string(&file).unwrap();
+    let fenced = r#""fenced": "it has acknowledged writes that other nodes have lost""#;
+    fs::write(file, identity.replace(r#""fenced": null"#, fenced)).unwrap();
     let line = "restore --from-data-dir kept other --data-dir new --yes --resume-sessions";
     let plan = offline(home, line, 0);
     let node = start(home, "new", false);
