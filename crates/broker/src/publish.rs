@@ -537,7 +537,9 @@ pub(crate) fn ack_for_submission(
             Err(Exception::Rejected(rejection)) => Refusal::from(rejection),
         },
         // A lack of space lasts until queued messages are consumed or the operator frees some.
-        Submitted::NoRoom => Cause::Full.because("the disk is nearly full: retry later"),
+        Submitted::NoRoom => {
+            Cause::Full.because("the disk is nearly full, or damaged: retry later")
+        }
         Submitted::NotProposed => {
             Cause::Unavailable.because("the topic's partition has no leader, or is busy: retry")
         }

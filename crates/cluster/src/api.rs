@@ -282,6 +282,10 @@ impl Cluster {
             client,
             done,
         } = submission;
+        if self.disk.has_unsaved_files() {
+            done(Submitted::NoRoom);
+            return Ok(());
+        }
         if self.log.space() != Space::Ok {
             // The remaining disk space is reserved for votes, membership, purges and acknowledgements.
             metrics::counter!("magpie_publishes_refused_total", "reason" => "disk_full")

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magpie_control::Disk;
 use magpie_control::identity_file::IdentityFile;
 use magpie_partitions::interface::status::fatal_switch::FatalSwitch;
 use magpie_state::Version;
@@ -26,6 +27,7 @@ pub(crate) struct OpenFiles {
     pub(crate) identity_file: IdentityFile,
     pub(crate) log: Log,
     pub(crate) store: Arc<SledStore>,
+    pub(crate) disk: Disk,
     pub(crate) fatal: FatalSwitch,
     /// While this is true, the process has the only copy of a file and must not end.
     pub(crate) is_saving: watch::Sender<bool>,
@@ -41,19 +43,26 @@ impl OpenFiles {
             is_last = stop.is_cancelled();
             pause = CHECK_EVERY;
             let files = self.clone();
-            match magpie_task::spawn_blocking(move || files.check()).await {
-                Ok(Err(error @ Error::Replaced { .. })) => {
+            let checked = magpie_task::spawn_blocking(move || files.check()).await;
+            let failure = checked.ok().and_then(Result::err);
+            let has_found_any = *self.is_saving.borrow();
+            // A moved directory or a failed inspection loses nothing.
+            let is_loss = |error: &Error| has_found_any || error.is_damage();
+            self.disk
+                .set_unsaved_files(failure.as_ref().is_some_and(is_loss));
+            match failure {
+                Some(error @ Error::Replaced { .. }) => {
                     self.fatal.trip(Fatal::Disk(error.to_string()));
                 }
-                Ok(Err(error)) => {
+                Some(error) => {
                     metrics::counter!("magpie_files_unsaved_total").increment(1);
                     tracing::error!(target: LOG, %error, "cannot save a missing file; a restart would lose it");
                     pause = RETRY_AFTER;
                 }
-                _ if *self.is_saving.borrow() => {
+                None if has_found_any => {
                     tracing::info!(target: LOG, "the deleted files are saved");
                 }
-                _ => {}
+                None => {}
             }
             self.is_saving.send_replace(false);
         }

@@ -379,6 +379,7 @@ async fn run(cluster: Cluster, disk: OnDisk, listener: TcpListener, services: Se
         identity_file: disk.identity_file.clone(),
         log: disk.log.clone(),
         store: Arc::clone(&disk.store),
+        disk: cluster.disk.clone(),
         fatal: cluster.fatal.clone(),
         is_saving: cluster.is_saving_files.clone(),
     };

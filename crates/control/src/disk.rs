@@ -1,6 +1,7 @@
 //! This node's disk: its usage, its scrubbing, and the comparison of its size with what the limits on queued messages, history and sinks allow to accumulate on it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use magpie_partitions::Config;
@@ -126,9 +127,21 @@ pub struct Disk {
     pub(crate) log: Log,
     pub(crate) stores: Stores,
     pub(crate) disk_shortfall: Arc<Mutex<Option<String>>>,
+    pub(crate) has_unsaved_files: Arc<AtomicBool>,
 }
 
 impl Disk {
+    /// Whether a file was deleted or truncated, and cannot be written again. The next start may then
+    /// fail, so the node accepts no more messages.
+    pub fn has_unsaved_files(&self) -> bool {
+        self.has_unsaved_files.load(Ordering::Relaxed)
+    }
+
+    /// Records the result of the latest check of the open files.
+    pub fn set_unsaved_files(&self, has_any: bool) {
+        self.has_unsaved_files.store(has_any, Ordering::Relaxed);
+    }
+
     /// Why the limits do not fit this node's disk, phrased to follow the node's name; `None` if they do.
     pub fn disk_shortfall(&self) -> Option<String> {
         self.disk_shortfall.lock().clone()

@@ -65,6 +65,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) clock_off_max: Duration,
     /// Whether even the reserve of the disk is nearly used up.
     pub(crate) is_disk_full: bool,
+    pub(crate) has_unsaved_files: bool,
     /// The unreachable members, by name and address.
     pub(crate) missing: &'a dyn Fn() -> String,
     /// Whether the leader of a group was confirmed recently.
@@ -91,6 +92,11 @@ fn readiness(facts: &Facts<'_>) -> Readiness {
     if facts.is_disk_full {
         return not(String::from(
             "the disk is full: free up space on the file system of the data directory",
+        ));
+    }
+    if facts.has_unsaved_files {
+        return not(String::from(
+            "a deleted or truncated file cannot be saved: keep the node running, and see its log",
         ));
     }
     if facts.is_rolled_back {
@@ -298,6 +304,7 @@ impl Health {
             clock_off: self.members.peers.clock_off(age),
             clock_off_max: CLOCK_DIFFERENCE_MAX,
             is_disk_full: self.disk.log.space() == Space::Hard,
+            has_unsaved_files: self.disk.has_unsaved_files(),
             missing,
             is_confirmed,
         }
@@ -346,6 +353,7 @@ mod tests {
             clock_off: Duration::from_millis(40),
             clock_off_max: Duration::from_secs(5),
             is_disk_full: false,
+            has_unsaved_files: false,
             missing: &|| String::from("node2 (host2:7883)"),
             is_confirmed,
         }

@@ -158,6 +158,7 @@ impl ControlPlane {
             log: parts.log,
             stores: parts.stores,
             disk_shortfall: Arc::default(),
+            has_unsaved_files: Arc::default(),
         };
         let replicas = Replicas {
             node: node.clone(),

@@ -57,7 +57,7 @@ pub enum NotPublished {
         "the topic's partition did not respond: the message may have been published, so retry with the same idempotency key"
     )]
     Unknown,
-    /// The disk is nearly full. The message was neither stored nor delivered.
+    /// The disk is nearly full, or damaged. The message was neither stored nor delivered.
     #[error("the node has too little free disk space for more messages")]
     NoRoom,
     /// A limit on retained messages or keys is reached. The message was neither stored nor delivered.

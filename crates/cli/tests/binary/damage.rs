@@ -110,6 +110,20 @@ fn a_deleted_directory_is_saved_and_an_older_log_is_only_restored() {
     assert_eq!(node.prints("sub -t a -C 1 -W 60"), "second\n");
 }
 
+#[test]
+fn a_node_whose_log_was_truncated_accepts_no_more_messages() {
+    let home = scratch_dir();
+    let home = home.path();
+    let node = Node::at(home, "data", &[]).started();
+    let message = r#"{"topic": "a", "qos": 1, "payload": "x"}"#;
+    node.http.expect("POST /publish", message, 200);
+    assert_eq!(sh(home, "for f in data/log/*.log; do : >$f; done").0, 0);
+    until("the node is not ready", || !node.http.is_ready());
+    let (_, reason) = node.sh("magpie health");
+    assert!(reason.contains("cannot be saved"), "{reason}");
+    node.http.expect("POST /publish", message, 507);
+}
+
 /// The simulation covers the repair from other replicas.
 #[test]
 fn a_queued_message_without_an_intact_copy_is_counted_as_lost() {

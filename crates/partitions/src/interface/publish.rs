@@ -24,7 +24,7 @@ pub enum Submitted {
     Committed(Committed),
     /// Certainly never proposed, so the client may be sent an error.
     NotProposed,
-    /// Never proposed, because this node is low on disk space.
+    /// Never proposed, because this node is low on disk space, or cannot save a deleted file.
     NoRoom,
     /// May or may not have been committed. Close the connection, so that the client retries.
     Unknown,
