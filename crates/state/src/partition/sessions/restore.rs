@@ -148,7 +148,8 @@ impl Sessions {
 
 /// Whether only its place in the inflight list keeps a message queued: a limit has dropped those around it, or its subscription has ended.
 fn is_stranded(it: &Inflight, subscriptions: &[Subscription]) -> bool {
-    let mut starts = subscriptions.iter().filter_map(|of| of.since(it.partition));
+    let queuing = subscriptions.iter().filter(|of| of.holds_messages());
+    let mut starts = queuing.filter_map(|of| of.since(it.partition));
     it.stage == Stage::Published
         && it.share.is_none()
         && it.partition.0 < REPLAYED

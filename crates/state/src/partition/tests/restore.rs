@@ -162,6 +162,9 @@ fn with_a_delivery(since: Position) -> [Replica; 2] {
     };
     let all = subscription("#", QoS::ExactlyOnce, &[(THERE, since)]);
     old[0].send(A1, &[subscribe("phone", epoch, all), bind]);
+    // This one queues nothing, so it cannot bring the message again.
+    let live = subscription("typing/#", QoS::AtMostOnce, &[]);
+    old[0].send(A1, &[subscribe("phone", epoch, live)]);
     old
 }
 
