@@ -35,4 +35,4 @@ def check_message() -> dict[str, str]:
 
 if __name__ == "__main__":
     # Each node opens up to `publish_check.concurrency` connections.
-    waitress.serve(app, listen=os.environ.get("CHECK_LISTEN", "127.0.0.1:8002"), threads=24, connection_limit=1000)
+    waitress.serve(app, listen=os.environ.get("CHECK_LISTEN", "127.0.0.1:8002"), threads=10, connection_limit=1000)
