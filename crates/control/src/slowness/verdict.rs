@@ -60,14 +60,15 @@ fn judge(suspect: &Report, others: &[&Report], members: usize) -> Option<Slownes
         let delays = peers.map(|peer| between(node, peer, |link| occasional(probes(link))));
         nth_highest(delays, (others.len() - 1) / 2)
     });
-    if link_ms / SLOWER_BY < other_links_ms.max()? {
-        return None;
-    }
-    // A lag that the others have too does not explain why only this node answers late.
     let usual_lag_ms = others
         .iter()
         .map(|it| occasional(it.vitals.scheduler))
         .max()?;
+    // Nodes that stall together send each other no probes meanwhile, so only their lag shows it.
+    if link_ms / SLOWER_BY < other_links_ms.max()?.max(usual_lag_ms) {
+        return None;
+    }
+    // A lag that the others have too does not explain why only this node answers late.
     if occasional(own.scheduler).saturating_sub(usual_lag_ms) < link_ms / LAGS_PER_CALL {
         return Some(Slowness::Network);
     }
@@ -181,6 +182,17 @@ mod tests {
             it.scheduler = ms(40);
             if node == 1 {
                 delay(it);
+            }
+        });
+    }
+
+    #[test]
+    fn a_node_is_not_blamed_when_all_others_stall() {
+        check(None, |node, it| {
+            if node == 1 {
+                delay(it);
+            } else {
+                it.scheduler = ms(250);
             }
         });
     }
