@@ -58,7 +58,9 @@ pub enum NotPublished {
     )]
     Unknown,
     /// The disk is nearly full, or damaged. The message was neither stored nor delivered.
-    #[error("the node has too little free disk space for more messages, or cannot save a deleted file")]
+    #[error(
+        "the node has too little free disk space for more messages, or cannot save a deleted file"
+    )]
     NoRoom,
     /// A limit on retained messages or keys is reached. The message was neither stored nor delivered.
     #[error(
