@@ -53,6 +53,8 @@ class Tutorial:
         self.sent = []
 
     def start(self):
+        # Compose would reuse the image of an earlier run, with the example as it was then.
+        self.compose.shell("docker image rm --force magpiemq-messenger:local || true")
         self.compose.shell(next(self.blocks), 2700, self.compose.home)
         wait_until("the page is served", 120, lambda: http(self.compose.page, "/")[0] == 200)
         self.token = self.compose.shell(next(self.blocks)).strip()
