@@ -9,6 +9,7 @@ import contextlib
 import os
 import re
 import shutil
+import socket
 import sqlite3
 import subprocess
 import sys
@@ -21,6 +22,7 @@ from types import SimpleNamespace
 from balancer import balancer
 from doors import Doors
 from nodes import STEADY
+from packets import CONNACK, packet
 from paho.mqtt import publish
 from report import Failure, Suite, check, wait_until
 
@@ -150,7 +152,8 @@ class Chat:
                 before = count()
                 wait_until("more comes", ARRIVES_WITHIN_S, lambda before=before: count() > before)
         lacking = ", ".join(f"{name} lacks {len(lost)}, such as {min(lost)!r}" for name, lost in missing().items())
-        check(not lacking, f"of {len(self.said)} messages {lacking}")
+        refusals = [line for member in self.members.values() for line in member.lines + member.errors if line.startswith("not sent")]
+        check(not lacking, f"of {len(self.said)} messages {lacking}; {refusals}")
         for name, member in self.members.items():
             check(len(member.lines) == len(self.said), f"{name} got {len(member.lines)} of {len(self.said)} messages")
 
@@ -196,6 +199,40 @@ def only_one_of_a_name(doors, home):
         members.leave("node-twice")
 
 
+def connection_lost_while_resending(doors, home):
+    """A mock server drops two connections without a PUBACK, and then relays to a node. MQTT.js gives up what is published during the second."""
+    def accept_until_first_message(server):
+        connection, _ = server.accept()
+        connection.settimeout(ARRIVES_WITHIN_S)
+        connection.recv(4096)
+        connection.sendall(packet(CONNACK, bytes(3)))
+        received = b""
+        while b"first" not in received:
+            received += (more := connection.recv(4096))
+            check(more, "the example closed its connection")
+        return connection
+
+    def relay(source, target):
+        with contextlib.suppress(OSError):
+            while data := source.recv(4096):
+                target.sendall(data)
+
+    with Chat(doors, home) as members, socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(2 * ARRIVES_WITHIN_S)
+        members.join("python-reader")
+        command = [*members.commands["node"]("resender")[:-1], f"mqtt://127.0.0.1:{server.getsockname()[1]}"]
+        with contextlib.closing(Member(command, {})) as sender:
+            sender.say("first")
+            accept_until_first_message(server).close()
+            with accept_until_first_message(server):
+                sender.say("second")
+                time.sleep(0.5)
+            with server.accept()[0] as client, socket.create_connection(("127.0.0.1", int(doors.mqtt[0]))) as node:
+                for ends in ((client, node), (node, client)):
+                    threading.Thread(target=relay, args=ends, daemon=True).start()
+                members.members["python-reader"].wait_for("resender: first", "resender: second")
+
+
 def for_beginners(doors, home):
     """The program of the Korean page, as it stands there: who was away gets what was said."""
     page = (DOCS / "ko" / "README.md").read_text()
@@ -226,6 +263,7 @@ def main():
     with Doors(arguments.magpie.resolve(), ("tls", "ws"), defaults=STEADY) as doors:
         for name, step in (("a chat in Python, Node and a browser while each node dies once", chat),
                            ("of two members with one name, the older one ends", only_one_of_a_name),
+                           ("a connection is lost while MQTT.js resends", connection_lost_while_resending),
                            ("the program for beginners", for_beginners)):
             with tempfile.TemporaryDirectory(prefix="magpie-examples-") as home:
                 suite.step(name, step, doors, Path(home))

@@ -55,9 +55,15 @@ export function join(url, name, show, stopped) {
     show(message);
   });
 
+  // MQTT.js holds new messages while it resends old ones, and rejects them if that connection is lost too.
+  const publish = (payload) => client.publishAsync(GROUP, payload, { qos: 1 }).catch((error) => {
+    if (error.message !== 'Connection closed' || client.disconnecting) throw error;
+    return publish(payload);
+  });
+
   return {
     // Done when the broker has the message, and fails when it refuses it.
-    say: (text) => client.publishAsync(GROUP, JSON.stringify({ id: crypto.randomUUID(), from: name, text }), { qos: 1 }),
+    say: (text) => publish(JSON.stringify({ id: crypto.randomUUID(), from: name, text })),
     leave: () => client.endAsync(),
   };
 }
