@@ -22,9 +22,7 @@ use crate::dashboard;
 use crate::error::ApiError;
 use crate::state::SharedState;
 pub(crate) use credential::Credential;
-#[cfg(test)]
-pub(crate) use identity::accepted;
-pub(crate) use identity::{Identity, authorize};
+pub(crate) use identity::{Identity, accepted, authorize};
 
 /// In each request of the dashboard.
 const FROM_DASHBOARD: &str = "magpie-dashboard";

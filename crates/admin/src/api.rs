@@ -36,6 +36,7 @@ pub mod sessions;
 pub mod sinks;
 pub mod status;
 pub mod subscriptions;
+mod target;
 pub mod top;
 pub(crate) mod topics;
 pub mod trace;

@@ -2,16 +2,29 @@
 
 use std::net::SocketAddr;
 
+use axum::http::{HeaderMap, HeaderValue};
 use magpie_audit::{Audit, Refusal, What};
+use magpie_transport::{TrustedNetwork, forwarded_client};
 
 /// The origin of a request, and the log that records it.
 #[derive(Clone)]
 pub(crate) struct Caller {
     pub(crate) remote: SocketAddr,
+    /// This node's end of the connection.
+    pub(crate) local: Option<SocketAddr>,
     pub(crate) audit: Audit,
 }
 
 impl Caller {
+    /// The origin of one request on this connection, which a proxy may share between its clients.
+    pub(crate) fn of_request(&self, headers: &HeaderMap, proxies: &[TrustedNetwork]) -> Self {
+        let values = headers.get_all("x-forwarded-for").into_iter();
+        Self {
+            remote: forwarded_client(self.remote, values.map(HeaderValue::as_bytes), proxies),
+            ..self.clone()
+        }
+    }
+
     pub(crate) fn refused(&self, why: &'static str, key: Option<&str>, path: &str) {
         self.audit.refused(&Refusal {
             what: What::Api,

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magpie_transport::TrustedNetwork;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
@@ -23,13 +24,18 @@ pub struct Config {
     pub shared_settings: BTreeMap<String, String>,
 }
 
-/// Resource limits of the HTTP server.
+/// Resource limits and trusted proxies of the HTTP server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
     /// Maximum number of open connections (plus 16 spare ones) and of running API requests. At the limit, a new connection displaces the longest idle
     /// one, so health checks always get through, and a further API request gets 503. Capped at an eighth of the open file limit.
     pub max_connections: usize,
+    /// Addresses or CIDR networks of the HTTP proxies in front of the API, as in `["10.0.0.5"]`. For
+    /// their requests, the audit log records the rightmost address in `X-Forwarded-For` that is not
+    /// in this list.
+    #[serde(deserialize_with = "magpie_config::list")]
+    pub trusted_proxies: Vec<TrustedNetwork>,
     /// The timeout for the headers of a request, and for an idle connection. Not a setting: only tests change it.
     #[serde(skip)]
     pub header_timeout: Duration,
@@ -42,6 +48,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             max_connections: 256,
+            trusted_proxies: Vec::new(),
             header_timeout: Duration::from_secs(30),
             request_timeout: Duration::from_secs(15),
         }

@@ -12,6 +12,7 @@ pub mod api;
 mod audit;
 mod background;
 mod caller;
+mod catch_up;
 mod config;
 mod connections;
 mod dashboard;

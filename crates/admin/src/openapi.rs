@@ -95,6 +95,23 @@ fn every_route_is_described() {
     }
 }
 
+/// Behind a load balancer, the caller cannot choose the responding node.
+#[test]
+fn a_route_about_a_node_can_name_it() {
+    for route in api::routes() {
+        let parameters = parameters(&route, &mut Schemas::of_requests());
+        let takes = |name: &str| parameters.iter().any(|it| it["name"] == name);
+        let is_about_node = route.operation.summary.contains("this node") || takes("nodes");
+        let path = route.path;
+        assert!(route.is_per_node || !is_about_node, "{path} needs per_node");
+        assert_eq!(
+            route.is_per_node,
+            takes("node"),
+            "{path}: per_node and the parameter node belong together"
+        );
+    }
+}
+
 fn check(file: &str, expected: &str) {
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs the tests");
     let path = Path::new(&package).join(file);

@@ -6,7 +6,9 @@
 //! Nodes of different releases query each other. A node rejects a query with a field that it does not know, because ignoring a condition would give a
 //! wrong result. It ignores unknown fields of a response.
 
-use magpie_cluster::{Cluster, QueryError};
+use std::time::Duration;
+
+use magpie_cluster::{Cluster, NodeQueries, QueryError};
 use magpie_state::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -20,6 +22,8 @@ pub(crate) trait PeerQuery: Serialize + DeserializeOwned + Send + Sync {
     const KIND: &'static str;
     /// Whether it concerns the node itself, so that [`all`] also asks one that serves no clients.
     const IS_ABOUT_NODE: bool = false;
+    /// How long [`one`] waits for a reachable node.
+    const WITHIN: Duration = NodeQueries::ANSWER_WITHIN;
     /// The response of one node.
     type Answer: Serialize + DeserializeOwned + Send;
 
@@ -106,7 +110,7 @@ pub(crate) async fn one<Q: PeerQuery>(
 ) -> Result<Q::Answer, QueryError> {
     let answer = cluster
         .queries
-        .ask(node, Q::KIND, encode(query).into())
+        .ask_within(node, Q::KIND, encode(query).into(), Q::WITHIN)
         .await?;
     decode::<Q>(&answer)
 }

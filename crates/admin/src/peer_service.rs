@@ -7,7 +7,7 @@ use magpie_cluster::{QueryError, QueryHandler};
 use crate::api::acl::preview::PreviewQuery;
 use crate::api::acl::preview::offline::OfflinePreviewQuery;
 use crate::api::alarms::{AlarmsQuery, SettingsQuery};
-use crate::api::clients::ClientsQuery;
+use crate::api::clients::{ClientsQuery, OneClientQuery};
 use crate::api::devices::{LastSeenQuery, UserSessionsQuery};
 use crate::api::disconnects::DisconnectsQuery;
 use crate::api::drain::{DrainCommand, DrainQuery};
@@ -15,7 +15,9 @@ use crate::api::erase::{KickUserQuery, UserRetainedQuery};
 use crate::api::kick::KickQuery;
 use crate::api::online::OnlineQuery;
 use crate::api::receivers::{ConnectedReceiversQuery, OfflineReceiversQuery};
+use crate::api::reload::ReloadCommand;
 use crate::api::resources::ResourcesQuery;
+use crate::api::status::StatusQuery;
 use crate::api::subscriptions::SubscriptionsQuery;
 use crate::api::top::TopQuery;
 use crate::api::topics::FiltersQuery;
@@ -53,10 +55,13 @@ async fn answer(state: &State, kind: &str, query: &[u8]) -> Result<Vec<u8>, Quer
         LastSeenQuery::KIND => run::<LastSeenQuery>(state, query).await,
         OfflinePreviewQuery::KIND => run::<OfflinePreviewQuery>(state, query).await,
         OfflineReceiversQuery::KIND => run::<OfflineReceiversQuery>(state, query).await,
+        OneClientQuery::KIND => run::<OneClientQuery>(state, query).await,
         OnlineQuery::KIND => run::<OnlineQuery>(state, query).await,
         PreviewQuery::KIND => run::<PreviewQuery>(state, query).await,
+        ReloadCommand::KIND => run::<ReloadCommand>(state, query).await,
         ResourcesQuery::KIND => run::<ResourcesQuery>(state, query).await,
         SettingsQuery::KIND => run::<SettingsQuery>(state, query).await,
+        StatusQuery::KIND => run::<StatusQuery>(state, query).await,
         SubscriptionsQuery::KIND => run::<SubscriptionsQuery>(state, query).await,
         TopQuery::KIND => run::<TopQuery>(state, query).await,
         TraceQuery::KIND => run::<TraceQuery>(state, query).await,

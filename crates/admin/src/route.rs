@@ -19,10 +19,10 @@ use axum::middleware::from_fn;
 use axum::routing::{MethodFilter, MethodRouter, on};
 use magpie_access::Scope;
 
-use crate::access::authorize;
-use crate::audit;
+use crate::access::{accepted, authorize};
 use crate::extract::reject_query;
 use crate::state::SharedState;
+use crate::{audit, catch_up};
 
 pub(crate) struct Route {
     #[cfg(test)]
@@ -33,6 +33,7 @@ pub(crate) struct Route {
     /// Empty until declared, which only `admin` passes.
     pub(crate) scopes: &'static [Scope],
     pub(crate) takes_query: bool,
+    pub(crate) is_per_node: bool,
     pub(crate) audit_action: Option<&'static str>,
     #[cfg(test)]
     pub(crate) operation: operation::Operation,
@@ -80,6 +81,7 @@ impl Route {
             handler: on(filter, handler),
             scopes: &[],
             takes_query: false,
+            is_per_node: false,
             audit_action: None,
             #[cfg(test)]
             operation: H::operation(),
@@ -98,6 +100,13 @@ impl Route {
         self
     }
 
+    /// Declares that the result depends on the node. The handler must take the parameter `node`.
+    /// All other routes have the same result on every node.
+    pub(crate) const fn per_node(mut self) -> Self {
+        self.is_per_node = true;
+        self.with_query()
+    }
+
     /// Records each request in the audit log as `action`.
     pub(crate) const fn audited(mut self, action: &'static str) -> Self {
         self.audit_action = Some(action);
@@ -110,8 +119,21 @@ impl Route {
         self
     }
 
-    pub(crate) fn add_to(self, router: Router<SharedState>) -> Router<SharedState> {
+    pub(crate) fn add_to(
+        self,
+        router: Router<SharedState>,
+        state: &SharedState,
+    ) -> Router<SharedState> {
         let mut handler = self.handler;
+        // The routes of backends are called too often for another round trip, and their data is in
+        // the partitions.
+        let is_for_backends = accepted(self.scopes).any(|scope| scope == Scope::Backend);
+        if !self.is_per_node && !is_for_backends {
+            let state = SharedState::clone(state);
+            handler = handler.layer(from_fn(move |request, next| {
+                catch_up::before(SharedState::clone(&state), request, next)
+            }));
+        }
         if !self.takes_query {
             handler = handler.layer(from_fn(reject_query));
         }

@@ -23,7 +23,7 @@ use magpie_broker::Node;
 use magpie_cluster::Cluster;
 use magpie_dial::{TcpListener, TcpStream};
 use magpie_task::Backoff;
-use magpie_transport::Https;
+use magpie_transport::{Https, TrustedNetwork};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -87,6 +87,7 @@ impl Server {
             let listener = Listener {
                 router: router(Arc::clone(&state), &config, address),
                 https,
+                trusted_proxies: config.limits.trusted_proxies.as_slice().into(),
                 header_timeout: config.limits.header_timeout,
             };
             let accepting = listener.accept(socket, Arc::clone(&connections), audit.clone());
@@ -198,7 +199,7 @@ fn router(state: SharedState, config: &Config, address: SocketAddr) -> Router {
         .route("/", get(async || dashboard::page()))
         .nest(
             "/api/v1",
-            api::routes().fold(Router::new(), |router, route| route.add_to(router)),
+            api::routes().fold(Router::new(), |router, route| route.add_to(router, &state)),
         )
         .fallback(async || {
             ApiError::new(
@@ -261,6 +262,7 @@ async fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAddr), Error>
 struct Listener {
     router: Router,
     https: Option<Https>,
+    trusted_proxies: Arc<[TrustedNetwork]>,
     /// Also bounds the TLS handshake.
     header_timeout: Duration,
 }
@@ -280,6 +282,7 @@ impl Listener {
             let admitted = connections.admit().await;
             let caller = Caller {
                 remote,
+                local: stream.real().and_then(|it| it.local_addr().ok()),
                 audit: audit.clone(),
             };
             let displaced = admitted.displaced.clone();
@@ -309,7 +312,8 @@ impl Listener {
         let router = router.map_request(move |mut request: hyper::Request<Incoming>| {
             admitted.mark_used();
             request.extensions_mut().insert(Arc::clone(&admitted));
-            request.extensions_mut().insert(caller.clone());
+            let caller = caller.of_request(request.headers(), &self.trusted_proxies);
+            request.extensions_mut().insert(caller);
             request
         });
         let connection = http1::Builder::new()

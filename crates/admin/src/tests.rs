@@ -296,12 +296,27 @@ async fn what_does_not_exist_is_told_in_json() {
     }
 }
 
+#[tokio::test]
+async fn only_a_trusted_proxy_names_the_caller() {
+    let headers = "X-Forwarded-For: 192.0.2.1\r\nX-Forwarded-For: 192.0.2.2, 192.0.2.3\r\n";
+    for (proxy, expected) in [("127.0.0.1", "192.0.2.3:"), ("192.0.2.3", "127.0.0.1:")] {
+        let limits = Limits {
+            trusted_proxies: vec![proxy.parse().unwrap()],
+            ..Limits::default()
+        };
+        let server = with_limits("127.0.0.1:0", None, limits).await;
+        let body = check(&server, "GET /api/v1/whoami", headers, 200).await;
+        assert!(body.contains(&format!("\"remote\":\"{expected}")), "{body}");
+    }
+}
+
 /// A server on which nothing times out during a test.
 async fn with_two_connections() -> Server {
     let limits = Limits {
         max_connections: 2,
         header_timeout: Duration::from_secs(3600),
         request_timeout: Duration::from_secs(3600),
+        ..Limits::default()
     };
     with_limits("127.0.0.1:0", None, limits).await
 }

@@ -31,6 +31,7 @@ mod sessions;
 mod sink;
 mod status;
 pub(crate) mod table;
+mod target;
 mod top;
 mod trace;
 mod upgrade;
@@ -57,7 +58,7 @@ pub(crate) struct CtlArgs {
 #[derive(Subcommand, Debug)]
 enum Command {
     /// Show the status of the node, and of the cluster as it sees it
-    Status,
+    Status(target::Targets),
     /// List the alarms of all nodes: what is wrong now, and what to do
     Alarms,
     /// List the users who take most of each shared limit, in the whole cluster
@@ -79,7 +80,7 @@ enum Command {
     Undrain(drain::UndrainArgs),
     /// Reload the node's certificates and secrets, and report what failed
     ///
-    /// Only this node reloads. It also reopens its audit log. If a file is unusable, its previous value stays in use, and the exit code is 1.
+    /// The node also reopens its audit log. If a file is unusable, its previous value stays in use, and the exit code is 1.
     Reload(reload::ReloadArgs),
     /// Upgrade to the newest data format that all nodes support; afterwards, older releases cannot start
     Upgrade(upgrade::UpgradeArgs),
@@ -142,7 +143,7 @@ impl CtlArgs {
         }
         let node = self.http.node()?;
         match self.command {
-            Command::Status => status::status(&node, self.json),
+            Command::Status(targets) => status::status(&node, &targets, self.json),
             Command::Alarms => alarms::alarms(&node, self.json),
             Command::Top => top::top(&node, self.json),
             Command::Nodes => nodes::nodes(&node, self.json),

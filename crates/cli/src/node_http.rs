@@ -4,6 +4,7 @@ mod https;
 mod transport;
 
 use std::io::{self, BufRead, BufReader, Read};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,8 +16,9 @@ use hyper::header::{
     AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION, USER_AGENT,
 };
 use hyper::{Request, Uri};
+use hyper_util::client::legacy::connect::HttpInfo;
 use magpie_admin::api::ErrorBody;
-use magpie_admin::api::reload::Reloaded;
+use magpie_admin::api::reload::ReloadReport;
 use rustls::RootCertStore;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -242,8 +244,14 @@ impl NodeHttp {
     ///
     /// # Errors
     /// As [`get`](Self::get).
-    pub(crate) fn reload(&self) -> anyhow::Result<Reloaded> {
-        let response = match self.post_if_supported("/reload", Vec::new())? {
+    pub(crate) fn reload(&self, query: &str) -> anyhow::Result<ReloadReport> {
+        let response = if query.is_empty() {
+            self.post_if_supported("/reload", Vec::new())?
+        } else {
+            // Here, 404 means an unknown node.
+            self.change(Method::POST, &format!("/reload{query}"), Vec::new())?
+        };
+        let response = match response {
             response if response.status() == 409 => response,
             response if response.status() == 401 && self.token.is_some() && !self.has_key() => {
                 bail!(
@@ -253,7 +261,25 @@ impl NodeHttp {
             }
             answer => self.accepted(answer)?,
         };
-        self.parse(response)
+        let body: serde_json::Value = self.parse(response)?;
+        if let (Some(error), None) = (body["error"].as_str(), body.get("failed")) {
+            bail!("{}: {error}", self.address);
+        }
+        Ok(serde_json::from_value(body)?)
+    }
+
+    /// Whether requests are known to pass a proxy or an address translation, which may choose the
+    /// node: they arrive at another address than they were sent to.
+    pub(crate) fn is_proxied(&self) -> bool {
+        let compare = |response: Response| {
+            let sent = response.extensions().get::<HttpInfo>()?.remote_addr();
+            let caller: serde_json::Value = json(response).ok()?;
+            let arrived: SocketAddr = caller["local"].as_str()?.parse().ok()?;
+            let canonical = |it: SocketAddr| (it.ip().to_canonical(), it.port());
+            Some(canonical(sent) != canonical(arrived))
+        };
+        let response = self.fetch("/api/v1/whoami", self.token.as_deref());
+        response.ok().and_then(compare).unwrap_or(false)
     }
 
     fn parse<T: DeserializeOwned>(&self, response: Response) -> anyhow::Result<T> {

@@ -21,10 +21,23 @@ pub fn client(
     if !parsed.parse(request).is_ok_and(|it| it.is_complete()) {
         return proxy;
     }
-    // The fields are split as bytes. Skipping a field that is not UTF-8 would let a client hide the entry that the proxy appended to it.
-    let entries = (parsed.headers.iter().rev())
+    let values = (parsed.headers.iter())
         .filter(|field| field.name.eq_ignore_ascii_case("x-forwarded-for"))
-        .flat_map(|field| field.value.rsplit(|byte| *byte == b','));
+        .map(|field| field.value);
+    client_in(values, proxy, is_trusted)
+}
+
+/// As [`client`], from the values of a request's `X-Forwarded-For` fields, in their order.
+#[must_use]
+pub fn client_in<'a>(
+    values: impl DoubleEndedIterator<Item = &'a [u8]>,
+    proxy: SocketAddr,
+    is_trusted: impl Fn(IpAddr) -> bool,
+) -> SocketAddr {
+    // The fields are split as bytes. Skipping a field that is not UTF-8 would let a client hide the entry that the proxy appended to it.
+    let entries = values
+        .rev()
+        .flat_map(|value| value.rsplit(|byte| *byte == b','));
     let mut client = proxy;
     for hop in entries.map_while(address) {
         client = hop;

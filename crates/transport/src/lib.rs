@@ -17,7 +17,7 @@ mod websocket_config;
 pub use https::Https;
 pub use listener_config::{ClientCertificate, ListenerConfig};
 pub use magpie_framing::upgrade::Refusal as UpgradeRefusal;
-pub use network::TrustedNetwork;
+pub use network::{TrustedNetwork, forwarded_client};
 pub use opening::{OpeningError, begun, open, proxy_header};
 pub use peer::{Peer, Transport};
 pub use sockets::{BindError, Kind, Listener, Listening, bind, check_can_bind};

@@ -1,6 +1,6 @@
 //! An IP network in a setting.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
 use ipnet::IpNet;
@@ -16,6 +16,20 @@ impl TrustedNetwork {
     pub(crate) fn contains(self, address: IpAddr) -> bool {
         self.0.contains(&address.to_canonical())
     }
+}
+
+/// The client behind `peer`, by the values of `X-Forwarded-For`; `peer` itself unless it is trusted.
+#[must_use]
+pub fn forwarded_client<'a>(
+    peer: SocketAddr,
+    values: impl DoubleEndedIterator<Item = &'a [u8]>,
+    proxies: &[TrustedNetwork],
+) -> SocketAddr {
+    let is_trusted = |address| proxies.iter().any(|it| it.contains(address));
+    if !is_trusted(peer.ip()) {
+        return peer;
+    }
+    magpie_framing::forwarded::client_in(values, peer, is_trusted)
 }
 
 impl FromStr for TrustedNetwork {

@@ -6,10 +6,14 @@ mod wills;
 
 use std::time::Duration;
 
+use anyhow::ensure;
+use serde_json::json;
+
 use super::api::Request;
 use super::changes::acl_rule;
 use super::operator;
 use super::slowness::violates;
+use crate::machine::name_of;
 use crate::record::Violation;
 use crate::story::count;
 use crate::world::World;
@@ -17,6 +21,10 @@ use crate::world::World;
 /// One node is dead for `downtime`.
 pub(super) async fn observe(world: &World, downtime: Duration) -> Result<(), Violation> {
     operator::await_redundancy(world).await;
+    read_changes_everywhere(world)
+        .await
+        .map_err(violates("every node shows an answered change"))?;
+    count("permissions: changes are read on every node");
     if world.plan.has_chats() {
         chats::switch_receipts(world)
             .await
@@ -33,6 +41,23 @@ pub(super) async fn observe(world: &World, downtime: Duration) -> Result<(), Vio
         .await
         .map_err(violates("exactly the permitted wills are published"))?;
     count("permissions: wills are checked");
+    Ok(())
+}
+
+/// As a script does behind a load balancer.
+async fn read_changes_everywhere(world: &World) -> anyhow::Result<()> {
+    for node in world.nodes() {
+        for (method, is_banned) in [("PUT", true), ("DELETE", false)] {
+            let change = Request::new(method, "bans/user:listed").with(json!({}));
+            change.accepting(&[404]).insist(world).await;
+            let bans = Request::new("GET", "bans").text(node.index).await;
+            ensure!(
+                bans.contains("\"bans\"") && bans.contains("user:listed") == is_banned,
+                "after a {method} of a ban, {} lists {bans}",
+                name_of(node.index)
+            );
+        }
+    }
     Ok(())
 }
 

@@ -175,6 +175,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "broker",
             "cluster",
             "codec",
+            "config",
             "dial",
             "failpoint",
             "platform",

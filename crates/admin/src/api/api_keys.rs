@@ -1,5 +1,7 @@
 //! `/api-keys` and `/whoami`: the API keys of the cluster, and the caller's own.
 
+use std::net::SocketAddr;
+
 use axum::extract::State;
 use axum::http::header::CACHE_CONTROL;
 use axum::http::{HeaderName, StatusCode};
@@ -110,6 +112,10 @@ struct Caller {
     topics: Vec<String>,
     /// When the key expires, as Unix time in milliseconds; null: never.
     expires_ms: Option<u64>,
+    /// The caller's address, as the audit log records it.
+    remote: SocketAddr,
+    /// The node's address at which the request arrived. Behind a proxy, the caller used another.
+    local: Option<SocketAddr>,
 }
 
 async fn list(
@@ -171,13 +177,18 @@ async fn remove(
     }
 }
 
-async fn whoami(Extension(identity): Extension<Identity>) -> Json<Caller> {
+async fn whoami(
+    Extension(identity): Extension<Identity>,
+    Extension(origin): Extension<crate::caller::Caller>,
+) -> Json<Caller> {
     let key = identity.key.as_deref();
     Json(Caller {
         name: key.map(|key| key.name.clone()),
         scope: identity.scope().to_string(),
         topics: key.map(|key| key.topics.clone()).unwrap_or_default(),
         expires_ms: key.and_then(|key| key.expires_ms),
+        remote: origin.remote,
+        local: origin.local,
     })
 }
 

@@ -13,7 +13,8 @@ use magpie_codec::Text;
 use magpie_state::ClientId;
 use serde::{Deserialize, Serialize};
 
-use super::page::{Nodes, limit};
+use super::page::limit;
+use super::target::{Nodes, Targets};
 use crate::error::ApiError;
 use crate::extract::{Path, Query};
 use crate::peer_query::{self, MissingNode, PeerQuery};
@@ -28,7 +29,7 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/clients", list)
             .scopes(&[Read])
-            .with_query()
+            .per_node()
             .doc(
                 "listClients",
                 "List the clients connected to this node, or to any",
@@ -36,10 +37,15 @@ pub(super) fn routes() -> Vec<Route> {
             .response(200, "One page."),
         Route::get("/clients/{id}", show)
             .scopes(&[Read, Backend])
-            .doc("getClient", "Get a client connected to this node")
+            .per_node()
+            .doc(
+                "getClient",
+                "Get a client connected to this node, or to any",
+            )
             .parameter("id", "The client identifier.")
             .response(200, "The client.")
-            .response(404, "The client is not connected to this node."),
+            .response(404, "The client is not connected to a selected node.")
+            .response(503, "The client may be on a node that does not respond."),
     ]
 }
 
@@ -100,7 +106,7 @@ pub struct ClientList {
 pub struct Client {
     /// The client identifier.
     pub id: String,
-    /// With `nodes=all`: the name of the node that it is connected to.
+    /// With `node` or `nodes=all`: the name of the node that it is connected to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// The authenticated user name.
@@ -250,14 +256,37 @@ async fn list(
     }))
 }
 
+/// Requests one client of a node.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct OneClientQuery {
+    client: String,
+}
+
+impl PeerQuery for OneClientQuery {
+    const KIND: &'static str = "clients.one";
+    type Answer = Option<Client>;
+
+    async fn answer(self, state: &state::State) -> Result<Option<Client>, ApiError> {
+        let info = state.node()?.client(&client_id(&self.client)?);
+        Ok(info.as_ref().map(Client::from))
+    }
+}
+
 async fn show(
     State(state): State<SharedState>,
     Path(id): Path<String>,
+    Query(targets): Query<Targets>,
 ) -> Result<Json<Client>, ApiError> {
-    let node = state.node()?;
-    let client = client_id(&id)?;
-    let info = node.client(&client).ok_or_else(|| absent(&id))?;
-    Ok(Json(Client::from(&info)))
+    let query = OneClientQuery {
+        client: client_id(&id)?.to_string(),
+    };
+    let found = targets.find_client(&state, &id, query, |it| Some(it.as_ref()?.epoch));
+    let (node, client) = found.await?;
+    Ok(Json(Client {
+        node: (!targets.is_default()).then_some(node),
+        ..client.ok_or_else(|| absent(&id))?
+    }))
 }
 
 /// The first of all nodes' clients, by id, out of the first of each.

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::acl::preview::{AffectedClient, CLIENTS_MAX};
 use super::bans;
+use crate::catch_up::catch_up;
 use crate::error::ApiError;
 use crate::extract::Path;
 use crate::peer_query::{self, MissingNode, PeerQuery};
@@ -92,6 +93,7 @@ impl PeerQuery for DisconnectsQuery {
     type Answer = DisconnectPreview;
 
     async fn answer(self, state: &state::State) -> Result<DisconnectPreview, ApiError> {
+        catch_up(state).await;
         let (node, now) = (state.node()?, state.policy()?);
         let then = self.applied_to(&now)?;
         let foresight = node.foresee(&then, CLIENTS_MAX);

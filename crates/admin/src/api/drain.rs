@@ -16,6 +16,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::nodes;
+use super::target::{self, AMBIGUOUS, Target, UNKNOWN};
 use crate::audit::Details;
 use crate::error::ApiError;
 use crate::extract::Query;
@@ -29,20 +30,18 @@ const GUARDED_NODES_MIN: usize = 3;
 const CLAIM_WITHIN: Duration = Duration::from_secs(2);
 const CLAIM_POLL: Duration = Duration::from_millis(50);
 
-const UNKNOWN: &str = "There is no such node.";
-
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/drain", preview)
             .scopes(&[Read])
-            .with_query()
+            .per_node()
             .doc("previewDrain", "Show the effect of draining this node, and whether it would be refused")
             .response(200, "The effect of a drain.")
             .response(404, UNKNOWN)
-            .response(409, "The name is ambiguous."),
+            .response(409, AMBIGUOUS),
         Route::post("/drain", drain)
             .scopes(&[Admin])
-            .with_query()
+            .per_node()
             .audited("node.drain")
             .doc(
                 "drainNode",
@@ -54,7 +53,7 @@ pub(super) fn routes() -> Vec<Route> {
             .response(409, "Another node is down, draining or not ready in a cluster of three or more; or the name is ambiguous."),
         Route::delete("/drain", undrain)
             .scopes(&[Admin])
-            .with_query()
+            .per_node()
             .audited("node.undrain")
             .doc("undrainNode", "End the drain of this node. It accepts clients and leaderships again.")
             .response(202, "The node is not draining. `/readyz` shows when it accepts clients.")
@@ -79,14 +78,6 @@ pub struct DrainPreview {
     pub other_nodes_ready: usize,
     /// Why the drain would be refused without `force`; null if it would not.
     pub refusal: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(deny_unknown_fields)]
-struct Target {
-    /// The name or id of the node; by default the responding one.
-    node: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -171,21 +162,13 @@ async fn undrain(
     Ok((Extension(details), StatusCode::ACCEPTED))
 }
 
-/// Runs a command on the named node, or on this one. A load balancer does not let its caller choose a node, and never reaches a drained one.
+/// Runs a command on the named node, or on this one.
 async fn run(
     state: &state::State,
     node: Option<String>,
     command: DrainCommand,
 ) -> Result<Option<DrainPreview>, ApiError> {
-    let cluster = state.formed_cluster()?;
-    let member = node.map(|node| nodes::find(cluster, &node)).transpose()?;
-    let outcome = match member.filter(|member| !member.this) {
-        None => command.answer(state).await?,
-        Some(member) => {
-            let answer = peer_query::one(cluster, nodes::id_of(&member)?, &command).await;
-            answer.map_err(|error| ApiError::unavailable(&format!("{} {error}", member.name)))?
-        }
-    };
+    let outcome = target::ask(state, node.as_deref(), command).await?;
     outcome.map_err(|why| ApiError::new(StatusCode::CONFLICT, why))
 }
 

@@ -9,10 +9,10 @@ use magpie_codec::Text;
 use magpie_state::ClientId;
 use serde::{Deserialize, Serialize};
 
-use super::page::Scope;
+use super::target::Targets;
 use crate::error::ApiError;
 use crate::extract::{Path, Query};
-use crate::peer_query::{self, PeerQuery};
+use crate::peer_query::PeerQuery;
 use crate::route::Route;
 use crate::state::{self, SharedState};
 
@@ -20,13 +20,13 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::delete("/clients/{id}", kick)
             .scopes(&[Backend])
-            .with_query()
+            .per_node()
             .audited("client.kick")
             .doc("kickClient", "Disconnect a client of this node, or of any. An MQTT 5 client gets reason code 0x98. It may reconnect at once.")
             .parameter("id", "The client identifier.")
-            .response_of::<Kicked>(200, "With `nodes=all`: the connection is closing.")
-            .response(204, "Without `nodes=all`: the connection is closing.")
-            .response(404, "The client is not connected to this node, or with `nodes=all` to any.")
+            .response_of::<Kicked>(200, "With `node` or `nodes=all`: the connection is closing.")
+            .response(204, "Without either: the connection is closing.")
+            .response(404, "The client is not connected to a selected node.")
             .response(503, "The node is starting, or the client may be on a node that does not respond."),
     ]
 }
@@ -60,32 +60,15 @@ pub struct Kicked {
 async fn kick(
     State(state): State<SharedState>,
     Path(client): Path<String>,
-    Query(scope): Query<Scope>,
+    Query(targets): Query<Targets>,
 ) -> Result<Response, ApiError> {
-    let absent = |where_: &str| {
-        ApiError::not_found(format!("client \"{client}\" is not connected to {where_}"))
-    };
     let kick = KickQuery {
         client: client.clone(),
     };
-    if !scope.is_all() {
-        return match kick.answer(&state).await? {
-            true => Ok(StatusCode::NO_CONTENT.into_response()),
-            false => Err(absent("this node")),
-        };
+    let kicked = targets.find_client(&state, &client, kick, |was_there| was_there.then_some(0));
+    let (node, _) = kicked.await?;
+    if targets.is_default() {
+        return Ok(StatusCode::NO_CONTENT.into_response());
     }
-    let gathered = peer_query::all(state.formed_cluster()?, &kick).await;
-    if let Some((node, _)) = gathered.answers.iter().find(|(_, was_there)| *was_there) {
-        return Ok(Json(Kicked { node: node.clone() }).into_response());
-    }
-    match gathered.missing.first() {
-        None => Err(absent("any node")),
-        Some(missing) => {
-            let what = format!(
-                "client \"{client}\" is not on the nodes that answered, and {} {}",
-                missing.node, missing.error
-            );
-            Err(ApiError::unavailable(&what))
-        }
-    }
+    Ok(Json(Kicked { node }).into_response())
 }

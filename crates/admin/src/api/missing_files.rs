@@ -3,11 +3,13 @@
 use axum::extract::State;
 use axum::{Extension, Json};
 use magpie_access::Scope::Admin;
+use magpie_cluster::QueryError;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::audit::Details;
 use crate::error::ApiError;
+use crate::peer_query::MissingNode;
 use crate::route::Route;
 use crate::state::SharedState;
 
@@ -31,12 +33,28 @@ pub(super) fn routes() -> Vec<Route> {
 pub struct GivenUpFiles {
     /// The numbers of the partitions that had such files.
     pub partitions: Vec<u32>,
+    /// Nodes that could not be reached, and may still wait for files.
+    #[serde(default)]
+    pub missing: Vec<MissingNode>,
 }
 
 async fn give_up(
     State(state): State<SharedState>,
 ) -> Result<(Extension<Details>, Json<GivenUpFiles>), ApiError> {
-    let partitions = Vec::from_iter(state.formed_cluster()?.history.give_up_files().await?);
+    let cluster = state.formed_cluster()?;
+    let mut unreachable = cluster.status().members;
+    unreachable.retain(|it| !it.this && !it.reachable);
+    let missing = Vec::from_iter(unreachable.into_iter().map(|it| MissingNode {
+        node: it.name,
+        error: QueryError::Silent.to_string(),
+    }));
+    let partitions = Vec::from_iter(cluster.history.give_up_files().await?);
     let details = Details(json!({ "partitions": partitions }));
-    Ok((Extension(details), Json(GivenUpFiles { partitions })))
+    Ok((
+        Extension(details),
+        Json(GivenUpFiles {
+            partitions,
+            missing,
+        }),
+    ))
 }

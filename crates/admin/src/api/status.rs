@@ -1,5 +1,6 @@
 //! `/status`: this node, and the cluster as it sees it.
 
+use std::cmp::Reverse;
 use std::net::SocketAddr;
 
 use axum::Json;
@@ -10,23 +11,30 @@ use magpie_cluster::{ForeignSeed, GroupStatus, Readiness};
 use serde::{Deserialize, Serialize};
 
 use super::nodes;
+use super::target::{self, AMBIGUOUS, Targets, UNKNOWN};
 use crate::error::ApiError;
+use crate::extract::Query;
+use crate::peer_query::{self, MissingNode, PeerQuery};
 use crate::route::Route;
-use crate::state::SharedState;
+use crate::state::{self, SharedState};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/status", show)
             .scopes(&[Read])
+            .per_node()
             .doc(
                 "getStatus",
                 "Get the status of this node, and of the cluster as it sees it",
             )
-            .response(200, "The status."),
+            .response(200, "The status.")
+            .response(404, UNKNOWN)
+            .response(409, AMBIGUOUS),
     ]
 }
 
-/// A node, and the cluster as it sees it.
+/// A node, and the cluster as it sees it. With `nodes=all`, the fields `connections`, `clients`,
+/// `subscriptions`, `awaits_history` and `groups` cover all nodes, each group as its leader sees it.
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Status {
@@ -80,6 +88,9 @@ pub struct Status {
     /// Whether a replica on this node awaits history from a backup.
     #[serde(default)]
     pub awaits_history: bool,
+    /// With `nodes=all`: nodes that did not respond.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missing: Option<Vec<MissingNode>>,
 }
 
 /// A listener for MQTT over WebSocket.
@@ -182,14 +193,74 @@ pub struct Log {
     pub space: String,
 }
 
-async fn show(State(state): State<SharedState>) -> Result<Json<Status>, ApiError> {
+async fn show(
+    State(state): State<SharedState>,
+    Query(targets): Query<Targets>,
+) -> Result<Json<Status>, ApiError> {
+    let mut status = target::ask(&state, targets.node.as_deref(), StatusQuery {}).await?;
+    if targets.is_all() {
+        let gathered = peer_query::all(state.formed_cluster()?, &StatusQuery {}).await;
+        status.missing = Some(gathered.missing);
+        for (_, other) in gathered.answers {
+            if other.node_id != status.node_id {
+                status.include(other);
+            }
+        }
+    }
+    Ok(Json(status))
+}
+
+impl Status {
+    /// Adds the status of another node.
+    fn include(&mut self, other: Self) {
+        self.connections = self.connections.saturating_add(other.connections);
+        self.clients = self.clients.saturating_add(other.clients);
+        self.subscriptions = self.subscriptions.saturating_add(other.subscriptions);
+        self.awaits_history |= other.awaits_history;
+        self.last_backup_ms = self.last_backup_ms.max(other.last_backup_ms);
+        if let Some(member) = self.members.iter_mut().find(|it| it.id == other.node_id) {
+            // This is newer than its last ping.
+            member.draining = other.draining;
+        }
+        self.groups.extend(other.groups);
+        // The control group has no number, and comes first.
+        self.groups.sort_by_key(|it| {
+            let authority = (it.has_quorum, it.term, it.leading);
+            (it.group.parse::<u16>().ok(), Reverse(authority))
+        });
+        self.groups.dedup_by(|dropped, kept| {
+            let is_same = dropped.group == kept.group;
+            if is_same && dropped.compared.as_ref().is_some_and(|it| !it.equal) {
+                kept.compared = dropped.compared.take();
+            }
+            is_same
+        });
+    }
+}
+
+/// Requests the status of one node.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct StatusQuery {}
+
+impl PeerQuery for StatusQuery {
+    const KIND: &'static str = "status";
+    const IS_ABOUT_NODE: bool = true;
+    type Answer = Status;
+
+    async fn answer(self, state: &state::State) -> Result<Status, ApiError> {
+        of_this_node(state)
+    }
+}
+
+fn of_this_node(state: &state::State) -> Result<Status, ApiError> {
     let cluster = state.cluster()?;
     let status = cluster.status();
     let totals = state.node().ok().map(Node::totals);
     let count = |of: fn(&Totals) -> usize| totals.as_ref().map_or(0, of);
     // Not the readiness in `status`: a draining node is not ready, whatever the cluster reports.
     let readiness = state.readiness();
-    Ok(Json(Status {
+    Ok(Status {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         uptime_s: state.started.elapsed().as_secs(),
         ready: readiness == Readiness::Ready,
@@ -202,8 +273,8 @@ async fn show(State(state): State<SharedState>) -> Result<Json<Status>, ApiError
         clients: count(|totals| totals.clients),
         subscriptions: count(|totals| totals.subscriptions),
         filters: count(|totals| totals.filters),
-        websocket: websocket(&state, false).or_else(|| websocket(&state, true)),
-        websocket_tls: websocket(&state, true),
+        websocket: websocket(state, false).or_else(|| websocket(state, true)),
+        websocket_tls: websocket(state, true),
         cluster_id: status.cluster_id,
         node_id: status.node_id,
         node_name: status.node_name,
@@ -222,7 +293,8 @@ async fn show(State(state): State<SharedState>) -> Result<Json<Status>, ApiError
         foreign_seeds: status.foreign_seeds,
         under_replicated_partitions: status.under_replicated,
         awaits_history: cluster.history.is_awaited(),
-    }))
+        missing: None,
+    })
 }
 
 impl From<GroupStatus> for Group {
@@ -258,7 +330,7 @@ impl From<GroupStatus> for Group {
     }
 }
 
-fn websocket(state: &SharedState, tls: bool) -> Option<WebSocket> {
+fn websocket(state: &state::State, tls: bool) -> Option<WebSocket> {
     let node = state.node().ok()?;
     let Listening { ws, wss, .. } = node.listening();
     let address = if tls { wss } else { ws }?;

@@ -320,6 +320,8 @@ async fn set_limits(
     Body(NewLimits(limits)): Body<NewLimits>,
 ) -> Result<(StatusCode, Extension<Details>), ApiError> {
     check_limits(limits)?;
+    // A stale copy could make a change look unnecessary.
+    state.current_cluster().await?;
     let known = state.policy()?.user(&name).map(|user| user.limits);
     if known != Some(limits) {
         let change = Change::SetLimits {

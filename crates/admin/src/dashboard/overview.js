@@ -64,11 +64,14 @@ export async function show(main, { signal }) {
     make('div', { class: 'tiles' }, TILES.map(([key, text]) => make('div', { class: 'card tile' }, tiles[key], make('span', {}, text)))),
     make('div', { class: 'row spread' }, backup, choice), make('div', { class: 'columns' }, messages.element, clients.element),
     make('h2', {}, 'Nodes'), nodes, make('h2', {}, 'Resources'), resources(signal),
-    make('details', {}, make('summary', {}, 'Partitions, as this node sees them'), groups));
+    make('details', {}, make('summary', {}, 'Partitions'), groups));
 
   async function lookAtNodes() {
     try {
-      const [told, status] = await Promise.all([ask('nodes', { signal }), ask('status', { signal })]);
+      // A node has only some of the partitions. One that is starting, or runs 0.5.0, cannot report the others.
+      const status = await ask('status?nodes=all', { signal }).catch(() => ask('status', { signal }));
+      // Afterwards, because a slow node delays the status, and rates need the time of their sample.
+      const told = await ask('nodes', { signal });
       const members = told.nodes.map((node) => (isSilent(node, silent) ? { ...node, state: 'silent', load: null } : node));
       const loads = new Map(members.filter((node) => node.load).map((node) => [node.id, node.load]));
       const sample = { at: performance.now(), loads, leaders: status.groups.map((group) => group.leader) };

@@ -19,6 +19,7 @@ curl -H "Authorization: Bearer $MAGPIE_API_TOKEN" 'http://127.0.0.1:9883/api/v1/
   have one of the route's scopes; the token is `admin`. The [health checks](../guides/load-balancer.md#health-checks) and [`/metrics`](metrics.md) are outside `/api/v1` and need neither.
 - **Requests.** Bodies are JSON, with `Content-Type: application/json`. Percent-encode path parameters (`chat%2F42`). Unknown parameters and fields are rejected.
 - **Paging.** A list returns at most `limit` entries. Pass its `next` as `after` to get the next page; `next` is null on the last one.
+- **Nodes.** A route about "this node" takes `node=NAME`, and most take `nodes=all`. Use them [through a load balancer](../guides/load-balancer.md#the-api-and-magpie-ctl).
 - **Partial results.** `missing` lists the nodes that did not respond. Their part is not in the response.
 - **Audit log.** Routes with an audit action are recorded in the audit log under that name.
 - **Errors** have the body `{"error": "what is wrong", "field": "the parameter or field, if it is about one"}`. Any route can answer:

@@ -4,11 +4,13 @@ use anyhow::{anyhow, bail};
 use clap::{Args, Subcommand};
 use magpie_admin::api::MissingNode;
 use magpie_admin::api::clients::{Client, ClientList};
+use magpie_admin::api::status::Status;
 use serde_json::json;
 
 use super::nodes::members;
 use super::paged::warn_missing;
 use super::table::Table;
+use super::target::ignores_names;
 use crate::node_http::{NodeHttp, segment};
 
 mod show;
@@ -63,6 +65,8 @@ enum Command {
 struct Found {
     clients: Vec<Client>,
     total: usize,
+    /// The name of the responding node, if the operator selected none.
+    only: Option<String>,
 }
 
 impl ClientsArgs {
@@ -71,11 +75,15 @@ impl ClientsArgs {
             return show::show(node, client, json);
         }
         let found = match (&self.node, self.all_nodes) {
-            (Some(_), _) => self.of_named(node)?,
+            (Some(name), _) => self.of_named(node, name)?,
             (None, true) => self.of_all(node)?,
             (None, false) => self.of_one(node)?,
         };
-        let Found { clients, total } = found;
+        let Found {
+            clients,
+            total,
+            only,
+        } = found;
         if json {
             println!("{:#}", json!({ "clients": clients, "total": total }));
             return Ok(());
@@ -84,22 +92,27 @@ impl ClientsArgs {
         if total > clients.len() {
             println!("{} of {total}; --limit shows more", clients.len());
         }
-        if !self.all_nodes && self.node.is_none() {
-            eprintln!("(this node only; --all-nodes shows the whole cluster)");
+        if let Some(name) = only {
+            eprintln!("({name} only; --all-nodes shows the whole cluster)");
         }
         Ok(())
     }
 
     fn of_one(&self, node: &NodeHttp) -> anyhow::Result<Found> {
-        let name = members(node)?.into_iter().find(|member| member.this);
+        let status: Status = node.get("/status")?;
         let mut found = Found::default();
-        found.add(self.page(node)?, name.map(|member| member.name));
+        if ignores_names(&status) {
+            found.add(self.page(node)?, Some(status.node_name.clone()));
+        } else {
+            found = self.of_named(node, &status.node_id)?;
+        }
+        found.only = Some(status.node_name);
         Ok(found)
     }
 
     /// Fails if the named node does not respond, because an empty list would be wrong.
-    fn of_named(&self, node: &NodeHttp) -> anyhow::Result<Found> {
-        let page = self.page_of_all(node, self.limit)?;
+    fn of_named(&self, node: &NodeHttp, name: &str) -> anyhow::Result<Found> {
+        let page = self.page_of(node, &format!("node={}&", segment(name)), self.limit)?;
         if let Some(MissingNode { node, error }) = page.missing.iter().flatten().next() {
             bail!("{node} {error}");
         }
@@ -114,12 +127,13 @@ impl ClientsArgs {
         let up = || members.iter().filter(|member| member.state == "up");
         let limit = self.limit.saturating_mul(up().count().max(1));
         let mut found = Found::default();
-        let missing = match self.page_of_all(node, limit) {
+        let missing = match self.page_of(node, "nodes=all&", limit) {
             Ok(mut page) => {
                 let missing = page.missing.take();
                 found.add(page, None);
                 missing.unwrap_or_default()
             }
+            Err(error) if !error.to_string().contains(OLDER) => return Err(error),
             // A node of 0.1.0 ignores a parameter that it does not know.
             Err(error) => {
                 let own = members.iter().find(|member| member.this);
@@ -158,9 +172,9 @@ impl ClientsArgs {
         Ok(found)
     }
 
-    /// The clients of all nodes, as one of them knows.
-    fn page_of_all(&self, node: &NodeHttp, limit: usize) -> anyhow::Result<ClientList> {
-        let page = self.read(node, "nodes=all&", 1000, limit)?;
+    /// The clients of the nodes that `scope` selects.
+    fn page_of(&self, node: &NodeHttp, scope: &str, limit: usize) -> anyhow::Result<ClientList> {
+        let page = self.read(node, scope, 1000, limit)?;
         if page.missing.is_none() {
             bail!("the node {OLDER}, which knows its own clients only; upgrade it");
         }
@@ -211,7 +225,6 @@ impl ClientsArgs {
             ("user", &self.user),
             ("search", &self.search),
             ("address", &self.address),
-            ("node", &self.node),
         ] {
             if let Some(value) = value {
                 filters += &format!("&{name}={}", segment(value));

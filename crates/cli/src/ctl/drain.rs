@@ -2,19 +2,23 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use clap::Args;
 use magpie_admin::api::drain::DrainPreview;
 use magpie_admin::api::status::Status;
 use serde::Deserialize;
 use serde_json::json;
 
+use super::paged::warn_missing;
 use super::preview::{Care, Preview};
+use super::target::{Target, ignores_names};
 use crate::node_http::NodeHttp;
 
 /// The flags of a drain.
 #[derive(Args, Debug)]
 pub(super) struct DrainArgs {
+    #[command(flatten)]
+    target: Target,
     /// Seconds to wait until the node is drained
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     timeout: u64,
@@ -28,6 +32,8 @@ pub(super) struct DrainArgs {
 /// The flags of an undrain.
 #[derive(Args, Debug)]
 pub(super) struct UndrainArgs {
+    #[command(flatten)]
+    target: Target,
     /// Seconds to wait until the node is ready
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     timeout: u64,
@@ -46,19 +52,19 @@ impl DrainArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         // A load balancer may send each request to another node, and none to a draining one. So all requests name the node.
         let before: Status = node.get("/status")?;
-        if is_set_aside(&before) {
+        let id = self.target.id(&before)?;
+        if let Some(member) = before.members.iter().find(|it| it.id == id && it.set_aside) {
             eprintln!(
                 "magpie: {} is slow and set aside; a drain keeps it out of service after it recovers",
-                before.node_name
+                member.name
             );
         }
-        let id = before.node_id;
         let named = format!("/drain?node={id}");
         let effect = node.get::<DrainPreview>(&named);
         let refusal = effect.as_ref().ok().and_then(|it| it.refusal.clone());
         let refusal = refusal.filter(|_| !self.force);
         // A node of an older release has no preview, refuses no drain, and rejects the parameters.
-        let has_preview = effect.is_ok();
+        let has_preview = !ignores_names(&before);
         // The operator is not asked about a drain that is refused. A dry run shows the effect, and then fails as the real run would.
         let is_confirmed = (refusal.is_none() || self.care.dry_run)
             && self.care.confirms(effect.map(|it| preview(&it)), json)?;
@@ -109,22 +115,28 @@ impl DrainArgs {
 
 impl UndrainArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-        let read_status = || node.get::<Status>("/status");
-        let before = read_status()?;
-        let version = before.version;
-        if matches!(version.as_str(), "0.1.0" | "0.2.0") {
+        let before: Status = node.get("/status")?;
+        if ignores_names(&before) {
+            let version = before.version;
             bail!("the node runs release {version}, which cannot end a drain; restart it");
         }
-        // Behind a load balancer, the node that answers is not the drained one.
-        let draining = before.members.iter().filter(|it| it.draining);
-        for other in draining.filter(|it| !before.draining && it.state == "up") {
-            eprintln!(
-                "magpie: {} is not draining, but {} is: run this command on that node, or give its address with --http",
-                before.node_name, other.name
-            );
+        let id = self.target.id(&before)?;
+        if self.target.node.is_none() && !before.draining {
+            check_others(node, &before)?;
         }
-        node.delete("/drain")?;
-        let status = wait(self.timeout, read_status, |it| it.ready || is_set_aside(it))?;
+        if !node.delete(&format!("/drain?node={id}"))? {
+            bail!("node {id} is no longer a member of the cluster");
+        }
+        let read_status = || {
+            // Release 0.5.0 rejects the parameter, so it is only sent if it is needed.
+            let status: Status = node.get("/status")?;
+            if status.node_id == id {
+                return Ok(status);
+            }
+            node.get(&format!("/status?node={id}"))
+        };
+        let status = wait(self.timeout, read_status, |it| it.ready || is_set_aside(it))
+            .context("the drain has ended, but it is unknown whether the node is ready")?;
         let name = &status.node_name;
         if is_set_aside(&status) {
             bail!(
@@ -140,6 +152,30 @@ impl UndrainArgs {
         }
         Ok(())
     }
+}
+
+/// Reports the nodes that are draining, when the responding one is not. Through a load balancer
+/// that is an error, because the operator did not choose the responding node.
+fn check_others(node: &NodeHttp, responding: &Status) -> anyhow::Result<()> {
+    let all = node.is_proxied().then(|| node.get("/status?nodes=all"));
+    let all: Option<Status> = all.transpose()?;
+    let status = all.as_ref().unwrap_or(responding);
+    status.missing.iter().flatten().for_each(warn_missing);
+    for other in status
+        .members
+        .iter()
+        .filter(|it| it.draining && it.state == "up")
+    {
+        let problem = format!(
+            "{} is not draining, but {1} is: run magpie ctl undrain --node {1}",
+            responding.node_name, other.name
+        );
+        if all.is_some() {
+            bail!(problem);
+        }
+        eprintln!("magpie: {problem}");
+    }
+    Ok(())
 }
 
 fn is_set_aside(status: &Status) -> bool {

@@ -4,6 +4,7 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use magpie_admin::api::missing_files::GivenUpFiles;
 
+use super::paged::warn_missing;
 use super::question::{can_be_asked, confirm};
 use crate::node_http::NodeHttp;
 
@@ -26,7 +27,11 @@ impl GiveUpFilesArgs {
         }
         let response = node.delete_with_response("/missing-files")?;
         let response = response.context("the node runs a release without this command")?;
-        let GivenUpFiles { partitions } = serde_json::from_value(response.clone())?;
+        let GivenUpFiles {
+            partitions,
+            missing,
+        } = serde_json::from_value(response.clone())?;
+        missing.iter().for_each(warn_missing);
         if json {
             println!("{response:#}");
         } else if partitions.is_empty() {

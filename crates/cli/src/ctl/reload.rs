@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::Args;
-use magpie_admin::api::reload::Reloaded;
+use magpie_admin::api::reload::{ReloadReport, Reloaded};
 
+use super::target::Targets;
 use crate::node_http::HttpArgs;
 use crate::start::reload_socket;
 
@@ -16,28 +17,54 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Args, Debug)]
 pub(super) struct ReloadArgs {
     /// Reach the node by its process id instead of the HTTP API. This needs no API token, but the node's user or root (Linux only)
-    #[arg(long, value_name = "PID")]
+    #[arg(long, value_name = "PID", conflicts_with_all = ["node", "all_nodes"])]
     pid: Option<u32>,
+    #[command(flatten)]
+    targets: Targets,
 }
 
 impl ReloadArgs {
     pub(super) fn run(&self, http: &HttpArgs, json: bool) -> anyhow::Result<()> {
-        let result: Reloaded = match self.pid {
-            Some(pid) => reload_socket::request(pid, TIMEOUT)?,
-            None => http.node()?.within(TIMEOUT).reload()?,
+        let report = match self.pid {
+            Some(pid) => reload_socket::request(pid, TIMEOUT)?.into(),
+            None => self.request(http)?,
         };
         if json {
-            println!("{:#}", serde_json::to_value(&result)?);
-        } else {
-            print!("{}", summary(&result));
+            println!("{:#}", serde_json::to_value(&report)?);
         }
-        for warning in &result.warnings {
-            eprintln!("magpie: warning: {}: {}", warning.setting, warning.message);
+        if report.nodes.is_empty() {
+            print_result("", &report.result, json);
         }
-        match result.error() {
+        for it in &report.nodes {
+            print_result(&format!("{}: ", it.node), &it.result, json);
+        }
+        match report.error() {
             Some(error) => bail!(error),
             None => Ok(()),
         }
+    }
+
+    fn request(&self, http: &HttpArgs) -> anyhow::Result<ReloadReport> {
+        let node = http.node()?;
+        let query = self.targets.query();
+        if query.is_empty() && node.is_proxied() {
+            eprintln!(
+                "magpie: warning: only one node behind this address reloads; use --all-nodes"
+            );
+        }
+        node.within(TIMEOUT).reload(&query)
+    }
+}
+
+/// Prints each line after `prefix`; with `json`, only the warnings.
+fn print_result(prefix: &str, result: &Reloaded, json: bool) {
+    if !json {
+        for line in summary(result).lines() {
+            println!("{prefix}{line}");
+        }
+    }
+    for it in &result.warnings {
+        eprintln!("magpie: warning: {prefix}{}: {}", it.setting, it.message);
     }
 }
 

@@ -9,14 +9,16 @@ use magpie_cluster::{ForeignSeed, SecretMatch};
 use serde_json::Value;
 
 use super::nodes::{shown_state, state_with_cause};
+use super::paged::warn_missing;
 use super::table::{Table, or_dash};
+use super::target::Targets;
 use crate::node_http::NodeHttp;
 
 /// A slow partition must not hold up the status.
 const AWAITED_WITHIN: Duration = Duration::from_secs(1);
 
-pub(super) fn status(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-    let value: Value = node.get("/status")?;
+pub(super) fn status(node: &NodeHttp, targets: &Targets, json: bool) -> anyhow::Result<()> {
+    let value: Value = node.get(&format!("/status{}", targets.query()))?;
     if json {
         println!("{value:#}");
     } else {
@@ -27,6 +29,7 @@ pub(super) fn status(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
             status.awaits_history =
                 awaited.is_ok_and(|it: AwaitedHistory| !it.partitions.is_empty());
         }
+        status.missing.iter().flatten().for_each(warn_missing);
         print!("{}", text(&status));
     }
     Ok(())

@@ -46,14 +46,6 @@ fn converse(mut stream: TcpStream, answer: fn(&str) -> Value) {
     );
 }
 
-fn nodes() -> Value {
-    let node = |name: &str| {
-        json!({ "id": name, "name": name, "state": "up", "cluster_addr": "", "mqtt_addr": "", "http_addr": "127.0.0.1:9", "voter": true,
-                "this": name == "node1", "version": "0.1.0" })
-    };
-    json!({ "nodes": [node("node1"), node("node2")] })
-}
-
 fn client(id: &str) -> Value {
     json!({ "id": id, "remote": "127.0.0.1:1", "version": "5.0", "connected_at_ms": 1, "last_seen_ms": 1, "keep_alive_s": 60, "epoch": 1,
             "subscriptions": 0, "messages_received": 0, "bytes_received": 0, "messages_sent": 0, "bytes_sent": 0, "waiting": 0 })
@@ -72,16 +64,19 @@ fn parameter<'a>(asked: &'a str, name: &str) -> Option<&'a str> {
 fn a_limit_may_be_more_than_a_node_tells_at_once() {
     const CLIENTS: usize = 25_000;
     let node = serve(|asked| {
-        if asked == "GET /nodes" {
-            return nodes();
+        if asked == "GET /status" {
+            return json!({ "version": "0.5.0", "uptime_s": 1, "ready": true, "not_ready": "", "draining": false, "connections": 0, "clients": 0,
+                           "subscriptions": 0, "filters": 0, "node_id": "1", "node_name": "node1", "members": [], "groups": [], "routes": 0 });
         }
+        // A load balancer may send each page to another node.
+        assert_eq!(parameter(asked, "node"), Some("1"));
         let limit = parameter(asked, "limit").unwrap().parse::<usize>().unwrap();
         let from = parameter(asked, "after").map_or(0, |after| after.parse::<usize>().unwrap());
         let upto = CLIENTS.min(from + limit.clamp(1, 10_000));
         let clients: Vec<Value> = (from + 1..=upto)
             .map(|id| client(&format!("{id:05}")))
             .collect();
-        json!({ "clients": clients, "total": CLIENTS, "next": (upto < CLIENTS).then(|| format!("{upto:05}")) })
+        json!({ "clients": clients, "total": CLIENTS, "missing": [], "next": (upto < CLIENTS).then(|| format!("{upto:05}")) })
     });
     for (limit, expected) in [("50000", CLIENTS), ("12000", 12_000), ("7", 7)] {
         let (code, out, error) = run(&["ctl", "--http", &node, "clients", "--limit", limit]);

@@ -18,8 +18,6 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tonic::{Code, Request, Status};
 
-/// The timeout of a query.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// The timeout for a node that has not answered recent pings. It is still queried, because it may just have recovered.
 const SILENT_WITHIN: Duration = Duration::from_millis(500);
 /// The timeout for a withdrawn node in a query to all, and for confirming that it is withdrawn.
@@ -73,6 +71,9 @@ pub struct NodeQueries {
 }
 
 impl NodeQueries {
+    /// The usual timeout of a query.
+    pub const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
     /// Creates the handle; it starts no task.
     pub(crate) fn new(partitions: &Partitions, plane: &ControlPlane) -> Self {
         Self {
@@ -130,7 +131,7 @@ impl NodeQueries {
             let within = if withdrawn.contains(&node) {
                 WITHDRAWN_WITHIN
             } else {
-                ANSWER_WITHIN
+                Self::ANSWER_WITHIN
             };
             let answer = tokio::time::timeout(within, self.ask(node, kind, question.clone()));
             async move {
@@ -160,6 +161,20 @@ impl NodeQueries {
         kind: &'a str,
         question: Bytes,
     ) -> BoxFuture<'a, Result<Bytes, QueryError>> {
+        self.ask_within(node, kind, question, Self::ANSWER_WITHIN)
+    }
+
+    /// As [`ask`](Self::ask), with this timeout for a member that answers pings.
+    ///
+    /// # Errors
+    /// [`QueryError`].
+    pub fn ask_within<'a>(
+        &'a self,
+        node: NodeId,
+        kind: &'a str,
+        question: Bytes,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<Bytes, QueryError>> {
         Box::pin(async move {
             if question.len() > QUESTION_BYTES_MAX {
                 let why = format!("the query exceeds {QUESTION_BYTES_MAX} bytes");
@@ -167,11 +182,11 @@ impl NodeQueries {
             }
             if node == self.partitions.local.node {
                 let answer = self.answer(kind.to_owned(), question);
-                let answer = tokio::time::timeout(ANSWER_WITHIN, answer).await;
+                let answer = tokio::time::timeout(within, answer).await;
                 return answer.unwrap_or(Err(QueryError::Silent));
             }
             let within = match self.is_heard(node) {
-                true => ANSWER_WITHIN,
+                true => within,
                 false => SILENT_WITHIN,
             };
             let channel = self.partitions.channels.to(node, Purpose::Operators);

@@ -64,7 +64,7 @@ const OWN: &[(&str, &str)] = &[
     ),
     ("sys_topics", "interval"),
     ("websocket", "path origins trusted_proxies"),
-    ("http", "max_connections"),
+    ("http", "max_connections trusted_proxies"),
 ];
 
 /// The values that a node has started with, and where it read them.

@@ -10,7 +10,8 @@ use magpie_broker::{AnonymousAccess, Loser, Loss};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::api::page::Scope;
+use crate::api::target::{self, AMBIGUOUS, Targets, UNKNOWN};
+use crate::catch_up::catch_up;
 use crate::error::ApiError;
 use crate::extract::{Body, LIST_BYTES_MAX, Query};
 use crate::peer_query::{self, MissingNode, PeerQuery};
@@ -24,9 +25,11 @@ pub(in crate::api) fn routes() -> Vec<Route> {
     vec![
         Route::post("/acl/preview", show)
             .scopes(&[Admin])
-            .with_query()
+            .per_node()
             .body_bytes_max(LIST_BYTES_MAX)
             .doc("previewRules", "Show which clients would lose access through a change of the ACL rules. Nothing is changed.")
+            .response(404, UNKNOWN)
+            .response(409, AMBIGUOUS)
             .response(200, "The effect of the change."),
     ]
 }
@@ -109,6 +112,7 @@ impl PeerQuery for PreviewQuery {
     type Answer = AclPreview;
 
     async fn answer(self, state: &state::State) -> Result<AclPreview, ApiError> {
+        catch_up(state).await;
         let now = state.policy()?;
         let then = self.applied_to(&now)?;
         let node = state.node()?;
@@ -133,10 +137,11 @@ impl PeerQuery for PreviewQuery {
 
 async fn show(
     State(state): State<SharedState>,
-    Query(scope): Query<Scope>,
+    Query(targets): Query<Targets>,
     Body(RuleChange { add, remove }): Body<RuleChange>,
 ) -> Result<Json<AclPreview>, ApiError> {
     let add = super::rules_of(add)?;
+    catch_up(&state).await;
     for rule in add.iter().cloned() {
         state
             .formed_cluster()?
@@ -144,8 +149,12 @@ async fn show(
             .check_format(Change::AddRule { rule })?;
     }
     let changes = PreviewQuery { add, remove };
-    if !scope.is_all() {
-        return changes.answer(&state).await.map(Json);
+    if !targets.is_all() {
+        // Checked here too, or an invalid change would look like a failure of the other node.
+        changes.clone().applied_to(&*state.policy()?)?;
+        return target::ask(&state, targets.node.as_deref(), changes)
+            .await
+            .map(Json);
     }
     let (cluster, now) = (state.formed_cluster()?, state.policy()?);
     let (gathered, away) = tokio::join!(

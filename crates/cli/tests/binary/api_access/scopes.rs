@@ -321,7 +321,10 @@ fn a_publish_key_stays_within_its_topics_and_names_no_sender() {
     publish(&backend, &signed, 200);
     audited(&node, &[r#""user":"feed""#, "outside the topics", "chat/1"]);
     let caller = json!({ "name": "feed", "scope": "publish", "topics": ["news/#", "+/feed", "$own/a"], "expires_ms": null });
-    assert_eq!(node.http.with(&key).get("/whoami"), caller);
+    let found = node.http.with(&key).get("/whoami");
+    for (field, value) in caller.as_object().unwrap() {
+        assert_eq!(found.get(field), Some(value), "{field}");
+    }
 }
 
 #[test]

@@ -8,6 +8,7 @@ use magpie_state::{ClientId, PartitionId, StoredSubscription, any_covering};
 use serde::{Deserialize, Serialize};
 
 use super::{CLIENTS_MAX, PreviewQuery};
+use crate::catch_up::catch_up;
 use crate::error::ApiError;
 use crate::peer_query::{self, PeerQuery};
 use crate::state;
@@ -88,6 +89,7 @@ impl PeerQuery for OfflinePreviewQuery {
     type Answer = OfflinePreview;
 
     async fn answer(self, state: &state::State) -> Result<OfflinePreview, ApiError> {
+        catch_up(state).await;
         let now = state.policy()?;
         let then = self.changes.applied_to(&now)?;
         let partitions: Vec<_> = self.partitions.into_iter().map(PartitionId).collect();

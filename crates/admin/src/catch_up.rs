@@ -1,0 +1,32 @@
+//! Lets a request see the changes that an earlier one has made through another node.
+//!
+//! Each node reads users, rules and members from its own copy of the control state, which lags.
+//! Behind a load balancer, a script would otherwise not find the user that it has just added.
+
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::middleware::Next;
+use axum::response::Response;
+use magpie_cluster::Readiness;
+
+use crate::state::{SharedState, State};
+
+/// Well below the timeout of a query between nodes, which may include this wait.
+const WITHIN: Duration = Duration::from_secs(1);
+
+/// Waits until this node has applied what the control group has committed so far.
+///
+/// It never fails, because operators need the last known state when the quorum is lost. A node that
+/// is not ready does not wait: load balancers use it only in that case.
+pub(crate) async fn catch_up(state: &State) {
+    if state.readiness() == Readiness::Ready {
+        let _ = tokio::time::timeout(WITHIN, state.current_cluster()).await;
+    }
+}
+
+/// Middleware that catches up before the handler runs.
+pub(crate) async fn before(state: SharedState, request: Request, next: Next) -> Response {
+    catch_up(&state).await;
+    next.run(request).await
+}
