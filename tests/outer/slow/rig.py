@@ -2,22 +2,17 @@
 
 import asyncio
 import contextlib
-import csv
-import re
-import subprocess
 from pathlib import Path
 from typing import Any
 
-from balancer import can_connect
 from chats.rig import call
+from compose_balancer import Balancer
 from disks import Disks
 from links import Links
 from login_services import SECRET
 from network import Network
 from nodes import Cluster, Node, free_ports, http
 from report import wait_until
-
-HAPROXY_CONFIGURATION = Path(__file__).resolve().parents[3] / "deploy/compose/haproxy.cfg"
 
 
 class Rig:
@@ -48,46 +43,6 @@ class Rig:
 
     def victim(self, leads_control: bool) -> Node:
         return next(node for node in self.nodes if ("control" in led_by(node)) == leads_control)
-
-
-class Balancer:
-    """HAProxy. Only the addresses differ from the shipped configuration."""
-
-    def __init__(self, cluster: Cluster, stack: contextlib.ExitStack) -> None:
-        self.nodes = {node.name: node for node in cluster.nodes}
-        self.port = free_ports(3)
-        self.socket = cluster.home / "haproxy.sock"
-        text = HAPROXY_CONFIGURATION.read_text()
-        text = re.sub(r"^resolvers .*\n( .*\n)+| resolvers .*", "", text, flags=re.MULTILINE)
-        text = re.sub(r"(server (node\d)\S*) (\S+)(.*)", self._server, text)
-        for offset, address in enumerate(('":${MQTT_INSIDE}"', '":${WEBSOCKET_INSIDE}"', ":9883")):
-            text = text.replace(f"bind {address}", f"bind 127.0.0.1:{self.port + offset}")
-        configuration = cluster.home / "haproxy.cfg"
-        configuration.write_text(f"{text}\nglobal\n    stats socket {self.socket}\n")
-        with (cluster.home / "haproxy.log").open("w") as log:
-            process = stack.enter_context(subprocess.Popen(["haproxy", "-db", "-f", configuration], stdout=log, stderr=log))
-        stack.callback(process.kill)
-        wait_until("HAProxy listens", 30, lambda: can_connect(self.port + 2))
-
-    def _server(self, line: re.Match[str]) -> str:
-        server, name, address, options = line.groups()
-        if node := self.nodes.get(name):
-            return f"{server} {node.host}:{node.http if address.endswith(':9883') else node.mqtt}{options}"
-        return ""
-
-    async def serving(self) -> set[Node]:
-        rows = csv.DictReader((await self._query("show stat api 4 -1")).splitlines())
-        return {self.nodes[row["svname"]] for row in rows if row["status"].startswith("UP")}
-
-    async def node_of(self, client_port: int) -> Node | None:
-        found = re.search(rf"src=127.0.0.1:{client_port} .* srv=(node\d)", await self._query("show sess"))
-        return self.nodes[found[1]] if found else None
-
-    async def _query(self, command: str) -> str:
-        reader, writer = await asyncio.open_unix_connection(self.socket)
-        with contextlib.closing(writer):
-            writer.write(f"{command}\n".encode())
-            return (await reader.read()).decode()
 
 
 def led_by(node: Node) -> set[str]:

@@ -1,0 +1,56 @@
+"""The load balancer of deploy/compose, in front of nodes that run as processes."""
+
+import asyncio
+import contextlib
+import csv
+import re
+import subprocess
+from pathlib import Path
+
+from balancer import can_connect
+from nodes import Cluster, Node, free_ports
+from report import wait_until
+
+HAPROXY_CONFIGURATION = Path(__file__).resolve().parents[2] / "deploy/compose/haproxy.cfg"
+
+
+class Balancer:
+    """HAProxy. Only the addresses differ from the configuration `text`, by default the shipped one."""
+
+    def __init__(self, cluster: Cluster, stack: contextlib.ExitStack, text: str = "") -> None:
+        self.nodes = {node.name: node for node in cluster.nodes}
+        self.port = free_ports(3)
+        self.http = self.port + 2
+        self.log = cluster.home / f"haproxy-{self.port}.log"
+        self.socket = self.log.with_suffix(".sock")
+        text = text or HAPROXY_CONFIGURATION.read_text()
+        text = re.sub(r"^resolvers .*\n( .*\n)+| resolvers .*", "", text, flags=re.MULTILINE)
+        text = re.sub(r"(server (node\d)\S*) (\S+)(.*)", self._server, text)
+        for offset, address in enumerate(('":${MQTT_INSIDE}"', '":${WEBSOCKET_INSIDE}"', ":9883")):
+            text = text.replace(f"bind {address}", f"bind 127.0.0.1:{self.port + offset}")
+        configuration = self.log.with_suffix(".cfg")
+        configuration.write_text(f"{text}\nglobal\n    stats socket {self.socket}\n")
+        with self.log.open("w") as log:
+            process = stack.enter_context(subprocess.Popen(["haproxy", "-db", "-f", configuration], stdout=log, stderr=log))
+        stack.callback(process.kill)
+        wait_until("HAProxy listens", 30, lambda: can_connect(self.http))
+
+    def _server(self, line: re.Match[str]) -> str:
+        server, name, address, options = line.groups()
+        if node := self.nodes.get(name):
+            return f"{server} {node.host}:{node.http if address.endswith(':9883') else node.mqtt}{options}"
+        return ""
+
+    async def serving(self) -> set[Node]:
+        rows = csv.DictReader((await self._query("show stat api 4 -1")).splitlines())
+        return {self.nodes[row["svname"]] for row in rows if row["status"].startswith("UP")}
+
+    async def node_of(self, client_port: int) -> Node | None:
+        found = re.search(rf"src=127.0.0.1:{client_port} .* srv=(node\d)", await self._query("show sess"))
+        return self.nodes[found[1]] if found else None
+
+    async def _query(self, command: str) -> str:
+        reader, writer = await asyncio.open_unix_connection(self.socket)
+        with contextlib.closing(writer):
+            writer.write(f"{command}\n".encode())
+            return (await reader.read()).decode()
