@@ -225,8 +225,8 @@ impl Status {
         self.groups.extend(other.groups);
         // The control group has no number, and comes first.
         self.groups.sort_by_key(|it| {
-            let authority = (it.has_quorum, it.term, it.leading);
-            (it.group.parse::<u16>().ok(), Reverse(authority))
+            let rank = (it.has_quorum, it.term, it.leading);
+            (it.group.parse::<u16>().ok(), Reverse(rank))
         });
         self.groups.dedup_by(|dropped, kept| {
             let is_same = dropped.group == kept.group;
