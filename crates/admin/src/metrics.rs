@@ -180,6 +180,10 @@ fn describe_memberships() {
         "Linearizable reads of a partition that this node has begun, for example for a connect, a chat list or a member list.",
     );
     count(
+        "magpie_partition_read_fallbacks_total",
+        "Linearizable reads that needed the leader's heartbeats, as during an election, a move of replicas or an upgrade.",
+    );
+    count(
         "magpie_partition_calls_total",
         "Calls with which this node has queried partitions on other nodes. One call may carry many queries.",
     );

@@ -101,7 +101,8 @@ impl ControlPlane {
     /// # Errors
     /// A group on disk cannot be opened.
     pub async fn start(parts: ControlParts) -> Result<(Self, Routes), StartError> {
-        let (partitions, registry) = (parts.partitions, Registry::default());
+        let partitions = parts.partitions;
+        let registry = Registry::clone(&partitions.registry);
         let node = OpaqueArc::new(ThisNode {
             config: Arc::clone(&partitions.config),
             file: parts.identity_file,

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use magpie_codec::{TopicFilter, TopicName};
-use magpie_raft::ClusterFormat;
+use magpie_raft::{ClusterFormat, ReadRounds, Registry};
 use magpie_rpc::Channels;
 use magpie_state::{ClientId, NodeIncarnation, PartitionId, partition_of, partitions_of};
 use tokio::time::timeout;
@@ -33,6 +33,8 @@ pub struct Partitions {
     pub config: Arc<Config>,
     /// The replicas on this node.
     pub groups: Groups,
+    /// Routes the Raft RPCs to them.
+    pub registry: Arc<Registry>,
     /// The last known leader of each group.
     pub leaders: Leaders,
     /// The connections to other nodes.
@@ -41,6 +43,7 @@ pub struct Partitions {
     pub bulk: Arc<BulkTurn>,
     /// Cancelled when the node stops.
     pub stop: CancellationToken,
+    pub(crate) rounds: Arc<ReadRounds>,
     batches: Batches,
     formed: Arc<OnceLock<Formed>>,
 }
@@ -54,14 +57,18 @@ struct Formed {
 impl Partitions {
     /// Creates the handle of a node that has no replica and knows no leader yet.
     pub fn new(local: NodeIncarnation, config: Arc<Config>, channels: Channels) -> Self {
+        let registry = Registry::default();
+        let rounds = ReadRounds::new(registry.clone(), channels.clone(), config.election_timeout);
         Self {
             local,
             leaders: Leaders::new(config.heartbeat),
             config,
             groups: Groups::default(),
+            registry: Arc::new(registry),
             channels,
             bulk: Arc::default(),
             stop: CancellationToken::new(),
+            rounds: Arc::new(rounds),
             batches: Batches::default(),
             formed: Arc::default(),
         }

@@ -1,17 +1,22 @@
 //! Raft read indexes for linearizable reads, available on any node.
 //!
-//! One task per partition batches concurrent requests into one query to the leader. The caller then waits for a replica to apply the index.
+//! A [read round](ReadRounds) usually supplies them. Otherwise one task per partition batches the
+//! requests into a query to the leader, which confirms itself with heartbeats. The caller then
+//! waits for a replica to apply the index.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use magpie_raft::{GroupId, ReadRounds};
 use magpie_state::PartitionId;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use crate::groups::Groups;
+use crate::leaders::Leaders;
 use crate::query::RetryPause;
 use crate::replica_task::Partition;
-use crate::{Partitions, proto};
+use crate::{Partitions, group_of, proto};
 
 /// The most requests in one batch, and in the queue. Further callers wait to enqueue.
 const WAITING_MAX: usize = 4096;
@@ -19,6 +24,9 @@ const WAITING_MAX: usize = 4096;
 /// Requests read indexes of one partition. Cheap to clone.
 #[derive(Clone)]
 pub struct ReadIndexes {
+    group: GroupId,
+    leaders: Leaders,
+    rounds: Arc<ReadRounds>,
     questions: mpsc::Sender<oneshot::Sender<u64>>,
     /// The timeout of one request.
     deadline: Duration,
@@ -27,26 +35,41 @@ pub struct ReadIndexes {
 impl ReadIndexes {
     pub(crate) fn start(partition: PartitionId, partitions: Partitions) -> Self {
         let (questions, asked) = mpsc::channel(WAITING_MAX);
-        let (deadline, stop) = (partitions.config.publish_deadline, partitions.stop.clone());
+        let indexes = Self {
+            group: group_of(partition),
+            leaders: partitions.leaders.clone(),
+            rounds: Arc::clone(&partitions.rounds),
+            questions,
+            deadline: partitions.config.publish_deadline,
+        };
+        let stop = partitions.stop.clone();
         magpie_task::spawn(async move {
             stop.run_until_cancelled(run(partition, partitions, asked))
                 .await;
         });
-        Self {
-            questions,
-            deadline,
-        }
+        indexes
     }
 
     /// Returns an index that covers everything committed before this call, or `None` if no leader with a quorum responded in time.
     pub async fn ask(&self) -> Option<u64> {
         metrics::counter!("magpie_partition_reads_total").increment(1);
         let asking = async {
+            // Boxed, because many futures contain this one.
+            if let Some(index) = Box::pin(self.by_round()).await {
+                return Some(index);
+            }
+            metrics::counter!("magpie_partition_read_fallbacks_total").increment(1);
             let (answer, answered) = oneshot::channel();
             self.questions.send(answer).await.ok()?;
             answered.await.ok()
         };
         tokio::time::timeout(self.deadline, asking).await.ok()?
+    }
+
+    async fn by_round(&self) -> Option<u64> {
+        let leader = self.leaders.leader(self.group)?;
+        let round = self.rounds.index(self.group, leader);
+        self.leaders.while_led_by(self.group, leader, round).await?
     }
 }
 
@@ -129,8 +152,6 @@ async fn serve(
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
-
-    use std::sync::Arc;
 
     use magpie_state::Incarnation;
     use tokio::time::{Instant, sleep};

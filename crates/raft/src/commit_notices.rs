@@ -29,6 +29,11 @@ pub(super) struct Awaited {
     pub(super) read_index: watch::Receiver<u64>,
 }
 
+/// Raises [`Awaited::read_index`], which sends the notices that a reader of `index` may wait for.
+pub(super) fn release(highest: &watch::Sender<u64>, index: u64) {
+    highest.send_if_modified(|it| std::mem::replace(it, index.max(*it)) < index);
+}
+
 /// The state of one append stream.
 struct Notices<S> {
     requests: S,

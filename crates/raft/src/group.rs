@@ -37,6 +37,7 @@ use super::metrics::{Metrics, Replication};
 use super::proposal::{self, Completion, ProposeError};
 use super::read_index::{ReadError, ReadQueue};
 use super::read_log::{self, LogRange};
+use super::read_round::Reporter;
 use super::rollback::ReplicaGuard;
 use super::service::Registry;
 use super::stored::{RawAccess, Stored};
@@ -229,9 +230,10 @@ impl<M: StateMachine> RaftGroup<M> {
         let upkeep = super::upkeep::run(Arc::clone(&shared), group);
         magpie_task::spawn(stop.clone().run_until_cancelled_owned(upkeep));
         let candidacy = Candidacy::new(raft.clone(), node.0);
+        let reporter = Reporter::new(node, raft.clone(), Arc::clone(&guard), read_index.clone());
         registry.add(
             group,
-            (raft.clone(), Arc::clone(&candidacy), guard),
+            (raft.clone(), Arc::clone(&candidacy), guard, reporter),
             Arc::clone(&shared),
             Arc::clone(&config),
             leadership.clone(),

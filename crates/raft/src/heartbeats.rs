@@ -27,7 +27,7 @@ type Reply = oneshot::Sender<Result<AppendReply, Status>>;
 pub(super) struct Heartbeats {
     state: Mutex<State>,
     is_complete: Notify,
-    streams: Streams,
+    pub(super) streams: Streams,
 }
 
 #[derive(Default)]
@@ -160,7 +160,10 @@ impl Batch {
     /// A follower gives a group less time in a batch than alone. So unless the batch `is_periodic`, a heartbeat that was left out is sent again.
     async fn send(mut self, all: Arc<Heartbeats>, within: Duration, is_periodic: bool) {
         let heartbeats = self.heartbeats;
-        let request = HeartbeatsRequest { heartbeats };
+        let request = HeartbeatsRequest {
+            heartbeats,
+            votes_of: Vec::new(),
+        };
         let call = all.streams.send(self.node, &mut self.client, request);
         let results = match tokio::time::timeout(within, call).await {
             Ok(Err(status)) if status.code() == Code::Unimplemented => return,

@@ -104,13 +104,15 @@ impl LogStore {
             .is_some_and(entry::is_command)
     }
 
-    /// The term of the saved vote. Unlike that in openraft's metrics, it never lags behind the log.
+    /// The saved vote. Unlike that in openraft's metrics, it changes before `save_vote` returns,
+    /// and so before a candidate can count it.
+    pub(super) fn vote(&self) -> Option<Vote> {
+        decode_vote(self.log.vote(self.group)?).ok()
+    }
+
+    /// The term of the saved vote, which never lags behind the log.
     pub(super) fn vote_term(&self) -> u64 {
-        let vote = self
-            .log
-            .vote(self.group)
-            .and_then(|it| decode_vote(it).ok());
-        vote.map_or(0, |it| it.leader_id.term)
+        self.vote().map_or(0, |it| it.leader_id.term)
     }
 
     /// Purges a log that ends before the checkpoint, as a crash during a snapshot's installation

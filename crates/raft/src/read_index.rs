@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{Instrument as _, Span};
 
 use super::any_driver::Raft;
+use super::commit_notices;
 
 /// The capacity of the request queue. Further callers wait to enter it.
 const WAITING_MAX: usize = 4096;
@@ -75,7 +76,7 @@ async fn run(
     while requests.recv_many(&mut round, WAITING_MAX).await > 0 {
         let outcome = confirm(&raft, within).await;
         if let Ok(index) = outcome {
-            highest.send_if_modified(|it| std::mem::replace(it, index) != index);
+            commit_notices::release(&highest, index);
         }
         for answer in round.drain(..) {
             // The send fails if the caller has stopped waiting.

@@ -36,6 +36,7 @@ use super::proto::{
     AppendReply, AppendRequest, Heartbeat, HeartbeatResult, HeartbeatsReply, HeartbeatsRequest,
     Replica, SnapshotPart, SnapshotReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
 };
+use super::read_round::Reporter;
 use super::rollback::{Participation, ReplicaGuard};
 use super::transport::GROUP;
 use super::{snapshot, wire};
@@ -102,7 +103,7 @@ impl Registry {
     pub(super) fn add<M: StateMachine>(
         &self,
         group: GroupId,
-        (raft, candidacy, guard): (Raft, Arc<Candidacy>, Arc<ReplicaGuard>),
+        (raft, candidacy, guard, reporter): (Raft, Arc<Candidacy>, Arc<ReplicaGuard>, Reporter),
         shared: Arc<AppliedState<M>>,
         config: Arc<Config>,
         leadership: watch::Receiver<Leadership>,
@@ -117,6 +118,7 @@ impl Registry {
             raft,
             candidacy,
             guard,
+            reporter,
             shared,
             config,
             leadership,
@@ -142,7 +144,7 @@ impl Registry {
         self.has_groups.send_replace(!groups.is_empty());
     }
 
-    async fn reply_to(&self, batch: HeartbeatsRequest) -> HeartbeatsReply {
+    pub(super) async fn reply_to(&self, batch: HeartbeatsRequest) -> HeartbeatsReply {
         let reply_to = async |Heartbeat { group, request }| {
             let group = self.get(group).ok()?;
             // A stalled group must not cost the others their replies, or delay their next heartbeats.
@@ -152,8 +154,11 @@ impl Registry {
         };
         let replies = join_all(batch.heartbeats.into_iter().map(reply_to)).await;
         let results = replies.into_iter().map(|reply| HeartbeatResult { reply });
+        let report = async |group| Some((group, self.get(group).ok()?.reporter().report().await?));
+        let votes = join_all(batch.votes_of.into_iter().map(report)).await;
         HeartbeatsReply {
             results: results.collect(),
+            votes: votes.into_iter().flatten().collect(),
         }
     }
 
@@ -192,6 +197,7 @@ async fn run_timer(groups: Weak<Handlers>, heartbeats: Arc<Heartbeats>, config: 
 /// The RPC handlers of one group, independent of its state machine type.
 pub(super) trait Handler: Send + Sync {
     fn guard(&self) -> &ReplicaGuard;
+    fn reporter(&self) -> &Reporter;
     fn describe_to(&self, caller: NodeId) -> Replica;
     fn span(&self) -> Span;
     fn heartbeat_every(&self) -> Duration;
@@ -216,6 +222,7 @@ struct GroupHandler<M: StateMachine> {
     raft: Raft,
     candidacy: Arc<Candidacy>,
     guard: Arc<ReplicaGuard>,
+    reporter: Reporter,
     shared: Arc<AppliedState<M>>,
     config: Arc<Config>,
     leadership: watch::Receiver<Leadership>,
@@ -248,6 +255,10 @@ async fn commit_from_log(raft: &Raft, vote: Vote, last: Option<LogId>) -> Result
 impl<M: StateMachine> Handler for GroupHandler<M> {
     fn guard(&self) -> &ReplicaGuard {
         &self.guard
+    }
+
+    fn reporter(&self) -> &Reporter {
+        &self.reporter
     }
 
     fn describe_to(&self, caller: NodeId) -> Replica {

@@ -12,6 +12,7 @@ mod log_suite;
 mod payloads;
 mod peer;
 mod power_loss;
+mod read_round;
 mod rollback;
 
 /// Stores for a state that has no records.

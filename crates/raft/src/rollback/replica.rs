@@ -81,6 +81,15 @@ impl ReplicaGuard {
         *committed = id.max(*committed);
     }
 
+    /// The saved vote, unless another node has shown an entry of a later term. The disk may then
+    /// have lost a vote for that term's leader.
+    pub(crate) fn trusted_vote(&self) -> Option<Vote> {
+        let presumed = self.presumed.lock().map(|it| it.0);
+        let newest = presumed.max(*self.committed.lock());
+        let term = newest.as_ref().map_or(0, entry::term_of);
+        self.store.vote().filter(|it| it.leader_id.term >= term)
+    }
+
     /// Checks a candidate, which may be this node, against the entries that the log may have lost.
     /// This also prevents a second vote in a term whose leader has committed anything.
     pub(crate) fn check_candidate(&self, request: &VoteRequest<Types>) -> Result<(), Status> {

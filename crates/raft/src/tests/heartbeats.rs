@@ -57,7 +57,14 @@ fn send(streams: &Streams, from: &Node, to: NodeId, count: usize) -> Result<usiz
     let heartbeats = vec![Heartbeat::default(); count];
     from.block_on(async {
         let mut client = RaftClient::new(from.channels.to(to, Purpose::Control));
-        let reply = streams.send(to.0, &mut client, HeartbeatsRequest { heartbeats });
+        let reply = streams.send(
+            to.0,
+            &mut client,
+            HeartbeatsRequest {
+                heartbeats,
+                votes_of: Vec::new(),
+            },
+        );
         Ok(reply.await?.results.len())
     })
 }

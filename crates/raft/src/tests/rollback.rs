@@ -133,11 +133,17 @@ fn a_snapshot_of_another_branch_is_refused_after_both_logs_are_purged() {
 fn a_replica_that_is_behind_supports_no_leader_without_the_committed_entries() {
     let nodes = applied([&[0, 1], &[0, 1, 2, 2]]);
     let node = nodes.node(1);
+    let reports_vote = || {
+        let replica = &node.registry.handlers()[0];
+        node.block_on(replica.reporter().report()).is_some()
+    };
+    assert!(reports_vote());
     node.registry.hold_back();
     node.block_on(node.registry.compare(&node.channels, NodeId(2)))
         .unwrap();
     node.registry.open();
     assert!(node.registry.is_recovering());
+    assert!(!reports_vote());
     assert!(!accepts(&nodes, 1, GROUP, log(&[0, 1, 1], 1)));
     let grants = |index| {
         let request = VoteRequest::new(Vote::new(3, 2), Some(log_id(2, index)));
@@ -152,6 +158,7 @@ fn a_replica_that_is_behind_supports_no_leader_without_the_committed_entries() {
     assert!(!grants(2));
     assert!(grants(3));
     assert!(accepts(&nodes, 1, GROUP, log(&[0, 1, 2, 2, 3], 4)));
+    assert!(reports_vote());
     eventually("recovery", || {
         (!node.registry.is_recovering()).then_some(())
     });
