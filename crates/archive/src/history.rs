@@ -24,6 +24,7 @@ mod lead;
 pub mod maintain;
 pub mod read;
 pub(crate) mod repair;
+mod slots;
 mod verify;
 pub(crate) mod window;
 

@@ -313,7 +313,7 @@ fn describe() {
     );
     describe_gauge!(
         "magpie_history_reads",
-        "Reads for pages and lists of history that are running or waiting; history.concurrent_reads run at a time."
+        "Reads for pages and lists of history that are running or waiting; history.concurrent_reads run at a time for each node that serves them."
     );
     describe_counter!(
         "magpie_replay_messages_total",

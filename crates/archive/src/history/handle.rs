@@ -13,6 +13,7 @@ use magpie_state::{HistoryChange, HistoryRule, PartitionId};
 use tokio::sync::Semaphore;
 
 use super::HistoryTasks;
+use super::slots::Slots;
 use crate::history::read::HISTORY_SELECTIONS_MAX;
 use crate::replica::Archive;
 use crate::{HistoryPage, HistorySelection};
@@ -41,6 +42,7 @@ pub struct History {
     pub(super) partitions: Partitions,
     pub(super) control: ControlGroup,
     pub(super) members: Members,
+    pub(super) slots: Arc<Slots>,
     /// One merge, copy or scrub runs at a time on a node, which bounds their disk space and their effect on the log's writes.
     pub rewrites: Arc<Semaphore>,
 }
@@ -52,7 +54,17 @@ impl History {
             partitions: partitions.clone(),
             control: plane.control.clone(),
             members: plane.members.clone(),
+            slots: Slots::new(usize::MAX),
             rewrites: Arc::new(Semaphore::new(1)),
+        }
+    }
+
+    /// A handle that runs at most so many reads at a time from each node, including this one.
+    #[must_use]
+    pub fn limited_to(&self, reads: usize) -> Self {
+        Self {
+            slots: Slots::new(reads),
+            ..self.clone()
         }
     }
 
@@ -64,6 +76,7 @@ impl History {
                 control,
                 members,
                 rewrites,
+                slots: _,
             },
             clock,
         ) = (self.clone(), Arc::default());
@@ -222,6 +235,7 @@ impl History {
     ///
     /// # Errors
     /// [`Error::Full`] for too many selections; [`Error::NotProposed`] if no replica has the range.
+    /// [`Error::Refused`] if this node stays at its [limit](Self::limited_to).
     pub fn read_upto<'a>(
         &'a self,
         partition: PartitionId,

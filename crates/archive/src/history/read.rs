@@ -13,7 +13,8 @@ use magpie_partitions::groups::Groups;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_partitions::query::{RetryPause, unavailable};
 use magpie_partitions::{Error, proto};
-use magpie_state::{LogMessage, PartitionId, Position};
+use magpie_state::{LogMessage, NodeId, PartitionId, Position};
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::completeness::{Completeness, HistoryRange, expired_ms};
@@ -38,6 +39,10 @@ pub const HISTORY_AWAITED: &str =
     "this part of the history is still being restored from a backup; retry later";
 /// The timeout of one replica's answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+/// The longest wait for a slot to read from this node's disk.
+const SLOT_WITHIN: Duration = Duration::from_secs(5);
+const BUSY: &str =
+    "this node is busy with other reads of history (history.concurrent_reads): retry later";
 
 /// Selects messages from the history of one partition.
 #[derive(Debug, Clone)]
@@ -216,7 +221,7 @@ impl History {
                 .put_slow_last(&mut replicas[1 + usize::from(leader.is_some())..]);
             for (at, node) in replicas.iter().enumerate() {
                 if !replicas[..at].contains(node)
-                    && let Some(reply) = asking.node(*node, request.clone(), ANSWER_WITHIN).await
+                    && let Some(reply) = self.read_from(*node, &request).await?
                 {
                     // Restored history reaches the leader first.
                     if at > 0
@@ -233,6 +238,33 @@ impl History {
             }
             again.pause().await;
         }
+    }
+
+    /// `None` if another replica must be asked.
+    async fn read_from(
+        &self,
+        node: NodeId,
+        request: &proto::HistoryReadRequest,
+    ) -> Result<Option<proto::HistoryReadReply>, Error> {
+        let asking = self.partitions.asking();
+        let _slot = if node == asking.node {
+            let Ok(archive) = archive_of(asking.groups, request.partition) else {
+                return Ok(None);
+            };
+            // This may wait for the leader, so it holds no slot.
+            let applied = archive.group.wait_applied(request.index);
+            if timeout(ANSWER_WITHIN, applied).await.is_err() {
+                return Ok(None);
+            }
+            let slot = timeout(SLOT_WITHIN, self.slots.take(node)).await;
+            slot.map_err(|_| Error::Refused(BUSY.to_owned()))?
+        } else {
+            let Ok(slot) = timeout(ANSWER_WITHIN, self.slots.take(node)).await else {
+                return Ok(None);
+            };
+            slot
+        };
+        Ok(asking.node(node, request.clone(), ANSWER_WITHIN).await)
     }
 }
 

@@ -18,8 +18,9 @@ pub struct HistoryConfig {
     pub pending_requests: usize,
     /// A page over MQTT ends at this size, unless its first message is larger. The client's Maximum Packet Size may lower it. Default 256KiB.
     pub answer_size: ByteSize,
-    /// The most concurrent reads of pages and lists on this node, over MQTT and HTTP. Each can hold about 2 MiB of messages. A request that waits
-    /// 5 s for its turn fails as unavailable. Default 32.
+    /// The most concurrent reads of pages and lists, over MQTT and HTTP, from this node's disk. The
+    /// node may also await that many from each other node. Each can hold about 2 MiB of messages. A
+    /// request that waits 5 s for its turn at the disk fails as unavailable. Default 32.
     pub concurrent_reads: usize,
     /// The most `$from/` subscriptions of one client, 0 to 10000; further ones are refused with 0x97. One with a wildcard counts once per
     /// partition. Default 2048.

@@ -14,14 +14,11 @@ mod message;
 mod page;
 pub(crate) mod request;
 
-use std::time::Duration;
-
-use magpie_cluster::{Cluster, HistoryPage, HistorySelection, HistoryWindow};
+use magpie_cluster::{Cluster, History, HistoryPage, HistorySelection, HistoryWindow};
 use magpie_codec::{MessageId, TopicName};
 use magpie_state::{PartitionId, Position, Version};
 use metrics::{Gauge, gauge};
 use serde::Serialize;
-use tokio::sync::Semaphore;
 
 use crate::auth::reserved_topics;
 use magpie_cluster::Error;
@@ -29,14 +26,11 @@ use magpie_cluster::Error;
 pub use message::PageMessage;
 pub use page::{LIMIT_DEFAULT, LIMIT_MAX, Page, PageQuery};
 
-/// The longest wait for one of the node's concurrent reads.
-const SLOT_WITHIN: Duration = Duration::from_secs(5);
-
 /// Reads history, with a limit on the concurrent reads of a node.
 pub struct Reader {
     cluster: Cluster,
-    slots: Semaphore,
-    /// The reads that hold a slot or wait for one.
+    limited: History,
+    /// The reads that are running or waiting.
     reads: Gauge,
 }
 
@@ -75,8 +69,8 @@ pub enum Code {
 impl Reader {
     pub(crate) fn new(cluster: Cluster, concurrent_reads: usize) -> Self {
         Self {
+            limited: cluster.history.limited_to(concurrent_reads),
             cluster,
-            slots: Semaphore::new(concurrent_reads.min(Semaphore::MAX_PERMITS)),
             reads: gauge!("magpie_history_reads"),
         }
     }
@@ -134,8 +128,7 @@ impl Reader {
         partition: PartitionId,
         selections: &[HistorySelection],
     ) -> Result<Vec<HistoryPage>, Failure> {
-        self.in_slot(self.cluster.history.read(partition, selections))
-            .await
+        self.counted(self.limited.read(partition, selections)).await
     }
 
     pub(crate) async fn read_upto(
@@ -144,16 +137,12 @@ impl Reader {
         index: u64,
         selections: &[HistorySelection],
     ) -> Result<Vec<HistoryPage>, Failure> {
-        self.in_slot(self.cluster.history.read_upto(partition, index, selections))
+        self.counted(self.limited.read_upto(partition, index, selections))
             .await
     }
 
-    async fn in_slot<T>(&self, read: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {
+    async fn counted<T>(&self, read: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {
         let _counted = Counted::new(&self.reads);
-        let Ok(Ok(_slot)) = tokio::time::timeout(SLOT_WITHIN, self.slots.acquire()).await else {
-            let error = "this node is busy with other reads of history (history.concurrent_reads): retry later";
-            return Err(Failure::new(Code::Unavailable, error));
-        };
         read.await.map_err(unavailable)
     }
 

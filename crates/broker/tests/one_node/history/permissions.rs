@@ -224,8 +224,18 @@ async fn a_waiting_read_blocks_nothing_and_sees_a_revocation() {
     client.subscribe("chat/b", QOS1).await;
     // A read that is not polled again keeps the node's only slot.
     let (topic, query) = (TopicName::from_static("chat/a"), PageQuery::default());
-    let mut stalled = Box::pin(node.node.history().page(&topic, &query));
-    assert!(futures::FutureExt::now_or_never(&mut stalled).is_none());
+    let read = || node.node.history().page(&topic, &query);
+    let mut stalled = Box::pin(async {
+        loop {
+            read().await.unwrap();
+        }
+    });
+    while tokio::time::timeout(Duration::from_secs(2), read())
+        .await
+        .is_ok()
+    {
+        assert!(futures::FutureExt::now_or_never(&mut stalled).is_none());
+    }
 
     client.publish("$history/chat/a", QOS1, "").await;
     client.say_all("chat/b", "live").await;
