@@ -40,7 +40,7 @@ use magpie_state::{
     partitions_of,
 };
 use magpie_task::Backoff;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tonic::Status;
 
 use crate::notices::ChatNotices;
@@ -75,6 +75,9 @@ pub struct TopicMemberships {
     sent: OutboxProgress,
     /// Whether this node has seen that every node reads memberships at CONNECT.
     is_enabled_everywhere: AtomicBool,
+    /// For each partition that this node has led, the log index up to which it has brought the
+    /// changes into effect.
+    in_effect: watch::Sender<BTreeMap<PartitionId, u64>>,
     marker_rounds: Arc<MarkerRounds>,
     /// Live notices and presence.
     pub notices: Arc<ChatNotices>,
@@ -96,6 +99,7 @@ impl TopicMemberships {
             events,
             sent: sessions.sent.clone(),
             is_enabled_everywhere: false.into(),
+            in_effect: watch::Sender::default(),
             marker_rounds: Arc::default(),
         }
     }
@@ -178,6 +182,7 @@ impl TopicMemberships {
     }
 
     /// Makes the later changes of a user's memberships reach a persistent session. Call it after the attach, and before reading them.
+    /// Returns an index for [`of_user_at`](Self::of_user_at), if one is known.
     ///
     /// # Errors
     /// The user's partition has no leader, or does not answer.
@@ -186,10 +191,10 @@ impl TopicMemberships {
         user: &'a Text,
         client: &'a ClientId,
         epoch: Epoch,
-    ) -> BoxFuture<'a, Result<(), Error>> {
+    ) -> BoxFuture<'a, Result<Option<u64>, Error>> {
         Box::pin(async move {
             if !self.control.allows(Version::MEMBERSHIP_DIRECTORY) {
-                return Ok(());
+                return Ok(None);
             }
             magpie_failpoint::case!("a connect registers its session");
             let record = DirectoryRecord::AddSessions {
@@ -205,7 +210,7 @@ impl TopicMemberships {
                 "the user's partition has no leader",
                 "the user's partition did not answer",
             )
-            .map(drop)
+            .map(|it| it.first.map(Position::index))
         })
     }
 
@@ -246,20 +251,24 @@ impl TopicMemberships {
             let partition = partition_of(&change.user, self.partitions.count());
             by_partition.entry(partition).or_default().push(at);
         }
-        let read_indexes = by_partition
+        let registers = self.control.allows(Version::MEMBERSHIP_DIRECTORY);
+        let registered = by_partition.keys().map(|it| self.committed_index(*it));
+        let registered = try_join_all(Vec::from_iter(registered)).await?;
+        let based_on = by_partition
             .keys()
             .map(|it| self.partitions.read_index(*it));
-        let read_indexes = try_join_all(Vec::from_iter(read_indexes)).await?;
-        let registers = self.control.allows(Version::MEMBERSHIP_DIRECTORY);
-        let since = self.start_positions(changes, registers).await?;
-        let changing =
-            by_partition
-                .into_iter()
-                .zip(read_indexes)
-                .map(|((partition, open), index)| {
-                    let read_indexes = (index, registers.then_some(index));
-                    self.change_in(partition, changes, open, &since, read_indexes)
-                });
+        let based_on = try_join_all(Vec::from_iter(based_on));
+        let (based_on, since) =
+            try_join(based_on, self.start_positions(changes, registers)).await?;
+        let indexes = based_on
+            .into_iter()
+            .zip(registered.into_iter().map(|it| registers.then_some(it)));
+        let changing = by_partition
+            .into_iter()
+            .zip(indexes)
+            .map(|((partition, open), indexes)| {
+                self.change_in(partition, changes, open, &since, indexes)
+            });
         let mut outcomes: Vec<_> = try_join_all(changing)
             .await?
             .into_iter()
@@ -267,6 +276,14 @@ impl TopicMemberships {
             .collect();
         outcomes.sort_unstable_by_key(|(at, _)| *at);
         Ok(outcomes.into_iter().map(|(_, outcome)| outcome).collect())
+    }
+
+    /// A recent index that a partition has committed. It need not be the latest.
+    async fn committed_index(&self, partition: PartitionId) -> Result<u64, Error> {
+        match self.partitions.groups.current(partition) {
+            Some(replica) => Ok(replica.applied()),
+            None => self.partitions.read_index(partition).await,
+        }
     }
 
     /// Makes every node read memberships at CONNECT. A node that is down learns it before it accepts clients again.
@@ -390,8 +407,8 @@ impl TopicMemberships {
             }
             if open.is_empty() {
                 let index = self.index_of(partition, committed.first).await?;
-                let users = outcomes.iter().map(|(at, _)| changes[*at].user.clone());
-                self.confirmed(partition, index, users.collect()).await;
+                let changes = Vec::from_iter(outcomes.iter().map(|(at, _)| &changes[*at]));
+                self.confirmed(partition, index, &changes).await;
                 return Ok(outcomes);
             }
             Backoff::Prompt.pause().await;
@@ -446,12 +463,28 @@ impl TopicMemberships {
         after: &'a str,
         limit: u32,
     ) -> BoxFuture<'a, Result<(Position, Vec<TopicMembership>), Error>> {
+        self.of_user_at(user, after, limit, None)
+    }
+
+    /// As [`of_user`](Self::of_user). With an index of the user's partition, it takes no read
+    /// index, and the list includes the changes up to that one.
+    ///
+    /// # Errors
+    /// As [`of_user`](Self::of_user).
+    pub fn of_user_at<'a>(
+        &'a self,
+        user: &'a Text,
+        after: &'a str,
+        limit: u32,
+        index: Option<u64>,
+    ) -> BoxFuture<'a, Result<(Position, Vec<TopicMembership>), Error>> {
         Box::pin(async move {
             if !self.control.allows(Version::MEMBERSHIPS) {
                 return Ok(Default::default());
             }
             let request = proto::TopicMembershipsRequest {
                 user: Some(user.to_string()),
+                at_least: index.unwrap_or(0),
                 after: after.to_owned(),
                 limit,
                 ..Default::default()

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use self::batch::Batched;
-pub use self::batch::{BATCH_QUERIES_MAX, Batches};
+pub use self::batch::{BATCH_QUERIES_MAX, Batches, combine_results};
 use crate::Error;
 use crate::groups::Groups;
 use crate::interface::group_ids::group_of;

@@ -16,7 +16,7 @@ pub(crate) struct UserMemberships {
 }
 
 /// The part of a membership that a connection needs.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 struct Grant {
     filter: TopicFilter,
     qos: QoS,
@@ -30,7 +30,19 @@ struct Grant {
 impl UserMemberships {
     /// Reads them from the user's partition, with every change that was committed before the call.
     pub(crate) async fn read(cluster: &Cluster, user: &Text) -> Result<Self, Error> {
-        let (revision, all) = cluster.memberships.of_user(user, "", u32::MAX).await?;
+        Self::read_at(cluster, user, None).await
+    }
+
+    /// As [`read`](Self::read), or with every change up to an index of the user's partition.
+    pub(crate) async fn read_at(
+        cluster: &Cluster,
+        user: &Text,
+        index: Option<u64>,
+    ) -> Result<Self, Error> {
+        let (revision, all) = cluster
+            .memberships
+            .of_user_at(user, "", u32::MAX, index)
+            .await?;
         let has_wildcards = all.iter().any(|it| !it.filter.is_exact());
         let all = all.into_iter().map(|it| Grant {
             filter: it.filter.compact(),
@@ -45,6 +57,11 @@ impl UserMemberships {
             all: all.collect(),
             has_wildcards,
         })
+    }
+
+    /// Whether both have the same memberships, from the same joins.
+    pub(crate) fn has_same_grants(&self, other: &Self) -> bool {
+        self.all == other.all
     }
 
     /// The filters with their QoS, in order.

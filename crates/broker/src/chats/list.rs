@@ -1,7 +1,8 @@
 //! A user's chat list, with the newest messages and the unread counts.
 //!
 //! A list reads the markers from the user's partition, then the newest message of every chat, and then counts only in the chats of the page
-//! whose newest message is unread. With `since`, it first drops the chats that have not changed.
+//! whose newest message is unread. If all chats fit into the page, one read does both. With
+//! `since`, it first drops the chats that have not changed.
 
 mod changes;
 mod sync;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use magpie_access::{Action, Modes, Policy, Subject};
-use magpie_cluster::{HISTORY_SELECTIONS_MAX, HistorySelection, HistoryWindow};
+use magpie_cluster::{HISTORY_SELECTIONS_MAX, HistoryPage, HistorySelection, HistoryWindow};
 use magpie_codec::{Text, TopicName};
 use magpie_state::{PartitionId, Position, TopicMembership, Version, VisibleHistory};
 use serde::{Deserialize, Serialize};
@@ -110,10 +111,27 @@ struct Row {
     quiet_ms: u64,
     /// An edit of some message follows the newest one.
     has_edits: bool,
+    /// The count that is still to be read together with the newest message.
+    early_count: Option<HistorySelection>,
+    /// That count has given the final result.
+    is_counted: bool,
     /// The read index of the partition, which all reads of a list share.
     index: u64,
     /// The selection of the newest message; `None` if the user may read no history.
     selection: Option<HistorySelection>,
+}
+
+impl Row {
+    /// The selection that counts the messages of others after the marker.
+    fn unread(&self, user: &Text, count_max: u32) -> Option<HistorySelection> {
+        Some(HistorySelection {
+            above: self.read,
+            limit: count_max,
+            only_count: true,
+            except_sender: Some(user.clone()),
+            ..self.selection.clone()?
+        })
+    }
 }
 
 impl Chat {
@@ -258,6 +276,12 @@ impl Chats {
         rows: &mut Vec<Row>,
     ) -> Result<bool, Failure> {
         let limit = query.limit.unwrap_or(LIMIT_MAX).clamp(1, LIMIT_MAX) as usize;
+        let count_max = query.count_max.unwrap_or(COUNT_DEFAULT).clamp(1, COUNT_MAX);
+        if after.is_none() && rows.len() <= limit.min(HISTORY_SELECTIONS_MAX / 2) {
+            for row in rows.iter_mut() {
+                row.early_count = row.unread(user, count_max);
+            }
+        }
         // One more than the limit shows whether another page follows.
         let keep_page = |rows: &mut Vec<Row>| {
             rows.retain(|it| after.is_none_or(|after| it.chat.rank() > after));
@@ -283,10 +307,10 @@ impl Chats {
         let has_next = rows.len() > limit;
         rows.truncate(limit);
 
-        let count_max = query.count_max.unwrap_or(COUNT_DEFAULT).clamp(1, COUNT_MAX);
-        let unread = by_partition(rows.iter_mut().filter(|it| it.newest > it.read), |it| {
-            it.partition
-        });
+        let unread = rows
+            .iter_mut()
+            .filter(|it| it.newest > it.read && !it.is_counted);
+        let unread = by_partition(unread, |it| it.partition);
         let counts =
             unread.map(|(partition, rows)| self.count_unread(partition, rows, user, count_max));
         try_join_all(Vec::from_iter(counts)).await?;
@@ -334,6 +358,8 @@ impl Chats {
             upto: Position(u64::MAX),
             quiet_ms: 0,
             has_edits: false,
+            early_count: None,
+            is_counted: false,
             index: 0,
             selection: selection.map(|it| HistorySelection {
                 is_newest_first: true,
@@ -357,11 +383,10 @@ impl Chats {
                 .filter_map(|it| Some((it.selection.clone()?, it))),
         );
         while !open.is_empty() {
-            let (selections, rows): (Vec<_>, Vec<_>) =
+            let (selections, mut rows): (Vec<_>, Vec<_>) =
                 std::mem::take(&mut open).into_iter().unzip();
             let pages = self
-                .history
-                .read_upto(partition, rows[0].index, &selections)
+                .read_and_count(partition, &mut rows, selections.clone())
                 .await?;
             let may_be_full = pages.iter().any(|it| !it.messages.is_empty());
             for ((mut selection, row), page) in selections.into_iter().zip(rows).zip(pages) {
@@ -400,6 +425,33 @@ impl Chats {
             }
         }
         Ok(())
+    }
+
+    /// Reads one selection for each row. Their early counts share the read.
+    async fn read_and_count(
+        &self,
+        partition: PartitionId,
+        rows: &mut [&mut Row],
+        mut selections: Vec<HistorySelection>,
+    ) -> Result<Vec<HistoryPage>, Failure> {
+        selections.extend(rows.iter().filter_map(|it| it.early_count.clone()));
+        let mut pages = self
+            .history
+            .read_upto(partition, rows[0].index, &selections)
+            .await?;
+        let counts = pages.split_off(rows.len());
+        let counted = rows
+            .iter_mut()
+            .filter_map(|it| Some((it.early_count.take()?.limit, it)));
+        for ((limit, row), page) in counted.zip(counts) {
+            // A count that quiet messages have cut short is repeated from the newest message.
+            row.is_counted = !page.is_awaited && (page.next.is_none() || page.count == limit);
+            if row.is_counted {
+                row.chat.unread = page.count;
+                row.chat.more = page.next.is_some();
+            }
+        }
+        Ok(pages)
     }
 
     /// The search passes no more messages than that for the newest one did.
@@ -447,12 +499,8 @@ impl Chats {
     ) -> Result<(), Failure> {
         let selection = |row: &&mut Row| {
             Some(HistorySelection {
-                above: row.read,
                 upto: row.newest,
-                limit: count_max,
-                only_count: true,
-                except_sender: Some(user.clone()),
-                ..row.selection.clone()?
+                ..row.unread(user, count_max)?
             })
         };
         // A row with a newest message has a selection.

@@ -82,28 +82,36 @@ pub(super) async fn on_attach(
     };
     let is_persistent = attached.session.is_some() || handle.is_persistent();
     let _startup = sessions.startups.begin();
+    let mut registered = None;
+    let mut prepared = None;
     if is_persistent {
-        cluster
+        let registering = cluster
             .memberships
-            .register_session(user, client, attached.epoch)
-            .await?;
+            .register_session(user, client, attached.epoch);
+        // A new session starts all memberships, which seldom change during its registration.
+        let preparing = async {
+            if attached.session.is_some() {
+                return Ok(None);
+            }
+            let likely = UserMemberships::read(cluster, user).await?;
+            let all = Vec::from_iter(likely.subscriptions().map(|(filter, _)| filter.clone()));
+            let since = watch_starting(cluster, watches, &likely, &all).await?;
+            Ok(Some((likely, since)))
+        };
+        (registered, prepared) = tokio::try_join!(registering, Box::pin(preparing))?;
     }
     for _ in 0..ATTEMPTS_MAX {
-        let (memberships, policy) = (
-            UserMemberships::read(cluster, user).await?,
-            sessions.access.policy(),
-        );
+        let memberships = UserMemberships::read_at(cluster, user, registered.take()).await?;
+        let policy = sessions.access.policy();
         let stored = attached
             .session
             .as_ref()
             .map_or(&[][..], |it| &it.subscriptions);
         let difference = Difference::between(stored, &memberships, &policy, subject);
-        watches.add(difference.starting.iter().cloned());
-        cluster
-            .subscriptions
-            .note_memberships(memberships.subscriptions().map(|(filter, _)| filter));
-        let partitions = concerned(cluster, &difference.starting);
-        let since = passed(cluster, &partitions, watches.watch).await?;
+        let since = match prepared.take() {
+            Some((likely, since)) if likely.has_same_grants(&memberships) => since,
+            _ => watch_starting(cluster, watches, &memberships, &difference.starting).await?,
+        };
         if is_persistent && !difference.is_empty {
             let all = memberships.subscriptions();
             let record = TopicMembershipRecord::Synchronize {
@@ -125,6 +133,20 @@ pub(super) async fn on_attach(
         return Ok(());
     }
     Err(Error::NotProposed("the user's memberships keep changing"))
+}
+
+/// Watches the filters whose subscriptions are `starting`, and returns where they begin.
+async fn watch_starting(
+    cluster: &Cluster,
+    watches: &mut WatchedFilters,
+    memberships: &UserMemberships,
+    starting: &[TopicFilter],
+) -> Result<Vec<(PartitionId, Position)>, Error> {
+    watches.add(starting.iter().cloned());
+    cluster
+        .subscriptions
+        .note_memberships(memberships.subscriptions().map(|(filter, _)| filter));
+    passed(cluster, &concerned(cluster, starting), watches.watch).await
 }
 
 /// How a stored session differs from its user's memberships.

@@ -10,17 +10,18 @@ use std::time::Duration;
 use futures::future::join_all;
 use magpie_codec::Text;
 use magpie_partitions::leader_gauges::LeaderGauges;
+use magpie_partitions::query::partition_id;
 use magpie_partitions::replica_task::{Partition, propose};
 use magpie_partitions::stream::OutboxBatchId;
-use magpie_partitions::{Event, proto};
+use magpie_partitions::{Event, group_of, proto};
 use magpie_rpc::Purpose;
 use magpie_state::partition::PartitionCommand;
-use magpie_state::{NodeId, PartitionId};
+use magpie_state::{MembershipChange, NodeId, PartitionId};
 use magpie_task::Backoff;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::{ANSWER_WITHIN, TopicMemberships};
+use super::{ANSWER_WITHIN, TopicMemberships, serve};
 
 /// The minimum interval between checks of a partition, so that a stream of messages wakes the task only so often.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
@@ -34,7 +35,7 @@ const OWN_USERS_MAX: usize = 64;
 const GAUGES: [&str; 2] = ["magpie_memberships", "magpie_membership_users_unconfirmed"];
 
 impl TopicMemberships {
-    /// Waits until the changes of `users` up to the log entry `index` are in effect everywhere.
+    /// Waits until `changes`, which the log has up to `index`, are in effect everywhere.
     ///
     /// The leader confirms all users of a partition together, so one stuck connection delays them
     /// all. If that takes long, the request updates the connections of its own users itself.
@@ -42,9 +43,18 @@ impl TopicMemberships {
         &self,
         partition: PartitionId,
         index: u64,
-        users: BTreeSet<Text>,
+        changes: &[&MembershipChange],
     ) {
+        let users = BTreeSet::from_iter(changes.iter().map(|it| it.user.clone()));
         let users = Vec::from_iter(users);
+        // A removal waits for the commit of its confirmation, which drops the user's name from the
+        // state. An erasure may follow.
+        let has_removals = changes.iter().any(|it| it.options.is_none());
+        let by_leader = async {
+            if has_removals || self.ask_in_effect(partition, index).await.is_none() {
+                self.ask_confirmed(partition, index, false).await;
+            }
+        };
         let own = async {
             tokio::time::sleep(self.partitions.config.election_timeout).await;
             self.ask_confirmed(partition, index, true).await;
@@ -55,8 +65,50 @@ impl TopicMemberships {
         };
         tokio::select! {
             biased;
-            () = self.ask_confirmed(partition, index, false) => {}
+            () = by_leader => {}
             () = own, if users.len() <= OWN_USERS_MAX => {}
+        }
+    }
+
+    /// Asks the leader once. `None` if it fails, is replaced, or runs release 0.5.0.
+    async fn ask_in_effect(&self, partition: PartitionId, index: u64) -> Option<()> {
+        let leaders = &self.partitions.leaders;
+        let leader = leaders.leader(group_of(partition))?;
+        let request = proto::InEffectRequest {
+            partition: partition.0.into(),
+            index,
+        };
+        let asking = async {
+            if leader == self.partitions.local.node {
+                return self.serve_in_effect(request).await;
+            }
+            let channel = self.partitions.channels.to(leader, Purpose::Waiting);
+            let mut sessions = proto::sessions_client::SessionsClient::new(channel);
+            sessions.memberships_in_effect(request).await.map(drop)
+        };
+        let asking = leaders.while_led_by(group_of(partition), leader, asking);
+        tokio::time::timeout(ANSWER_WITHIN, asking)
+            .await
+            .ok()??
+            .ok()
+    }
+
+    /// Waits until this node has brought the changes into effect, or has applied their
+    /// confirmation. The caller bounds the wait.
+    pub async fn serve_in_effect(&self, request: proto::InEffectRequest) -> Result<(), Status> {
+        let partition = partition_id(request.partition)?;
+        let confirmed = proto::TopicMembershipsRequest {
+            partition: request.partition,
+            at_least: request.index,
+            confirmed: true,
+            ..Default::default()
+        };
+        let mut in_effect = self.in_effect.subscribe();
+        tokio::select! {
+            biased;
+            // The sender is in `self`.
+            _ = in_effect.wait_for(|it| it.get(&partition) >= Some(&request.index)) => Ok(()),
+            reply = serve(&self.partitions.groups, confirmed) => reply.map(drop),
         }
     }
 
@@ -133,6 +185,9 @@ impl TopicMemberships {
                     .on_every_node(|node| self.update_node(node, users))
                     .await;
             }
+            self.in_effect.send_modify(|it| {
+                it.insert(source, upto.index());
+            });
             if propose(group, &PartitionCommand::ConfirmMemberships { upto })
                 .await
                 .is_some()

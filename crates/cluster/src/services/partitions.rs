@@ -9,14 +9,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::Stream as FutureStream;
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use magpie_archive::Sinks;
 use magpie_control::{ControlGroup, Members};
 use magpie_delivery::share;
 use magpie_delivery::tail::Feeds;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::proto;
-use magpie_partitions::query::{BATCH_QUERIES_MAX, Query, partition_id};
+use magpie_partitions::query::{BATCH_QUERIES_MAX, Query, combine_results, partition_id};
 use magpie_partitions::replica_task::Partition;
 use magpie_partitions::stream::{Appended, check, propose_append};
 use magpie_raft::ProposeError;
@@ -106,7 +106,7 @@ service! {
     }
 
     async fn batch(&self, request: Request<proto::BatchRequest>) -> Result<Response<Self::BatchStream>, Status> {
-        let queries = request.into_inner().queries;
+        let proto::BatchRequest { queries, takes_others } = request.into_inner();
         if queries.len() > BATCH_QUERIES_MAX {
             return Err(Status::invalid_argument("too many queries"));
         }
@@ -114,10 +114,14 @@ service! {
             let (groups, within) = (self.groups.clone(), Duration::from_millis(query.within_ms.into()));
             async move {
                 let reply = tokio::time::timeout(within, serve_batched(&groups, &query.method, query.request)).await;
-                Ok(proto::BatchResult { number, reply: reply.ok().flatten() })
+                proto::BatchResult { number, reply: reply.ok().flatten(), others: Vec::new() }
             }
         });
-        Ok(Response::new(Box::pin(FuturesUnordered::from_iter(results))))
+        let results = FuturesUnordered::from_iter(results);
+        if takes_others {
+            return Ok(Response::new(combine_results(results).map(Ok).boxed()));
+        }
+        Ok(Response::new(results.map(Ok).boxed()))
     }
 
     async fn append(

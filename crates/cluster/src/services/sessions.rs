@@ -99,6 +99,17 @@ impl proto::sessions_server::Sessions for SessionService {
         Ok(Response::new(reply))
     }
 
+    async fn memberships_in_effect(
+        &self,
+        request: Request<proto::InEffectRequest>,
+    ) -> Result<Response<proto::InEffectReply>, Status> {
+        self.cluster
+            .memberships
+            .serve_in_effect(request.into_inner())
+            .await?;
+        Ok(Response::new(proto::InEffectReply {}))
+    }
+
     async fn update_memberships(
         &self,
         request: Request<proto::UpdateMembershipsRequest>,

@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, sleep};
 
 use super::*;
@@ -24,6 +25,21 @@ async fn a_leader_is_not_waited_for_when_there_is_another() {
     let patience = Duration::from_secs(60);
     let asked = asking.leader(PARTITION, proto::ReadIndexRequest::default(), patience);
     assert!(leader.replace_during(asked).await.is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn results_share_a_message_unless_they_are_late_or_large() {
+    let result = async |(ms, bytes)| {
+        sleep(Duration::from_millis(ms)).await;
+        proto::BatchResult {
+            reply: Some(vec![0; bytes].into()),
+            ..Default::default()
+        }
+    };
+    let results = [(0, 1), (1, 1), (2, 1), (500, 1 << 20), (501, 1)].map(result);
+    let messages = combine_results(FuturesUnordered::from_iter(results));
+    let counts: Vec<_> = messages.map(|it| 1 + it.others.len()).collect().await;
+    assert_eq!(counts, [3, 1, 1]);
 }
 
 /// By a clock that the test owns.

@@ -112,7 +112,7 @@ pub enum TopicMembershipRecord {
         based_on: u64,
         /// The limits for a new membership.
         limits: MembershipLimits,
-        /// Set if the proposer has [entered](DirectoryRecord::AddMembers) this partition in that of the chat: a read index of this partition
+        /// Set if the proposer has [entered](DirectoryRecord::AddMembers) this partition in that of the chat: a commit index of this partition
         /// from before that. Since data format 6.
         registered: Option<u64>,
     },

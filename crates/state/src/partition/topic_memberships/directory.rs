@@ -77,7 +77,7 @@ impl TopicMemberships {
 }
 
 impl MembershipHandler<'_> {
-    /// Whether an entry still stands that was added after this partition's read index `registered`.
+    /// Whether an entry still stands that was added after this partition had committed `registered`.
     pub(super) fn is_still_registered(&self, registered: u64) -> bool {
         let table = &self.table;
         table.directory.last_removal <= table.confirmed
