@@ -18,15 +18,23 @@ from report import check
 
 @contextlib.contextmanager
 def started(magpie: Path, count: int = 3, defaults: dict[str, str] | None = None, **settings: str) -> Iterator[Cluster]:
+    with configured(magpie, count, defaults, **settings) as cluster:
+        keep_history(cluster)
+        yield cluster
+
+
+def configured(magpie: Path, count: int = 3, defaults: dict[str, str] | None = None, **settings: str) -> Cluster:
     """The settings are named like their variables, without `MAGPIE_`."""
     cluster = Cluster(magpie, count, defaults=defaults or {})
     (cluster.home / "jwt").write_text(SECRET)
     settings |= {"AUTH__JWT_SECRET_FILE": str(cluster.home / "jwt"), "CLUSTER__CHATS": "true"}
     for node in cluster.nodes:
         node.environment = {f"MAGPIE_{name}": value for name, value in settings.items()}
-    with cluster:
-        call(cluster.nodes[0], "PUT", "/history-rules/chat%2F%23", {"for_s": 90 * 86_400, "bytes_max": 50 << 30})
-        yield cluster
+    return cluster
+
+
+def keep_history(cluster: Cluster) -> None:
+    call(cluster.nodes[0], "PUT", "/history-rules/chat%2F%23", {"for_s": 90 * 86_400, "bytes_max": 50 << 30})
 
 
 def call(node: Node, method: str, path: str, body: Any = None, status: int = 200) -> Any:

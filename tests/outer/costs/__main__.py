@@ -11,10 +11,14 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
+import connects
 from report import Suite
 from table import Measurement, Table
 
 MEASUREMENTS: dict[str, Measurement] = {
+    "connect": connects.messages,
+    "connect-cpu": connects.cpu,
+    "round-trips": connects.sequences,
 }
 
 

@@ -38,6 +38,7 @@ class Tap:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.messages: list[Message] | None = None
+        self.held: list[tuple[asyncio.StreamWriter, bytes]] | None = None
         self.runner = asyncio.Runner()
         self.loop = self.runner.get_loop()
         self.thread = threading.Thread(target=self.loop.run_forever, daemon=True)
@@ -71,6 +72,23 @@ class Tap:
         finally:
             self.messages = None
 
+    @contextlib.contextmanager
+    def holding(self) -> Iterator[None]:
+        """In this block, frames pass only at a `release`."""
+        self.release()
+        try:
+            yield
+        finally:
+            self.release(keeps_holding=False)
+
+    def release(self, keeps_holding: bool = True) -> None:
+        async def write() -> None:
+            for target, frame in self.held or []:
+                target.write(frame)
+            self.held = [] if keeps_holding else None
+
+        asyncio.run_coroutine_threadsafe(write(), self.loop).result()
+
     async def relay(self, node: Node, from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError, EOFError, asyncio.CancelledError), contextlib.closing(to_client):
             from_server, to_server = await asyncio.open_connection(node.host, node.cluster)
@@ -95,6 +113,9 @@ class Tap:
                     if (messages := self.messages) is not None:
                         messages.append(Message(methods[stream], node, is_request, bytes(data[5:end])))
                     del data[:end]
+            if self.held is not None:
+                self.held.append((target, head + payload))
+                continue
             target.write(head + payload)
             await target.drain()
 

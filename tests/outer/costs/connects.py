@@ -1,0 +1,134 @@
+"""A member's connect with its chat list: the messages between nodes, the CPU time, and the round trips."""
+
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+
+from chats.rig import ask, configured, device, join, keep_history, started
+from lockstep import round_trips
+from meters import cpu_s, series
+from mqtt_kit.blocking import Client
+from nodes import Cluster, Node, http
+from report import check, say, wait_until
+from table import Row
+from tap import Message, Tap, fields
+
+CHATS = 50
+USERS = [f"u{number}" for number in range(40)]
+HEARTBEAT_S = 1
+# As on a busy node, one route covers all chats.
+SETTINGS = {"MAGPIE_CLUSTER__MEMBERSHIP_ROUTES_MAX": "2", "MAGPIE_CLUSTER__HEARTBEAT": f"{HEARTBEAT_S}s"}
+# The numbers of `HeartbeatsRequest.heartbeats` and of the field of a read round.
+HEARTBEATS = 1
+VOTES = 2
+CPU_PASSES = 5
+# Background work can delay an operation by a hop, so the lowest count holds.
+ATTEMPTS = 4
+
+
+def messages(magpie: Path) -> Iterator[Row]:
+    partitions = 32
+    cluster = configured(magpie, 5, SETTINGS, PARTITIONS=str(partitions))
+    with Tap(cluster) as tap, cluster:
+        keep_history(cluster)
+        devices = prepare(cluster, partitions, USERS)
+        began = time.monotonic()
+        with tap.recording() as recorded:
+            devices += connect_all(cluster)
+        intervals = (time.monotonic() - began) // HEARTBEAT_S + 1
+    methods = Counter(it.method.rpartition("/")[2] for it in recorded if is_query(it))
+    say("       " + ", ".join(f"{method} {count / len(USERS):.1f}" for method, count in methods.most_common()))
+    others = len(cluster.nodes) - 1
+    name = f"gRPC messages for a connect with its list of {CHATS} chats, without replication: 5 nodes, 32 partitions"
+    yield Row(name, methods.total() / len(USERS), at_most=16 * others)
+    # Each group has two followers. Each node also renews its lease, by a read of the control group.
+    idle = 2 * partitions + others * (1 + len(cluster.nodes))
+    extra = max(0, sum(map(heartbeats_in, recorded)) - idle * intervals)
+    yield Row("group heartbeats for that connect, beyond those of an idle cluster", extra / len(USERS), at_most=0)
+
+
+def cpu(magpie: Path) -> Iterator[Row]:
+    with started(magpie, 8, SETTINGS, PARTITIONS="64") as cluster:
+        devices = prepare(cluster, 64, USERS)
+        before = cpu_s(cluster.nodes)
+        time.sleep(2 * HEARTBEAT_S)
+        idle = (cpu_s(cluster.nodes) - before) / (2 * HEARTBEAT_S)
+        began = time.monotonic()
+        before = cpu_s(cluster.nodes)
+        for shift in range(CPU_PASSES):
+            devices += connect_all(cluster, shift)
+        used = cpu_s(cluster.nodes) - before - idle * (time.monotonic() - began)
+    yield Row("CPU of that connect: 8 nodes, 64 partitions", 1000 * used / (CPU_PASSES * len(USERS)), "ms")
+
+
+def sequences(magpie: Path) -> Iterator[Row]:
+    """On a node that has all replicas, and leads none."""
+    cluster = configured(magpie, 3, SETTINGS, PARTITIONS="2")
+    with Tap(cluster) as tap, cluster:
+        keep_history(cluster)
+        users = USERS[:ATTEMPTS]
+        devices = prepare(cluster, 2, users)
+        node = next(it for it in cluster.nodes if not led_by(it))
+        operations: list[tuple[str, int, Callable[[str], object]]] = [
+            ("a member's CONNECT", 4, lambda user: devices.append(device(node, user))),
+            ("its list", 2, lambda _: read_list(devices[-1])),
+            ("a new persistent device", 6, lambda user: devices.append(device(node, user, f"{user}-tablet", clean=False))),
+            ("a join", 5, lambda user: join(node, [(f"friend-of-{user}", f"chat/{user}-0")])),
+        ]
+        for name, goal, operation in operations:
+            count = min(round_trips(tap, partial(operation, user)) for user in users)
+            check(count > 0 and not led_by(node), f"{name} was not measured across nodes")
+            yield Row(f"round trips in sequence: {name}", count, at_most=goal)
+
+
+def prepare(cluster: Cluster, partitions: int, users: list[str]) -> list[Client]:
+    """Gives each user unread chats of its own. Returns devices that keep the covering routes."""
+    first = cluster.nodes[0]
+    memberships = [(user, f"chat/{user}-{number}") for user in [*users, "early", "late"] for number in range(CHATS)]
+    join(first, memberships)
+    backend = device(first, "backend")
+    backend.publish_all((chat, b"hello") for _, chat in memberships)
+
+    def is_settled() -> bool:
+        backfilled = sum(it.log.read_text().count("backfill complete") for it in cluster.nodes)
+        counts = [led_by(it) for it in cluster.nodes]
+        return backfilled >= partitions and max(counts) - min(counts) <= 1 and all(http(it.http, "/syncedz")[0] == 200 for it in cluster.nodes)
+
+    wait_until("the replicas and leaders settle", 120, is_settled, every=0.5)
+    devices = [connect(node, user) for node in cluster.nodes for user in ("early", "late")]
+    return [backend, *devices]
+
+
+def connect_all(cluster: Cluster, shift: int = 0) -> list[Client]:
+    """One at a time, so that they share nothing."""
+    return [connect(cluster.nodes[at % len(cluster.nodes)], user) for at, user in enumerate(USERS, shift)]
+
+
+def connect(node: Node, user: str) -> Client:
+    client = device(node, user, f"{user}-{node.name}")
+    read_list(client)
+    return client
+
+
+def read_list(client: Client) -> None:
+    answer = ask(client)
+    check([it["unread"] for it in answer.get("chats", [])] == [1] * CHATS, f"a wrong list: {answer}")
+
+
+def led_by(node: Node) -> float:
+    return sum(leads for group, leads in series(node, "magpie_raft_leading").items() if "control" not in group)
+
+
+def is_query(message: Message) -> bool:
+    """Read rounds count, although they use the streams of the heartbeats. Pings do not."""
+    if message.method.endswith("/StreamHeartbeats"):
+        return VOTES in fields(message.body)
+    return message.method.startswith("/magpie.cluster.")
+
+
+def heartbeats_in(message: Message) -> int:
+    if message.is_request and message.method.endswith("/StreamHeartbeats"):
+        return len(fields(message.body)[HEARTBEATS])
+    return message.is_request and message.method.endswith("Raft/Append")
