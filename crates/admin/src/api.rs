@@ -26,6 +26,7 @@ pub mod nodes;
 pub(crate) mod online;
 mod page;
 mod publish;
+pub mod rebalance;
 pub mod receivers;
 pub mod reload;
 pub(crate) mod resources;
@@ -71,6 +72,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 nodes::routes,
                 resources::routes,
                 drain::routes,
+                rebalance::routes,
                 reload::routes,
                 upgrade::routes,
                 backup::routes,

@@ -5,6 +5,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderName, StatusCode};
 use magpie_cluster::Readiness;
 
+use crate::api::rebalance;
 use crate::state::SharedState;
 
 /// 200 as long as the process responds.
@@ -15,7 +16,7 @@ pub(crate) async fn livez() -> &'static str {
 /// 200 while the node accepts clients, else 503 with the reason in one line.
 pub(crate) async fn readyz(State(state): State<SharedState>) -> (StatusCode, String) {
     match state.readiness() {
-        Readiness::Ready => verdict("ready", None),
+        Readiness::Ready => verdict("ready", rebalance::objection(&state)),
         Readiness::NotReady(why) => verdict("ready", Some(why)),
     }
 }
@@ -26,7 +27,8 @@ pub(crate) async fn syncedz(State(state): State<SharedState>) -> (StatusCode, St
         Readiness::Ready => state
             .cluster()
             .ok()
-            .and_then(|it| it.health.sync_objection()),
+            .and_then(|it| it.health.sync_objection())
+            .or_else(|| rebalance::objection(&state)),
         Readiness::NotReady(why) => Some(why),
     };
     verdict("synced", objection)

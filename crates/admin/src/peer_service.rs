@@ -14,6 +14,7 @@ use crate::api::drain::{DrainCommand, DrainQuery};
 use crate::api::erase::{KickUserQuery, UserRetainedQuery};
 use crate::api::kick::KickQuery;
 use crate::api::online::OnlineQuery;
+use crate::api::rebalance::{LoadQuery, RebalanceCommand};
 use crate::api::receivers::{ConnectedReceiversQuery, OfflineReceiversQuery};
 use crate::api::reload::ReloadCommand;
 use crate::api::resources::ResourcesQuery;
@@ -53,12 +54,14 @@ async fn answer(state: &State, kind: &str, query: &[u8]) -> Result<Vec<u8>, Quer
         KickQuery::KIND => run::<KickQuery>(state, query).await,
         KickUserQuery::KIND => run::<KickUserQuery>(state, query).await,
         LastSeenQuery::KIND => run::<LastSeenQuery>(state, query).await,
+        LoadQuery::KIND => run::<LoadQuery>(state, query).await,
         OfflinePreviewQuery::KIND => run::<OfflinePreviewQuery>(state, query).await,
         OfflineReceiversQuery::KIND => run::<OfflineReceiversQuery>(state, query).await,
         OneClientQuery::KIND => run::<OneClientQuery>(state, query).await,
         OnlineQuery::KIND => run::<OnlineQuery>(state, query).await,
         PreviewQuery::KIND => run::<PreviewQuery>(state, query).await,
         ReloadCommand::KIND => run::<ReloadCommand>(state, query).await,
+        RebalanceCommand::KIND => run::<RebalanceCommand>(state, query).await,
         ResourcesQuery::KIND => run::<ResourcesQuery>(state, query).await,
         SettingsQuery::KIND => run::<SettingsQuery>(state, query).await,
         StatusQuery::KIND => run::<StatusQuery>(state, query).await,

@@ -7,6 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_cluster::Cluster;
+use magpie_session::Eviction;
+use magpie_task::WAKES_PER_STEP;
+use tokio::time::Instant;
 
 use crate::handle::Handle;
 
@@ -17,11 +20,36 @@ const STUCK_PAUSE: Duration = Duration::from_millis(100);
 /// How often a closing connection is polled.
 const POLL_EVERY: Duration = Duration::from_millis(1);
 
+/// Evicts about `count` connections, spread `over` a time or as fast as the cluster allows.
+pub(crate) async fn evict_paced(
+    handles: impl IntoIterator<Item = Arc<Handle>>,
+    count: usize,
+    over: Duration,
+    cluster: &Cluster,
+) {
+    let started = Instant::now();
+    let mut pace = DrainPace::new();
+    let mut step = Vec::new();
+    for (closed, handle) in handles.into_iter().enumerate() {
+        let due = started + over.mul_f32((closed as f32 / count.max(1) as f32).min(1.0));
+        // Timers have millisecond resolution, so many clients are closed per tick.
+        if due > Instant::now() + Duration::from_millis(1) {
+            tokio::time::sleep_until(due).await;
+        }
+        handle.mailbox.evict(Eviction::ShuttingDown);
+        step.push(handle);
+        if step.len() == WAKES_PER_STEP {
+            pace.wait(close_and_commit(std::mem::take(&mut step), cluster))
+                .await;
+        }
+    }
+}
+
 /// Resolves when these evicted connections have closed, and the writes in flight by then have been answered.
 ///
 /// Waiting for the writes alone would miss a backlog in the runtime: tasks that are woken by another thread than a worker go to its global queue,
 /// and the network's tasks overtake them.
-pub(crate) async fn close_and_commit(evicted: Vec<Arc<Handle>>, cluster: &Cluster) {
+async fn close_and_commit(evicted: Vec<Arc<Handle>>, cluster: &Cluster) {
     for handle in evicted {
         while !handle.mailbox.is_closed() {
             tokio::time::sleep(POLL_EVERY).await;
@@ -31,17 +59,17 @@ pub(crate) async fn close_and_commit(evicted: Vec<Arc<Handle>>, cluster: &Cluste
 }
 
 /// The state of one drain. `F` resolves when a step is complete.
-pub(crate) struct DrainPace<F> {
+struct DrainPace<F> {
     stuck: Option<Pin<Box<F>>>,
 }
 
 impl<F: Future<Output = ()>> DrainPace<F> {
-    pub(crate) const fn new() -> Self {
+    const fn new() -> Self {
         Self { stuck: None }
     }
 
     /// Waits until the next step may begin, which is usually when `step` resolves.
-    pub(crate) async fn wait(&mut self, step: F) {
+    async fn wait(&mut self, step: F) {
         let (mut step, limit) = match self.stuck.take() {
             Some(stuck) => (stuck, STUCK_PAUSE),
             None => (Box::pin(step), STUCK_AFTER),

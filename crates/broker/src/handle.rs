@@ -52,6 +52,7 @@ pub(crate) struct ConnectInfo {
     pub(crate) keep_alive_s: u16,
     pub(crate) session_expiry_s: u32,
     pub(crate) packet_bytes_max: Option<NonZeroU32>,
+    pub(crate) has_prompt_will: bool,
 }
 
 /// Counts one connection's Application Messages. Only its task writes.
@@ -197,6 +198,11 @@ impl Handle {
         self.connect.get().map_or(0, |it| it.session_expiry_s)
     }
 
+    /// Whether closing the connection publishes a will, however soon the client returns.
+    pub(crate) fn has_prompt_will(&self) -> bool {
+        self.connect.get().is_some_and(|it| it.has_prompt_will)
+    }
+
     /// The Maximum Packet Size of its CONNECT.
     pub(crate) fn packet_bytes_max(&self) -> Option<NonZeroU32> {
         self.connect.get()?.packet_bytes_max
@@ -277,6 +283,7 @@ impl Handle {
             keep_alive_s: 0,
             session_expiry_s,
             packet_bytes_max: None,
+            has_prompt_will: false,
         });
         Arc::new(handle)
     }

@@ -51,6 +51,7 @@ pub use operator::filters::{FilterPage, FilterQuery};
 pub use operator::gauges::Totals;
 pub use operator::receivers::{ReceiverInfo, ReceiverPage, ReceiverPlace};
 pub use operator::search::Search;
+pub use operator::shedding::{Intake, Shedding};
 pub use operator::subscription_change::Away;
 pub use packet_trace::{TraceEvent, TraceWanted, Traced};
 pub use publish::refusal::{Cause as RefusalCause, Refusal};

@@ -14,7 +14,6 @@ use magpie_codec::{MessageId, TopicName};
 use magpie_config::Problem;
 use magpie_session::{Eviction, SubscriptionChange};
 use magpie_state::{ClientId, PartitionId};
-use magpie_task::WAKES_PER_STEP;
 use magpie_transport::{BindError, Listening, Stream};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -33,7 +32,7 @@ use crate::delivery::progress::{self, ProgressTracker};
 use crate::delivery::share_groups::ShareGroups;
 use crate::delivery::subscribers::Subscribers;
 use crate::delivery::tail;
-use crate::drain_pace::{DrainPace, close_and_commit};
+use crate::drain_pace::evict_paced;
 use crate::handle::ClientInfo;
 use crate::limits::closing_turns::ClosingTurns;
 use crate::limits::dropped_publishes::DroppedPublishes;
@@ -44,6 +43,7 @@ use crate::mailbox::Outcome;
 use crate::metrics::Metrics;
 use crate::operator::acl_preview::{self, Foresight};
 use crate::operator::gauges::{self, Totals};
+use crate::operator::shedding::Shedding;
 use crate::operator::subscription_change::{self, Away};
 use crate::operator::{clients, filters, receivers, sys_topics};
 use crate::packet_trace::{TraceWanted, Traced};
@@ -241,23 +241,11 @@ impl Node {
         if let Some(stop) = self.0.stop_listening.lock().take() {
             stop.cancel();
         }
-        let (registry, cluster) = (&self.0.shared.clients.registry, self.cluster());
-        let (started, count) = (Instant::now(), registry.attached_count().max(1));
-        let (mut pace, mut step) = (DrainPace::new(), Vec::new());
         // Without time to spread them over, `await_no_clients` closes all at once.
-        let shards = registry.shards().filter(|_| !drain.is_zero());
-        for (closed, handle) in shards.flatten().enumerate() {
-            let due = started + drain.mul_f32((closed as f32 / count as f32).min(1.0));
-            // Timers have millisecond resolution, so many clients are closed per tick.
-            if due > Instant::now() + Duration::from_millis(1) {
-                tokio::time::sleep_until(due).await;
-            }
-            handle.mailbox.evict(Eviction::ShuttingDown);
-            step.push(handle);
-            if step.len() == WAKES_PER_STEP {
-                pace.wait(close_and_commit(std::mem::take(&mut step), cluster))
-                    .await;
-            }
+        if !drain.is_zero() {
+            let registry = &self.0.shared.clients.registry;
+            let handles = registry.shards().flatten();
+            evict_paced(handles, registry.attached_count(), drain, self.cluster()).await;
         }
         self.await_no_clients().await;
     }
@@ -276,6 +264,12 @@ impl Node {
             registry.evict_all(Eviction::ShuttingDown);
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+    }
+
+    /// This node's part in a rebalance.
+    #[must_use]
+    pub fn shedding(&self) -> &Shedding {
+        &self.0.shared.shedding
     }
 
     /// Serves a client over a stream within this process, like one from loopback. The stream is dropped if the listeners are closed or full.
@@ -515,6 +509,7 @@ fn build_shared(
         spent_budgets: SpentBudgets::default(),
         has_ignored_retain: AtomicBool::new(false),
         refuses_clients: AtomicBool::new(false),
+        shedding: Shedding::new(cluster.clone(), Arc::clone(&clients.registry)),
         lease: cluster.health.lease.clone(),
         config: Arc::new(config),
         cluster,

@@ -9,5 +9,6 @@ pub(crate) mod filters;
 pub(crate) mod gauges;
 pub(crate) mod receivers;
 pub(crate) mod search;
+pub(crate) mod shedding;
 pub(crate) mod subscription_change;
 pub(crate) mod sys_topics;

@@ -449,7 +449,7 @@ fn remove_expired(traces: &mut HashMap<u64, Trace>) {
 const fn evicted(eviction: Eviction) -> &'static str {
     match eviction {
         Eviction::TakenOver => "taken over by a newer connection with the same client id",
-        Eviction::ShuttingDown => "the node is shutting down",
+        Eviction::ShuttingDown => "the node is shutting down, draining or rebalancing",
         Eviction::Kicked => "by an operator",
         Eviction::Banned => "the client is banned",
         Eviction::QuotaExceeded => "too many messages are queued for the client",

@@ -22,6 +22,7 @@ mod nodes;
 mod paged;
 mod preview;
 pub(crate) mod question;
+mod rebalance;
 mod receivers;
 mod reload;
 mod restore_history;
@@ -78,6 +79,11 @@ enum Command {
     Drain(drain::DrainArgs),
     /// End a drain: the node accepts clients and leaderships again
     Undrain(drain::UndrainArgs),
+    /// Spread the clients over the nodes, after a restart or a new node
+    ///
+    /// Shows the effect first, and asks for confirmation on a terminal. The fuller nodes disconnect
+    /// their excess, and take no new clients until all nodes are within a tenth of the mean.
+    Rebalance(rebalance::RebalanceArgs),
     /// Reload the node's certificates and secrets, and report what failed
     ///
     /// The node also reopens its audit log. If a file is unusable, its previous value stays in use, and the exit code is 1.
@@ -152,6 +158,7 @@ impl CtlArgs {
             Command::Drain(args) => args.run(&node, self.json),
             Command::Undrain(args) => args.run(&node, self.json),
             Command::Reload(_) => unreachable!("handled above"),
+            Command::Rebalance(args) => args.run(&node, self.json),
             Command::Upgrade(args) => args.run(&node, self.json),
             Command::Backup(args) => args.run(&node, self.json),
             Command::RestoreHistory(args) => args.run(&node, self.json),

@@ -1,5 +1,6 @@
-//! The progress of taking or reading a backup, on standard error if that is a terminal.
+//! The progress of a long command, such as a backup, on standard error if that is a terminal.
 
+use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
@@ -61,6 +62,11 @@ impl ProgressBar {
 
     /// Shows that `done` of `total` is done, which is so many `bytes`.
     pub(crate) fn draw(&mut self, phase: &str, done: u64, total: u64, bytes: u64) {
+        self.draw_with(phase, done, total, ByteSize(bytes));
+    }
+
+    /// As [`draw`](Self::draw), with an `amount` in any unit.
+    pub(crate) fn draw_with(&mut self, phase: &str, done: u64, total: u64, amount: impl Display) {
         if !self.is_shown || self.drawn.is_some_and(|at| at.elapsed() < DRAW_EVERY) {
             return;
         }
@@ -69,7 +75,7 @@ impl ProgressBar {
         let bar: String = (0..WIDTH)
             .map(|at| if at < percent * WIDTH / 100 { '#' } else { '-' })
             .collect();
-        replace_line(&format!("{phase} [{bar}] {percent:3}% {}", ByteSize(bytes)));
+        replace_line(&format!("{phase} [{bar}] {percent:3}% {amount}"));
     }
 }
 

@@ -35,7 +35,7 @@ pub enum CloseCause {
 pub enum Eviction {
     /// A newer connection has the same Client Identifier [MQTT-3.1.4-3].
     TakenOver,
-    /// The node is stopping or draining.
+    /// The node is stopping or draining, or sheds clients in a rebalance.
     ShuttingDown,
     /// An operator closed the connection.
     Kicked,

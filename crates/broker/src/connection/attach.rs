@@ -19,6 +19,7 @@ use super::Driver;
 use crate::auth::reserved_topics::bridge_of;
 use crate::handle::ConnectInfo;
 use crate::mailbox::AttachResult;
+use crate::operator::shedding::Intake;
 use crate::publish::Publisher;
 use crate::publish::check::refusal_of_will;
 use crate::sessions::attach;
@@ -106,10 +107,16 @@ impl Driver {
             keep_alive_s: self.keep_alive_s,
             session_expiry_s: wanted.session_expiry_s,
             packet_bytes_max: self.session.packet_bytes_max().and_then(NonZeroU32::new),
+            has_prompt_will: wanted
+                .will
+                .as_ref()
+                .is_some_and(|it| it.delay_interval_s == 0 || wanted.session_expiry_s == 0),
         });
         let older = self.node.clients.registry.enter(&client, &self.handle);
         // A drain sets the flag before it visits the registry, so it either finds this connection or is seen here.
-        if self.node.refuses_clients.load(Ordering::Relaxed) {
+        if self.node.refuses_clients.load(Ordering::Relaxed)
+            || self.node.shedding.intake() == Intake::Closed
+        {
             return self.session.handle_close(Eviction::ShuttingDown, now);
         }
         let attach = Attach {

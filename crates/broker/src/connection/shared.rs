@@ -20,6 +20,7 @@ use crate::handle::Handle;
 use crate::limits::dropped_publishes::DroppedPublishes;
 use crate::limits::spent_budgets::SpentBudgets;
 use crate::metrics::Metrics;
+use crate::operator::shedding::Shedding;
 use crate::publish::check::Checker;
 use crate::sessions::Sessions;
 use crate::sessions::persistent::PersistentSession;
@@ -47,6 +48,7 @@ pub(crate) struct Shared {
     pub(crate) has_ignored_retain: AtomicBool,
     /// Set from the start of a drain until the node listens again. Connections that were accepted earlier must not attach.
     pub(crate) refuses_clients: AtomicBool,
+    pub(crate) shedding: Shedding,
 }
 
 impl Shared {

@@ -52,6 +52,7 @@ const EXPECTED: [(&str, &[&str]); 8] = [
             "GET /bans/{target}/preview",
             "GET /users/{name}/removal/preview",
             "GET /drain",
+            "GET /rebalance",
         ],
     ),
     (
@@ -128,6 +129,7 @@ const EXPECTED: [(&str, &[&str]); 8] = [
             "DELETE /restore/history",
             "DELETE /missing-files",
             "POST /reload",
+            "POST /rebalance",
             "DELETE /drain",
             "POST /drain",
         ],

@@ -435,11 +435,14 @@ fn nodes(api: &mut Api, cluster: &mut Cluster) {
     api.call("DELETE /upgrade", &NO_BODY, 409);
     api.call("DELETE /nodes/node3", &NO_BODY, 409);
     api.http = cluster.nodes[2].http.clone();
+    api.call("GET /rebalance", &NO_BODY, 200);
+    api.call("POST /rebalance", &json!({ "rate": 0 }), 200);
     api.call("GET /drain", &NO_BODY, 200);
     api.call("DELETE /drain", &NO_BODY, 202);
     api.call("POST /drain?force=true", &NO_BODY, 202);
     api.http = cluster.nodes[0].http.clone();
     api.call("POST /drain", &NO_BODY, 409);
+    api.call("POST /rebalance", &json!({}), 409);
     cluster.nodes[2].kill();
     until("the node is declared down", || {
         api.call("GET /clients?nodes=all", &NO_BODY, 200);

@@ -1,0 +1,130 @@
+//! `ctl rebalance`: repeats the steps of a rebalance until it is done, or stalls.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail};
+use clap::{Args, value_parser};
+use magpie_admin::api::rebalance::{RebalanceOptions, RebalancePreview, RebalanceStep, Spread};
+use serde_json::json;
+
+use super::preview::{Care, Preview};
+use super::table::Table;
+use crate::node_http::{Method, NodeHttp};
+use crate::progress_bar::ProgressBar;
+
+const STEP_EVERY: Duration = Duration::from_secs(1);
+
+/// The flags of a rebalance.
+#[derive(Args, Debug)]
+pub(super) struct RebalanceArgs {
+    /// Clients to disconnect per second, in the whole cluster
+    #[arg(long, default_value_t = RebalanceOptions::default().rate, value_name = "N")]
+    #[arg(value_parser = value_parser!(u16).range(1..))]
+    rate: u16,
+    /// Seconds that the load balancer needs to notice a failing health check
+    #[arg(long, default_value_t = RebalanceOptions::default().wait_s, value_name = "SECONDS")]
+    wait: u16,
+    /// Give up if the emptier nodes gain no client for this many further seconds
+    #[arg(long, default_value_t = 30, value_name = "SECONDS")]
+    timeout: u16,
+    #[command(flatten)]
+    care: Care,
+}
+
+impl RebalanceArgs {
+    pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
+        let effect = node.get_if_supported::<RebalancePreview>("/rebalance")?;
+        let effect = effect.context("the node runs an older release; upgrade all nodes first")?;
+        if !self.care.confirms(Ok(preview(&effect)), json)? {
+            return Ok(());
+        }
+        let result = if effect.spread.balanced {
+            RebalanceStep {
+                spread: effect.spread,
+                disconnected: 0,
+                done: true,
+            }
+        } else {
+            self.rebalance(node, &effect.spread)
+                .context("the rebalance has stopped, and refuses no more clients after 5 s")?
+        };
+        if json {
+            println!("{:#}", json!(result));
+        } else {
+            print!("{}", table(&result.spread));
+            println!(
+                "The nodes are balanced; {} clients were disconnected.",
+                result.disconnected
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the last step, with the disconnects of all steps.
+    fn rebalance(&self, node: &NodeHttp, before: &Spread) -> anyhow::Result<RebalanceStep> {
+        let options = RebalanceOptions {
+            clients: before.nodes.iter().map(|it| it.clients).sum(),
+            rate: self.rate,
+            wait_s: self.wait,
+        };
+        let patience = Duration::from_secs(u64::from(self.wait) + u64::from(self.timeout));
+        let mut bar = ProgressBar::new();
+        let mut disconnected = 0;
+        let mut lacking = before.excess;
+        let mut progressed = Instant::now();
+        loop {
+            let step = node.send(Method::POST, "/rebalance", &options)?;
+            let step: RebalanceStep = serde_json::from_value(step)?;
+            disconnected += step.disconnected;
+            if step.done {
+                return Ok(RebalanceStep {
+                    disconnected,
+                    ..step
+                });
+            }
+            let nodes = step.spread.nodes.iter();
+            let still_lacking = nodes.map(|it| it.share.saturating_sub(it.clients)).sum();
+            if still_lacking < lacking {
+                lacking = still_lacking;
+                progressed = Instant::now();
+            } else if progressed.elapsed() > patience {
+                bail!(
+                    "{disconnected} clients were disconnected, but the emptier nodes still lack \
+                     {still_lacking}. Check that the load balancer lists all nodes and polls \
+                     /readyz, and that clients reconnect within --timeout"
+                );
+            }
+            let moved = (before.excess - lacking) as u64;
+            bar.draw_with(
+                "moving",
+                moved,
+                before.excess as u64,
+                format_args!("{moved} clients"),
+            );
+            std::thread::sleep(STEP_EVERY);
+        }
+    }
+}
+
+fn preview(effect: &RebalancePreview) -> Preview {
+    let RebalancePreview { spread, wills } = effect;
+    let summary = if spread.balanced {
+        "The nodes are balanced, so no client is disconnected.".to_owned()
+    } else {
+        let clients = spread.excess;
+        format!("A rebalance disconnects {clients} clients, and publishes {wills} of their wills.")
+    };
+    Preview {
+        text: format!("{}{summary}\n", table(spread)),
+        json: json!(effect),
+        is_harmless: spread.balanced,
+    }
+}
+
+fn table(spread: &Spread) -> Table {
+    let mut table = Table::new(&["NODE", "CLIENTS", "SHARE"]);
+    for it in &spread.nodes {
+        table.row([&it.node, &it.clients, &it.share]);
+    }
+    table
+}
