@@ -227,6 +227,14 @@ fn describe_sessions() {
         "Times that a session's queue exceeded session_bytes_max and its oldest messages were dropped.",
     );
     count(
+        "magpie_session_messages_discarded_total",
+        "Queued messages that clients of this node discarded by connecting with Clean Start.",
+    );
+    count(
+        "magpie_session_queues_discarded_total",
+        "Clean Starts that discarded queued messages, or a queue that could not be counted in time.",
+    );
+    count(
         "magpie_session_messages_lost_total",
         "Queued messages dropped by cluster.session_bytes_max, counted for each session that lost them.",
     );

@@ -51,7 +51,7 @@ use crate::publish::check::Checker;
 use crate::publish::{NewMessage, NotPublished, publish_by_api};
 use crate::registry::Registry;
 use crate::registry::last_seen::LastSeen;
-use crate::sessions::Sessions;
+use crate::sessions::{Sessions, discards};
 use crate::subscribe::replay::PageReader;
 use crate::{
     ClientPage, ClientQuery, Config, FilterPage, FilterQuery, ReceiverPage, ReceiverPlace,
@@ -497,6 +497,7 @@ fn build_shared(
             last_seen: LastSeen::default(),
             startups,
             closing_turns: ClosingTurns::new(),
+            discard_counts: Semaphore::new(discards::COUNTS_MAX),
         }),
         replays: Arc::new(PageReader {
             cluster: cluster.clone(),

@@ -1,4 +1,4 @@
-//! Packet traces: records the packets of one client, or of some topics, for an operator who polls for them.
+//! Packet traces: records the packets of one client or user, or of some topics, for an operator who polls for them.
 //!
 //! Without an active trace, a packet costs one atomic load. A trace never slows a client down: its buffer is bounded, it counts the events that it
 //! drops, and it expires when it is not polled. Concurrent traces see the same packets. This is unrelated to the log and its `tracing` spans.
@@ -32,15 +32,24 @@ const PAYLOAD_BYTES_MAX: usize = 1024;
 /// The most open packet ids, and the most connections, that a trace remembers in order to match later packets.
 const KNOWN_MAX: usize = 10_000;
 
-/// Selects the packets to trace. If both a client and a topic are given, both must match.
+/// Selects the packets to trace. All given conditions must match.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TraceWanted {
     /// One client.
     pub client: Option<ClientId>,
+    /// All clients of one user.
+    pub user: Option<String>,
     /// Topics that the filter matches.
     pub topic: Option<TopicFilter>,
     /// Whether events show payloads too.
     pub payload: bool,
+}
+
+impl TraceWanted {
+    fn names(&self, client: &str, user: Option<&str>) -> bool {
+        self.client.as_ref().is_none_or(|it| *it.0 == *client)
+            && self.user.as_deref().is_none_or(|it| user == Some(it))
+    }
 }
 
 /// The events since the previous poll.
@@ -63,6 +72,7 @@ pub struct TraceEvent {
     /// The Client Identifier, if it is known.
     pub client: String,
     /// `received`: a packet from the client. `sent`: a packet to it. `refused`: a request was denied. `closed`: its connection ended.
+    /// `discarded`: its Clean Start dropped queued messages.
     pub event: String,
     /// The packet's name.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -132,7 +142,7 @@ struct Trace {
     events: Vec<TraceEvent>,
     bytes: usize,
     left_out: u64,
-    /// Connections whose CONNECT named the client.
+    /// Connections whose CONNECT named the client or user.
     connections: HashSet<u64>,
     /// Traced packets that await an acknowledgement: connection number, sender and packet id.
     open: HashSet<(u64, From, u16)>,
@@ -290,7 +300,14 @@ impl Traces {
     }
 
     /// Records a refusal and its reason.
-    pub(crate) fn refused(&self, client: &str, remote: SocketAddr, why: &str, topic: Option<&str>) {
+    pub(crate) fn refused(
+        &self,
+        client: &str,
+        user: Option<&str>,
+        remote: SocketAddr,
+        why: &str,
+        topic: Option<&str>,
+    ) {
         let event = TraceEvent {
             at_ms: clock::wall_ms(),
             client: client.to_owned(),
@@ -303,15 +320,24 @@ impl Traces {
         let of = topic.and_then(|topic| TopicFilter::try_from(topic).ok());
         for trace in self.traces.lock().values_mut() {
             let wanted = &trace.wanted;
-            let is_client = wanted.client.as_ref().is_none_or(|it| *it.0 == *client);
             let is_topic = wanted
                 .topic
                 .as_ref()
                 .is_none_or(|it| of.as_ref().is_some_and(|of| it.overlaps(of)));
-            if is_client && is_topic {
+            if wanted.names(client, user) && is_topic {
                 trace.push(event.clone(), None);
             }
         }
+    }
+
+    /// Records that the connection's Clean Start has discarded a queue.
+    pub(crate) fn discarded(&self, handle: &Handle, why: String) {
+        let event = TraceEvent {
+            event: String::from("discarded"),
+            why: Some(why),
+            ..TraceEvent::default()
+        };
+        self.record(handle, From::Broker, event, &About::Client, None);
     }
 
     /// Records a closed connection.
@@ -341,8 +367,10 @@ impl Traces {
 
     fn connect(&self, handle: &Handle, connect: &Connect) {
         for trace in self.traces.lock().values_mut() {
-            let client = trace.wanted.client.as_ref();
-            if client.is_some_and(|client| client.0 == connect.client_id)
+            if !trace.is_of(handle)
+                && trace
+                    .wanted
+                    .names(&connect.client_id, connect.username.as_deref())
                 && trace.connections.len() < KNOWN_MAX
             {
                 trace.connections.insert(handle.number);
@@ -387,10 +415,15 @@ impl Traces {
 impl Trace {
     /// Whether the trace covers this connection's client.
     fn is_of(&self, handle: &Handle) -> bool {
-        let wanted = self.wanted.client.as_ref();
-        wanted.is_none_or(|client| {
-            handle.client() == Some(client) || self.connections.contains(&handle.number)
-        })
+        let is_named = || self.connections.contains(&handle.number);
+        let is_client = |client| handle.client() == Some(client) || is_named();
+        // A token or certificate may name another user than the CONNECT did.
+        let is_user = |user| match handle.identity() {
+            Some(identity) => identity.subject.username.as_deref() == Some(user),
+            None => is_named(),
+        };
+        self.wanted.client.as_ref().is_none_or(is_client)
+            && self.wanted.user.as_deref().is_none_or(is_user)
     }
 
     fn concerns(

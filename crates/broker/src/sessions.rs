@@ -4,6 +4,7 @@
 //! connection task and replies through the mailbox.
 
 pub(crate) mod attach;
+pub(crate) mod discards;
 pub(crate) mod memberships;
 pub(crate) mod persistent;
 pub(crate) mod suspension;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 
 use magpie_cluster::Cluster;
 use magpie_session::Limits;
+use tokio::sync::Semaphore;
 
 use crate::auth::access::Access;
 use crate::delivery::share_groups::ShareGroups;
@@ -33,4 +35,6 @@ pub(crate) struct Sessions {
     pub(crate) last_seen: LastSeen,
     pub(crate) startups: Arc<Startups>,
     pub(crate) closing_turns: ClosingTurns,
+    /// Limits how many discarded queues are counted at once.
+    pub(crate) discard_counts: Semaphore,
 }

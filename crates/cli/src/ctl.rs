@@ -106,7 +106,7 @@ enum Command {
     Kick(kick::KickArgs),
     /// List the subscriptions that match a topic, of connected and offline clients
     Receivers(receivers::ReceiversArgs),
-    /// Stream the packets of a client or a topic from all nodes
+    /// Stream the packets of a client, a user or a topic from all nodes
     Trace(trace::TraceArgs),
     /// List, show or delete sessions, connected or offline
     Sessions(sessions::SessionsArgs),

@@ -5,9 +5,9 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use magpie_access::Scope::{Backend, Read};
 use magpie_cluster::{Cluster, MemberStatus};
-use magpie_codec::Text;
+use magpie_codec::{MessageId, Text};
 use magpie_state::partition::{SessionSummary, StoredSession};
-use magpie_state::{ClientId, Epoch, NodeIncarnation, Stage};
+use magpie_state::{ClientId, Epoch, NodeIncarnation, PartitionId, Position, Stage};
 use serde::{Deserialize, Serialize};
 
 use super::page::Page;
@@ -114,6 +114,9 @@ pub struct Cursor {
     pub partition: u16,
     /// The log index and ordinal up to which every message is acknowledged.
     pub floor: String,
+    /// The floor as a message id, which need not belong to a message. Ids of this partition end in
+    /// the same seven characters, and sort as text. Null at the start of the log.
+    pub floor_id: Option<String>,
     /// The number of acknowledged messages above the floor.
     pub done: usize,
 }
@@ -128,6 +131,8 @@ pub struct Inflight {
     pub partition: u16,
     /// The log index and ordinal of the message.
     pub position: String,
+    /// The id of the message; null if it is not in a log.
+    pub message_id: Option<String>,
     /// 1 or 2.
     pub qos: u8,
     /// `published`, or `released` after PUBREC.
@@ -207,15 +212,21 @@ impl SessionDetails {
         let waiting = cluster.inspector.waiting(session).await?;
         let (epoch, node) = attached(session.attached, &cluster.status().members);
         let subscriptions = session.subscriptions.iter().map(Subscription::from);
+        let id = |partition: PartitionId, position: Position| {
+            let is_logged = partition.0 < cluster.partitions() && position.index() > 0;
+            is_logged.then(|| MessageId::new(partition.0, position.0, cluster.mark()).to_string())
+        };
         let cursors = session.cursors.iter().map(|cursor| Cursor {
             partition: cursor.partition.0,
             floor: cursor.floor.to_string(),
+            floor_id: id(cursor.partition, cursor.floor),
             done: cursor.done.len(),
         });
         let inflight = session.inflight.iter().map(|it| Inflight {
             packet_id: it.packet_id.number(),
             partition: it.partition.0,
             position: it.position.to_string(),
+            message_id: id(it.partition, it.position),
             qos: it.qos as u8,
             stage: match it.stage {
                 Stage::Published => "published",

@@ -1,4 +1,4 @@
-//! `/trace`: streams the packets of a client or a topic from all nodes, as lines of JSON.
+//! `/trace`: streams the packets of a client, a user or a topic from all nodes, as lines of JSON.
 //!
 //! The node that serves the request polls all nodes, itself included, twice a second, and writes their events in order of time. When the polling stops,
 //! because the time is up or the caller has disconnected, the nodes end the trace by themselves.
@@ -43,7 +43,7 @@ pub(super) fn routes() -> Vec<Route> {
             .audited("trace")
             .doc(
                 "trace",
-                "Stream the packets of a client or a topic from all nodes",
+                "Stream the packets of a client, a user or a topic from all nodes",
             )
             .lines_of::<TraceLine>("One line of JSON for each event, in order of time."),
     ]
@@ -53,8 +53,10 @@ pub(super) fn routes() -> Vec<Route> {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Params {
-    /// The client identifier to trace. This or `topic` is required; with both, only the client's packets for these topics are traced.
+    /// The client identifier to trace. This, `user` or `topic` is required, and all given must match.
     client: Option<String>,
+    /// The user whose clients to trace.
+    user: Option<String>,
     /// The topic filter to trace.
     topic: Option<String>,
     /// Whether to include the first 1,024 bytes of each payload. This needs the scope `admin`.
@@ -73,6 +75,8 @@ pub(crate) struct TraceQuery {
     #[serde(skip_serializing_if = "Option::is_none")]
     client: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     topic: Option<String>,
     payload: bool,
     /// Ends the trace.
@@ -89,7 +93,7 @@ impl PeerQuery for TraceQuery {
             node.end_trace(self.id);
             return Ok(Traced::default());
         }
-        let wanted = wanted(self.client.as_deref(), self.topic.as_deref(), self.payload)?;
+        let wanted = wanted(&self)?;
         node.trace(self.id, &wanted).ok_or_else(|| {
             let why = "too many traces are running; end one of them";
             ApiError::new(StatusCode::TOO_MANY_REQUESTS, why)
@@ -136,30 +140,29 @@ async fn follow(
         allowed.map_err(|error| error.field("payload"))?;
     }
     state.formed_cluster()?;
-    wanted(
-        params.client.as_deref(),
-        params.topic.as_deref(),
-        params.payload,
-    )?;
+    let query = TraceQuery {
+        id: random_id()?,
+        client: params.client,
+        user: params.user,
+        topic: params.topic,
+        payload: params.payload,
+        ends: false,
+    };
+    wanted(&query)?;
     let seconds = params.seconds.unwrap_or(SECONDS_DEFAULT);
     if !(1..=SECONDS_MAX).contains(&seconds) {
         let why = format!("a trace lasts 1 to {SECONDS_MAX} seconds");
         return Err(ApiError::bad_request(&why).field("seconds"));
     }
     let details = Details(json!({
-        "client": &params.client,
-        "topic": &params.topic,
+        "client": &query.client,
+        "user": &query.user,
+        "topic": &query.topic,
         "payload": params.payload,
         "seconds": seconds,
     }));
     let trace = Trace {
-        query: TraceQuery {
-            id: random_id()?,
-            client: params.client,
-            topic: params.topic,
-            payload: params.payload,
-            ends: false,
-        },
+        query,
         until: Instant::now() + Duration::from_secs(seconds),
         state,
         waiting: Vec::new(),
@@ -271,14 +274,12 @@ impl Trace {
     }
 }
 
-fn wanted(
-    client: Option<&str>,
-    topic: Option<&str>,
-    payload: bool,
-) -> Result<TraceWanted, ApiError> {
-    if client.is_none() && topic.is_none() {
+fn wanted(query: &TraceQuery) -> Result<TraceWanted, ApiError> {
+    let client = query.client.as_deref();
+    let topic = query.topic.as_deref();
+    if client.is_none() && query.user.is_none() && topic.is_none() {
         return Err(ApiError::bad_request(
-            &"give the `client` or the `topic` to trace",
+            &"give the `client`, the `user` or the `topic` to trace",
         ));
     }
     let client = client.map(|it| Text::try_from(it).map(ClientId));
@@ -291,7 +292,8 @@ fn wanted(
             .transpose()
             .map_err(|error| ApiError::bad_request(&error).field("topic"))?
             .map(|topic| topic.unshared()),
-        payload,
+        user: query.user.clone(),
+        payload: query.payload,
     })
 }
 
@@ -311,6 +313,7 @@ mod schema {
         /// The client identifier, if it is known yet.
         client: String,
         /// `received`: a packet from the client. `sent`: a packet to it. `refused`: one of its requests. `closed`: its connection.
+        /// `discarded`: its queue, by a Clean Start.
         event: String,
         /// The packet type, such as `PUBLISH`.
         #[schemars(skip_serializing_if = "Option::is_none")]

@@ -1,4 +1,4 @@
-// The packets of a client or a topic, live from all nodes.
+// The packets of a client, a user or a topic, live from all nodes.
 
 import { ask, lines, query as path } from './api.js';
 import { linkTo } from './clients.js';
@@ -16,7 +16,7 @@ const ROWS_MAX = 500;
 /** The download has the newest lines, up to about this many characters. */
 const KEPT_MAX = 20_000_000;
 const DURATIONS = [['120', '2 minutes'], ['600', '10 minutes'], ['3600', '1 hour']];
-const EVENTS = { received: ['from client', ''], sent: ['to client', ''], refused: ['refused', 'bad'], closed: ['closed', 'warn'] };
+const EVENTS = { received: ['from client', ''], sent: ['to client', ''], refused: ['refused', 'bad'], closed: ['closed', 'warn'], discarded: ['discarded', 'warn'] };
 const time = new Intl.DateTimeFormat([], { hour: '2-digit', minute: '2-digit', second: '2-digit', fractionalSecondDigits: 3, hourCycle: 'h23' });
 const COLUMNS = [
   { title: 'Time', is: 'brief', cell: (event) => time.format(event.at_ms) },
@@ -43,8 +43,8 @@ export function show(main, { query, signal }) {
       event.preventDefault();
       if (running) return running.abort();
       const given = values(form);
-      if (!given.client && !given.topic) return output.replaceChildren(wrong(new Error('Enter a client id, a topic filter, or both.')));
-      history.replaceState(null, '', path('#/trace', { client: given.client, topic: given.topic }));
+      if (!given.client && !given.user && !given.topic) return output.replaceChildren(wrong(new Error('Enter a client id, a user or a topic filter.')));
+      history.replaceState(null, '', path('#/trace', { client: given.client, user: given.user, topic: given.topic }));
       running = new AbortController();
       submit.textContent = 'Stop';
       await follow(given, output, AbortSignal.any([signal, running.signal]));
@@ -53,10 +53,11 @@ export function show(main, { query, signal }) {
     },
   },
   field('Client id', { name: 'client', value: query.get('client') }),
+  field('User', { name: 'user', value: query.get('user') }),
   field('Topic filter', { name: 'topic', value: query.get('topic'), placeholder: 'chat/#' }),
   field('Duration', { name: 'seconds' }, DURATIONS),
   make('div', { class: 'row' }, isAdmin() && tick('Show payloads', { name: 'payload' }), submit));
-  main.append(make('h1', {}, 'Trace'), make('p', { class: 'soft' }, 'Shows the packets of a client or a topic on all nodes, while this page is open.'), form, output);
+  main.append(make('h1', {}, 'Trace'), make('p', { class: 'soft' }, 'Shows the packets of a client, a user or a topic on all nodes, while this page is open.'), form, output);
 }
 
 /**

@@ -96,7 +96,7 @@ impl Access {
         topic: Option<&str>,
     ) {
         if self.traces.is_on() {
-            self.traces.refused(client, remote, why, topic);
+            self.traces.refused(client, user, remote, why, topic);
         }
         self.audit.refused(&Refusal {
             what,

@@ -10,6 +10,7 @@ fn filter(filter: &str) -> TopicFilter {
 fn wanted(topic: &str) -> TraceWanted {
     TraceWanted {
         client: None,
+        user: None,
         topic: Some(filter(topic)),
         payload: false,
     }
@@ -21,7 +22,7 @@ fn a_trace_is_bounded_and_tells_what_it_left_out() {
     let remote = SocketAddr::from(([127, 0, 0, 1], 1));
     let refuse = |topic: &str| {
         if traces.is_on() {
-            traces.refused("ann", remote, "no rule allows it", Some(topic));
+            traces.refused("ann", None, remote, "no rule allows it", Some(topic));
         }
     };
     refuse("a/1");

@@ -22,8 +22,9 @@ use tracing::debug;
 use crate::delivery::inbox_reads;
 use crate::handle::Handle;
 use crate::mailbox::{AttachResult, MailboxEvent};
-use crate::sessions::{Sessions, memberships, suspension};
+use crate::sessions::{Sessions, discards, memberships, suspension};
 use crate::subscribe::replay;
+use crate::task;
 use crate::watched_filters::WatchedFilters;
 
 /// How long a new connection waits for an older one of the same client to process the packets that it has already received.
@@ -107,7 +108,7 @@ pub(crate) async fn finish(older: SmallVec<[Arc<Handle>; 1]>) {
 }
 
 async fn begin(
-    sessions: &Sessions,
+    sessions: &Arc<Sessions>,
     handle: &Arc<Handle>,
     attach: Attach,
 ) -> Result<AttachResult, Error> {
@@ -122,6 +123,13 @@ async fn begin(
     let starting = Arc::clone(handle);
     let mark = Box::new(move || starting.set_committed());
     let mut attached = cluster.sessions.attach_then(attach, mark).await?;
+    if let Some(session) = attached.discarded.take() {
+        task::spawn(discards::report(
+            Arc::clone(sessions),
+            Arc::clone(handle),
+            session,
+        ));
+    }
     let epoch = attached.epoch;
     if let Err(error) = memberships::on_attach(sessions, handle, &mut attached, &mut watches).await
     {

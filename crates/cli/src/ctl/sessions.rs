@@ -114,18 +114,19 @@ fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<()> {
     println!("{table}");
     let mut table = Table::new(&["PARTITION", "DONE UP TO", "DONE ABOVE"]);
     for cursor in &session.cursors {
-        table.row([&cursor.partition, &cursor.floor, &cursor.done]);
+        let floor = cursor.floor_id.as_ref().unwrap_or(&cursor.floor);
+        table.row([&cursor.partition, floor, &cursor.done]);
     }
     println!("{table}");
     if !session.inflight.is_empty() {
-        let mut table = Table::new(&["PACKET ID", "QOS", "STAGE", "PARTITION", "POSITION"]);
+        let mut table = Table::new(&["PACKET ID", "QOS", "STAGE", "PARTITION", "MESSAGE"]);
         for it in &session.inflight {
             table.row([
                 &it.packet_id,
                 &it.qos,
                 &it.stage,
                 &it.partition,
-                &it.position,
+                it.message_id.as_ref().unwrap_or(&it.position),
             ]);
         }
         println!("{table}");

@@ -18,12 +18,15 @@ const GRACE: Duration = Duration::from_secs(15);
 
 /// The arguments of `trace`.
 #[derive(Args, Debug)]
-#[group(id = "traced", required = true, multiple = true, args = ["client", "topic"])]
+#[group(id = "traced", required = true, multiple = true, args = ["client", "user", "topic"])]
 pub(super) struct TraceArgs {
     /// Client Identifier
     #[arg(long, value_name = "ID")]
     client: Option<String>,
-    /// Topic Filter; with --client, only that client's packets for these topics
+    /// User name, for all its clients
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Topic Filter; with --client or --user, only their packets for these topics
     #[arg(long, value_name = "FILTER")]
     topic: Option<String>,
     /// Duration, up to an hour
@@ -41,7 +44,11 @@ impl TraceArgs {
             bail!("--for: a trace takes at least a second");
         }
         let mut path = format!("/trace?seconds={seconds}&payload={}", self.payload);
-        for (name, value) in [("client", &self.client), ("topic", &self.topic)] {
+        for (name, value) in [
+            ("client", &self.client),
+            ("user", &self.user),
+            ("topic", &self.topic),
+        ] {
             if let Some(value) = value {
                 path += &format!("&{name}={}", segment(value));
             }

@@ -174,7 +174,8 @@ impl Takeover {
                 "an older connection of the client is still being fenced",
             ));
         }
-        let (attaching, answer, last_words) = self.commit_attach(attach, note, began).await?;
+        let (attaching, answer, last_words, discarded) =
+            self.commit_attach(attach, note, began).await?;
         fail_point!("attach.committed", [&*client.0]);
         let epoch = answer.epoch;
         if let Some(owner) = owner
@@ -197,6 +198,7 @@ impl Takeover {
             epoch,
             incarnation: epoch,
             session: None,
+            discarded,
         };
         let taking_over = async {
             let taking_over = self.take_over(&client, answer, &attaching, &mut attached);
@@ -267,6 +269,8 @@ impl Takeover {
             }
             attached.incarnation = session.session;
             attached.session = Some(session);
+        } else if let (Some(session), Some(progress)) = (&mut attached.discarded, handed_over) {
+            handover::merge(session, *progress);
         }
         Ok(())
     }

@@ -33,6 +33,9 @@ pub struct Attached {
     pub incarnation: Epoch,
     /// The resumed session, including the progress that the previous node handed over. `None` if no session was present.
     pub session: Option<Box<StoredSession>>,
+    /// The session that Clean Start has ended, if it could queue messages. It was read just before
+    /// the attach, so it serves only for reports.
+    pub discarded: Option<Box<StoredSession>>,
 }
 
 /// Request to detach a connection from its session.

@@ -1,10 +1,12 @@
 //! Commits an attach, after the node of the client's current connection has been [asked](super::disconnect).
 
+use std::time::Duration;
+
 use magpie_partitions::stream::{Done, PendingWill};
 use magpie_partitions::{Attach, Error, Exception};
-use magpie_state::partition::Attached;
-use magpie_state::{Epoch, Position, Record, Version};
-use tokio::time::Instant;
+use magpie_state::partition::{Attached, StoredSession};
+use magpie_state::{ClientId, Epoch, Position, Record, Version};
+use tokio::time::{Instant, timeout};
 
 use super::Takeover;
 use super::pending::Attaching;
@@ -12,6 +14,8 @@ use super::pending::Attaching;
 /// After this many conflicts, an attach that is too young to be abandoned takes over any connection. Otherwise each round of many
 /// simultaneous CONNECTs of one client would admit only one.
 const CONFLICTS_MAX: usize = 2;
+/// How long an attach waits for the final state of a session that it discards.
+const REREAD_WITHIN: Duration = Duration::from_millis(100);
 
 /// The partition's response to an attach.
 enum Response {
@@ -22,16 +26,28 @@ enum Response {
 
 impl Takeover {
     /// Commits the attach, which `began` at that time. `note` follows it in the same batch.
+    /// The last value is the session that Clean Start has discarded.
     pub(super) async fn commit_attach(
         &self,
         attach: Attach,
         note: Option<Record>,
         began: Instant,
-    ) -> Result<(Attaching, Attached, Vec<PendingWill>), Error> {
+    ) -> Result<
+        (
+            Attaching,
+            Attached,
+            Vec<PendingWill>,
+            Option<Box<StoredSession>>,
+        ),
+        Error,
+    > {
         let (client, parts) = (&attach.client, &self.inner);
         let (mut index, mut conflicts) = (0, 0);
         loop {
-            let known = self.wait_for_closing(client, began, index).await?;
+            let (known, mut discarded) = self.wait_for_closing(&attach, began, index).await?;
+            if let Some(session) = discarded.take_if(|it| it.attached.is_some()) {
+                discarded = self.reread(client, session).await;
+            }
             let is_conditional = parts.control.allows(Version::CONDITIONAL_ATTACH)
                 && (conflicts < CONFLICTS_MAX || Attach::is_overdue(began.elapsed()));
             let attaching = self.inner.pending.begin(client, began);
@@ -39,7 +55,7 @@ impl Takeover {
             match self.propose(attach.clone(), replaces, note.clone()).await? {
                 Response::Attached(answer, wills) => {
                     attaching.set_epoch(answer.epoch);
-                    return Ok((attaching, answer, wills));
+                    return Ok((attaching, answer, wills, discarded));
                 }
                 Response::Conflict(_)
                     if began.elapsed() >= parts.partitions.config.publish_deadline =>
@@ -48,6 +64,22 @@ impl Takeover {
                 }
                 Response::Conflict(at) => (index, conflicts) = (at, conflicts + 1),
             }
+        }
+    }
+
+    /// Reads a session again, because a detach may just have stored its last acknowledgements.
+    async fn reread(
+        &self,
+        client: &ClientId,
+        stale: Box<StoredSession>,
+    ) -> Option<Box<StoredSession>> {
+        let reading = async {
+            let index = self.inner.partitions.index_now(self.partition_of(client));
+            self.look_up(client, index.await).await
+        };
+        match timeout(REREAD_WITHIN, Box::pin(reading)).await {
+            Ok(Ok(session)) => session,
+            _ => Some(stale),
         }
     }
 

@@ -14,7 +14,7 @@ use magpie_codec::Text;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_partitions::{Attach, Error, Event, proto};
 use magpie_rpc::Purpose;
-use magpie_state::partition::PartitionState;
+use magpie_state::partition::{PartitionState, StoredSession};
 use magpie_state::{ClientId, Epoch, NodeIncarnation};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -28,18 +28,28 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 impl Takeover {
     /// Waits, for a limited time, until no older connection of the client is closing. Returns the epoch of the connection that was attached,
     /// or epoch 0 if there was none. The attach `began` at that time; `index` is a log index that the lookup must include.
+    /// For a Clean Start, it also returns the session that it found, if that queues messages.
     ///
     /// # Errors
     /// [`Error::NotProposed`] if the client has connected again since.
     pub(super) async fn wait_for_closing(
         &self,
-        client: &ClientId,
+        attach: &Attach,
         began: Instant,
         index: u64,
-    ) -> Result<Epoch, Error> {
+    ) -> Result<(Epoch, Option<Box<StoredSession>>), Error> {
+        let client = &attach.client;
+        let mut discarded = None;
         let mut known = Epoch::default();
         let asking = async {
-            let (epoch, holder) = self.attachment(client, index).await?;
+            let (epoch, holder) = if attach.clean_start {
+                let session = self.session(client, index).await?;
+                let attached = session.attached;
+                discarded = Some(session).filter(|it| it.queueing().next().is_some());
+                attached?
+            } else {
+                self.attachment(client, index).await?
+            };
             known = epoch;
             tokio::select! {
                 biased;
@@ -49,7 +59,7 @@ impl Takeover {
         };
         match tokio::time::timeout(self.closing_wait(), asking).await {
             Ok(Some(true)) => Err(Error::NotProposed("the client has a newer connection")),
-            _ => Ok(known),
+            _ => Ok((known, discarded)),
         }
     }
 
@@ -106,6 +116,16 @@ impl Takeover {
                 group.with_state(|state: &PartitionState| state.sessions().attachment(client))
             }
             None => self.look_up(client, index).await.ok()??.attached,
+        }
+    }
+
+    /// As [`attachment`](Self::attachment), but copies the whole session.
+    async fn session(&self, client: &ClientId, index: u64) -> Option<Box<StoredSession>> {
+        let groups = &self.inner.partitions.groups;
+        let group = groups.current(self.partition_of(client));
+        match group.filter(|it| it.applied() >= index) {
+            Some(group) => group.with_state(|state| state.sessions().get(client).map(Box::new)),
+            None => self.look_up(client, index).await.ok()?,
         }
     }
 
