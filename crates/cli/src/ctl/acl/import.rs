@@ -1,4 +1,4 @@
-//! `ctl acl import`: the ACL rules of Mosquitto and EMQX. Every difference in meaning is reported before anything changes.
+//! `ctl acl import`: the ACL rules of Mosquitto, VerneMQ and EMQX. Every difference in meaning is reported before anything changes.
 //!
 //! An import never permits more than the file did. An allow rule that cannot be expressed is left out; such a deny rule is widened
 //! ([`draft`]). A deny rule is left out only if no rule of the file would allow what it denied ([`precedence`]).
@@ -21,6 +21,7 @@ use magpie_audit::escape;
 use serde::Serialize;
 use serde_json::json;
 
+use self::mosquitto::Dialect;
 use super::capacity;
 use crate::ctl::import::{self, Place, json_documents, rows};
 use crate::ctl::preview::Care;
@@ -38,9 +39,12 @@ const REDUNDANT_NOTE: &str = "A deny rule that is left out does not restrict rul
 /// The arguments of `ctl acl import`.
 #[derive(Args, Debug)]
 pub(super) struct ImportArgs {
-    /// Mosquitto's `acl_file`, EMQX's `acl.conf`, or EMQX's rules in JSON or CSV; `-` is standard input
+    /// Mosquitto's `acl_file`, VerneMQ's `vmq.acl`, EMQX's `acl.conf`, or EMQX's rules in JSON or CSV; `-` is standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    /// The broker that a file of `topic` and `pattern` lines is from; without it, Mosquitto is assumed
+    #[arg(long, value_name = "BROKER")]
+    from: Option<Dialect>,
     #[command(flatten)]
     care: Care,
 }
@@ -82,7 +86,7 @@ impl ImportArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         let file = import::name(&self.file);
         let text = import::read_text(&self.file, capacity::FILE_BYTES_MAX)?;
-        let mut imported = read(&text).with_context(|| file.clone())?;
+        let mut imported = read(&text, self.from).with_context(|| file.clone())?;
         let existing = capacity::existing(node)?;
         precedence::resolve(&mut imported, &existing);
         let rules = imported.rules();
@@ -118,7 +122,7 @@ impl ImportArgs {
 }
 
 /// Recognizes the format and reads the rules.
-fn read(text: &str) -> anyhow::Result<Imported> {
+fn read(text: &str, dialect: Option<Dialect>) -> anyhow::Result<Imported> {
     let imported = if acl_conf::is_one(text) {
         acl_conf::read(text)?
     } else if let Some(documents) = json_documents(text)? {
@@ -126,7 +130,7 @@ fn read(text: &str) -> anyhow::Result<Imported> {
     } else if let Some(rows) = rows::from_csv(text, emqx::HEADER)? {
         emqx::from_csv(rows)?
     } else if mosquitto::is_one(text) {
-        mosquitto::read(text)?
+        mosquitto::read(text, dialect)?
     } else {
         bail!(
             "not a known format: expected Mosquitto's acl_file, EMQX's acl.conf, JSON, or CSV with the columns topic and permission. For the \

@@ -76,6 +76,14 @@ impl Draft {
         }
     }
 
+    /// Sets a pattern of VerneMQ, whose placeholders fill a whole level.
+    pub(super) fn set_vernemq_pattern(&mut self, pattern: &str) {
+        self.set_levels(pattern, |draft, level| match level {
+            "%u" | "%c" => level.to_owned(),
+            _ => draft.literal_level(level),
+        });
+    }
+
     fn set_levels(&mut self, topic: &str, convert: impl Fn(&mut Self, &str) -> String) {
         let levels: Vec<String> = topic.split('/').map(|it| convert(self, it)).collect();
         self.pattern = levels.join("/");

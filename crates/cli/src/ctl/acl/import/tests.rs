@@ -17,7 +17,7 @@ fn check_with(existing: &[&str], text: &str, expected: &[&str]) {
         }
     };
     let existing: Vec<AclRule> = (1..).zip(existing).map(rule).collect();
-    let mut imported = read(text).unwrap();
+    let mut imported = read(text, None).unwrap();
     precedence::resolve(&mut imported, &existing);
     let outcome = |line: &Line| {
         let (Place::Line(number) | Place::Entry(number)) = line.place;
@@ -45,9 +45,35 @@ fn check(text: &str, expected: &[&str]) {
 /// The text may contain the password `hunter2`, which must not be quoted.
 #[track_caller]
 fn check_refused(text: &str, expected: &str) {
-    let error = format!("{:#}", read(text).err().expect(text));
+    let error = format!("{:#}", read(text, None).err().expect(text));
     assert!(error.contains(expected), "{text}\n{error}");
     assert!(!error.contains("hunter"), "{error}");
+}
+
+#[test]
+fn a_vernemq_file_keeps_its_meaning_or_causes_a_warning() {
+    let text = "topic read news\npattern %m/%u\npattern in/%c\npattern to-%u\n";
+    let report = |dialect| read(text, dialect).unwrap().report();
+    let left_out = "line 2: LEFT OUT, a rule cannot express VerneMQ's mountpoint";
+    let named = report(Some(Dialect::Vernemq));
+    for line in [
+        "line 1: allow subscribe everybody news",
+        left_out,
+        "line 3: allow all everybody in/%c",
+        "line 4: LEFT OUT, a rule cannot express a literal %u",
+    ] {
+        assert!(named.contains(line), "{named}");
+    }
+    let assumed = report(None);
+    for line in [
+        "line 1: allow subscribe anonymous news",
+        left_out,
+        "--from vernemq",
+    ] {
+        assert!(assumed.contains(line), "{assumed}");
+    }
+    assert!(!report(Some(Dialect::Mosquitto)).contains("VerneMQ"));
+    assert!(read("topic deny a\n", Some(Dialect::Vernemq)).is_err());
 }
 
 #[test]
@@ -322,7 +348,11 @@ fn a_broken_acl_conf_is_refused_with_its_line() {
 
 #[test]
 fn an_unknown_column_is_not_printed() {
-    let imported = read("username,password,topic,permission\nann,hunter2,a,allow\n").unwrap();
+    let imported = read(
+        "username,password,topic,permission\nann,hunter2,a,allow\n",
+        None,
+    )
+    .unwrap();
     let printed = imported.report() + &json!(imported.lines).to_string();
     assert!(
         printed.contains("password=...") && !printed.contains("hunter"),
