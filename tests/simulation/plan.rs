@@ -444,6 +444,8 @@ pub(crate) enum Fault {
     /// The sink's receiver and the service of the publish check fail.
     FailReceiver,
     Drain(usize),
+    /// The operator begins a rebalance, and abandons it.
+    Rebalance,
     AddNode,
     /// This and the following ones wait until the cluster is healthy, and other faults then wait for them.
     RemoveNode(usize),
@@ -457,6 +459,10 @@ pub(crate) enum Fault {
     Revocations,
     /// One user fills the [`SMALL_LIMITS`] and a history quota. It occurs only once in a plan.
     Greed,
+    /// A whole rebalance, in a plan without devices.
+    ObservedRebalance,
+    /// A traced user discards a queue.
+    CleanStart,
     /// Deletes the files in these directories of all running nodes. They are stopped at once, or
     /// else lose power later.
     DeleteFiles {

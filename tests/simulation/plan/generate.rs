@@ -180,6 +180,7 @@ impl Plan {
         it.maybe_end_with_revocations();
         it.maybe_add_hoarder();
         it.maybe_add_greedy_user();
+        it.maybe_add_clean_start();
         it.plan
     }
 }

@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
 use super::{
-    deletions, greed, hoarder, operator, partial_partition, permissions, refill, rollback, slips,
-    slowness,
+    clean_start, deletions, greed, hoarder, operator, partial_partition, permissions, rebalance,
+    refill, rollback, slips, slowness,
 };
 use crate::hooks::ARMED;
 use crate::machine::Machine;
@@ -55,6 +55,8 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::LoseNewNode(_)
         | Fault::Revocations
         | Fault::Greed
+        | Fault::ObservedRebalance
+        | Fault::CleanStart
         | Fault::ReplaceNode(_)
         | Fault::MoveFilesAway(_)
         | Fault::CloneNode(_)
@@ -70,7 +72,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         Fault::Isolate(node) => Trouble::Isolated(node),
         Fault::Freeze(node) => Trouble::Frozen(node),
         Fault::WrongClock { .. } => Trouble::WrongClock,
-        Fault::FailReceiver | Fault::Hoard => Trouble::Outside,
+        Fault::FailReceiver | Fault::CleanStart | Fault::Hoard => Trouble::Outside,
         _ => Trouble::Other,
     };
     let index = world.record.borrow().faults.len();
@@ -211,6 +213,9 @@ async fn apply(
             deletions::shorten_log(world, node, is_older).await?
         }
         Fault::Drain(node) => operator::drain(world, node, time).await,
+        Fault::Rebalance => rebalance::disturb(world, time).await,
+        Fault::ObservedRebalance => Box::pin(rebalance::observe(world)).await?,
+        Fault::CleanStart => Box::pin(clean_start::observe(world)).await?,
         Fault::AddNode => {
             machines.iter().for_each(|it| it.is_in_use.set(true));
             sleep(time).await;

@@ -47,7 +47,13 @@ const KINDS: [Kind; 28] = [
     },
     FAIL_RECEIVER,
     |it, node, _| it.one_in(2).then(|| it.deletion(node)),
-    |_, node, _| Some(Fault::Drain(node)),
+    |it, node, _| {
+        Some(if it.one_in(3) {
+            Fault::Rebalance
+        } else {
+            Fault::Drain(node)
+        })
+    },
     |it, _, _| {
         if it.one_in(4) {
             it.push_fault(Fault::KillAt("join.answered".into()));
@@ -142,6 +148,15 @@ impl Generator {
             let settings = SMALL_LIMITS.map(|(key, value)| (key.into(), value.into()));
             self.plan.settings.extend(settings);
             self.plan.steps.insert(0, (0, Step::Fault(Fault::Greed, 0)));
+        }
+    }
+
+    /// The size of a discarded queue is exact only without faults.
+    pub(super) fn maybe_add_clean_start(&mut self) {
+        if !self.is_disturbed() {
+            self.plan
+                .steps
+                .insert(0, (0, Step::Fault(Fault::CleanStart, 0)));
         }
     }
 
