@@ -18,6 +18,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
+import migration
 from clients import ANSWER_S, Paho
 from nodes import CALM, Cluster, free_ports
 from report import Suite, check, wait_until
@@ -164,6 +165,21 @@ class Bridged:
                     came = [(m.payload, m.retain) for m in (late.take(1) if payload else late.settle(0.2))]
                     check(came == ([(b"kept", True)] if payload else []), f"{name}, from {place}: {came}")
 
+    def many_retained(self):
+        """An edge that could not connect has more retained messages than Mosquitto queues by default."""
+        node = self.cluster.nodes[0]
+        reader = self.client(self.cluster.nodes[2].mqtt)
+        reader.subscribe(("sensors/many/#", 1))
+        self.cluster.wait_ready()
+        node.stop()
+        edge = Edge(self.home, "edge-late", 4, [node])
+        self.edges.append(edge)
+        edge.wait_ready()
+        values = migration.retain_many(edge.port, "sensors/many")
+        node.start()
+        self.cluster.wait_ready()
+        wait_until("all retained messages have crossed", 3 * ANSWER_S, lambda: {it.topic for it in reader.all} == set(values))
+
     def restart(self):
         """The node of a bridge restarts, and the bridge goes to another one. What is published on either side meanwhile arrives, once."""
         edge, node = self.edges[0], self.cluster.nodes[0]
@@ -195,7 +211,9 @@ def steps(suite, magpie, only=""):
                 ("both ways at each QoS, without loops", bridged.both_ways),
                 ("one way only, and with a prefix", bridged.one_way),
                 ("retained messages", bridged.retained),
+                ("the guide to moving from Mosquitto", lambda: migration.move(MOSQUITTO, bridged.home, bridged.cluster.nodes[2])),
                 ("the node of a bridge restarts", bridged.restart),
+                ("1,500 retained messages", bridged.many_retained),
             ))
     finally:
         bridged.__exit__(None, None, None)
