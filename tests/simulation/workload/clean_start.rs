@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::api::Request;
@@ -19,28 +19,48 @@ const TOPIC: &str = "$forgetful/inbox";
 pub(super) async fn observe(world: &World) -> Result<(), Violation> {
     let guarantee = "a user's trace shows the queue that a Clean Start discards";
     let trace = Request::new("GET", format!("trace?user={USER}&seconds=15"));
-    let (trace, result) = tokio::join!(trace.text(world.any_node()), discard(world.any_node()));
+    let (trace, result) = tokio::join!(trace.text(world.any_node()), discard(world));
     let result = result.and_then(|()| check(&trace).context(trace));
     result.map_err(|error| Violation::new(guarantee, format_args!("{error:#}")))
 }
 
-async fn discard(node: usize) -> anyhow::Result<()> {
+async fn discard(world: &World) -> anyhow::Result<()> {
+    let node = world.any_node();
     sleep(Duration::from_secs(1)).await;
-    let mut writer = Canary::connect(node, "correspondent", SUPERUSER).await?;
+    let bystander = Canary::connect(node, "untraced", SUPERUSER).await?;
     for queued in [0, 3] {
         let mut reader = Canary::resume(node, USER, USER).await?;
         reader.subscribe(TOPIC).await?;
-        writer.publish(TOPIC, "read").await?;
+        let session = Request::new("GET", format!("sessions/{}", reader.name));
+        let read = publish(world, "read").await?;
         reader.expect_message("read").await?;
         reader.disconnect().await;
         for _ in 0..queued {
-            writer.publish(TOPIC, "unread").await?;
+            sleep(Duration::from_millis(500)).await;
+            let unread = publish(world, "unread").await?;
+            let session = session.insist(world).await;
+            let cursors = session["cursors"].as_array().into_iter().flatten();
+            let mut floors = cursors.filter_map(|it| it["floor_id"].as_str());
+            let floor = floors.find(|it| it.ends_with(&read[read.len() - 7..]));
+            ensure!(
+                floor.is_some_and(|it| (&*read..&*unread).contains(&it)),
+                "no cursor is between {read} and {unread}: {session}"
+            );
         }
         Canary::connect(node, USER, USER).await?.disconnect().await;
         sleep(Duration::from_secs(1)).await;
     }
-    writer.disconnect().await;
+    bystander.disconnect().await;
     Ok(())
+}
+
+/// Returns the message id.
+async fn publish(world: &World, payload: &str) -> anyhow::Result<String> {
+    let message = json!({"topic": TOPIC, "payload": payload, "qos": 1});
+    let request = Request::new("POST", "publish").with(message);
+    Ok(serde_json::from_value(
+        request.insist(world).await["id"].take(),
+    )?)
 }
 
 fn check(trace: &str) -> anyhow::Result<()> {
