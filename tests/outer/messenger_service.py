@@ -67,6 +67,7 @@ class Service:
             node.environment = {"MAGPIE_AUTH__JWT_SECRET_FILE": str(self.home / "token.key"), "MAGPIE_CLUSTER__EVENTS": "true"}
             # History moves from the log into its files within seconds, and a node that was down has holes to fill.
             node.environment["MAGPIE_CLUSTER__LOG_RETAIN"] = "4s"
+            node.environment["MAGPIE_CLUSTER__LOG_HOLD"] = "0s"
             node.environment["MAGPIE_PUBLISH_CHECK__URL"] = f"http://127.0.0.1:{self.check_port}/check"
             node.environment["MAGPIE_PUBLISH_CHECK__TOKEN_FILE"] = str(self.home / "check.key")
         self.disks = None if disks.why_not() else disks.Disks(self.cluster)

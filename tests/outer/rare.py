@@ -399,6 +399,7 @@ def snapshot(suite):
     """A node stands still until the log has gone on without it. Its clean subscribers get all or are told to go, once a snapshot came; its
     sessions that last get all, at once or when they are back."""
     settings = {"MAGPIE_CLUSTER__LOG_RETAIN": "1s", "MAGPIE_CLUSTER__LOG_RETAIN_BYTES": "64KiB", "MAGPIE_CLUSTER__DOWN_AFTER": "60s"}
+    settings["MAGPIE_CLUSTER__LOG_HOLD"] = "0s"
     with cluster_of(suite, settings=settings) as cluster:
         behind, one, other = cluster.nodes
         clean, durable, reading = attach(behind, "clean", clean=True), attach(behind, "sleeping"), attach(behind, "reading")

@@ -87,6 +87,9 @@ impl Machine {
             ("cluster.membership_routes_max", "1".into()),
         ];
         let mut settings = plan.settings.clone();
+        // Unless its plan says otherwise, a node that was absent gets snapshots.
+        let hold = settings.entry("cluster.log_hold".into());
+        hold.or_insert_with(|| "0s".into());
         settings.extend(fixed.map(|(key, value)| (key.to_owned(), value)));
         Self {
             settings: settings.into(),

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::any_driver::Raft;
 use super::config::Config;
 use super::driver::AppliedState;
+use super::log_hold;
 use super::log_store::LogStore;
 
 /// A group that has applied nothing since its checkpoint evaluates the policies so many times less often.
@@ -49,6 +50,7 @@ impl<M: StateMachine> Compaction<M> {
                 last_checkpoint = Instant::now();
                 let _ = self.raft.trigger().snapshot().await;
             }
+            self.store.needed_from().measure(&self.raft);
             if let Some(upto) = self.purge_upto() {
                 let _ = self.raft.trigger().purge_log(upto).await;
             } else if !is_dirty {
@@ -67,6 +69,11 @@ impl<M: StateMachine> Compaction<M> {
     fn purge_upto(&self) -> Option<u64> {
         let growth = self.store.growth();
         let settled = growth.settled(self.config.log_retain_bytes, self.config.log_retain);
+        let settled = settled.map(|settled| {
+            let bound = log_hold::purge_bound(&self.store, &self.config).unwrap_or(u64::MAX);
+            magpie_failpoint::case!("the log is held for a member", bound < settled);
+            settled.min(bound)
+        });
         let discarded = self.shared.discarded.load(Ordering::Relaxed);
         let wanted = settled.max((discarded > 0).then_some(discarded))?;
         let held = self.hold.load(Ordering::Relaxed).saturating_sub(1);

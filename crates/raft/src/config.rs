@@ -42,8 +42,11 @@ pub struct Config {
     /// An entry may also be purged once it is this old. Default 10 min.
     pub log_retain: Duration,
     /// [`GroupParts::hold`](crate::GroupParts::hold) stops protecting an entry once this many bytes have been appended after it. Default 1
-    /// GiB.
+    /// GiB. All groups of a node together hold as much for their members, while the disk has as
+    /// much free space.
     pub log_hold_bytes_max: u64,
+    /// An entry that a member lacks is held until it is this old. Default 0.
+    pub log_hold: Duration,
     /// The interval at which the checkpoint and purge policies are evaluated. Default 200 ms.
     pub retention_every: Duration,
 }
@@ -67,6 +70,7 @@ impl Default for Config {
             log_retain_bytes: 256 << 20,
             log_retain: Duration::from_secs(600),
             log_hold_bytes_max: 1 << 30,
+            log_hold: Duration::ZERO,
             retention_every: Duration::from_millis(200),
         }
     }

@@ -480,6 +480,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
         let meta = checkpoint.meta().clone();
         let index = meta.last_log_id.map_or(0, |last| last.index);
         let shared = &self.shared;
+        magpie_failpoint::case!("a snapshot is installed");
         shared.extend_snapshot_gap(index);
         *shared.records.write() = checkpoint.records();
         shared

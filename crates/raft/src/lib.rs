@@ -27,6 +27,7 @@ mod incoming_appends;
 mod leadership;
 mod lineage;
 mod log_growth;
+mod log_hold;
 mod log_store;
 mod members;
 mod members_codec;

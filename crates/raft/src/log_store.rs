@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 use super::entry::{self, BadEntry, Entry, LogId, Payload, Types, Vote};
 use super::format::ClusterFormat;
 use super::log_growth::LogGrowth;
+use super::log_hold::NeededFrom;
 use super::unread;
 
 /// One group's view of the node-wide log. Cheap to clone.
@@ -31,6 +32,7 @@ pub(super) struct LogStore {
     append_bytes_max: usize,
     format: ClusterFormat,
     growth: Arc<LogGrowth>,
+    needed_from: Arc<NeededFrom>,
     unreadable: Arc<OnceLock<Arc<str>>>,
 }
 
@@ -38,6 +40,7 @@ impl LogStore {
     pub(super) fn new(log: Log, group: GroupId, append_bytes_max: usize) -> Self {
         let growth = Arc::default();
         Self {
+            needed_from: Arc::new(NeededFrom::new(log.range(group).start)),
             log,
             group,
             append_bytes_max,
@@ -179,6 +182,19 @@ impl LogStore {
     /// The index below which all entries are durable.
     pub(super) fn durable_next(&self) -> u64 {
         self.log.durable_next(self.group)
+    }
+
+    pub(super) fn needed_from(&self) -> &NeededFrom {
+        &self.needed_from
+    }
+
+    /// The number of groups that share the node's log.
+    pub(super) fn groups_on_disk(&self) -> usize {
+        self.log.groups().len()
+    }
+
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.log.free_bytes()
     }
 
     /// Whether the disk is so full that appends may have to wait for space.

@@ -317,11 +317,16 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
 
     fn heartbeat(&self, request: AppendRequest) -> BoxFuture<'_, Result<AppendReply, Status>> {
         Box::pin(async move {
+            let needed_from = request.needed_from;
             let request = wire::to_append(request)?;
             self.guard.check_append(&request)?;
             self.candidacy.receive_entries(&request.entries);
             let committed = request.leader_commit;
             let answer = self.raft.append_entries(request).await.map_err(stopped)?;
+            if answer.is_ok() {
+                let known = self.guard.store.needed_from();
+                known.follow(needed_from, committed);
+            }
             // A heartbeat names the last entry that this replica has acknowledged.
             if matches!(answer, Err(AppendError::Conflict { .. })) {
                 self.guard.learn_committed(committed);

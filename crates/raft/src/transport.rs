@@ -143,7 +143,8 @@ impl MemberClient {
         request
     }
 
-    async fn heartbeat(&self, request: AppendRequest) -> Result<AppendReply, RPCError<Types>> {
+    async fn heartbeat(&self, mut request: AppendRequest) -> Result<AppendReply, RPCError<Types>> {
+        request.needed_from = Some(self.guard.store.needed_from().get());
         if let Some(follower) = &self.follower
             && let Some(reply) = follower
                 .send(&self.control, &request, self.config.call_within)

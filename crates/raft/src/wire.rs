@@ -63,6 +63,7 @@ pub(super) fn append(request: AppendEntriesRequest<Types>) -> proto::AppendReque
         prev: request.prev_log_id.as_ref().map(log_id),
         leader_commit: commit.as_ref().map(log_id),
         lineage: None,
+        needed_from: None,
         entries: request
             .entries
             .into_iter()

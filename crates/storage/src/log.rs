@@ -148,6 +148,7 @@ struct OpenLog {
     groups: RwLock<HashMap<u32, Arc<GroupCell>, foldhash::fast::RandomState>>,
     metrics: metrics::Counters,
     space: space::Watched,
+    free_bytes: AtomicU64,
     /// Set by the committer when a write finds the disk full, and cleared by the keeper.
     write_hit_full_disk: AtomicBool,
     /// The callers that wait for the next [scrub](Log::scrub).
@@ -207,6 +208,7 @@ impl Log {
             groups: RwLock::new(groups),
             metrics: metrics::Counters::default(),
             space: space::Watched::default(),
+            free_bytes: AtomicU64::new(u64::MAX),
             write_hit_full_disk: AtomicBool::new(false),
             scrubs: Mutex::default(),
         });
@@ -488,6 +490,12 @@ impl Log {
     #[must_use]
     pub fn space(&self) -> Space {
         self.shared.space.now()
+    }
+
+    /// The free space on the disk when it was last measured; `u64::MAX` if it is unknown.
+    #[must_use]
+    pub fn free_bytes(&self) -> u64 {
+        self.shared.free_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns `Ready` if [`append`](Self::append) would not block. Otherwise wakes `waker` once, when the queue has capacity again.

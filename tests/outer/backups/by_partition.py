@@ -26,7 +26,7 @@ from s3 import BUCKET, S3, serving
 
 TOPICS = 480
 PAYLOAD_BYTES = 16 << 10
-SETTINGS = {"CLUSTER__LOG_RETAIN": "1s", "CLUSTER__LOG_RETAIN_BYTES": "1MiB"}
+SETTINGS = {"CLUSTER__LOG_RETAIN": "1s", "CLUSTER__LOG_RETAIN_BYTES": "1MiB", "CLUSTER__LOG_HOLD": "0s"}
 
 
 @contextlib.contextmanager

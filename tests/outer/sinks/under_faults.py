@@ -56,7 +56,7 @@ def build(stack, suite, magpie, network, has_disks, defaults):
     cluster = Cluster(magpie, network=network, defaults=defaults)
     stack.enter_context(cluster.keeping_home())
     for node in cluster.nodes:
-        node.environment = {"MAGPIE_CLUSTER__LOG_RETAIN": "1s"}
+        node.environment = {"MAGPIE_CLUSTER__LOG_RETAIN": "1s", "MAGPIE_CLUSTER__LOG_HOLD": "0s"}
     own_disks = stack.enter_context(disks.Disks(cluster)) if has_disks else None
     rig = SinkRig(stack.enter_context(cluster), network, suite, own_disks)
     rig.operator = Operator(magpie, cluster)

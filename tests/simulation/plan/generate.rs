@@ -594,9 +594,10 @@ impl Generator {
 }
 
 fn settings(rng: &mut Rng) -> BTreeMap<String, String> {
-    let choices: [(_, &[_]); 13] = [
+    let choices: [(_, &[_]); 14] = [
         ("partitions", &["1", "2", "3"]),
         ("cluster.log_retain", &["1s", "1s", "10s", "1m"]),
+        ("cluster.log_hold", &["0s", "0s", "5s", "15m"]),
         ("cluster.erase_within", &["10s", "1h"]),
         (EXPIRE_WITHIN, &["", "", "6s"]),
         ("history.erase_old_within", &["", "12s", "2h"]),

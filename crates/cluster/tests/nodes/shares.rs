@@ -124,6 +124,7 @@ async fn messages_wait_for_a_session_and_its_window_bounds_what_it_has() {
         calm(config);
         config.settings.share_window = 5;
         config.settings.log_retain = Duration::from_secs(1);
+        config.settings.log_hold = Duration::ZERO;
         config.settings.log_retain_bytes.0 = 1;
     })
     .await;

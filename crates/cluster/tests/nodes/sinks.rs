@@ -22,6 +22,7 @@ use crate::node::{
 async fn nodes(count: usize, partitions: u16) -> Vec<Node> {
     nodes_with(count, |config| {
         (config.partitions, config.settings.log_retain) = (partitions, Duration::from_millis(200));
+        config.settings.log_hold = Duration::ZERO;
     })
     .await
 }

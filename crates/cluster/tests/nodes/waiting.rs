@@ -362,6 +362,7 @@ async fn applied(cluster: &Cluster, partition: PartitionId) -> Position {
 /// Trims and purges as fast as it can.
 fn hasty(config: &mut Config) {
     config.settings.log_retain = Duration::from_millis(100);
+    config.settings.log_hold = Duration::ZERO;
     config.settings.log_retain_bytes.0 = 4096;
 }
 

@@ -45,6 +45,7 @@ pub(crate) fn raft_config(config: &Config) -> magpie_raft::Config {
         append_within: config.election_timeout * 10,
         log_retain_bytes: config.settings.log_retain_bytes.as_u64(),
         log_retain: config.settings.log_retain,
+        log_hold: config.settings.log_hold,
         ..magpie_raft::Config::default()
     }
 }

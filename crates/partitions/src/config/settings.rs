@@ -44,6 +44,12 @@ pub struct ClusterSettings {
     /// Maximum age of the retained log.
     #[serde(with = "humantime_serde")]
     pub log_retain: Duration,
+    /// How long this node keeps the log entries that an absent node has missed; 0 turns that off. A
+    /// node that returns later copies its replicas whole. So does one that has missed an erasure
+    /// batch, or more than a Raft group's share of 1 GiB beyond `log_retain_bytes`. Nothing is held
+    /// while the disk has less than 1 GiB free.
+    #[serde(with = "humantime_serde")]
+    pub log_hold: Duration,
     /// Bytes of queued messages that a partition stores for sessions after its log was trimmed. It also limits the log that a partition holds while
     /// it cannot determine which messages are needed. Above the limit, the users with the most
     /// queued bytes lose their oldest messages, which are counted in `magpie_messages_lost_total`.
@@ -180,6 +186,7 @@ impl Default for ClusterSettings {
             will_wait: WILL_WAIT,
             log_retain_bytes: ByteSize::mib(64),
             log_retain: Duration::from_secs(60),
+            log_hold: Duration::from_secs(900),
             message_hold_bytes: ByteSize::gib(4),
             message_hold_age: Duration::ZERO,
             erase_within: Duration::from_secs(3600),

@@ -275,6 +275,52 @@ fn a_follower_behind_the_purge_gets_a_snapshot_under_load() {
 }
 
 #[test]
+fn the_log_is_held_for_an_absent_member_within_its_limits() {
+    let hour = Duration::from_secs(3600);
+    for (name, log_hold, log_hold_bytes_max, snapshots) in [
+        ("held", hour, 8 << 20, 0),
+        ("too old", Duration::from_millis(1), 8 << 20, 1),
+        ("too large", hour, 1, 1),
+        ("no free space", hour, u64::MAX, 1),
+        ("erased", hour, 8 << 20, 1),
+    ] {
+        let mut nodes = Nodes::formed(Config {
+            checkpoint_bytes: 1,
+            log_retain_bytes: 0,
+            log_retain: Duration::ZERO,
+            log_hold,
+            log_hold_bytes_max,
+            ..steady()
+        });
+        nodes.put("a", "1");
+        nodes.agree(1);
+        let late = nodes.follower().id.0;
+        nodes.kill(late);
+        let missed = nodes.leader().group.applied() + 1;
+        load(&nodes, "k", 500);
+        load(&nodes, "l", 500);
+        let last = nodes.leader().group.applied();
+        for node in [nodes.leader(), nodes.follower()] {
+            if name == "erased" {
+                node.block_on(node.group.discard(last, last));
+            }
+            eventually(name, || {
+                let is_purged = node.group.log_range().start > missed;
+                (node.group.checkpointed() >= last && is_purged == (snapshots > 0)).then_some(())
+            });
+        }
+        nodes.start_node(late);
+        nodes.agree(1001);
+        assert_eq!(nodes.node(late).group.installs(), snapshots, "{name}");
+        for node in [nodes.leader(), nodes.follower()] {
+            eventually("the end of the hold", || {
+                (node.group.log_range().start > last).then_some(())
+            });
+        }
+    }
+}
+
+#[test]
 fn a_tail_that_lags_holds_the_log_up_to_a_limit() {
     let nodes = Nodes::formed(Config {
         checkpoint_bytes: 64 << 10,

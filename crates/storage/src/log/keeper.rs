@@ -118,6 +118,7 @@ impl Keeper {
     fn watch_space(&mut self) -> Result<(), Error> {
         let options = &self.shared.options;
         let free = self.free_bytes();
+        self.shared.free_bytes.store(free, Ordering::Relaxed);
         let has_spare = self.shared.spares.count() > 0;
         let segment = u64::from(options.segment_bytes);
         // The committer says so when a write found no room.
