@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use magpie_codec::TopicFilter;
 use magpie_control::ControlPlane;
@@ -47,15 +48,17 @@ impl Subscriptions {
     /// Creates the tails, once the number of partitions is known.
     pub fn form(&self, plane: &ControlPlane) {
         let senders = Vec::from_iter(self.partitions.all().map(|_| watch::Sender::new(0)));
+        let interest = Interest::new(self.partitions.count());
         self.tails.get_or_init(|| Tails {
             barrier: TailBarrier {
                 partitions: self.partitions.clone(),
                 control: plane.control.clone(),
                 members: plane.members.clone(),
                 passed: senders.iter().map(watch::Sender::subscribe).collect(),
+                interest: interest.clone(),
                 timeout: AdaptiveTimeout::default(),
             },
-            interest: Interest::new(self.partitions.count()),
+            interest,
             untaken: Mutex::new(senders.into_iter().map(Some).collect()),
         });
     }
@@ -107,10 +110,14 @@ impl Subscriptions {
                 let passing = async {
                     let interest = &self.tails().interest;
                     // Filters first: a leader does not send messages that were committed before it knew the filters.
-                    interest.in_force(*partition, watch.interest).await;
+                    let in_force = || interest.in_force(*partition, watch.interest);
+                    match in_force().now_or_never() {
+                        Some(()) => self.barrier().hurry(*partition),
+                        // The leader's confirmation also reports its progress.
+                        None => in_force().await,
+                    }
                     let index = self.partitions.read_indexes(*partition).ask().await?;
-                    let mut passed = self.progress(*partition).clone();
-                    passed.wait_for(|passed| *passed >= index).await.ok()?;
+                    self.barrier().passed_here(*partition, index).await?;
                     Some(index)
                 };
                 // The session gives up at the publish deadline, so the refusal has to come earlier.

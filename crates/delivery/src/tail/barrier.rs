@@ -15,6 +15,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
+use super::Interest;
+
 const LOG: &str = "magpie_cluster::tail::barrier";
 
 /// A node that keeps lagging gets this fraction of `will_wait`. An outbox sends nothing during the wait, and would fill up.
@@ -34,6 +36,7 @@ pub(crate) struct TailBarrier {
     pub(crate) members: Members,
     /// The index that this node's tail has passed, for each partition.
     pub(crate) passed: Vec<watch::Receiver<u64>>,
+    pub(crate) interest: Interest,
     pub(crate) timeout: AdaptiveTimeout,
 }
 
@@ -134,11 +137,20 @@ impl TailBarrier {
         }
     }
 
-    async fn passed_here(&self, partition: PartitionId, index: u64) {
-        if let Some(passed) = self.passed.get(usize::from(partition.0)) {
-            // This fails only when the node stops.
-            let _ = passed.clone().wait_for(|passed| *passed >= index).await;
+    /// Requests the progress that the leader of a remote tail has delayed. Call it before taking a
+    /// read index, so that both arrive together. For an idle partition, it sends one request ever.
+    pub(crate) fn hurry(&self, partition: PartitionId) {
+        let passed = *self.passed[usize::from(partition.0)].borrow();
+        self.interest.request(partition, passed.saturating_add(1));
+    }
+
+    /// Waits until this node's tail has passed `index`. Returns `None` if the node stops.
+    pub(crate) async fn passed_here(&self, partition: PartitionId, index: u64) -> Option<()> {
+        let mut passed = self.passed.get(usize::from(partition.0))?.clone();
+        if *passed.borrow() < index {
+            self.interest.request(partition, index);
         }
+        passed.wait_for(|it| *it >= index).await.ok().map(drop)
     }
 
     pub(crate) async fn serve_passed(
@@ -147,7 +159,7 @@ impl TailBarrier {
     ) -> Result<proto::PassedReply, Status> {
         let passed = self.passed_here(partition_id(request.partition)?, request.index);
         match tokio::time::timeout(ANSWER_WITHIN, passed).await {
-            Ok(()) => Ok(proto::PassedReply {}),
+            Ok(_) => Ok(proto::PassedReply {}),
             Err(_) => Err(Status::deadline_exceeded("the tail lags behind that index")),
         }
     }

@@ -31,6 +31,8 @@ struct Signals {
     has_unsent: Notify,
     /// The version in effect; 0 while the tail has no source.
     in_force: watch::Sender<u64>,
+    /// The highest index that a task has waited for.
+    awaited: watch::Sender<u64>,
 }
 
 /// The number of subscriptions of each filter. A hash table of a million would block for a long time whenever it grows.
@@ -86,6 +88,17 @@ impl Interest {
             .subscribe()
             .wait_for(|it| *it >= needed)
             .await;
+    }
+
+    /// Makes the leader of a remote tail report its progress without delay, up to `index`.
+    pub(super) fn request(&self, partition: PartitionId, index: u64) {
+        let raise = |awaited: &mut u64| std::mem::replace(awaited, index.max(*awaited)) < index;
+        self.of(partition).awaited.send_if_modified(raise);
+    }
+
+    /// Subscribes to the highest [requested](Self::request) index.
+    pub(super) fn awaited(&self, partition: PartitionId) -> watch::Receiver<u64> {
+        self.of(partition).awaited.subscribe()
     }
 
     /// Whether all tails read local replicas.

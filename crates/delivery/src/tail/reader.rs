@@ -52,6 +52,11 @@ impl Reader {
         self.position
     }
 
+    /// Index up to which the replicas may purge their logs.
+    pub(crate) fn trimmed(&self) -> u64 {
+        self.group.with_state(PartitionState::trimmed)
+    }
+
     /// Waits for the next entries, or the next gap.
     pub(crate) async fn next(&mut self) -> Read {
         loop {

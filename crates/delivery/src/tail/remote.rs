@@ -5,7 +5,7 @@
 use magpie_partitions::proto;
 use magpie_rpc::{MESSAGE_BYTES_MAX, PeerChannel};
 use magpie_state::PartitionId;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
@@ -24,6 +24,7 @@ pub(super) struct RemoteTail {
     requests: mpsc::Sender<proto::TailRequest>,
     chunks: Streaming<proto::TailChunk>,
     interest: Interest,
+    awaited: watch::Receiver<u64>,
     /// Whether the leader needs the changes of the interest.
     is_filtered: bool,
 }
@@ -55,12 +56,14 @@ impl RemoteTail {
         if are_too_many {
             changes.clear();
         }
+        let mut awaited = interest.awaited(partition);
         let first = proto::TailRequest {
             partition: u32::from(partition.0),
             from,
             everything: everything || are_too_many,
             changes,
             ticket: version,
+            awaited: (!everything).then(|| *awaited.borrow_and_update()),
         };
         requests.send(first).await.ok()?;
         let mut client = proto::partitions_client::PartitionsClient::new(channel)
@@ -72,6 +75,7 @@ impl RemoteTail {
             requests,
             chunks: response.into_inner(),
             interest,
+            awaited,
             is_filtered: !everything,
         })
     }
@@ -83,6 +87,11 @@ impl RemoteTail {
                 changes = self.interest.changes(self.partition), if self.is_filtered => {
                     let (changes, ticket) = changes?;
                     self.requests.send(proto::TailRequest { changes, ticket, ..Default::default() }).await.ok()?;
+                }
+                Ok(()) = self.awaited.changed(), if self.is_filtered => {
+                    let awaited = Some(*self.awaited.borrow_and_update());
+                    let request = proto::TailRequest { awaited, ..Default::default() };
+                    self.requests.send(request).await.ok()?;
                 }
                 chunk = self.chunks.message() => {
                     let proto::TailChunk { upto, entries, ticket, lost } = chunk.ok()??;

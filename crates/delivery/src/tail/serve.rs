@@ -1,6 +1,11 @@
 //! The leader's end of a remote tail: reads the local replica, and sends the messages that match the other node's interest.
+//!
+//! Most commits have no message for that node. It learns their indexes with its next message, when
+//! it waits for them, or after a delay.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use magpie_codec::{TopicFilter, TopicName};
@@ -10,6 +15,7 @@ use magpie_router::FilterMap;
 use magpie_state::partition::{Append, PartitionCommand, PartitionState};
 use magpie_state::{PartitionId, Record};
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
@@ -19,6 +25,8 @@ use super::reader::{Read, Reader};
 
 /// Capacity of the queue of outgoing chunks.
 const CHUNKS: usize = 16;
+/// The longest delay of an index. A tail that is reopened reads these entries again.
+const REPORT_WITHIN: Duration = Duration::from_secs(1);
 
 type Chunks = mpsc::Sender<Result<proto::TailChunk, Status>>;
 
@@ -28,6 +36,10 @@ struct Served {
     /// The other node's filters; `None` matches everything.
     interest: Option<FilterMap<()>>,
     chunks: Chunks,
+    /// The `upto` of the last chunk.
+    reported: u64,
+    /// The highest index that the other node waits for.
+    awaited: u64,
 }
 
 impl Feeds {
@@ -52,6 +64,8 @@ impl Feeds {
             reader: Reader::new(group, feed, position),
             interest,
             chunks,
+            reported: position,
+            awaited: first.awaited.unwrap_or(u64::MAX),
         };
         magpie_task::spawn(async move {
             tokio::select! {
@@ -71,13 +85,39 @@ impl Served {
         mut requests: Streaming<proto::TailRequest>,
     ) -> Option<()> {
         self.change_interest(first).await?;
+        let mut delay = pin!(sleep(REPORT_WITHIN));
         loop {
             tokio::select! {
                 biased;
-                request = requests.message() => self.change_interest(request.ok()??).await?,
-                read = self.reader.next() => self.send(read).await?,
+                request = requests.message() => self.handle(request.ok()??).await?,
+                () = &mut delay, if self.has_unreported() => {
+                    delay.as_mut().reset(Instant::now() + REPORT_WITHIN);
+                    self.report().await?;
+                }
+                read = self.reader.next() => self.forward(read).await?,
+            }
+            // A tail that reopened below the trimmed index could find a gap where nothing is lost.
+            if self.has_unreported() && self.reported < self.awaited.max(self.reader.trimmed()) {
+                self.report().await?;
             }
         }
+    }
+
+    const fn has_unreported(&self) -> bool {
+        self.reported < self.reader.position()
+    }
+
+    async fn report(&mut self) -> Option<()> {
+        magpie_failpoint::case!("a tail chunk is empty");
+        self.send(proto::TailChunk::default()).await
+    }
+
+    async fn handle(&mut self, request: proto::TailRequest) -> Option<()> {
+        self.awaited = self.awaited.max(request.awaited.unwrap_or(0));
+        if request.changes.is_empty() {
+            return Some(());
+        }
+        self.change_interest(request).await
     }
 
     async fn change_interest(&mut self, request: proto::TailRequest) -> Option<()> {
@@ -95,24 +135,24 @@ impl Served {
                 }
             }
         }
-        let upto = self.reader.position();
         let chunk = proto::TailChunk {
-            upto,
             ticket: request.ticket,
             ..Default::default()
         };
-        self.chunks.send(Ok(chunk)).await.ok()
+        self.send(chunk).await
     }
 
-    async fn send(&mut self, read: Read) -> Option<()> {
+    async fn forward(&mut self, read: Read) -> Option<()> {
         let chunk = match read {
-            Read::Entries { entries, upto } => {
-                let entries = entries
+            Read::Entries { entries, .. } => {
+                let entries: Vec<_> = entries
                     .into_iter()
                     .filter_map(|entry| self.filter_entry(entry))
                     .collect();
+                if entries.is_empty() {
+                    return Some(());
+                }
                 proto::TailChunk {
-                    upto,
                     entries,
                     ..Default::default()
                 }
@@ -120,7 +160,6 @@ impl Served {
             Read::Gap { upto } => {
                 self.reader.pass_over(upto);
                 proto::TailChunk {
-                    upto,
                     lost: true,
                     ..Default::default()
                 }
@@ -128,6 +167,13 @@ impl Served {
             // Nothing is lost: the other node reopens the tail at its position.
             Read::Stopped => return None,
         };
+        self.send(chunk).await
+    }
+
+    /// Sends a chunk with the reader's position.
+    async fn send(&mut self, mut chunk: proto::TailChunk) -> Option<()> {
+        self.reported = self.reader.position();
+        chunk.upto = self.reported;
         self.chunks.send(Ok(chunk)).await.ok()
     }
 
