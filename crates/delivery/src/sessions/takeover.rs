@@ -237,6 +237,8 @@ impl Takeover {
         attached: &mut Attached,
     ) -> Result<(), Error> {
         let epoch = answer.epoch;
+        // Only persistent sessions store packet identifiers. An earlier one may have been such.
+        let is_clean = answer.supersedes_clean && answer.earlier.is_empty();
         // One Supersede ends all connections of a holder, so only its newest one matters.
         let previous = answer.earlier.iter().chain(&answer.superseded);
         let previous: HashMap<_, _> = previous.map(|it| (it.holder, *it)).collect();
@@ -245,7 +247,7 @@ impl Takeover {
                 .end_previous(client, epoch, superseded, attaching)
                 .await?;
             // A connection that confirms without progress had no persistent session, and so no packet identifiers.
-            if !answer.session_present && (result.left.is_some() || !result.is_gone) {
+            if !answer.session_present && !is_clean && (result.left.is_some() || !result.is_gone) {
                 self.release_again(client, superseded.epoch);
             }
             // The progress of an older connection is out of date, and its takeover is counted.
@@ -336,6 +338,7 @@ impl Takeover {
     /// The attach that ended the session has released them too. But until the previous connection was closed or fenced, its publishes could
     /// commit after that release, and store their identifiers again.
     fn release_again(&self, client: &ClientId, session: Epoch) {
+        magpie_failpoint::case!("a takeover releases packet ids in every partition");
         let record = [Record::Release {
             client: client.clone(),
             session,

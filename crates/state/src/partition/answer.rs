@@ -99,6 +99,8 @@ pub struct Attached {
     pub session_present: bool,
     /// The attachment that this one replaced.
     pub superseded: Option<Superseded>,
+    /// Whether the session of that attachment was not persistent. Since data format 7.
+    pub supersedes_clean: bool,
     /// The newest connection on each holder that an earlier attach replaced, and that has not detached yet. Since data format 5.
     pub earlier: Vec<Superseded>,
     /// The number of sessions that the user now owns in this partition. It is 0 if the client already had a session or gave no user name.
@@ -125,6 +127,7 @@ impl Wire for Attached {
             self.superseded.is_some(),
             self.owned > 0,
             !self.earlier.is_empty(),
+            self.supersedes_clean,
         ];
         flags.put(out);
         put_some(out, self.superseded.as_ref());
@@ -138,12 +141,13 @@ impl Wire for Attached {
 
     fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
         let (ordinal, epoch) = read(buf, what)?;
-        let [session_present, has_superseded, has_owned, has_earlier] = read(buf, what)?;
+        let [session_present, has_superseded, has_owned, has_earlier, supersedes_clean] = read(buf, what)?;
         Ok(Self {
             ordinal,
             epoch,
             session_present,
             superseded: read_if(has_superseded, buf, what)?,
+            supersedes_clean,
             owned: read_if(has_owned, buf, what)?.unwrap_or(0),
             earlier: read_if(has_earlier, buf, what)?.unwrap_or_default(),
         })

@@ -182,6 +182,8 @@ impl Version {
     pub const HISTORY_QUOTA: Self = Self(7);
     /// A marker that was set without the option `receipts` is never shown to other members.
     pub const PRIVATE_MARKERS: Self = Self(7);
+    /// The result of an attach says whether the session that it supersedes was persistent.
+    pub const CLEAN_TAKEOVERS: Self = Self(7);
     /// A chat list reports a gap in its row, and not by a reset.
     pub const CHAT_GAPS: Self = Self(7);
     /// The record of erasures keeps the deletes of heavy users apart.

@@ -33,6 +33,7 @@ pub(in super::super) enum AttachError {
 pub(in super::super) struct AttachOutcome {
     pub(in super::super) session_present: bool,
     pub(in super::super) superseded: Option<answer::Superseded>,
+    pub(in super::super) was_persistent: bool,
     /// The number of sessions that the user now owns here; 0 if the client already had a session.
     pub(in super::super) owned: u32,
 }
@@ -145,6 +146,7 @@ impl Sessions {
         Ok(AttachOutcome {
             session_present: resumed.is_some(),
             superseded,
+            was_persistent: frees_slot,
             owned,
         })
     }

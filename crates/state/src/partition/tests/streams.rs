@@ -133,6 +133,17 @@ fn a_late_end_of_an_older_incarnation_leaves_the_newer_alone() {
 }
 
 #[test]
+fn a_takeover_reports_a_clean_session_from_format_7_on() {
+    for (version, expiry_s, expected) in [(7, 0, true), (7, 60, false), (6, 0, false)] {
+        let mut replica = Replica::of_version(Version(version));
+        let old = replica.connect(A1, "phone", true, expiry_s, None);
+        assert!(!old.supersedes_clean);
+        let new = replica.connect(B1, "phone", true, 0, None);
+        assert_eq!(new.supersedes_clean, expected);
+    }
+}
+
+#[test]
 fn a_takeover_names_what_it_supersedes_and_a_late_detach_changes_nothing() {
     let mut replica = Replica::default();
     let old = replica.attach(A1, 1, "phone");
