@@ -33,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 use super::eviction::{self, Eviction, Limit, by_topic};
 use super::retention_rules::{self, Ages};
 use super::sweep::sweep;
-use crate::queued::undelivered::UndeliveredQuery;
+use crate::queued::undelivered::{Sessionless, UndeliveredQuery};
 
 const LOG: &str = "magpie_cluster::queued::retention";
 
@@ -74,6 +74,7 @@ struct Round {
     /// The current sweep has checked the topics up to this one.
     swept: Option<TopicName>,
     ages: Ages,
+    sessionless: Sessionless,
     sizes: LeaderGauges,
 }
 
@@ -141,6 +142,7 @@ impl Retention {
         let mut round = Round {
             swept: None,
             ages: Ages::default(),
+            sessionless: Sessionless::default(),
             sizes: LeaderGauges::new(partition, &SIZES),
         };
         magpie_task::tick_after(Instant::now(), self.round_every()).await;
@@ -174,6 +176,7 @@ impl Retention {
             asking: self.partitions.asking(),
             partitions,
             awaits_reports: false,
+sessionless: Some(&round.sessionless),
         };
         let settled = group.settled(
             self.partitions.config.settings.log_retain_bytes.as_u64(),

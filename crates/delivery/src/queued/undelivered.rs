@@ -12,6 +12,7 @@ use magpie_partitions::query::{QueryContext, no_replica, partition_id, replica, 
 use magpie_raft::RaftGroup;
 use magpie_state::partition::PartitionState;
 use magpie_state::{PartitionId, Position};
+use parking_lot::Mutex;
 use tonic::Status;
 
 use super::claims::Claims;
@@ -34,6 +35,21 @@ pub struct UndeliveredQuery<'a> {
     pub partitions: u16,
     /// Whether the query fails while a node has yet to report how far its clients have acknowledged the messages.
     pub awaits_reports: bool,
+    /// Spares queries to a caller that asks about one partition repeatedly.
+    pub sessionless: Option<&'a Sessionless>,
+}
+
+/// The partitions that had no persistent session, each with the end of the asking partition's log
+/// before that reply. A later session is owed no message up to there.
+#[derive(Default)]
+pub struct Sessionless(Mutex<HashMap<u16, Position>>);
+
+impl Sessionless {
+    fn needs_nothing(&self, sessions: u16, upto: Position) -> bool {
+        let is_known = self.0.lock().get(&sessions).is_some_and(|it| upto <= *it);
+        magpie_failpoint::case!("a partition without sessions is not asked", is_known);
+        is_known
+    }
 }
 
 /// The messages of some topics that are still needed.
@@ -117,7 +133,7 @@ impl UndeliveredQuery<'_> {
             ..Default::default()
         };
         let mut all = vec![Claims::default(); topics.len()];
-        let merge = |from: usize, reply: &proto::NeededReply| {
+        let merge = |_, from: usize, reply: &proto::NeededReply| {
             for claim in &reply.claims {
                 if let Some(claims) = all[from..].get_mut(claim.topic as usize) {
                     claims.add(Position(claim.above), &claim.user, claim.is_backend);
@@ -130,7 +146,8 @@ impl UndeliveredQuery<'_> {
                 }
             }
         };
-        self.ask_leaders(request, topics, merge).await?;
+        let asked = Vec::from_iter(0..self.partitions);
+        self.ask_leaders(&asked, request, topics, merge).await?;
         let mut shared = Undelivered::nobody(topics.len());
         shared.add_shares(topics, group);
         for (claims, above) in all.iter_mut().zip(shared.above) {
@@ -150,6 +167,14 @@ impl UndeliveredQuery<'_> {
         topics: &[TopicName],
         last: Option<Position>,
     ) -> Option<Undelivered> {
+        let committed = Position::end_of(group.applied());
+        let mut asked = Vec::from_iter(0..self.partitions);
+        // A share group assigns old messages to new sessions.
+        if let Some((known, last)) = self.sessionless.zip(last)
+            && group.with_state(|it| it.share_groups().generation()) == 0
+        {
+            asked.retain(|it| !known.needs_nothing(*it, last));
+        }
         let pushed = group.with_state(|state| state.push_cursor().map(|it| it.after));
         let pushed = pushed.filter(|it| Some(*it) < last);
         let last = last.filter(|_| self.awaits_reports);
@@ -160,7 +185,13 @@ impl UndeliveredQuery<'_> {
             pushed_upto: pushed.map(|it| it.0),
             ..Default::default()
         };
-        self.ask_leaders(request, topics, |from, reply| needed.add(from, reply))
+        let merge = |sessions, from, reply: &proto::NeededReply| {
+            needed.add(from, reply);
+            if let Some(known) = self.sessionless.filter(|_| reply.has_no_sessions) {
+                known.0.lock().insert(sessions, committed);
+            }
+        };
+        self.ask_leaders(&asked, request, topics, merge)
             .await?;
         if group.with_state(|it| it.share_groups().generation()) > 0 {
             needed.add_shares(topics, group);
@@ -169,13 +200,14 @@ impl UndeliveredQuery<'_> {
         Some(needed)
     }
 
-    /// Sends `request` for batches of `topics`. `merge` gets each reply with the index of its first
-    /// topic.
+    /// Sends `request` for batches of `topics`. `merge` gets each reply with its partition and the
+    /// index of its first topic.
     async fn ask_leaders(
         &self,
+        partitions: &[u16],
         request: proto::NeededRequest,
         topics: &[TopicName],
-        mut merge: impl FnMut(usize, &proto::NeededReply),
+        mut merge: impl FnMut(u16, usize, &proto::NeededReply),
     ) -> Option<()> {
         let mut from = 0;
         while from < topics.len() {
@@ -185,7 +217,7 @@ impl UndeliveredQuery<'_> {
                 bytes <= TOPIC_BYTES_MAX
             });
             let some = &topics[from..from + some.count().max(1)];
-            let asked = (0..self.partitions).map(|sessions| {
+            let asked = partitions.iter().map(|&sessions| {
                 let request = proto::NeededRequest {
                     sessions: u32::from(sessions),
                     topics: some.iter().map(|topic| topic.as_str().to_owned()).collect(),
@@ -194,12 +226,13 @@ impl UndeliveredQuery<'_> {
                 self.asking
                     .leader(PartitionId(sessions), request, ANSWER_WITHIN)
             });
-            for reply in futures::future::join_all(asked).await {
+            let replies = futures::future::join_all(Vec::from_iter(asked)).await;
+            for (sessions, reply) in partitions.iter().zip(replies) {
                 let reply = reply?;
                 if reply.is_pending || reply.above.len() != some.len() {
                     return None;
                 }
-                merge(from, &reply);
+                merge(*sessions, from, &reply);
             }
             from += some.len();
         }
@@ -286,5 +319,6 @@ async fn serve(
         inflight: inflight.into_iter().map(|position| position.0).collect(),
         is_pending: false,
         claims,
+        has_no_sessions: group.with_state(|it| it.sessions().stored_count() == 0),
     })
 }
