@@ -3,9 +3,9 @@
 //! They are best effort. But each node numbers its calls, and reports the last number with its presence, so a node whose clients watch chats
 //! notices a loss within seconds.
 
+mod losses;
 mod presence;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,8 @@ use magpie_rpc::Purpose;
 use magpie_state::{ClientId, NodeId, Position};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+
+use losses::Losses;
 
 /// Further markers are dropped while this many notices wait. The other kinds have lower limits, so that they displace no marker.
 const MARKERS_MAX: usize = 65_536;
@@ -36,8 +38,7 @@ pub struct ChatNotices {
     members: Members,
     events: mpsc::Sender<Event>,
     outgoing: Mutex<Outgoing>,
-    /// The newest call that is known of each node.
-    received: Mutex<BTreeMap<NodeId, proto::NoticeNumber>>,
+    losses: Mutex<Losses>,
 }
 
 #[derive(Default)]
@@ -62,7 +63,7 @@ impl ChatNotices {
             members: plane.members.clone(),
             events,
             outgoing: Mutex::default(),
-            received: Mutex::default(),
+            losses: Mutex::new(Losses::new()),
         }
     }
 
@@ -112,24 +113,8 @@ impl ChatNotices {
         if !activity.is_empty() {
             self.tell(Event::ChatActivity(activity)).await;
         }
-        if call.number.is_some_and(|it| self.has_missed(it, 1)) {
+        if call.number.is_some_and(|it| self.losses.lock().handle_number(it, 1)) {
             self.tell(Event::ChatActivityLost).await;
-        }
-    }
-
-    /// Records a node's number. Returns whether more calls than the `expected` ones lie between it and the last.
-    fn has_missed(&self, new: proto::NoticeNumber, expected: u64) -> bool {
-        let mut received = self.received.lock();
-        match received.get_mut(&NodeId(new.node)) {
-            Some(known) if known.incarnation == new.incarnation => {
-                let has_missed = new.number.saturating_sub(known.number) > expected;
-                known.number = known.number.max(new.number);
-                has_missed
-            }
-            _ => {
-                received.insert(NodeId(new.node), new);
-                true
-            }
         }
     }
 

@@ -4,6 +4,7 @@
 //! brought up to what is applied when somebody fetches: applying costs nothing for it. What was trimmed and kept stays in it.
 
 mod cache;
+mod changed_chats;
 mod columns;
 mod erased;
 mod follow;

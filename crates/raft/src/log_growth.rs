@@ -39,6 +39,10 @@ impl LogGrowth {
     pub(super) fn add(&self, last: u64, bytes: u64) {
         let mut state = self.state.lock();
         state.bytes += bytes;
+        let now = Instant::now();
+        // The last append before a pause marks the pause, even if it has been purged.
+        let paused = state.newest.filter(|it| now - it.at >= SAMPLE_EVERY);
+        state.samples.extend(paused);
         // After a truncation, discard the samples of the entries that were removed.
         while state
             .samples
@@ -47,7 +51,6 @@ impl LogGrowth {
         {
             state.samples.pop_back();
         }
-        let now = Instant::now();
         let is_due = state.samples.back().is_none_or(|sample| {
             state.bytes - sample.bytes >= SAMPLE_BYTES || now - sample.at >= SAMPLE_EVERY
         });

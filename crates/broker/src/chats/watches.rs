@@ -1,6 +1,6 @@
 //! The chats that this node's clients watch. The node keeps the members of each, and tells its watchers how they change.
 //!
-//! Markers and typing arrive as notices from all nodes. A notice of a membership, or the loss of any notices, makes the node read the members
+//! Markers and typing arrive as notices from all nodes. A notice of a membership, or the loss of a chat's notices, makes the node read the members
 //! again, so their order does not matter. Presence is polled. A watcher that misses notices finds its channel closed.
 
 mod member_rate;
@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join;
 use magpie_cluster::{ChatActivity, Cluster};
 use magpie_codec::{Text, TopicFilter, TopicName};
 use parking_lot::Mutex;
@@ -26,6 +27,8 @@ use crate::task;
 const POLL_EVERY: Duration = Duration::from_secs(2);
 /// The least interval between the reads of one chat's members.
 const READ_EVERY: Duration = Duration::from_millis(100);
+/// The least interval between searches for the chats that have lost notices.
+const RECOVER_EVERY: Duration = Duration::from_secs(1);
 /// The most concurrent reads of members.
 const READS_MAX: usize = 32;
 
@@ -35,6 +38,7 @@ pub(crate) struct Watches {
     chats: Mutex<BTreeMap<TopicName, Arc<Chat>>>,
     reads: Semaphore,
     is_used: Notify,
+    has_lost: Notify,
 }
 
 struct Chat {
@@ -51,6 +55,7 @@ impl Watches {
             chats: Mutex::default(),
             reads: Semaphore::new(READS_MAX),
             is_used: Notify::new(),
+            has_lost: Notify::new(),
         }
     }
 
@@ -95,9 +100,26 @@ impl Watches {
     }
 
     /// Makes up for lost notices.
-    pub(crate) fn read_all(self: &Arc<Self>) {
-        magpie_failpoint::case!("notices of a watched chat are lost", !self.all().is_empty());
-        self.all().into_iter().for_each(|it| self.read_soon(it));
+    pub(crate) fn read_all(&self) {
+        self.has_lost.notify_one();
+    }
+
+    /// Reads the chats again that have lost notices. Losses during a search share the next one.
+    async fn recover(self: &Arc<Self>) {
+        loop {
+            self.has_lost.notified().await;
+            let began = Instant::now();
+            let watched = || self.chats.lock().keys().cloned().collect();
+            let missed = self.cluster.memberships.notices.take_missed(watched).await;
+            magpie_failpoint::case!("notices of a watched chat are lost", !missed.is_empty());
+            for topic in missed {
+                let chat = self.chats.lock().get(&topic).cloned();
+                if let Some(chat) = chat {
+                    self.read_soon(chat);
+                }
+            }
+            tokio::time::sleep_until(began + RECOVER_EVERY).await;
+        }
     }
 
     /// Polls the other nodes while any chat is watched, and forgets the chats that no longer are.
@@ -125,7 +147,7 @@ impl Watches {
                     .retain(|_, it| Arc::strong_count(it) > 1 || it.roster.lock().is_watched());
             }
         };
-        stop.run_until_cancelled(polling).await;
+        stop.run_until_cancelled(join(polling, self.recover())).await;
     }
 
     fn all(&self) -> Vec<Arc<Chat>> {

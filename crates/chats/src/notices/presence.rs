@@ -7,6 +7,7 @@ use magpie_codec::Text;
 use magpie_partitions::{Event, proto};
 use magpie_state::NodeId;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::ChatNotices;
@@ -27,6 +28,7 @@ impl ChatNotices {
     /// data format 6.
     pub fn presence<'a>(&'a self, users: &'a [Text]) -> BoxFuture<'a, Vec<Option<bool>>> {
         Box::pin(async move {
+            let began = Instant::now();
             let nodes = self.control.state(|state| {
                 let up = state
                     .members()
@@ -36,13 +38,8 @@ impl ChatNotices {
             });
             let replies = join_all(nodes.iter().map(|it| self.ask_all(*it, users))).await;
             let replies = Vec::from_iter(replies.into_iter().flatten());
-            let mut has_missed = false;
-            for (sent, _) in &replies {
-                has_missed |= self.has_missed(*sent, 0);
-            }
-            // A node that has failed may have committed markers without sending their notices.
-            let is_silent = |node: &NodeId, _: &mut _| replies.iter().all(|it| it.0.node != node.0);
-            has_missed |= self.received.lock().extract_if(.., is_silent).count() > 0;
+            let sent = Vec::from_iter(replies.iter().map(|it| it.0));
+            let has_missed = self.losses.lock().handle_poll(began, &nodes, &sent);
             if has_missed {
                 self.tell(Event::ChatActivityLost).await;
             }

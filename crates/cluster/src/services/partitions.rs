@@ -73,6 +73,7 @@ service! {
         read_index(ReadIndexRequest) -> ReadIndexReply;
         retained(RetainedRequest) -> RetainedReply;
         topic_memberships(TopicMembershipsRequest) -> TopicMembershipsReply;
+        changed_chats(ChangedChatsRequest) -> ChangedChatsReply;
         unreleased(UnreleasedRequest) -> UnreleasedReply;
         needed(NeededRequest) -> NeededReply;
         fetch(FetchRequest) -> FetchReply;
