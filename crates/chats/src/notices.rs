@@ -113,7 +113,10 @@ impl ChatNotices {
         if !activity.is_empty() {
             self.tell(Event::ChatActivity(activity)).await;
         }
-        if call.number.is_some_and(|it| self.losses.lock().handle_number(it, 1)) {
+        if call
+            .number
+            .is_some_and(|it| self.losses.lock().handle_number(it, 1))
+        {
             self.tell(Event::ChatActivityLost).await;
         }
     }

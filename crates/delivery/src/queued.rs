@@ -152,7 +152,7 @@ impl Queued {
                 asking: self.partitions.asking(),
                 partitions: self.partitions.count(),
                 awaits_reports: false,
-sessionless: None,
+                sessionless: None,
             };
             let topics = index.heaviest_topics(None, LISTED_TOPICS_MAX).await.ok()?;
             let holdings = Holdings::measure(partition, &group, &index, &query, &topics).await?;

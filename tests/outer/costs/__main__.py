@@ -12,6 +12,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 import connects
+import replication
 from report import Suite
 from table import Measurement, Table
 
@@ -19,6 +20,10 @@ MEASUREMENTS: dict[str, Measurement] = {
     "connect": connects.messages,
     "connect-cpu": connects.cpu,
     "round-trips": connects.sequences,
+    "absence": replication.absence,
+    "tails": replication.tails,
+    "takeover": replication.takeover,
+    "watches": replication.watches,
 }
 
 

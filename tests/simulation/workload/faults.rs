@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
 use super::{
-    clean_start, deletions, greed, hoarder, operator, partial_partition, permissions, rebalance,
-    refill, rollback, slips, slowness,
+    clean_start, costs, deletions, greed, hoarder, operator, partial_partition, permissions,
+    rebalance, refill, rollback, slips, slowness,
 };
 use crate::hooks::ARMED;
 use crate::machine::Machine;
@@ -52,6 +52,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::ShortenLog { .. }
         | Fault::ObservedSlow(_)
         | Fault::Hoard
+        | Fault::Costs
         | Fault::LoseNewNode(_)
         | Fault::Revocations
         | Fault::Greed
@@ -181,6 +182,7 @@ async fn apply(
                 sleep(Duration::from_millis(10)).await;
             }
         }
+        Fault::Costs => Box::pin(costs::observe(world, time)).await?,
         Fault::Hoard => Box::pin(hoarder::observe(world)).await?,
         Fault::Slow(it) => slowness::inject(world, it, time).await,
         Fault::ObservedSlow(it) => Box::pin(slowness::observe(world, it, time)).await?,

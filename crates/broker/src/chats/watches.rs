@@ -147,7 +147,8 @@ impl Watches {
                     .retain(|_, it| Arc::strong_count(it) > 1 || it.roster.lock().is_watched());
             }
         };
-        stop.run_until_cancelled(join(polling, self.recover())).await;
+        stop.run_until_cancelled(join(polling, self.recover()))
+            .await;
     }
 
     fn all(&self) -> Vec<Arc<Chat>> {

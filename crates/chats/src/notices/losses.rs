@@ -113,7 +113,10 @@ impl ChatNotices {
             if let Some(found) = Option::<Vec<_>>::from_iter(found) {
                 let hashes = BTreeSet::from_iter(found.into_iter().flatten());
                 watched.retain(|it| hashes.contains(&FilterHash::of(it.as_str()).0));
-                magpie_failpoint::case!("the log names a chat with lost notices", !watched.is_empty());
+                magpie_failpoint::case!(
+                    "the log names a chat with lost notices",
+                    !watched.is_empty()
+                );
             }
             watched
         })

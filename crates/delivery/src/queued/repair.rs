@@ -133,7 +133,7 @@ impl Retention {
             asking: self.partitions.asking(),
             partitions,
             awaits_reports: false,
-sessionless: None,
+            sessionless: None,
         };
         sweep(partition, group, index, &query, &mut None, usize::MAX).await?;
         let lost = index.kept_at(lost).await.ok()?;

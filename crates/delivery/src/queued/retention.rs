@@ -176,7 +176,7 @@ impl Retention {
             asking: self.partitions.asking(),
             partitions,
             awaits_reports: false,
-sessionless: Some(&round.sessionless),
+            sessionless: Some(&round.sessionless),
         };
         let settled = group.settled(
             self.partitions.config.settings.log_retain_bytes.as_u64(),

@@ -191,8 +191,7 @@ impl UndeliveredQuery<'_> {
                 known.0.lock().insert(sessions, committed);
             }
         };
-        self.ask_leaders(&asked, request, topics, merge)
-            .await?;
+        self.ask_leaders(&asked, request, topics, merge).await?;
         if group.with_state(|it| it.share_groups().generation()) > 0 {
             needed.add_shares(topics, group);
         }

@@ -141,7 +141,13 @@ impl Wire for Attached {
 
     fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
         let (ordinal, epoch) = read(buf, what)?;
-        let [session_present, has_superseded, has_owned, has_earlier, supersedes_clean] = read(buf, what)?;
+        let [
+            session_present,
+            has_superseded,
+            has_owned,
+            has_earlier,
+            supersedes_clean,
+        ] = read(buf, what)?;
         Ok(Self {
             ordinal,
             epoch,

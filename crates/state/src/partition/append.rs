@@ -230,7 +230,9 @@ impl PartitionState {
                             epoch,
                             session_present: attaching.session_present,
                             superseded: attaching.superseded,
- supersedes_clean: attaching.superseded.is_some() && !attaching.was_persistent && self.version >= Version::CLEAN_TAKEOVERS,
+                            supersedes_clean: attaching.superseded.is_some()
+                                && !attaching.was_persistent
+                                && self.version >= Version::CLEAN_TAKEOVERS,
                             earlier: self.predecessors.of(&client),
                             owned: attaching.owned,
                         });
