@@ -109,14 +109,14 @@ impl Subscriptions {
             let passed = partitions.iter().map(async |partition| {
                 let passing = async {
                     let interest = &self.tails().interest;
-                    // Filters first: a leader does not send messages that were committed before it knew the filters.
                     let in_force = || interest.in_force(*partition, watch.interest);
-                    match in_force().now_or_never() {
-                        Some(()) => self.barrier().hurry(*partition),
-                        // The leader's confirmation also reports its progress.
-                        None => in_force().await,
+                    // Otherwise the leader's confirmation of the filters reports its progress.
+                    if in_force().now_or_never().is_some() {
+                        self.barrier().hurry(*partition);
                     }
-                    let index = self.partitions.read_indexes(*partition).ask().await?;
+                    let committed = self.partitions.read_indexes(*partition).ask().await?;
+                    // The filters travel meanwhile. A leader skips messages until it has them.
+                    let index = committed.max(in_force().await);
                     self.barrier().passed_here(*partition, index).await?;
                     Some(index)
                 };

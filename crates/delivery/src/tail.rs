@@ -182,12 +182,12 @@ impl Tail {
             let feed = self.feeds.of(partition);
             let position = *self.position.get_or_insert_with(|| group.applied());
             self.source = Source::Local(Reader::new(group, feed, position));
-            self.interest.set_local(partition);
+            self.interest.set_local(partition, position);
             return;
         }
         let everything = self.gap_upto.is_some();
         if !everything {
-            self.interest.set_remote(partition, None);
+            self.interest.set_remote(partition, 0, 0);
         }
         let from = self.position.map_or(0, |position| position + 1);
         let (leaders, group) = (&self.partitions.leaders, group_of(partition));

@@ -15,6 +15,8 @@ use tokio::sync::{Notify, watch};
 
 /// The most changes that wait for a remote tail. One that is further behind resends the whole set.
 const UNSENT_MAX: usize = 4096;
+/// Fewer removals wait for the tail's next addition or chunk. Until then they would change nothing.
+const REMOVALS_MAX: usize = 64;
 /// The version that is in effect for an unfiltered tail.
 const ALL: u64 = u64::MAX;
 
@@ -29,10 +31,17 @@ pub(crate) struct Interest {
 #[derive(Default)]
 struct Signals {
     has_unsent: Notify,
-    /// The version in effect; 0 while the tail has no source.
-    in_force: watch::Sender<u64>,
+    in_force: watch::Sender<InForce>,
     /// The highest index that a task has waited for.
     awaited: watch::Sender<u64>,
+}
+
+#[derive(Default)]
+struct InForce {
+    /// 0 while the tail has no source.
+    version: u64,
+    /// The version is in effect for the entries above this index.
+    above: u64,
 }
 
 /// The number of subscriptions of each filter. A hash table of a million would block for a long time whenever it grows.
@@ -47,7 +56,7 @@ struct Table {
 #[derive(Default)]
 struct OfPartition {
     exact: Counts,
-    /// The version of the last change that concerns this partition.
+    /// The version of the last addition that concerns this partition.
     version: u64,
     /// The changes for its remote tail, oldest first; `None` without one, or if they were too many.
     unsent: Option<Vec<proto::InterestChange>>,
@@ -77,17 +86,14 @@ impl Interest {
         self.change(filter, true);
     }
 
-    /// Resolves when `version` is in effect for a partition's tail, so that every later commit that matches is delivered.
-    pub(crate) async fn in_force(&self, partition: PartitionId, version: u64) {
+    /// Resolves when `version` is in effect for a partition's tail. Every matching commit above the
+    /// returned index is delivered.
+    pub(crate) async fn in_force(&self, partition: PartitionId, version: u64) -> u64 {
         let last = self.table.lock().partitions[usize::from(partition.0)].version;
         let needed = version.min(last).max(1);
-        // The sender lives in `self`.
-        let _ = self
-            .of(partition)
-            .in_force
-            .subscribe()
-            .wait_for(|it| *it >= needed)
-            .await;
+        let mut in_force = self.of(partition).in_force.subscribe();
+        let in_force = in_force.wait_for(|it| it.version >= needed).await;
+        in_force.expect("the sender is in `self`").above
     }
 
     /// Makes the leader of a remote tail report its progress without delay, up to `index`.
@@ -103,20 +109,23 @@ impl Interest {
 
     /// Whether all tails read local replicas.
     pub(crate) fn are_all_local(&self) -> bool {
-        self.tails.iter().all(|it| *it.in_force.borrow() == ALL)
+        self.tails
+            .iter()
+            .all(|it| it.in_force.borrow().version == ALL)
     }
 
     /// Records that a partition's tail reads the local replica. That is unfiltered, so every version is in effect.
-    pub(super) fn set_local(&self, partition: PartitionId) {
+    pub(super) fn set_local(&self, partition: PartitionId, above: u64) {
         self.table.lock().partitions[usize::from(partition.0)].unsent = None;
-        self.set_remote(partition, Some(ALL));
+        self.set_remote(partition, ALL, above);
     }
 
-    /// Records the version that the leader serving a partition's tail has applied; `None` if it has applied none yet.
-    pub(super) fn set_remote(&self, partition: PartitionId, version: Option<u64>) {
+    /// Records the version that the leader serving a partition's tail applies above an index; 0 if
+    /// it has applied none yet.
+    pub(super) fn set_remote(&self, partition: PartitionId, version: u64, above: u64) {
         self.of(partition)
             .in_force
-            .send_replace(version.unwrap_or(0));
+            .send_replace(InForce { version, above });
     }
 
     /// Returns all filters of a partition with their version, and collects the changes from now on.
@@ -164,11 +173,15 @@ impl Interest {
         table.version += 1;
         for partition in partitions_of(filter, partitions) {
             let own = &mut table.partitions[usize::from(partition.0)];
-            own.version = table.version;
+            if !remove {
+                own.version = table.version;
+            }
             if let Some(unsent) = &mut own.unsent {
                 unsent.push(change(filter, remove));
+                if !remove || unsent.len() >= REMOVALS_MAX {
+                    self.of(partition).has_unsent.notify_one();
+                }
                 own.unsent.take_if(|it| it.len() > UNSENT_MAX);
-                self.of(partition).has_unsent.notify_one();
             }
         }
         table.version
@@ -206,7 +219,7 @@ mod tests {
         let own = partition_of("chat/1", 8);
         let other = PartitionId((own.0 + 1) % 8);
         for partition in [own, other] {
-            interest.set_remote(partition, Some(interest.open(partition).1));
+            interest.set_remote(partition, interest.open(partition).1, 0);
         }
         let version = interest.add(&exact);
         assert!(interest.changes(other).now_or_never().is_none());
@@ -216,6 +229,9 @@ mod tests {
             interest.changes(own).now_or_never(),
             Some(Some((vec![change(&exact, false)], version)))
         );
+
+        interest.set_remote(own, version, 7);
+        assert_eq!(interest.in_force(own, version).now_or_never(), Some(7));
 
         let wildcard = TopicFilter::from_static("chat/+");
         let version = interest.add(&wildcard);

@@ -96,7 +96,7 @@ impl RemoteTail {
                 chunk = self.chunks.message() => {
                     let proto::TailChunk { upto, entries, ticket, lost } = chunk.ok()??;
                     if ticket > 0 {
-                        self.interest.set_remote(self.partition, Some(ticket));
+                        self.interest.set_remote(self.partition, ticket, upto);
                     }
                     let entries = entries.into_iter();
                     let entries = entries.map(|proto::TailEntry { index, command, ordinals }| Entry {
