@@ -418,6 +418,10 @@ fn describe() {
         "Rows of chat lists that were incomplete, because too many quiet messages follow the newest one."
     );
     describe_counter!(
+        "magpie_subscription_table_writes_total",
+        "Writes to this node's table of subscriptions. Each briefly delays the lookups of subscribers."
+    );
+    describe_counter!(
         "magpie_mailbox_overflows_total",
         "Connections closed because their mailbox overflowed with QoS 1 or 2 messages."
     );

@@ -124,7 +124,7 @@ fn routing(c: &mut Criterion) {
         }
         let mut cache = MatchCache::new(CacheLimits::default());
         group.bench_function(BenchmarkId::new("cached_same", size), |b| {
-            b.iter(|| cache.get_or_find(black_box(same[0].as_str()), 1, || (7, 0)));
+            b.iter(|| cache.get_or_find(black_box(same[0].as_str()), 1, |_| true, || (7, 0)));
         });
     }
     group.finish();

@@ -5,7 +5,11 @@ use std::sync::Arc;
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 
-/// Topic or filter -> what was found for it, as long as the generation of the table it was found in stays.
+/// The halves also rotate after this many generations. An outdated entry is noticed only when it is
+/// used, and until then it keeps alive what the table has removed.
+const GENERATIONS_MAX: u64 = 256;
+
+/// Topic or filter -> what was found for it in a table, until a change of the table concerns it.
 ///
 /// Bounded in entries and bytes. There are two halves, a young and an old one; what is asked for is in the young half or
 /// moves there, and when the young half is full, the old one is dropped and the young one becomes it. So a burst of
@@ -14,7 +18,8 @@ use hashbrown::HashMap;
 pub struct MatchCache<T> {
     young: Half<T>,
     old: Half<T>,
-    generation: u64,
+    /// The generation at which age last rotated the halves.
+    aged_at: u64,
     limits: CacheLimits,
 }
 
@@ -40,6 +45,8 @@ struct Half<T> {
 #[derive(Debug)]
 struct CachedMatch<T> {
     found: Arc<T>,
+    /// The last generation at which `found` is known to be correct.
+    generation: u64,
     bytes: usize,
 }
 
@@ -49,28 +56,35 @@ impl<T> MatchCache<T> {
         Self {
             young: Half::default(),
             old: Half::default(),
-            generation: 0,
+            aged_at: 0,
             limits,
         }
     }
 
     /// Returns the cached value for a topic at this `generation` of the table, or else calls `find`. `find` also returns the number of bytes that the
-    /// value owns.
+    /// value owns. A value of an earlier generation is kept unless the topic `has_changed_since`.
     pub fn get_or_find(
         &mut self,
         topic: &str,
         generation: u64,
+        has_changed_since: impl Fn(u64) -> bool,
         find: impl FnOnce() -> (T, usize),
     ) -> Arc<T> {
-        if generation != self.generation {
-            self.clear();
-            self.generation = generation;
+        if generation.wrapping_sub(self.aged_at) >= GENERATIONS_MAX {
+            self.age(generation);
         }
-        if let Some(cached) = self.young.entries.get(topic) {
-            return Arc::clone(&cached.found);
-        }
-        if let Some((topic, cached)) = self.old.take(topic) {
-            let found = Arc::clone(&cached.found);
+        let renew = |cached: &mut CachedMatch<T>| {
+            let since = std::mem::replace(&mut cached.generation, generation);
+            (since == generation || !has_changed_since(since)).then(|| Arc::clone(&cached.found))
+        };
+        if let Some(cached) = self.young.entries.get_mut(topic) {
+            if let Some(found) = renew(cached) {
+                return found;
+            }
+            self.young.take(topic);
+        } else if let Some((topic, mut cached)) = self.old.take(topic)
+            && let Some(found) = renew(&mut cached)
+        {
             self.keep(topic, cached);
             return found;
         }
@@ -78,6 +92,7 @@ impl<T> MatchCache<T> {
         let found = Arc::new(found);
         let cached = CachedMatch {
             found: Arc::clone(&found),
+            generation,
             bytes: bytes.saturating_add(topic.len() + ENTRY_BYTES),
         };
         if cached.bytes <= self.limits.bytes_max / 2 {
@@ -105,6 +120,12 @@ impl<T> MatchCache<T> {
     /// The weight of all that is in the cache, as [`CacheLimits::bytes_max`] counts it.
     pub const fn bytes(&self) -> usize {
         self.young.bytes + self.old.bytes
+    }
+
+    #[cold]
+    fn age(&mut self, generation: u64) {
+        self.old = std::mem::take(&mut self.young);
+        self.aged_at = generation;
     }
 
     /// Puts what is not in the young half into it.
@@ -164,13 +185,31 @@ mod tests {
         let mut cache = MatchCache::new(CacheLimits::default());
         let mut finds = 0;
         for generation in [1, 1, 2, 2, 1] {
-            let found = cache.get_or_find(&topic(0), generation, || {
-                finds += 1;
-                (generation, 8)
-            });
+            let found = cache.get_or_find(
+                &topic(0),
+                generation,
+                |_| true,
+                || {
+                    finds += 1;
+                    (generation, 8)
+                },
+            );
             assert_eq!(*found, generation);
         }
         assert_eq!(finds, 3);
+    }
+
+    #[test]
+    fn changes_keep_a_used_entry_and_free_an_unused_one() {
+        let mut cache = MatchCache::new(CacheLimits::default());
+        let unused = cache.get_or_find("unused", 1, |_| false, || (1, 0));
+        for generation in 1..=2 * GENERATIONS_MAX {
+            let used = cache.get_or_find("used", generation, |_| false, || (generation, 0));
+            assert_eq!(*used, 1);
+        }
+        assert_eq!(Arc::strong_count(&unused), 1);
+        let old = cache.get_or_find("used", 3 * GENERATIONS_MAX, |_| true, || (2, 0));
+        assert_eq!((*old, cache.len()), (2, 1));
     }
 
     #[test]
@@ -181,16 +220,21 @@ mod tests {
         };
         let mut cache = MatchCache::new(limits);
         for number in 0..1000 {
-            cache.get_or_find(&topic(number), 1, || (number, number % 300));
+            cache.get_or_find(&topic(number), 1, |_| true, || (number, number % 300));
             assert!(cache.len() <= limits.entries_max && cache.bytes() <= limits.bytes_max);
             // Asked for again and again, it stays.
-            cache.get_or_find(&topic(0), 1, || {
-                assert_eq!(number, 0);
-                (0, 0)
-            });
+            cache.get_or_find(
+                &topic(0),
+                1,
+                |_| true,
+                || {
+                    assert_eq!(number, 0);
+                    (0, 0)
+                },
+            );
         }
         let weight = cache.bytes();
-        cache.get_or_find(&topic(5000), 1, || (0, 6000));
+        cache.get_or_find(&topic(5000), 1, |_| true, || (0, 6000));
         assert_eq!(cache.bytes(), weight, "too heavy to be kept");
         cache.clear();
         assert_eq!((cache.len(), cache.bytes()), (0, 0));
@@ -203,7 +247,7 @@ mod tests {
             bytes_max: 0,
         };
         let mut cache = MatchCache::new(limits);
-        assert_eq!(*cache.get_or_find(&topic(0), 1, || (7, 0)), 7);
+        assert_eq!(*cache.get_or_find(&topic(0), 1, |_| true, || (7, 0)), 7);
         assert!(cache.is_empty());
     }
 }

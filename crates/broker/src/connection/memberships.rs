@@ -134,7 +134,7 @@ impl Memberships<'_> {
         let Some(memberships) = self.permissions.memberships().cloned() else {
             return;
         };
-        let mut started = Vec::new();
+        let mut subscriptions = Vec::new();
         for (filter, qos) in memberships.subscriptions() {
             let Some(session) = self.session.session() else {
                 return;
@@ -151,7 +151,7 @@ impl Memberships<'_> {
                 .permissions
                 .may_subscribe(&self.node.access, filter, qos)
             {
-                started.extend(self.start(filter, qos, present, now));
+                subscriptions.push(subscription_of(filter, qos, present));
                 // A rule has denied it until now, so the client has missed messages.
                 if let Some(notice) = (!is_changed)
                     .then(|| plain_notice(filter.as_str(), "joined"))
@@ -162,6 +162,10 @@ impl Memberships<'_> {
                 }
             }
         }
+        let Some(started) = self.start(&subscriptions) else {
+            // Messages that are not offered would count as done. They stay queued until a connection can insert all subscriptions.
+            return self.session.handle_close(Eviction::QuotaExceeded, now);
+        };
         self.store_starts(memberships.revision, &started);
         self.session
             .exempt_subscriptions(memberships.subscriptions().len());
@@ -194,49 +198,35 @@ impl Memberships<'_> {
         }
     }
 
-    /// Returns the subscription with its start on this connection, if the stored session may have an earlier one.
-    fn start(
-        &mut self,
-        filter: &TopicFilter,
-        qos: QoS,
-        present: Option<SubscriptionState>,
-        now: Instant,
-    ) -> Option<StoredSubscription> {
-        let state = SubscriptionState {
-            options: SubscriptionOptions {
-                qos,
-                retain_handling: RetainHandling::DoNotSend,
-                ..present.map(|it| it.options).unwrap_or_default()
-            },
-            id: present.and_then(|it| it.id),
-        };
-        let subscription = Subscription {
-            filter: filter.clone(),
-            options: state.options,
-            id: state.id,
-            replaces: present.is_some(),
-            from: None,
-        };
-
+    /// Inserts the subscriptions. Returns those whose start on this connection may be later than
+    /// that in the stored session, or `None` if the node's table is full.
+    fn start(&mut self, subscriptions: &[Subscription]) -> Option<Vec<StoredSubscription>> {
         let context = self
             .node
             .subscribe_context(self.handle, self.persistent.as_deref());
-        match context.insert_now(&subscription, self.inbox) {
-            Some((watch, mut new)) => {
-                self.permissions.membership_watch = self.permissions.membership_watch.and(watch);
-                self.session.set_subscription(filter, Some(state));
-                if present.is_some_and(|it| it.options.qos > QoS::AtMostOnce) {
-                    // The client may have subscribed after the join reached the stored session.
-                    new.since = self.inbox.start_of(filter)?.to_vec();
-                }
-                (qos > QoS::AtMostOnce).then_some(new)
-            }
-            // Messages that are not offered would count as done. They stay queued until a connection can insert all subscriptions.
-            None => {
-                self.session.handle_close(Eviction::QuotaExceeded, now);
-                None
-            }
+        let (watch, inserted) = context.insert_now(subscriptions, self.inbox)?;
+        self.permissions.membership_watch = self.permissions.membership_watch.and(watch);
+        Some(
+            inserted
+                .into_iter()
+                .filter_map(|new| self.add_to_session(new))
+                .collect(),
+        )
+    }
+
+    /// Returns the subscription with its start on this connection, if that has to be stored.
+    fn add_to_session(&mut self, mut new: StoredSubscription) -> Option<StoredSubscription> {
+        let present = self.session.session()?.subscription(&new.filter).copied();
+        let state = SubscriptionState {
+            options: new.options,
+            id: new.id,
+        };
+        self.session.set_subscription(&new.filter, Some(state));
+        if present.is_some_and(|it| it.options.qos > QoS::AtMostOnce) {
+            // The client may have subscribed after the join reached the stored session.
+            new.since = self.inbox.start_of(&new.filter)?.to_vec();
         }
+        (new.options.qos > QoS::AtMostOnce).then_some(new)
     }
 
     /// Tells a listening client of the chats that its user has joined and left. Another part of history counts as a join, because a
@@ -318,5 +308,24 @@ impl Memberships<'_> {
             };
             self.session.change_subscription(0, change, now);
         }
+    }
+}
+
+/// A membership's subscription. It keeps the other options of one that is `present`.
+fn subscription_of(
+    filter: &TopicFilter,
+    qos: QoS,
+    present: Option<SubscriptionState>,
+) -> Subscription {
+    Subscription {
+        filter: filter.clone(),
+        options: SubscriptionOptions {
+            qos,
+            retain_handling: RetainHandling::DoNotSend,
+            ..present.map(|it| it.options).unwrap_or_default()
+        },
+        id: present.and_then(|it| it.id),
+        replaces: present.is_some(),
+        from: None,
     }
 }

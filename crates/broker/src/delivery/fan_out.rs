@@ -25,6 +25,8 @@ use crate::metrics::{DropCause, Metrics};
 pub(crate) struct Deliverer {
     subscribers: Arc<Subscribers>,
     cache: MatchCache<TopicMatch>,
+    /// The version of the routes in `cache`, if it has any.
+    routes_version: u64,
     members: MatchCache<Members>,
     wakes: Wakes,
     dropped: Dropped,
@@ -88,6 +90,7 @@ impl Deliverer {
         Self {
             subscribers,
             cache: MatchCache::new(cache),
+            routes_version: 0,
             members: MatchCache::new(cache),
             wakes: Wakes::default(),
             dropped: Dropped::default(),
@@ -99,21 +102,30 @@ impl Deliverer {
     pub(crate) fn find(&mut self, topic: &TopicName) -> Arc<TopicMatch> {
         let subscribers = &self.subscribers;
         let generation = subscribers.generation();
+        let has_changed = |since| subscribers.changes.concern_topic(topic, since);
+        let find = || subscribers.find(topic);
         self.cache
-            .get_or_find(topic.as_str(), generation, || subscribers.find(topic))
+            .get_or_find(topic.as_str(), generation, has_changed, find)
     }
 
     /// Like [`find`](Self::find), with the routes to other nodes and share groups. They share the cache, so a deliverer must use only one of them.
     pub(crate) fn find_routed(&mut self, topic: &TopicName, cluster: &Cluster) -> Arc<TopicMatch> {
         let subscribers = &self.subscribers;
-        // Both only increase, so their sum changes with either.
-        let generation = subscribers.generation() + cluster.direct.routes_version();
-        self.cache.get_or_find(topic.as_str(), generation, || {
+        let routes_version = cluster.direct.routes_version();
+        if routes_version != self.routes_version {
+            self.routes_version = routes_version;
+            self.cache.clear();
+        }
+        let generation = subscribers.generation();
+        let has_changed = |since| subscribers.changes.concern_topic(topic, since);
+        let find = || {
             let (mut found, bytes) = subscribers.find(topic);
             found.routes = cluster.direct.routes_of(topic);
             let shares = found.routes.local_shares.as_deref().map_or(0, size_of_val);
             (found, bytes + shares)
-        })
+        };
+        self.cache
+            .get_or_find(topic.as_str(), generation, has_changed, find)
     }
 
     /// Delivers to all non-shared subscriptions.
@@ -221,7 +233,10 @@ impl Deliverer {
         let subscribers = &self.subscribers;
         let find = || subscribers.find_members(filter);
         let generation = subscribers.generation();
-        let cached = self.members.get_or_find(filter.as_str(), generation, find);
+        let has_changed = |since| subscribers.changes.concern_filter(filter, since);
+        let cached = self
+            .members
+            .get_or_find(filter.as_str(), generation, has_changed, find);
         let searched;
         let member = match cached.pick() {
             Some((_, next)) if fit_of(next) == Fit::Good => Some((Fit::Good, next)),

@@ -3,8 +3,9 @@
 //! `subscribe` writes the table, and `fan_out` reads it for each message. It holds connected clients only; the subscriptions of offline sessions are
 //! in their partitions.
 
+mod changes;
+
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use magpie_cluster::TopicRoutes;
 use magpie_codec::{QoS, ReasonCode, SubscriptionOptions, TopicFilter, TopicName};
@@ -13,9 +14,10 @@ use magpie_inbox::Grant;
 use magpie_router::{Matches, Router, ShareGroup};
 use magpie_session::SubscriptionState;
 use magpie_state::{ClientId, PartitionId, Position, partition_of};
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use smallvec::SmallVec;
 
+use self::changes::Changes;
 use crate::delivery::positions::{Indexes, TailPositions};
 use crate::handle::Handle;
 
@@ -25,14 +27,15 @@ const FEW_MAX: Size<usize> = Size::new(1024, "cache", 2);
 const VISITS_MAX: Size<usize> = Size::new(16_384, "cache", 3);
 /// The most members of a share group that are copied into a cache. A copy may serve only one message, which goes to only one of them.
 const FEW_MEMBERS_MAX: usize = 32;
+/// The most subscriptions that are inserted under one hold of the lock, which stops all lookups.
+const INSERTS_MAX: Size<usize> = Size::new(128, "cache", 2);
 
-/// The node's subscriptions. Connection tasks write them. Delivering tasks read them through a cache, which [`generation`](Self::generation)
-/// invalidates.
+/// The node's subscriptions. Connection tasks write them in batches. Delivering tasks read them
+/// through a cache, and ask [`Changes`] whether an entry is still valid.
 #[derive(Debug)]
 pub(crate) struct Subscribers {
     table: RwLock<Table>,
-    /// Counts changes of the table, readable without the lock.
-    generation: AtomicU64,
+    pub(crate) changes: Changes,
     pub(crate) positions: TailPositions,
 }
 
@@ -112,6 +115,15 @@ pub(crate) enum Fit {
     TooLarge,
 }
 
+/// A subscription to add or replace.
+pub(crate) struct Insertion<'a> {
+    pub(crate) filter: &'a TopicFilter,
+    pub(crate) options: SubscriptionOptions,
+    pub(crate) id: Option<u32>,
+    /// The subscription gets no message up to these log indexes.
+    pub(crate) at_least: Indexes,
+}
+
 /// The result of inserting a subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Inserted {
@@ -125,47 +137,55 @@ impl Subscribers {
     pub(crate) fn new(partitions: u16) -> Self {
         Self {
             table: RwLock::default(),
-            generation: AtomicU64::new(1),
+            changes: Changes::default(),
             positions: TailPositions::new(partitions),
         }
     }
 
-    /// Adds or replaces a subscription. It gets the messages that are delivered from now on, but none up to the log indexes `at_least`.
-    ///
-    /// # Errors
-    /// The reason code for SUBACK, if the table is full or the filter has too many levels.
+    /// Adds or replaces subscriptions, in order. They get the messages that are delivered from now
+    /// on. One fails with its reason code for SUBACK if the table is full or it has too many levels.
     pub(crate) fn insert(
         &self,
         handle: &Arc<Handle>,
-        filter: &TopicFilter,
-        options: SubscriptionOptions,
-        id: Option<u32>,
-        at_least: &[(PartitionId, u64)],
+        insertions: &[Insertion<'_>],
+    ) -> Vec<Result<Inserted, ReasonCode>> {
+        let mut results = Vec::with_capacity(insertions.len());
+        for some in insertions.chunks(INSERTS_MAX.get()) {
+            let mut table = self.change(some.iter().map(|it| it.filter));
+            results.extend(
+                some.iter()
+                    .map(|it| self.insert_one(&mut table, handle, it)),
+            );
+        }
+        results
+    }
+
+    fn insert_one(
+        &self,
+        table: &mut Table,
+        handle: &Arc<Handle>,
+        new: &Insertion<'_>,
     ) -> Result<Inserted, ReasonCode> {
-        let previous = self.change(|table| {
-            // A tail that begins an entry after this read sees the new generation, and waits for the lock.
-            let after = self.positions.begun(filter, at_least);
-            let kept = match table.subscription(filter, handle.number) {
-                Some(previous) => previous.after.clone(),
-                None => After::from(&after[..]),
-            };
-            let subscription = Subscription {
-                handle: Arc::clone(handle),
-                options,
-                id,
-                after: kept,
-            };
-            let previous = table.subscribe(filter, handle.number, subscription);
-            previous.map(|previous| Inserted {
+        // A tail that begins an entry after this read sees the change, and waits for the lock.
+        let after = self.positions.begun(new.filter, &new.at_least);
+        let kept = match table.subscription(new.filter, handle.number) {
+            Some(previous) => previous.after.clone(),
+            None => After::from(&after[..]),
+        };
+        let subscription = Subscription {
+            handle: Arc::clone(handle),
+            options: new.options,
+            id: new.id,
+            after: kept,
+        };
+        match table.subscribe(new.filter, handle.number, subscription) {
+            Ok(previous) => Ok(Inserted {
                 replaced: previous.map(|previous| SubscriptionState {
                     options: previous.options,
                     id: previous.id,
                 }),
                 after,
-            })
-        });
-        match previous {
-            Ok(inserted) => Ok(inserted),
+            }),
             Err(magpie_router::Error::TooManyLevels) => Err(ReasonCode::TopicFilterInvalid),
             Err(_) => Err(ReasonCode::QuotaExceeded),
         }
@@ -174,28 +194,25 @@ impl Subscribers {
     /// Removes a subscription. Returns false if there was none.
     pub(crate) fn remove(&self, handle: &Handle, filter: &TopicFilter) -> bool {
         // [MQTT-3.10.4-2], [MQTT-3.10.4-2 v3.1.1]
-        self.change(|table| table.unsubscribe(filter, handle.number))
-            .is_some()
+        let mut table = self.change([filter]);
+        table.unsubscribe(filter, handle.number).is_some()
     }
 
     /// Removes all subscriptions of a connection, and returns their filters.
     pub(crate) fn remove_all(&self, handle: &Handle) -> Vec<TopicFilter> {
-        let mut filters = Vec::new();
-        if self.count_of(handle) == 0 {
-            return filters;
+        // Only the caller changes these subscriptions, so copying them needs no write lock.
+        let texts = self.of(handle).into_iter().map(|it| it.filter);
+        let filters: Vec<_> = texts.flat_map(TopicFilter::try_from).collect();
+        if !filters.is_empty() {
+            let mut table = self.change(&filters);
+            table.remove_subscriber(handle.number, |_| {});
         }
-        self.change(|table| {
-            table.remove_subscriber(handle.number, |removed| {
-                let text = full_filter(removed.filter, removed.share_name);
-                filters.extend(TopicFilter::try_from(text));
-            });
-        });
         filters
     }
 
-    /// A number that increases with every change of the table.
+    /// The number of writes to the table.
     pub(crate) fn generation(&self) -> u64 {
-        self.generation.load(Ordering::SeqCst)
+        self.changes.generation()
     }
 
     /// Returns the receivers of a topic, and their size in bytes for the cache.
@@ -390,11 +407,15 @@ impl Subscribers {
         self.table.read().filters()
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
-        let mut table = self.table.write();
-        // The generation changes first: a reader that sees it waits for the lock, and then finds the change.
-        self.generation.fetch_add(1, Ordering::SeqCst);
-        change(&mut table)
+    /// Locks the table for a change of these filters.
+    fn change<'a>(
+        &self,
+        filters: impl IntoIterator<Item = &'a TopicFilter>,
+    ) -> RwLockWriteGuard<'_, Table> {
+        let table = self.table.write();
+        // The record comes first: a reader that sees it waits for the lock, and finds the change.
+        self.changes.record(filters);
+        table
     }
 }
 

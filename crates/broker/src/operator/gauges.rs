@@ -33,6 +33,8 @@ pub struct Totals {
     pub subscriptions: usize,
     /// Distinct topic filters among those subscriptions.
     pub filters: usize,
+    /// Writes to the table of those subscriptions since the node started.
+    pub table_writes: u64,
 }
 
 impl Totals {
@@ -43,6 +45,7 @@ impl Totals {
             clients: clients.registry.attached_count(),
             subscriptions: clients.subscribers.count(),
             filters: clients.subscribers.filters(),
+            table_writes: clients.subscribers.generation(),
         }
     }
 }
@@ -78,6 +81,7 @@ pub(crate) async fn run(
         metrics.half_open.set(slots.half_open() as f64);
         metrics.subscriptions.set(totals.subscriptions as f64);
         metrics.filters.set(totals.filters as f64);
+        metrics::counter!("magpie_subscription_table_writes_total").absolute(totals.table_writes);
         visits_allowed += VISITS_PER_TICK;
         if visits_allowed < totals.clients {
             continue;

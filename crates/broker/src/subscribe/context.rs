@@ -1,6 +1,6 @@
 //! Inserts and removes subscriptions in the node's table, the inbox's lanes and the share groups.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use futures::FutureExt as _;
@@ -14,8 +14,9 @@ use magpie_state::{
 };
 
 use super::replay::{self, Planned};
+use crate::delivery::positions::Indexes;
 use crate::delivery::share_groups::ShareGroups;
-use crate::delivery::subscribers::{Inserted, Subscribers};
+use crate::delivery::subscribers::{Inserted, Insertion, Subscribers};
 use crate::handle::Handle;
 use crate::mailbox::{MailboxEvent, Settled, Watched};
 use crate::task;
@@ -59,7 +60,7 @@ impl SubscribeContext<'_> {
     pub(super) fn insert_all(
         self,
         subscriptions: &[Subscription],
-        watched: Vec<Watched>,
+        mut watched: Vec<Watched>,
         inbox: &mut Inbox,
         mut authorize: impl FnMut(&Subscription) -> Option<Authorized>,
     ) -> Inserting {
@@ -71,19 +72,28 @@ impl SubscribeContext<'_> {
             retained: RetainedRead::default(),
             replays: Vec::new(),
         };
-        let mut stored = Vec::new();
-        for (subscription, mut watched) in subscriptions.iter().zip(watched) {
+        let mut bases = Vec::with_capacity(subscriptions.len());
+        let mut replays = BTreeMap::new();
+        for (at, (subscription, watched)) in subscriptions.iter().zip(&mut watched).enumerate() {
             let authorized = authorize(subscription);
-            let basis = authorized.as_ref().map(|it| it.basis);
+            bases.push(authorized.as_ref().map(|it| it.basis).unwrap_or_default());
             let replay = match authorized {
-                Some(it) => self.replay_of(subscription, it.history, inbox, &inserting.replays),
+                Some(it) => self.replay_of(subscription, it.history, inbox, &replays),
                 None => Err(ReasonCode::NotAuthorized),
             };
-            if let (Err(reason), Ok(_)) = (&replay, &watched) {
-                self.cluster.subscriptions.unwatch(&subscription.filter);
-                watched = Err(*reason);
+            match replay {
+                _ if watched.is_err() => {}
+                Ok(replay) => replays.extend(replay.map(|replay| (at, replay))),
+                Err(reason) => {
+                    self.cluster.subscriptions.unwatch(&subscription.filter);
+                    *watched = Err(reason);
+                }
             }
-            let inserted = match self.insert(subscription, watched) {
+        }
+        let mut stored = Vec::new();
+        for (at, inserted) in self.insert(subscriptions, watched).into_iter().enumerate() {
+            let subscription = &subscriptions[at];
+            let inserted = match inserted {
                 Ok(inserted) => inserted,
                 Err(reason) => {
                     inserting.reasons.push(reason);
@@ -105,12 +115,12 @@ impl SubscribeContext<'_> {
                     inserting.has_changed |= replaced != state;
                 }
             }
-            let new = to_stored(subscription, &inserted, basis.unwrap_or_default());
+            let new = to_stored(subscription, &inserted, bases[at]);
             inbox.handle_subscribed(&*self.handle.mailbox, &new, inserted.replaced);
             if wants_retained(subscription) {
                 inserting.retained.add(&new);
             }
-            if let Ok(Some(mut replay)) = replay {
+            if let Some(mut replay) = replays.remove(&at) {
                 // A later connection that did not know this position would skip live messages outside its permission.
                 let is_remembered =
                     self.persistent.is_none() || self.cluster.allows(Version::REPLAY_TERMS);
@@ -141,7 +151,7 @@ impl SubscribeContext<'_> {
         subscription: &Subscription,
         windows: Vec<Vec<ReplayWindow>>,
         inbox: &mut Inbox,
-        planned: &[Planned],
+        planned: &BTreeMap<usize, Replay>,
     ) -> Result<Option<Replay>, ReasonCode> {
         let filter = &subscription.filter;
         let Some(start) = subscription
@@ -161,7 +171,7 @@ impl SubscribeContext<'_> {
         let others = inbox
             .replays()
             .filter(|it| it.filter != *filter)
-            .chain(planned.iter().map(|it| &it.replay));
+            .chain(planned.values());
         let (mut cursors, mut ended) = (replay.cursors.len(), 0);
         for it in others {
             *(if it.is_ended() {
@@ -204,13 +214,31 @@ impl SubscribeContext<'_> {
         ReasonCode::NotAuthorized
     }
 
-    /// Inserts a subscription that needs no commit. It gets every message once the returned watch is in effect. Also returns where it begins,
-    /// or `None` if the node's table is full.
+    /// Inserts subscriptions that need no commit. They get every message once the returned watch is
+    /// in effect. Also returns where each begins, or `None` if the node's table is full.
     pub(crate) fn insert_now(
         self,
-        subscription: &Subscription,
+        subscriptions: &[Subscription],
         inbox: &mut Inbox,
-    ) -> Option<(Watch, StoredSubscription)> {
+    ) -> Option<(Watch, Vec<StoredSubscription>)> {
+        let mut all = Watch::default();
+        let watched = subscriptions.iter().map(|subscription| {
+            let (watch, begun) = self.watch_now(subscription);
+            all = all.and(watch);
+            Ok(begun)
+        });
+        let inserted = self.insert(subscriptions, watched.collect());
+        let stored = subscriptions.iter().zip(inserted).map(|(it, inserted)| {
+            let inserted = inserted.ok()?;
+            let new = to_stored(it, &inserted, Basis::Own);
+            inbox.handle_subscribed(&*self.handle.mailbox, &new, inserted.replaced);
+            Some(new)
+        });
+        Some((all, stored.collect::<Option<_>>()?))
+    }
+
+    /// Watches a filter without waiting. Also returns the log indexes after which it may begin.
+    fn watch_now(self, subscription: &Subscription) -> (Watch, Indexes) {
         // A tail has passed more than it has offered: what it filtered out, and everything before this node's start. A lane may still read those.
         let passed = self
             .cluster
@@ -229,39 +257,54 @@ impl SubscribeContext<'_> {
             "a subscription begins after entries that were never offered",
             begun != self.subscribers.positions.begun(&subscription.filter, &[])
         );
-        let inserted = self.insert(subscription, Ok(begun)).ok()?;
-        let new = to_stored(subscription, &inserted, Basis::Own);
-        inbox.handle_subscribed(&*self.handle.mailbox, &new, inserted.replaced);
-        Some((watch, new))
+        (watch, begun)
     }
 
+    /// Inserts the subscriptions whose watch has succeeded, as one batch. Returns a result for each
+    /// of `subscriptions`.
     pub(super) fn insert(
         self,
-        subscription: &Subscription,
-        watched: Watched,
-    ) -> Result<Inserted, ReasonCode> {
-        let Subscription {
-            filter,
-            options,
-            id,
-            ..
-        } = subscription;
-        let mut passed = watched.inspect_err(|_| self.give_up(filter))?;
-        if !filter.is_shared() && options.qos > QoS::AtMostOnce {
+        subscriptions: &[Subscription],
+        mut watched: Vec<Watched>,
+    ) -> Vec<Result<Inserted, ReasonCode>> {
+        let mut insertions = Vec::with_capacity(subscriptions.len());
+        for (subscription, watched) in subscriptions.iter().zip(&mut watched) {
+            if let Ok(passed) = watched {
+                insertions.push(self.prepare(subscription, std::mem::take(passed)));
+            }
+        }
+        let mut results = self
+            .subscribers
+            .insert(self.handle, &insertions)
+            .into_iter();
+        let filters = subscriptions.iter().map(|it| &it.filter);
+        let inserted = filters.zip(watched).map(|(filter, watched)| {
+            watched.inspect_err(|_| self.give_up(filter))?;
+            let result = results.next().expect("each insertion has a result");
+            let inserted = result.inspect_err(|_| self.leave(filter))?;
+            if inserted.replaced.is_some() {
+                // The existing subscription has its own watch; this one served only as the barrier.
+                self.cluster.subscriptions.unwatch(filter);
+            }
+            Ok(inserted)
+        });
+        inserted.collect()
+    }
+
+    fn prepare(self, subscription: &Subscription, mut passed: Indexes) -> Insertion<'_> {
+        let filter = &subscription.filter;
+        if !filter.is_shared() && subscription.options.qos > QoS::AtMostOnce {
             // The lanes must be open before the tail can offer anything for this subscription.
             let begun = self.subscribers.positions.begun(filter, &passed);
             let mailbox = &self.handle.mailbox;
             mailbox.with_queue(|queue| queue.open_lanes(&begun, &mut passed));
         }
-        let inserted = self
-            .subscribers
-            .insert(self.handle, filter, *options, *id, &passed)
-            .inspect_err(|_| self.leave(filter))?;
-        if inserted.replaced.is_some() {
-            // The existing subscription has its own watch; this one served only as the barrier.
-            self.cluster.subscriptions.unwatch(filter);
+        Insertion {
+            filter,
+            options: subscription.options,
+            id: subscription.id,
+            at_least: passed,
         }
-        Ok(inserted)
     }
 
     /// Returns the result if it takes no waiting, as when there is only a local read of retained messages. Otherwise a task posts it.

@@ -43,31 +43,28 @@ pub(crate) fn resume(
     session: &Session,
     watches: &mut WatchedFilters,
 ) {
-    let mut filters = Vec::with_capacity(watches.filters.len());
-    let mut is_whole = true;
-    for (filter, state) in session.subscriptions() {
-        if !watches.filters.remove(filter) {
-            continue;
-        }
-        let subscription = Subscription {
+    let subscriptions: Vec<_> = session
+        .subscriptions()
+        .filter(|(filter, _)| watches.filters.remove(*filter))
+        .map(|(filter, state)| Subscription {
             filter: filter.clone(),
             options: state.options,
             id: state.id,
             replaces: false,
             from: None,
-        };
-        match context.insert(&subscription, Ok(Vec::new())) {
-            Ok(_) => filters.push((subscription.filter, state.options)),
-            // `insert` has released the watch.
-            Err(reason) => {
-                debug!(?reason, %filter, "stored subscription does not fit into the subscription table");
-                is_whole = false;
-            }
+        })
+        .collect();
+    let inserted = context.insert(&subscriptions, vec![Ok(Vec::new()); subscriptions.len()]);
+    let mut filters = Vec::with_capacity(subscriptions.len());
+    for (subscription, inserted) in subscriptions.into_iter().zip(inserted) {
+        let filter = subscription.filter;
+        // `insert` has released the watch of a subscription that failed.
+        if let Err(reason) = inserted {
+            debug!(?reason, %filter, "stored subscription does not fit into the subscription table");
+            // Messages that are not offered would count as done. They stay queued until a connection can insert all subscriptions.
+            return context.handle.mailbox.evict(Eviction::QuotaExceeded);
         }
-    }
-    if !is_whole {
-        // Messages that are not offered would count as done. They stay queued until a connection can insert all subscriptions.
-        return context.handle.mailbox.evict(Eviction::QuotaExceeded);
+        filters.push((filter, subscription.options));
     }
     task::spawn(offer(
         context.cluster.clone(),

@@ -17,16 +17,20 @@ use crate::token_acl::ann;
 const QOS1: QoS = QoS::AtLeastOnce;
 
 pub(crate) async fn join(node: &TestNode, user: &'static str, filter: &'static str) {
-    let changes = [MembershipChange {
+    join_all(node, user, [TopicFilter::from_static(filter)]).await;
+}
+
+async fn join_all<const N: usize>(node: &TestNode, user: &'static str, filters: [TopicFilter; N]) {
+    let changes = filters.map(|filter| MembershipChange {
         user: Text::from_static(user),
-        filter: TopicFilter::from_static(filter),
+        filter,
         options: Some(MembershipOptions {
             qos: QOS1,
             may_publish: false,
             history: VisibleHistory::Joined,
             receipts: false,
         }),
-    }];
+    });
     node.cluster
         .memberships
         .change(&changes, Duration::from_secs(60))
@@ -154,5 +158,24 @@ async fn nothing_is_queued_for_a_membership_that_the_token_denies() {
     for topic in topics {
         writer.publish(topic, QOS1, "allowed").await;
         assert_eq!(text(&phone.next().await), "allowed");
+    }
+}
+
+#[tokio::test]
+async fn a_connect_and_a_close_each_write_the_table_once() {
+    let (node, _secret) = with_tokens().await;
+    let chat = |number| TopicFilter::try_from(format!("chat/{number}")).unwrap();
+    join_all::<50>(&node, "ann", std::array::from_fn(chat)).await;
+    let table = || {
+        let totals = node.node.totals();
+        (totals.subscriptions, totals.table_writes)
+    };
+    // The session is new at first, and then resumed.
+    for before in [0, 2] {
+        let phone = connect(&node, "ann").await;
+        assert_eq!(table(), (50, before + 1));
+        phone.disconnect(ReasonCode::Success, None).await;
+        crate::until("an empty table", || table().0 == 0).await;
+        assert_eq!(table(), (0, before + 2));
     }
 }

@@ -4,6 +4,7 @@ use magpie_codec::{SubscriptionOptions, Text};
 use magpie_inbox::Inbox;
 
 use super::*;
+use crate::delivery::subscribers::Insertion;
 use crate::handle::Handle;
 
 /// A table and one deliverer.
@@ -45,8 +46,15 @@ impl World {
         id: Option<u32>,
     ) {
         let filter = TopicFilter::from_static(filter);
+        let insertion = Insertion {
+            filter: &filter,
+            options,
+            id,
+            at_least: Vec::new(),
+        };
         self.subscribers
-            .insert(handle, &filter, options, id, &[])
+            .insert(handle, &[insertion])
+            .remove(0)
             .unwrap();
     }
 
@@ -152,6 +160,21 @@ fn the_cache_sees_every_change() {
     assert_eq!(filters, [TopicFilter::from_static("+")]);
     world.publish("writer", "a", QoS::AtMostOnce);
     assert!(received(&reader).is_empty());
+}
+
+#[test]
+fn a_cached_lookup_survives_unrelated_connections() {
+    let mut world = World::new();
+    let topic = TopicName::from_static("chat/1");
+    let first = world.deliverer.find(&topic);
+    for _ in 0..300 {
+        let other = world.client("other");
+        for filter in ["chat", "chat/2", "chat/3/#", "user/+", "$share/g/jobs/#"] {
+            world.subscribe(&other, filter, QoS::AtMostOnce, None);
+        }
+        world.subscribers.remove_all(&other);
+        assert!(Arc::ptr_eq(&first, &world.deliverer.find(&topic)));
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@ use magpie_session::Session;
 use magpie_state::{ClientId, Cursor, PartitionId, partition_of};
 
 use super::*;
+use crate::delivery::subscribers::Insertion;
 use crate::handle::Handle;
 use crate::mailbox::Taken;
 use crate::metrics::Metrics;
@@ -56,8 +57,15 @@ impl World {
             qos: QoS::AtLeastOnce,
             ..SubscriptionOptions::default()
         };
+        let insertion = Insertion {
+            filter: &filter,
+            options,
+            id: None,
+            at_least: Vec::new(),
+        };
         self.subscribers
-            .insert(&handle, &filter, options, None, &[])
+            .insert(&handle, &[insertion])
+            .remove(0)
             .unwrap();
         handle
     }
