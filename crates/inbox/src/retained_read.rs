@@ -28,6 +28,8 @@ pub struct RetainedRead {
     pub(crate) deliveries: Vec<Delivery>,
     /// The deliveries of the direct class that were published at about the time of the SUBSCRIBE, and so may also have arrived live.
     uncertain: Vec<Token>,
+    /// The filter of each QoS 1 or 2 message in `deliveries`.
+    found_by: Vec<TopicFilter>,
     /// See [`mark_pending`](Self::mark_pending).
     pub(crate) pending: Vec<TopicFilter>,
     bytes: usize,
@@ -145,6 +147,9 @@ impl RetainedRead {
             }
             self.bytes += item.message.bytes();
             let qos = item.qos.min(grant.qos);
+            if qos > QoS::AtMostOnce {
+                self.found_by.push(scan.filter.clone());
+            }
             let copy = grant.clone().delivery(&item, qos, origin, now);
             self.deliveries.push(copy);
         }
@@ -173,16 +178,14 @@ impl RetainedRead {
         subscriptions: &mut [StoredSubscription],
         still_pending: &HashSet<TopicFilter>,
     ) {
-        let unread: HashSet<_> = self.scans.iter().map(|scan| &scan.filter).collect();
+        let unread = self.scans.iter().map(|scan| &scan.filter);
+        let open: HashSet<_> = unread.chain(&self.found_by).collect();
         for StoredSubscription {
             filter, options, ..
         } in subscriptions
         {
-            let mut open = self.deliveries.iter().filter(|it| it.qos > QoS::AtMostOnce);
             let is_pending = has_lanes(filter, options.qos)
-                && (unread.contains(filter)
-                    || still_pending.contains(filter)
-                    || open.any(|copy| filter.matches(&copy.message.topic)));
+                && (open.contains(filter) || still_pending.contains(filter));
             options.retain_handling = RetainHandling::DoNotSend;
             if is_pending {
                 options.retain_handling = RetainHandling::Send;

@@ -87,3 +87,20 @@ fn a_message_is_sent_again_with_the_identifiers_of_the_first_time() {
         assert_eq!(again.subscription_ids[..], [id]);
     }
 }
+
+#[test]
+fn a_copy_is_pending_only_for_the_subscription_that_asked_for_it() {
+    let world = retained(&["t/a"], 1);
+    let asking = world.subscriptions[0].clone();
+    let mut read = RetainedRead::default();
+    read.add(&asking);
+    world.fill(&mut read, usize::MAX);
+    let overlapping = StoredSubscription {
+        filter: TopicFilter::from_static("t/#"),
+        ..asking.clone()
+    };
+    let mut both = [asking, overlapping];
+    read.mark_pending(&mut both, &HashSet::new());
+    let stored = both.map(|it| it.options.retain_handling);
+    assert_eq!(stored, [RetainHandling::Send, RetainHandling::DoNotSend]);
+}
