@@ -262,6 +262,11 @@ pub(crate) enum Action {
         filter: String,
         qos: u8,
     },
+    /// Sends a SUBSCRIBE for each filter, without waiting for the answers in between.
+    SubscribeEach {
+        filters: Vec<String>,
+        qos: u8,
+    },
     /// Only in MQTT 5. With the QoS.
     Amend(Amend, u8),
     Schedule {

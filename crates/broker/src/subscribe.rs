@@ -13,10 +13,13 @@
 //!
 //! After the insertion, the tail offers every message that commits later, so whatever commits after SUBACK reaches the subscription. Retained
 //! messages are read after the insertion, so none is missed. Only persistent sessions commit their subscriptions.
+//!
+//! Consecutive SUBSCRIBE packets that are at the same step become one operation, a [`Round`].
 
 mod context;
 pub(crate) mod replay;
 mod resumed;
+mod round;
 mod watch;
 
 use std::collections::{HashSet, VecDeque};
@@ -38,27 +41,31 @@ use crate::task;
 
 pub(crate) use context::{Authorized, SubscribeContext};
 pub(crate) use resumed::resume;
+use round::Round;
 use watch::{WatchBatch, give_back, pass_all, watch_all};
 pub(crate) use watch::{concerned, ends};
 
-/// The pending operations of one connection. The session limits the number of SUBSCRIBE and UNSUBSCRIBE packets; the connection task limits the held
-/// bytes.
+/// The most bytes of messages held behind a pending SUBSCRIBE or UNSUBSCRIBE. At the limit, reading
+/// pauses until that completes. One packet may exceed it.
+const HELD_BYTES_MAX: u32 = 256 * 1024;
+/// Each round and each UNSUBSCRIBE counts as this many held bytes. They commit one after the other,
+/// so the last of a longer queue would miss the deadline for its answer.
+const CHANGE_BYTES: u32 = HELD_BYTES_MAX / 16;
+
+/// The pending operations of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Subscribing {
     pending: VecDeque<Pending>,
     /// The sequence number of the first pending operation.
     first: u32,
-    /// The memory of the held messages.
+    /// The sum of [`Pending::held_bytes`].
     held_bytes: u32,
 }
 
 #[derive(Debug)]
 enum Pending {
     Subscribe {
-        ticket: Ticket,
-        subscriptions: Vec<Subscription>,
-        /// The indexes in the packet of the filters that the ACL denied, ascending. They are not in `subscriptions`.
-        denied: Vec<usize>,
+        round: Round,
         step: Step,
     },
     Unsubscribe {
@@ -108,7 +115,7 @@ enum Ending {
 /// The connection's next action.
 pub(crate) enum Next {
     /// Answer the session, then deliver these retained messages, including those still to be read, before any other.
-    Answer(Ticket, Answer, RetainedRead),
+    Answers(Vec<(Ticket, Answer)>, RetainedRead),
     /// Publish a message that was held.
     Publish(Outgoing),
     /// Do nothing: an internal step has completed.
@@ -122,7 +129,17 @@ pub(crate) enum Next {
 impl Next {
     fn unsubscribed(ticket: Ticket, reasons: Vec<ReasonCode>) -> Self {
         let answer = Answer::Unsubscribed(reasons);
-        Self::Answer(ticket, answer, RetainedRead::default())
+        Self::Answers(vec![(ticket, answer)], RetainedRead::default())
+    }
+}
+
+impl Pending {
+    fn held_bytes(&self) -> u32 {
+        match self {
+            Self::Subscribe { .. } | Self::Unsubscribe { .. } => CHANGE_BYTES,
+            Self::Publish(outgoing) => outgoing.held_bytes(),
+            Self::Leaving { .. } | Self::Note => 0,
+        }
     }
 }
 
@@ -134,17 +151,24 @@ impl Subscribing {
         subscriptions: Vec<Subscription>,
         denied: Vec<usize>,
     ) {
-        self.pending.push_back(Pending::Subscribe {
-            ticket,
-            subscriptions,
-            denied,
+        let mut round = Round::new(ticket, subscriptions, denied);
+        if let Some(Pending::Subscribe {
+            round: last,
+            step: Step::Waiting,
+        }) = self.pending.back_mut()
+            && last.absorb(&mut round)
+        {
+            return;
+        }
+        self.push(Pending::Subscribe {
+            round,
             step: Step::Waiting,
         });
     }
 
     /// Queues an UNSUBSCRIBE. Call [`begin`](Self::begin) afterwards.
     pub(crate) fn unsubscribe(&mut self, ticket: Ticket, filters: Vec<TopicFilter>) {
-        self.pending.push_back(Pending::Unsubscribe {
+        self.push(Pending::Unsubscribe {
             ticket,
             filters,
             step: Ending::Waiting,
@@ -181,13 +205,24 @@ impl Subscribing {
 
     /// Holds a [compact](Outgoing::compact) PUBLISH until its turn.
     pub(crate) fn hold(&mut self, outgoing: Outgoing) {
-        self.held_bytes += outgoing.held_bytes();
-        self.pending.push_back(Pending::Publish(outgoing));
+        self.push(Pending::Publish(outgoing));
     }
 
-    /// The memory of the held messages.
-    pub(crate) const fn held_bytes(&self) -> u32 {
-        self.held_bytes
+    /// Whether reading must pause.
+    pub(crate) const fn is_full(&self) -> bool {
+        self.held_bytes >= HELD_BYTES_MAX
+    }
+
+    fn push(&mut self, pending: Pending) {
+        self.held_bytes = self.held_bytes.saturating_add(pending.held_bytes());
+        self.pending.push_back(pending);
+    }
+
+    fn pop(&mut self) -> Option<Pending> {
+        let pending = self.pending.pop_front()?;
+        self.first = self.first.wrapping_add(1);
+        self.held_bytes = self.held_bytes.saturating_sub(pending.held_bytes());
+        Some(pending)
     }
 
     /// Takes the held messages of a closing connection, which publishes them without waiting any longer.
@@ -212,12 +247,11 @@ impl Subscribing {
         for pending in &mut self.pending {
             match pending {
                 Pending::Subscribe {
-                    subscriptions,
+                    round: Round { subscriptions, .. },
                     step: step @ Step::Waiting,
-                    ..
                 } => {
                     *step = Step::Watching;
-                    batch.packets.push((number, subscriptions.len()));
+                    batch.rounds.push((number, subscriptions.len()));
                     batch.filters.extend(subscriptions.iter().map(wanted));
                     batch.wants_retained |= subscriptions.iter().any(context::wants_retained);
                 }
@@ -243,7 +277,7 @@ impl Subscribing {
             }
             number = number.wrapping_add(1);
         }
-        if !batch.packets.is_empty() {
+        if !batch.rounds.is_empty() {
             let shares = Arc::clone(context.shares);
             task::spawn(watch_all(
                 cluster.clone(),
@@ -312,11 +346,11 @@ impl Subscribing {
         session: Option<&Session>,
         authorize: impl FnMut(&Subscription) -> Option<Authorized>,
     ) -> Option<Next> {
+        while self.join_first_rounds() {}
         match self.pending.front_mut()? {
             Pending::Subscribe {
-                subscriptions,
+                round: Round { subscriptions, .. },
                 step,
-                ..
             } => {
                 let Step::Watched(watched) = step else {
                     return None;
@@ -366,15 +400,36 @@ impl Subscribing {
             }
             Pending::Publish(it) if matches!(it.check.as_deref(), Some(Check::Waiting(_))) => None,
             Pending::Publish(_) => {
-                self.first = self.first.wrapping_add(1);
-                let Some(Pending::Publish(outgoing)) = self.pending.pop_front() else {
+                let Some(Pending::Publish(outgoing)) = self.pop() else {
                     return None;
                 };
-                self.held_bytes -= outgoing.held_bytes();
                 Some(Next::Publish(outgoing))
             }
             Pending::Leaving { .. } | Pending::Note => None,
         }
+    }
+
+    /// Joins the first two operations if both are rounds that wait for their turn. Packets that
+    /// arrive one by one during a commit thus share the next one.
+    fn join_first_rounds(&mut self) -> bool {
+        let mut ready = self.pending.iter_mut().map_while(|pending| match pending {
+            Pending::Subscribe {
+                round,
+                step: Step::Watched(watched),
+            } => Some((round, watched)),
+            _ => None,
+        });
+        if let Some((first, watched)) = ready.next()
+            && let Some((second, more)) = ready.next()
+            && first.absorb(second)
+        {
+            watched.append(more);
+            // The emptied round leaves at the front, so later operations keep their numbers.
+            self.pending.swap(0, 1);
+            self.pop();
+            return true;
+        }
+        false
     }
 
     /// Completes the first pending operation with the result of its commit.
@@ -384,8 +439,7 @@ impl Subscribing {
         inbox: &mut Inbox,
         settled: Settled,
     ) -> Option<Next> {
-        self.first = self.first.wrapping_add(1);
-        let pending = self.pending.pop_front()?;
+        let pending = self.pop()?;
         if let (Pending::Note, Ok(true) | Err(_)) = (&pending, &settled.committed) {
             // If the commit failed, the inbox still knows what was acknowledged, and tells the next connection.
             if settled.committed.is_ok() {
@@ -400,12 +454,7 @@ impl Subscribing {
             Err(_) => false,
         };
         Some(match pending {
-            Pending::Subscribe {
-                ticket,
-                denied,
-                step,
-                ..
-            } => {
+            Pending::Subscribe { round, step } => {
                 let Step::Settling {
                     mut reasons,
                     new,
@@ -428,7 +477,6 @@ impl Subscribing {
                         .filter(|reason| !reason.is_error())
                         .for_each(|reason| *reason = refused);
                 }
-                let answer = Answer::Subscribed(with_denied(reasons, denied));
                 let retained = if is_kept {
                     for replay in settled.replays {
                         let is_new = new.contains(&replay.filter);
@@ -438,7 +486,7 @@ impl Subscribing {
                 } else {
                     RetainedRead::default()
                 };
-                Next::Answer(ticket, answer, retained)
+                Next::Answers(round.into_answers(reasons), retained)
             }
             Pending::Unsubscribe {
                 ticket, filters, ..
@@ -469,8 +517,8 @@ impl Subscribing {
     /// Whether a pending SUBSCRIBE has this shared filter. It has joined the group or is joining, and leaving now would cancel that.
     fn rejoins(&self, filter: &TopicFilter) -> bool {
         let is_for = |pending: &Pending| match pending {
-            Pending::Subscribe { subscriptions, .. } => {
-                subscriptions.iter().any(|it| it.filter == *filter)
+            Pending::Subscribe { round, .. } => {
+                round.subscriptions.iter().any(|it| it.filter == *filter)
             }
             _ => false,
         };
@@ -481,9 +529,8 @@ impl Subscribing {
     pub(crate) fn close(self, context: SubscribeContext<'_>) {
         for pending in self.pending {
             if let Pending::Subscribe {
-                subscriptions,
+                round: Round { subscriptions, .. },
                 step: Step::Watched(watched),
-                ..
             } = pending
             {
                 let filters: Vec<_> = subscriptions.iter().map(wanted).collect();
@@ -495,17 +542,6 @@ impl Subscribing {
             context.cluster.subscriptions.unwatch(&filter);
         }
     }
-}
-
-/// Builds the reason codes of a whole SUBSCRIBE by inserting Not Authorized at the `denied` indexes.
-fn with_denied(asked: Vec<ReasonCode>, denied: Vec<usize>) -> Vec<ReasonCode> {
-    let places = 0..asked.len() + denied.len();
-    let (mut asked, mut denied) = (asked.into_iter(), denied.into_iter().peekable());
-    let reason = |at| match denied.next_if_eq(&at) {
-        Some(_) => Some(ReasonCode::NotAuthorized),
-        None => asked.next(),
-    };
-    places.filter_map(reason).collect()
 }
 
 fn wanted(subscription: &Subscription) -> watch::FilterToWatch {

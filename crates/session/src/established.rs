@@ -85,6 +85,8 @@ pub(crate) struct Established {
     releases: VecDeque<OpenRelease>,
     next_release: u32,
     pub(crate) subscribes: InOrder<OpenSubscribe, Vec<ReasonCode>>,
+    /// The size of the requests in `subscribes`.
+    subscribes_bytes: usize,
     /// The state that each filter in `subscribes` will have if all pending requests succeed.
     asked: HashMap<TopicFilter, Asked>,
     /// The number of subscriptions that the pending `subscribes` may add to the session.
@@ -137,6 +139,7 @@ impl Established {
             releases: VecDeque::new(),
             next_release: 0,
             subscribes: InOrder::default(),
+            subscribes_bytes: 0,
             asked: HashMap::new(),
             asked_new: 0,
             exempt_subscriptions: 0,
@@ -355,7 +358,7 @@ impl Established {
             && self.greeting.is_none()
             && self.publishes.len() < publishes_max
             && self.releases.len() < receive_maximum
-            && self.subscribes.len() < usize::from(self.limits.subscribes_pending_max).max(1)
+            && self.subscribes_bytes < self.limits.subscribes_pending_bytes_max.max(1)
     }
 
     fn receive_maximum(&self) -> u16 {

@@ -55,9 +55,9 @@ pub struct Limits {
     /// The number of filters per SUBSCRIBE or UNSUBSCRIBE. Further ones are refused with 0x97. Default 10,000, as many as a session may have, because some
     /// clients resubscribe to everything in one packet and ignore the SUBACK.
     pub filters_per_packet_max: u32,
-    /// How many SUBSCRIBE and UNSUBSCRIBE packets from one client may be unacknowledged at a time, at least 1. At the limit, reading pauses
-    /// (backpressure). Default 16.
-    pub subscribes_pending_max: u16,
+    /// The size of one client's unacknowledged SUBSCRIBE and UNSUBSCRIBE packets at which reading
+    /// pauses (backpressure). Each filter counts with its length plus 256 bytes. Default 32 KiB.
+    pub subscribes_pending_bytes_max: usize,
     /// The number of levels in a Topic Name or Topic Filter. More are refused with 0x90 or 0x8F. This bounds the depth of the filter trie. Default 128.
     pub topic_levels_max: u16,
     /// Whether a payload that is declared as UTF-8 is validated. If it is invalid, the PUBLISH, or the CONNECT that carries the Will Message, is refused
@@ -93,7 +93,7 @@ impl Default for Limits {
             subscriptions_max: 10_000,
             wildcards_max: u32::MAX,
             filters_per_packet_max: 10_000,
-            subscribes_pending_max: 16,
+            subscribes_pending_bytes_max: 32 << 10,
             topic_levels_max: 128,
             payload_format_checked: false,
             server_reference: None,

@@ -488,6 +488,12 @@ impl Generator {
                     },
                 }
             }
+            Use::Subscribe if is_phone && self.one_in(4) => {
+                let others = OPEN_CHATS.iter().filter(|it| **it != filter);
+                let mut filters: Vec<_> = others.map(ToString::to_string).collect();
+                filters.push(filter);
+                Action::SubscribeEach { filters, qos }
+            }
             Use::Subscribe if is_phone => Action::Subscribe { filter, qos },
             Use::Unsubscribe if is_phone => Action::Unsubscribe { filter },
             Use::Replay if is_phone && has_history => Action::Replay {

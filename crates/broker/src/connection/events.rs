@@ -209,19 +209,19 @@ impl Driver {
 
     fn subscribed(&mut self, next: Next, now: Instant) {
         match next {
-            Next::Answer(_, Answer::Unsubscribed(reasons), ..)
+            Next::Answers(answers, _)
                 if !self.session.version().has_properties()
-                    && reasons
-                        .iter()
-                        .any(|it| it.is_error() && *it != ReasonCode::NotAuthorized) =>
+                    && answers.iter().any(|(_, it)| is_failed_unsubscribe(it)) =>
             {
                 // Before MQTT 5, UNSUBACK cannot report a failure. The subscription of a topic membership stays without notice.
                 self.session.handle_close(Eviction::Busy, now);
             }
             // CONNACK waits for the subscriptions that come with the client's credentials.
-            Next::Answer(..) if self.has_given_up(now) => self.session.handle_disconnected(now),
-            Next::Answer(ticket, answer, retained) => {
-                self.session.handle_answer(ticket, answer, now);
+            Next::Answers(..) if self.has_given_up(now) => self.session.handle_disconnected(now),
+            Next::Answers(answers, retained) => {
+                for (ticket, answer) in answers {
+                    self.session.handle_answer(ticket, answer, now);
+                }
                 self.inbox.handle_retained(&*self.handle.mailbox, retained);
                 self.settle_retained();
                 self.check_subscribed(now);
@@ -237,4 +237,9 @@ impl Driver {
             Next::Unknown => self.session.handle_close(Eviction::Busy, now),
         }
     }
+}
+
+fn is_failed_unsubscribe(answer: &Answer) -> bool {
+    let is_failure = |it: &ReasonCode| it.is_error() && *it != ReasonCode::NotAuthorized;
+    matches!(answer, Answer::Unsubscribed(reasons) if reasons.iter().any(is_failure))
 }

@@ -22,10 +22,6 @@ use crate::packet_trace::From;
 /// An incomplete packet up to this size is copied into the next read's buffer. A larger one keeps its own buffer until it is complete.
 const COPIED_BYTES_MAX: usize = 16 * 1024;
 
-/// The most bytes of messages held behind a pending SUBSCRIBE or UNSUBSCRIBE. At the limit, reading pauses until that completes. One packet may
-/// exceed it.
-const HELD_BYTES_MAX: u32 = 256 * 1024;
-
 impl Driver {
     /// Reads once, and handles all complete packets. Returns whether it made progress.
     pub(super) fn poll_read(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
@@ -248,7 +244,7 @@ impl Driver {
         !self.was_too_fast
             && self.pause != Pause::Holding
             && self.throttled_until(now).is_none()
-            && self.subscribing.held_bytes() < HELD_BYTES_MAX
+            && !self.subscribing.is_full()
             && (self.history.as_ref())
                 .is_none_or(|it| it.marks.open() < self.node.config.history.pending_requests.max(1))
     }

@@ -29,16 +29,16 @@ const POLL_EVERY: Duration = Duration::from_millis(5);
 /// A filter to be watched, and the options of its subscription.
 pub(crate) type FilterToWatch = (TopicFilter, SubscriptionOptions);
 
-/// The SUBSCRIBE packets of one connection that begin together.
+/// The rounds of one connection that begin together.
 #[derive(Default)]
 pub(super) struct WatchBatch {
     /// The sequence number of each, and how many of the filters it has.
-    pub(super) packets: Vec<(u32, usize)>,
+    pub(super) rounds: Vec<(u32, usize)>,
     pub(super) filters: Vec<FilterToWatch>,
     pub(super) wants_retained: bool,
 }
 
-/// Watches the filters of a batch, and posts the results of each packet. If one wants retained messages, it also waits for those in transit to
+/// Watches the filters of a batch, and posts the results of each round. If one wants retained messages, it also waits for those in transit to
 /// this node, which would otherwise arrive as live messages.
 pub(super) async fn watch_all(
     cluster: Cluster,
@@ -56,7 +56,7 @@ pub(super) async fn watch_all(
         arrived
     );
     let (mut watched, mut rest) = (watched.into_iter(), &batch.filters[..]);
-    for (number, count) in batch.packets {
+    for (number, count) in batch.rounds {
         let (filters, watched) = (&rest[..count], watched.by_ref().take(count).collect());
         rest = &rest[count..];
         let posted = handle

@@ -243,3 +243,55 @@ async fn a_session_that_goes_on_is_subscribed_when_its_client_is_told() {
         assert_eq!(reason, ReasonCode::Success);
     }
 }
+
+#[tokio::test]
+async fn consecutive_subscribes_share_a_round_and_keep_their_order() {
+    let node = TestNode::start().await;
+    let mut client = TestClient::begin(node.address, "client").await;
+    let topics: Vec<_> = (0..100).map(|number| format!("state/{number}")).collect();
+    let retained: Vec<_> = topics.iter().step_by(11).cloned().collect();
+    for topic in retained.iter().rev() {
+        let mut publish = message(topic, QoS::AtLeastOnce, topic.clone());
+        publish.retain = true;
+        client.put(publish).await;
+    }
+    let mut segment = Segment::default();
+    for (number, topic) in topics.iter().enumerate() {
+        segment = segment.subscribe(topic, ALL_QOS[number % 3]);
+    }
+    segment.send(&mut client).await;
+    let mut ids = Vec::new();
+    for number in 0..topics.len() {
+        let Packet::SubAck(ack) = client.receive().await else {
+            panic!("a message has overtaken SUBACK {number}");
+        };
+        assert_eq!(ack.reasons, [ReasonCode::granted(ALL_QOS[number % 3])]);
+        ids.push(ack.packet_id.get());
+    }
+    assert!(ids.is_sorted());
+    assert_eq!(client.next_payloads(retained.len()).await, retained);
+    assert_eq!(node.node.totals().table_writes, 1);
+}
+
+#[tokio::test]
+async fn the_last_of_many_pipelined_changes_to_a_filter_wins() {
+    let node = TestNode::start().await;
+    let mut client = TestClient::begin(node.address, "client").await;
+    let mut segment = Segment::default();
+    for number in 0..320 {
+        segment = segment.subscribe(&format!("a/{number}"), QoS::AtMostOnce);
+        if number >= 300 {
+            segment = segment.unsubscribe(&format!("a/{number}"));
+        }
+    }
+    let segment = segment
+        .subscribe("b", QoS::AtMostOnce)
+        .subscribe("b", QoS::AtLeastOnce)
+        .publish("b", QoS::AtLeastOnce, "queued");
+    segment.send(&mut client).await;
+    payloads_until(&mut client, "queued").await;
+    drop(client);
+    let mut client = TestClient::resume(node.address, "client").await;
+    assert_eq!(text(&client.next().await), "queued");
+    assert_eq!(node.node.totals().subscriptions, 301);
+}

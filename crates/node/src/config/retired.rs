@@ -40,7 +40,7 @@ const RETIRED: &[(&str, &str)] = &[
     ),
     (
         "session.max_pending_subscribes",
-        "a client may have 16 SUBSCRIBE and UNSUBSCRIBE packets pending",
+        "a client may have 32 KiB of SUBSCRIBE and UNSUBSCRIBE packets pending",
     ),
     (
         "session.topic_alias_max",

@@ -27,6 +27,8 @@ const NOT_IN_ORDER: &str =
 const FILTER_BYTES: usize = 256;
 /// The limit on the total size of a session's longer filters. A session is stored as one row, which every replica rewrites on each change.
 const LONG_FILTERS_BYTES_MAX: usize = 8 << 20;
+/// The approximate memory of a pending filter, without its text.
+const PENDING_FILTER_BYTES: usize = 256;
 
 /// Whether the filter's share name asks its group to keep the messages of each topic in order.
 #[must_use]
@@ -38,9 +40,9 @@ pub fn is_in_order(filter: &TopicFilter) -> bool {
 /// A SUBSCRIBE or UNSUBSCRIBE that has not been acknowledged yet.
 #[derive(Debug)]
 pub(crate) struct OpenSubscribe {
-    pub(super) asker: Asker,
+    asker: Asker,
     pub(crate) asked_at: Instant,
-    pub(super) request: Request,
+    request: Request,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -63,6 +65,19 @@ pub(super) enum Request {
 }
 
 impl Request {
+    /// The size with which the request counts while it is pending.
+    fn bytes(&self) -> usize {
+        let length = |filter: &TopicFilter| filter.as_str().len();
+        let with_start =
+            |it: &Subscription| length(&it.filter) + it.from.as_deref().map_or(0, str::len);
+        let (filters, text) = match self {
+            Self::Subscribe(all) => (all.len(), all.iter().flatten().map(with_start).sum()),
+            Self::Unsubscribe(all) => (all.len(), all.iter().map(length).sum()),
+            Self::Refused(all) => (all.len(), 0),
+        };
+        filters * PENDING_FILTER_BYTES + text
+    }
+
     /// Whether any subscription asks its share group for per-topic ordering.
     fn wants_order(&self) -> bool {
         let Self::Subscribe(requests) = self else {
@@ -133,14 +148,25 @@ impl Established {
             self.ask_to_subscribe(asker, requests, now, outputs);
             return Ok(());
         }
-        let open = OpenSubscribe {
-            asker,
-            asked_at: now,
-            request: Request::Subscribe(requests),
-        };
+        let open = self.open_subscribe(asker, Request::Subscribe(requests), now);
         self.subscribes.push_answered(open, Vec::new());
         self.acknowledge_subscribes(outputs);
         Ok(())
+    }
+
+    /// Counts a request as pending. The caller adds it to `subscribes`.
+    pub(super) fn open_subscribe(
+        &mut self,
+        asker: Asker,
+        request: Request,
+        now: Instant,
+    ) -> OpenSubscribe {
+        self.subscribes_bytes += request.bytes();
+        OpenSubscribe {
+            asker,
+            asked_at: now,
+            request,
+        }
     }
 
     /// Validates one filter, and records it as requested.
@@ -241,11 +267,11 @@ impl Established {
         self.check_answer(packet.filters.len())?;
         if self.is_in_use(packet.packet_id) {
             let reasons = vec![ReasonCode::PacketIdentifierInUse; packet.filters.len()];
-            let open = OpenSubscribe {
-                asker: Asker::Client(packet.packet_id),
-                asked_at: now,
-                request: Request::Refused(reasons),
-            };
+            let open = self.open_subscribe(
+                Asker::Client(packet.packet_id),
+                Request::Refused(reasons),
+                now,
+            );
             self.subscribes.push_answered(open, Vec::new());
             self.acknowledge_subscribes(outputs);
             return Ok(());
@@ -270,11 +296,7 @@ impl Established {
         for filter in &filters {
             self.note_asked(filter, false);
         }
-        let open = OpenSubscribe {
-            asker,
-            asked_at: now,
-            request: Request::Unsubscribe(filters.clone()),
-        };
+        let open = self.open_subscribe(asker, Request::Unsubscribe(filters.clone()), now);
         let ticket = Ticket::new(Subject::Subscribe, self.subscribes.ask(open));
         outputs.push_back(Output::Unsubscribe { ticket, filters });
     }
@@ -343,6 +365,7 @@ impl Established {
     /// Applies the answers to the session and sends the acknowledgements in packet order, so that the client's last request for a filter wins.
     fn acknowledge_subscribes(&mut self, outputs: &mut VecDeque<Output>) {
         while let Some((OpenSubscribe { asker, request, .. }, reasons)) = self.subscribes.pop() {
+            self.subscribes_bytes -= request.bytes();
             // If the answer has too few codes, the remaining filters are refused.
             let mut reasons = reasons.into_iter();
             let mut next_reason = || reasons.next().unwrap_or(ReasonCode::UnspecifiedError);

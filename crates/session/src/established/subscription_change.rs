@@ -6,7 +6,7 @@ use std::time::Instant;
 use magpie_codec::{Packet, ReasonCode};
 
 use super::Established;
-use super::subscribe::{Asker, OpenSubscribe, Request};
+use super::subscribe::{Asker, Request};
 use crate::ticket::Subject;
 use crate::{CloseCause, Note, Output, Subscription, SubscriptionChange, Ticket};
 
@@ -133,11 +133,7 @@ impl Established {
         outputs: &mut VecDeque<Output>,
     ) {
         let subscriptions = requests.iter().flatten().cloned().collect();
-        let open = OpenSubscribe {
-            asker,
-            asked_at: now,
-            request: Request::Subscribe(requests),
-        };
+        let open = self.open_subscribe(asker, Request::Subscribe(requests), now);
         let ticket = Ticket::new(Subject::Subscribe, self.subscribes.ask(open));
         outputs.push_back(Output::Subscribe {
             ticket,

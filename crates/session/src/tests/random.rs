@@ -279,7 +279,7 @@ fn check(version: ProtocolVersion, durable: bool, steps: &[Step]) {
     let limits = Limits {
         receive_maximum: RECEIVE_MAXIMUM,
         session_expiry_s_max: if durable { 100 } else { 0 },
-        subscribes_pending_max: 2,
+        subscribes_pending_bytes_max: 1024,
         subscriptions_max: 2,
         topic_aliases_in_max: 3,
         ..Limits::default()

@@ -420,7 +420,7 @@ fn unsuback_follows_the_answer() {
 #[test]
 fn the_client_is_not_read_while_too_many_are_under_way() {
     let limits = Limits {
-        subscribes_pending_max: 2,
+        subscribes_pending_bytes_max: 512,
         ..Limits::default()
     };
     let mut driver = Driver::connected_with(limits, connect(ProtocolVersion::V5));

@@ -85,7 +85,7 @@ impl Talk {
             topic_aliases_out_max: 2,
             subscriptions_max: 5,
             filters_per_packet_max: 4,
-            subscribes_pending_max: 2,
+            subscribes_pending_bytes_max: 1024,
             topic_levels_max: 8,
             retain_available: true,
             ..Limits::default()

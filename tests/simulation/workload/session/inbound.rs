@@ -278,9 +278,21 @@ impl ClientSession {
     /// A request that has failed counts as unanswered.
     fn answered(&mut self, reason: Option<ReasonCode>) -> anyhow::Result<()> {
         tell(&self.name, format_args!("is answered: {reason:?}"));
-        let Some(Request { action, mut span }) = self.request.take() else {
+        let Some(Request {
+            mut action,
+            mut span,
+        }) = self.request.take()
+        else {
             bail!(self.violate("it answered no request"));
         };
+        let mut unanswered = 0;
+        if let Action::SubscribeEach { mut filters, qos } = action {
+            let filter = filters.remove(0);
+            action = Action::Subscribe { filter, qos };
+            unanswered = filters.len();
+            let action = Action::SubscribeEach { filters, qos };
+            self.request = (unanswered > 0).then_some(Request { action, span });
+        }
         span.end();
         match (&action, reason.filter(|it| it.is_error())) {
             (Action::RenewToken { .. }, _) => {
@@ -292,7 +304,8 @@ impl ClientSession {
             (_, None) => self
                 .session()
                 .subscriptions
-                .last_mut()
+                .iter_mut()
+                .nth_back(unanswered)
                 .expect("requested")
                 .span
                 .end(),

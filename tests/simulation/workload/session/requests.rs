@@ -42,6 +42,12 @@ impl ClientSession {
                 return vec![self.send_new(id)];
             }
             Action::Subscribe { filter, qos } => self.subscribe("", filter, Kind::Plain, *qos),
+            Action::SubscribeEach { filters, qos } => {
+                let subscribe = |filter: &String| self.subscribe("", filter, Kind::Plain, *qos);
+                let packets = filters.iter().map(subscribe).collect();
+                self.request = Some(Request { action, span });
+                return packets;
+            }
             Action::JoinShareGroup => {
                 let (prefix, qos) = match self.world.plan.share_group {
                     ShareGroup::AtLeastOnce => ("$share/workers/", 1),

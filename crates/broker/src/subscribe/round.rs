@@ -1,0 +1,70 @@
+//! Joins consecutive SUBSCRIBE packets into a round, which is processed like one packet with all
+//! their filters, and splits its result into the answers to the packets.
+
+use magpie_codec::ReasonCode;
+use magpie_session::{Answer, Subscription, Ticket};
+
+/// SUBSCRIBE packets that share one write to the table, one read of retained messages and one
+/// commit. The session's limit on pending bytes bounds them.
+#[derive(Debug)]
+pub(super) struct Round {
+    packets: Vec<Packet>,
+    /// The subscriptions of all packets, in order.
+    pub(super) subscriptions: Vec<Subscription>,
+    /// A replay with an invalid starting point fails its whole round, so its packet stays alone.
+    has_replay: bool,
+}
+
+#[derive(Debug)]
+struct Packet {
+    ticket: Ticket,
+    /// The number of its filters, including the denied ones.
+    filters: usize,
+    /// The indexes of the filters that the ACL denied, ascending. They have no subscription.
+    denied: Vec<usize>,
+}
+
+impl Round {
+    /// A round of one packet.
+    pub(super) fn new(
+        ticket: Ticket,
+        subscriptions: Vec<Subscription>,
+        denied: Vec<usize>,
+    ) -> Self {
+        Self {
+            packets: vec![Packet {
+                ticket,
+                filters: subscriptions.len() + denied.len(),
+                denied,
+            }],
+            has_replay: subscriptions.iter().any(|it| it.from.is_some()),
+            subscriptions,
+        }
+    }
+
+    /// Moves the packets of the `next` round into this one. Returns false if they must stay apart.
+    pub(super) fn absorb(&mut self, next: &mut Self) -> bool {
+        if self.has_replay || next.has_replay {
+            return false;
+        }
+        self.packets.append(&mut next.packets);
+        self.subscriptions.append(&mut next.subscriptions);
+        true
+    }
+
+    /// The answer to each packet, given the reason code of each subscription.
+    pub(super) fn into_answers(self, reasons: Vec<ReasonCode>) -> Vec<(Ticket, Answer)> {
+        magpie_failpoint::case!("SUBSCRIBE packets share a round", self.packets.len() > 1);
+        let mut reasons = reasons.into_iter();
+        let answer = |packet: Packet| {
+            let mut denied = packet.denied.into_iter().peekable();
+            let reason = |at| match denied.next_if_eq(&at) {
+                Some(_) => Some(ReasonCode::NotAuthorized),
+                None => reasons.next(),
+            };
+            let reasons = (0..packet.filters).filter_map(reason).collect();
+            (packet.ticket, Answer::Subscribed(reasons))
+        };
+        self.packets.into_iter().map(answer).collect()
+    }
+}
