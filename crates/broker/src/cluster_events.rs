@@ -5,11 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_cluster::{Cluster, Direct, Event, Events};
+use magpie_cluster::{Cluster, Direct, Event};
+use magpie_codec::Text;
 use magpie_router::CacheLimits;
 use magpie_session::Eviction;
 use magpie_state::ClientId;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tracing::info;
 
 use crate::chats::request::notices_of;
@@ -23,7 +24,7 @@ use crate::registry::Registry;
 use crate::sessions::{attach, memberships};
 use crate::{abandoned, task};
 
-/// The cache of subscriber lookups is large, because the direct messages of all nodes pass through it.
+/// The cache of subscriber lookups is large, because all direct messages of another node pass through it.
 const CACHE: CacheLimits = CacheLimits {
     entries_max: 64 * 1024,
     bytes_max: 16 << 20,
@@ -32,9 +33,9 @@ const CACHE: CacheLimits = CacheLimits {
 /// How often a closing connection is polled while a caller waits for it.
 const POLL_EVERY: Duration = Duration::from_millis(1);
 
-/// Handles the events in order until the node stops. No handler waits, so one event cannot delay the others.
+/// Handles the events of one queue in order until the node stops. No handler waits, so one event cannot delay the others.
 pub(crate) async fn run(
-    mut events: Events,
+    mut events: mpsc::Receiver<Event>,
     cluster: Cluster,
     clients: Clients,
     watches: Arc<Watches>,
@@ -90,8 +91,7 @@ pub(crate) async fn run(
             Event::ChatActivity(activity) => watches.handle(activity),
             Event::ChatActivityLost => watches.read_all(),
             Event::Presence { users, online } => {
-                // The sender may have stopped waiting.
-                let _ = online.send(users.iter().map(|it| is_online(registry, it)).collect());
+                task::spawn(presence(Arc::clone(registry), users, online));
             }
             Event::CloseAll { why } => {
                 info!(why, "closing all client connections");
@@ -99,6 +99,12 @@ pub(crate) async fn run(
             }
         }
     }
+}
+
+/// Answers [`Event::Presence`], whose thousands of lookups would delay the notices behind it.
+async fn presence(registry: Arc<Registry>, users: Vec<Text>, online: oneshot::Sender<Vec<bool>>) {
+    // The sender may have stopped waiting.
+    let _ = online.send(users.iter().map(|it| is_online(&registry, it)).collect());
 }
 
 /// Answers [`Event::Leaving`]. The wait is bounded by the caller, which times out.
@@ -164,7 +170,6 @@ mod tests {
     use std::task::{Context, Waker};
 
     use magpie_cluster::Attach;
-    use magpie_codec::Text;
     use magpie_state::Epoch;
 
     use super::*;

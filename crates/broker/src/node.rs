@@ -535,7 +535,9 @@ fn spawn_tasks(shared: &Shared, acceptor: &Acceptor, events: Events, stop: &Canc
         task::spawn(tail::run(tail, cluster(), clients()));
     }
     let watches = || Arc::clone(&shared.chats.watches);
-    task::spawn(cluster_events::run(events, cluster(), clients(), watches()));
+    for queue in events {
+        task::spawn(cluster_events::run(queue, cluster(), clients(), watches()));
+    }
     task::spawn(watches().run(stop()));
     let slots = Arc::clone(&acceptor.slots);
     let gauges = gauges::run(config(), cluster(), access(), slots, clients(), stop());

@@ -64,8 +64,12 @@ impl Cluster {
     }
 }
 
-/// The capacity of the event queue to the broker.
+/// The capacity of the broker's event queues for takeovers and for chats.
 const EVENTS: usize = 256;
+/// The direct messages of up to this many other nodes are delivered in parallel.
+const LINK_QUEUES: usize = 8;
+/// The capacity of each of those queues.
+const LINK_FRAMES: usize = 64;
 /// The page cache size of the state store. sled counts a page by its size on disk, and uses two to three times as much memory.
 const STORE_CACHE_BYTES: u64 = 8 << 20;
 
@@ -113,7 +117,13 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         config.second_cluster_secret.as_deref().map(secret),
     );
     let (partitions, feeds) = (Partitions::new(local, config, channels), Feeds::default());
-    let (events, taken_events) = mpsc::channel(EVENTS);
+    let mut queues = Events::new();
+    let mut new_queue = |capacity| {
+        let (sender, receiver) = mpsc::channel(capacity);
+        queues.push(receiver);
+        sender
+    };
+    let events = new_queue(EVENTS);
     let feed_of = {
         let (feeds, groups) = (feeds.clone(), partitions.groups.clone());
         Arc::new(move |partition: PartitionId| {
@@ -150,12 +160,12 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         History::new(&partitions, &plane),
         Retained::new(&partitions, &plane),
     );
-    let sessions = Sessions::new(&partitions, &plane, direct.clone(), events.clone());
+    let sessions = Sessions::new(&partitions, &plane, direct.clone(), events);
     let memberships = Arc::new(TopicMemberships::new(
         &partitions,
         &plane,
         &sessions,
-        events.clone(),
+        new_queue(EVENTS),
     ));
     let erasures = Eraser::new(
         &partitions,
@@ -204,9 +214,10 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         is_saving_files: watch::Sender::new(false),
         stopped: CancellationToken::new(),
     }));
-    let services = add_services(services, &cluster, &guard, events);
+    let link_queues = (0..LINK_QUEUES).map(|_| new_queue(LINK_FRAMES)).collect();
+    let services = add_services(services, &cluster, &guard, link_queues);
     magpie_task::spawn(run(cluster.clone(), disk, listener, services));
-    Ok((cluster, taken_events))
+    Ok((cluster, queues))
 }
 
 /// The open data directory and the stores in it.
@@ -281,7 +292,7 @@ fn add_services(
     services: Services,
     cluster: &Cluster,
     guard: &Guard,
-    events: mpsc::Sender<Event>,
+    link_queues: Arc<[mpsc::Sender<Event>]>,
 ) -> Services {
     let Partitions {
         local,
@@ -300,10 +311,10 @@ fn add_services(
     let links = LinkService {
         node: local.node,
         control: cluster.control.clone(),
-        events,
+        queues: link_queues,
         forwarder: cluster.direct.clone(),
         retained: cluster.retained.clone(),
-        taken: Arc::default(),
+        sources: Arc::default(),
         stop: stop.clone(),
     };
     let sessions = SessionService {

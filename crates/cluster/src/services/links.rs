@@ -34,17 +34,27 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(1);
 pub(crate) struct LinkService {
     pub(crate) node: NodeId,
     pub(crate) control: ControlGroup,
-    pub(crate) events: mpsc::Sender<Event>,
+    /// The broker's queues for direct messages, which are assigned to the nodes in turn.
+    pub(crate) queues: Arc<[mpsc::Sender<Event>]>,
     pub(crate) forwarder: Forwarder,
     pub(crate) retained: Retained,
-    /// The last sequence number received from each node's latest incarnation. The inner lock is held while a frame is delivered, because a
-    /// node may have two links at once, one of which has not yet noticed that it is broken.
-    pub(crate) taken: Arc<parking_lot::Mutex<HashMap<NodeId, Arc<Mutex<Received>>>>>,
+    pub(crate) sources: Arc<parking_lot::Mutex<HashMap<NodeId, Arc<Source>>>>,
     pub(crate) stop: CancellationToken,
 }
 
+/// Another node, across all its links and incarnations.
+pub(crate) struct Source {
+    node: NodeId,
+    /// This never changes, so the messages of a new link cannot overtake those of a broken one.
+    queue: mpsc::Sender<Event>,
+    /// The lock is held while a frame is delivered, because a node may have two links at once, one
+    /// of which has not yet noticed that it is broken.
+    taken: Mutex<Received>,
+}
+
+/// The last sequence number received from a node's latest incarnation.
 #[derive(Default)]
-pub(crate) struct Received {
+struct Received {
     incarnation: Incarnation,
     upto: u64,
 }
@@ -74,10 +84,7 @@ impl LinkService {
         acks: mpsc::Sender<Result<proto::LinkAck, Status>>,
     ) -> Option<()> {
         tracing::debug!("incoming link opened");
-        let taken = {
-            let mut all = self.taken.lock();
-            Arc::clone(all.entry(peer.node).or_default())
-        };
+        let source = self.source(peer.node);
         let (mut delayed, mut delays) = (None, magpie_task::ticks(ACK_WITHIN));
         let mut stopped = pin!(self.stop.cancelled());
         loop {
@@ -89,12 +96,12 @@ impl LinkService {
                     continue;
                 }
             };
-            let mut taken = taken.lock().await;
+            let mut taken = source.taken.lock().await;
             if !taken.admits(peer.incarnation, &frame) {
                 return None;
             }
             if frame.count > 0 {
-                self.deliver(peer.node, &frame, taken.upto).await?;
+                self.deliver(&source, &frame, taken.upto).await?;
                 taken.upto = taken.upto.max(frame.first + u64::from(frame.count) - 1);
             }
             let ack = proto::LinkAck { upto: taken.upto };
@@ -106,14 +113,22 @@ impl LinkService {
         }
     }
 
+    fn source(&self, node: NodeId) -> Arc<Source> {
+        let mut sources = self.sources.lock();
+        let queue = self.queues[sources.len() % self.queues.len()].clone();
+        let taken = Mutex::default();
+        let new = || Arc::new(Source { node, queue, taken });
+        Arc::clone(sources.entry(node).or_insert_with(new))
+    }
+
     /// Passes the messages of a frame that are above `upto` to the broker. If they are awaited, waits until they are in the mailboxes.
-    async fn deliver(&self, peer: NodeId, frame: &proto::LinkFrame, upto: u64) -> Option<()> {
+    async fn deliver(&self, source: &Source, frame: &proto::LinkFrame, upto: u64) -> Option<()> {
         let mut rest = frame.messages.clone();
         let mut messages = Vec::with_capacity((frame.count as usize).min(frame.messages.len()));
         for number in frame.first..frame.first + u64::from(frame.count) {
             let Some(message) = frame::decode(&mut rest, self.node) else {
                 tracing::error!(
-                    %peer,
+                    peer = %source.node,
                     "cannot decode a message from another node, which may run a newer release"
                 );
                 return None;
@@ -126,11 +141,12 @@ impl LinkService {
             return Some(());
         }
         let (taken, done) = oneshot::channel();
-        self.events
+        source
+            .queue
             .send(Event::Direct { messages, taken })
             .await
             .ok()?;
-        // The broker handles events in order, so a later frame that is awaited waits for this one too.
+        // The broker handles a queue in order, so a later frame that is awaited waits for this one too.
         (frame.may_delay_ack || done.await.is_ok()).then_some(())
     }
 }

@@ -11,8 +11,8 @@ use tokio::time::timeout;
 
 use crate::node::sessions::{key_led_by, separate_nodes, stop, submit};
 use crate::node::{
-    Node, PATIENCE, assert_committed, calm, client, delivered, head, message, nodes, nodes_with,
-    publish, restart, subscribe,
+    Node, PATIENCE, STUCK_MESSAGE, assert_committed, calm, client, delivered, head, message, nodes,
+    nodes_with, publish, restart, subscribe,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -134,6 +134,30 @@ async fn direct_messages_reach_the_nodes_that_have_subscribers() {
         nodes[2].direct.try_recv().is_err(),
         "nobody subscribed there"
     );
+    for node in &nodes {
+        node.cluster.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_messages_of_one_node_do_not_wait_for_those_of_another() {
+    let mut nodes = nodes_with(3, calm).await;
+    subscribe(&nodes[2], "telemetry/#").await;
+    for (from, payload) in [(0, STUCK_MESSAGE), (1, "next")] {
+        forward_until_received(&nodes[from], Vec::new()).await;
+        let direct = Direct {
+            publisher: client("sensor"),
+            qos: QoS::AtMostOnce,
+            retain: false,
+            published_ms: 1,
+            message: Arc::new(message("telemetry/1", payload)),
+            plain: true,
+            shares: Vec::new(),
+        };
+        nodes[from].cluster.direct.forward(vec![direct], None);
+        let received = timeout(PATIENCE, nodes[2].direct.recv()).await.unwrap();
+        assert_eq!(received.unwrap(), payload);
+    }
     for node in &nodes {
         node.cluster.stop().await;
     }

@@ -8,8 +8,12 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::{Direct, Handover};
 
-/// Requests to this node, in order of arrival. Bounded; the broker must keep draining it.
-pub type Events = mpsc::Receiver<Event>;
+/// The queues of requests to this node. Each is bounded, and the broker must keep draining it, in
+/// order and with a task of its own. There is no order between the queues.
+///
+/// One has the takeovers, and one the events of chats. The others have the direct messages of other
+/// nodes, each of which always uses the same queue.
+pub type Events = Vec<mpsc::Receiver<Event>>;
 
 /// A change of a user's marker in a chat, or the notice of one.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -21,6 +21,8 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 /// No node confirms that it has updated the connections of this user.
 pub(crate) const STUCK_USER: &str = "stuck";
+/// The delivery of a direct message with this payload never ends.
+pub(crate) const STUCK_MESSAGE: &str = "stuck";
 
 /// A node whose broker is this test.
 pub(crate) struct Node {
@@ -170,7 +172,7 @@ async fn start(dir: Arc<tempfile::TempDir>, config: Config, takes_tails: bool) -
 
 async fn run_broker(
     cluster: Cluster,
-    mut events: magpie_cluster::Events,
+    events: magpie_cluster::Events,
     dir: Arc<tempfile::TempDir>,
     config: Config,
     takes_tails: bool,
@@ -219,41 +221,49 @@ async fn run_broker(
     let (direct_in, direct) = mpsc::channel(100_000);
     let (supersede, superseded) = mpsc::channel(16);
     let has_newer = Arc::new(tokio::sync::Mutex::new(false));
-    let answer = Arc::clone(&has_newer);
-    tokio::spawn(async move {
-        while let Some(event) = events.recv().await {
-            match event {
-                Event::Direct { messages, taken } => {
-                    for message in messages {
-                        let payload = String::from_utf8(message.message.payload.to_vec()).unwrap();
-                        let _ = direct_in.send(payload).await;
+    for mut queue in events {
+        let direct_in = direct_in.clone();
+        let supersede = supersede.clone();
+        let answer = Arc::clone(&has_newer);
+        tokio::spawn(async move {
+            while let Some(event) = queue.recv().await {
+                match event {
+                    Event::Direct { messages, taken } => {
+                        for message in messages {
+                            let payload =
+                                String::from_utf8(message.message.payload.to_vec()).unwrap();
+                            let _ = direct_in.send(payload).await;
+                            if message.message.payload == STUCK_MESSAGE {
+                                std::future::pending::<()>().await;
+                            }
+                        }
+                        let _ = taken.send(());
                     }
-                    let _ = taken.send(());
-                }
-                Event::Supersede {
-                    client,
-                    epoch,
-                    gone,
-                } => {
-                    let _ = supersede.send((client, epoch, gone)).await;
-                }
-                Event::Leaving { left, .. } => {
-                    let answer = Arc::clone(&answer);
-                    tokio::spawn(async move { left.send(*answer.lock().await) });
-                }
-                Event::MembershipsChanged { users, updated } => {
-                    if users.iter().all(|user| &**user != STUCK_USER) {
-                        let _ = updated.send(());
+                    Event::Supersede {
+                        client,
+                        epoch,
+                        gone,
+                    } => {
+                        let _ = supersede.send((client, epoch, gone)).await;
                     }
+                    Event::Leaving { left, .. } => {
+                        let answer = Arc::clone(&answer);
+                        tokio::spawn(async move { left.send(*answer.lock().await) });
+                    }
+                    Event::MembershipsChanged { users, updated } => {
+                        if users.iter().all(|user| &**user != STUCK_USER) {
+                            let _ = updated.send(());
+                        }
+                    }
+                    Event::Marked(_)
+                    | Event::ChatActivity(_)
+                    | Event::ChatActivityLost
+                    | Event::Presence { .. }
+                    | Event::CloseAll { .. } => {}
                 }
-                Event::Marked(_)
-                | Event::ChatActivity(_)
-                | Event::ChatActivityLost
-                | Event::Presence { .. }
-                | Event::CloseAll { .. } => {}
             }
-        }
-    });
+        });
+    }
     Node {
         cluster,
         delivered,

@@ -32,11 +32,12 @@ pub(crate) async fn hand_over(
         forwarder.send(elsewhere, None);
     }
     if !here.is_empty() {
-        // Do not wait for the messages to reach the mailboxes.
-        let (taken, _) = oneshot::channel();
+        let (taken, is_taken) = oneshot::channel();
         let messages = here;
-        // This fails only when the node stops.
+        // Both fail only when the node stops.
         let _ = events.send(Event::Direct { messages, taken }).await;
+        // The client's next messages use another queue, and must not overtake its will.
+        let _ = is_taken.await;
     }
 }
 
