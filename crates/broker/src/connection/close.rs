@@ -28,6 +28,9 @@ use crate::metrics::Metrics;
 use crate::sessions::suspension::{self, SuspensionChanges};
 use crate::sessions::{Sessions, attach};
 
+/// A connection with more subscriptions waits for its turn to close, like one with memberships.
+const UNPACED_SUBSCRIPTIONS_MAX: usize = 8;
+
 impl Driver {
     /// Closes the connection. All its resources are released when this returns.
     pub(super) async fn end(mut self: Box<Self>, end: End) {
@@ -48,11 +51,7 @@ impl Driver {
             if let Some(mut publishing) = self.publishing() {
                 publishing.finish_checks().await;
             }
-            if self
-                .handle
-                .memberships()
-                .is_some_and(|it| it.subscriptions().len() > 0)
-            {
+            if self.is_costly_to_close() {
                 self.node.sessions.closing_turns.wait().await;
             }
         }
@@ -137,6 +136,13 @@ impl Driver {
             drop(socket);
             leaving.await;
         }
+    }
+
+    fn is_costly_to_close(&self) -> bool {
+        let memberships = self.handle.memberships();
+        let session = self.session.session();
+        memberships.is_some_and(|it| it.subscriptions().len() > 0)
+            || session.is_some_and(|it| it.subscriptions().len() > UNPACED_SUBSCRIPTIONS_MAX)
     }
 
     /// Closes the inbox, and returns the session's progress if the session is persistent.

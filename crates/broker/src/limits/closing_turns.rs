@@ -1,5 +1,5 @@
-//! Paces the closing of connections with memberships. Each has many subscriptions to remove, and when a load balancer drops thousands at once,
-//! Raft's heartbeats would wait seconds behind them.
+//! Paces the closing of connections with memberships or many subscriptions. When a load balancer
+//! drops thousands at once, Raft's heartbeats would wait seconds behind their removal.
 
 use tokio::sync::Semaphore;
 

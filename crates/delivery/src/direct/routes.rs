@@ -127,9 +127,15 @@ impl Routes {
     pub(crate) fn remove(&self, filter: &TopicFilter) {
         let mut table = self.inner.table.lock();
         let filter = table.route_of(filter).clone();
+        // The announcer already waits for the oldest lingering route, if there is one.
+        let work = |table: &Table| (table.dirty.len(), table.lingering.is_empty());
+        let before = work(&table);
         table.remove(&filter, self.inner.linger);
+        let has_more = work(&table) != before;
         drop(table);
-        self.inner.more.notify_one();
+        if has_more {
+            self.inner.more.notify_one();
+        }
     }
 
     /// Takes note that these filters, which were just added, are those of topic memberships. Later ones like them may get a cover.

@@ -26,13 +26,21 @@ const KEPT_MAX: usize = 1 << 16;
 #[derive(Clone, Default)]
 pub(super) struct Detaching {
     by_client: Arc<Mutex<HashMap<ClientId, Vec<Handover>>>>,
-    /// The number of uncommitted detaches of each client.
-    under_way: Arc<watch::Sender<HashMap<ClientId, usize>>>,
+    /// The uncommitted detaches of each client. Receivers are notified only when none is left.
+    under_way: Arc<watch::Sender<HashMap<ClientId, Uncommitted>>>,
+}
+
+#[derive(Default)]
+struct Uncommitted {
+    count: usize,
+    /// Dropping this wakes the client's own waiters. When all clients reconnect at once, a common
+    /// signal would wake each of them for every detach.
+    waiters: watch::Sender<()>,
 }
 
 /// Counts one uncommitted detach until it is dropped.
 struct UnderWay {
-    all: Arc<watch::Sender<HashMap<ClientId, usize>>>,
+    all: Arc<watch::Sender<HashMap<ClientId, Uncommitted>>>,
     client: ClientId,
 }
 
@@ -80,7 +88,7 @@ impl Detaching {
     fn begin(&self, client: &ClientId) -> UnderWay {
         // Nobody waits for a detach to begin.
         self.under_way.send_if_modified(|all| {
-            *all.entry(client.clone()).or_default() += 1;
+            all.entry(client.clone()).or_default().count += 1;
             false
         });
         UnderWay {
@@ -91,23 +99,26 @@ impl Detaching {
 
     /// Returns when no detach of `client` is in progress.
     pub(super) async fn settled(&self, client: &ClientId) {
-        let mut under_way = self.under_way.subscribe();
-        // The sender lives in `self`.
-        let _ = under_way.wait_for(|all| !all.contains_key(client)).await;
+        let subscribe = |it: &Uncommitted| it.waiters.subscribe();
+        let waiter = self.under_way.borrow().get(client).map(subscribe);
+        if let Some(mut waiter) = waiter {
+            // Nothing is ever sent, so this ends when the sender is dropped.
+            let _ = waiter.changed().await;
+        }
     }
 }
 
 impl Drop for UnderWay {
     fn drop(&mut self) {
         self.all.send_if_modified(|all| {
-            if let Some(count) = all.get_mut(&self.client) {
+            if let Some(Uncommitted { count, .. }) = all.get_mut(&self.client) {
                 *count -= 1;
                 if *count == 0 {
                     all.remove(&self.client);
                 }
             }
             // A receiver that subscribes later waits for this lock, and sees the change.
-            self.all.receiver_count() > 0
+            all.is_empty() && self.all.receiver_count() > 0
         });
     }
 }
@@ -180,5 +191,41 @@ impl Takeover {
             }
         });
         committed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+    use std::task::{Context, Wake, Waker};
+
+    use magpie_codec::Text;
+
+    use super::*;
+
+    struct Wakes(AtomicUsize);
+
+    impl Wake for Wakes {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Relaxed);
+        }
+    }
+
+    #[test]
+    fn only_the_last_detach_of_its_own_client_wakes_a_waiter() {
+        let detaching = Detaching::default();
+        let [own, other] = ["own", "other"].map(|id| ClientId(Text::from_static(id)));
+        let detaches = [&other, &own, &own].map(|client| detaching.begin(client));
+        let wakes = Arc::new(Wakes(AtomicUsize::new(0)));
+        let waker = Waker::from(Arc::clone(&wakes));
+        let mut cx = Context::from_waker(&waker);
+        let mut settled = pin!(detaching.settled(&own));
+        for detach in detaches {
+            assert!(settled.as_mut().poll(&mut cx).is_pending());
+            drop(detach);
+        }
+        assert_eq!(wakes.0.load(Relaxed), 1);
+        assert!(settled.poll(&mut cx).is_ready());
     }
 }
