@@ -14,6 +14,7 @@ sys.path.append(str(Path(__file__).resolve().parent.parent))
 import connects
 import replication
 from report import Suite
+from subscribing import subscribing
 from table import Measurement, Table
 
 MEASUREMENTS: dict[str, Measurement] = {
@@ -24,6 +25,7 @@ MEASUREMENTS: dict[str, Measurement] = {
     "tails": replication.tails,
     "takeover": replication.takeover,
     "watches": replication.watches,
+    "subscribing": subscribing,
 }
 
 

@@ -260,8 +260,8 @@ impl SubscribeContext<'_> {
         (watch, begun)
     }
 
-    /// Inserts the subscriptions whose watch has succeeded, as one batch. Returns a result for each
-    /// of `subscriptions`.
+    /// Inserts the subscriptions whose watch has succeeded, as one batch. Each subscription gets a
+    /// result, in order.
     pub(super) fn insert(
         self,
         subscriptions: &[Subscription],

@@ -47,8 +47,8 @@ pub(crate) struct Source {
     node: NodeId,
     /// This never changes, so the messages of a new link cannot overtake those of a broken one.
     queue: mpsc::Sender<Event>,
-    /// The lock is held while a frame is delivered, because a node may have two links at once, one
-    /// of which has not yet noticed that it is broken.
+    /// The lock is held while a frame is delivered, because a node may have two links at once,
+    /// one of which has not yet noticed that it is broken.
     taken: Mutex<Received>,
 }
 
