@@ -84,7 +84,7 @@ enum Command {
     /// Shows the effect first, and asks for confirmation on a terminal. The fuller nodes disconnect
     /// their excess, and take no new clients until all nodes are within a tenth of the mean.
     Rebalance(rebalance::RebalanceArgs),
-    /// Reload the node's certificates and secrets, and report what failed
+    /// Reload the node's settings, certificates and secrets, and report what failed
     ///
     /// The node also reopens its audit log. If a file is unusable, its previous value stays in use, and the exit code is 1.
     Reload(reload::ReloadArgs),

@@ -1,4 +1,4 @@
-//! `/reload`: reloads the certificates and secrets of one node, or of all.
+//! `/reload`: reloads the settings, certificates and secrets of one node, or of all.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ pub(super) fn routes() -> Vec<Route> {
             .scopes(&[Admin])
             .per_node()
             .audited("node.reload")
-            .doc("reload", "Reload the certificates and secrets of this node, and reopen its audit log. Each node reads its own files.")
+            .doc("reload", "Reload the settings, certificates and secrets of this node, and reopen its audit log. Each node reads its own files.")
             .response_of::<ReloadReport>(200, "Nothing has failed.")
             .response(404, UNKNOWN)
             .response_of::<ReloadFailure>(409, "A file is unusable, and its previous value stays in use; or with `nodes=all`, a node does not respond. The others were reloaded."),
