@@ -186,13 +186,14 @@ impl<R: Read> Reader<R> {
     /// rows.
     pub fn load<M: StateMachine>(&mut self) -> Result<M, Error> {
         self.check_data_format()?;
-        let mut state = M::default();
-        while let Some((key, value)) = self.next_row()? {
-            let value = Some(value.to_vec().into());
-            let loaded = state.load(Row { key, value });
-            loaded.map_err(|error| self.damaged(&error))?;
-        }
-        Ok(state)
+        M::load_with(|state| {
+            while let Some((key, value)) = self.next_row()? {
+                let value = Some(value.to_vec().into());
+                let loaded = state.load(Row { key, value });
+                loaded.map_err(|error| self.damaged(&error))?;
+            }
+            Ok(())
+        })
     }
 
     /// Verifies the rest of the backup, and returns its manifest.

@@ -105,7 +105,7 @@ impl Text {
 
 /// Checks the rules of section 1.5.4.
 #[inline(always)]
-fn check(bytes: &[u8], found: Scan) -> Result<(), TextError> {
+pub(crate) fn check(bytes: &[u8], found: Scan) -> Result<(), TextError> {
     // [MQTT-4.7.3-3], [MQTT-4.7.3-3 v3.1.1]: Topic Names and Topic Filters are strings, too.
     if bytes.len() > Text::BYTES_MAX {
         return Err(TextError::TooLong);

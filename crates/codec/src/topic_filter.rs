@@ -6,6 +6,7 @@ use std::hash::{Hash, Hasher};
 
 use bytes::Bytes;
 
+use crate::text::{Scan, check};
 use crate::{Text, TopicError, TopicName};
 
 const SHARE_PREFIX: &str = "$share/";
@@ -29,6 +30,21 @@ impl TopicFilter {
     /// When the filter is not valid.
     pub fn from_static(filter: &'static str) -> Self {
         Self::try_from(Text::from_static(filter)).expect("the caller wrote a valid topic filter")
+    }
+
+    /// Whether these bytes are a filter. It allocates nothing.
+    #[must_use]
+    pub fn is_valid(bytes: &[u8]) -> bool {
+        let found = Scan::of(bytes);
+        if bytes.is_empty() || check(bytes, found).is_err() {
+            return false;
+        }
+        if !found.wildcard && !bytes.starts_with(SHARE_PREFIX.as_bytes()) {
+            return true;
+        }
+        str::from_utf8(bytes).is_ok_and(|whole| {
+            filter_start(whole).is_ok_and(|start| check_wildcards(&whole[start.into()..]).is_ok())
+        })
     }
 
     /// The whole text as the client sent it, `$share/{name}/` included.

@@ -39,7 +39,7 @@ use prost::Message as _;
 pub(super) use self::payloads::Records;
 use self::payloads::{Payloads, Update};
 pub(super) use self::rows::Rows;
-use self::rows::{part_count, part_key, prefixed};
+use self::rows::{part_key, prefixed};
 use super::entry::SnapshotMeta;
 use super::lineage::Lineage;
 use super::row::StoredRow;
@@ -92,6 +92,7 @@ pub(super) struct Checkpoint {
 
 impl Checkpoint {
     /// Opens the group's checkpoint, and completes or rolls back a write that a crash interrupted. `table` is that of the group's state.
+    /// [Load](Self::load) it before writing to it.
     ///
     /// It removes no file. The store may be the wrong one, which shows only when the group starts.
     pub(super) fn open(
@@ -110,7 +111,7 @@ impl Checkpoint {
         if let Some(meta) = checkpoint.get(&[META])? {
             checkpoint.meta = decode_meta(meta)?;
         }
-        checkpoint.scan_keys()?;
+        checkpoint.count_parts()?;
         checkpoint.recover()?;
         checkpoint.payloads.load()?;
         // A process that was killed may have left rows that a power loss would still revert. They must not outlive their files.
@@ -287,6 +288,25 @@ impl Checkpoint {
         stored.chain(filed)
     }
 
+    /// Passes the [state's rows](Self::state_rows) to `each`, and finds the long keys that are
+    /// stored in full.
+    pub(super) fn load(
+        &mut self,
+        bytes_max: usize,
+        each: &mut dyn FnMut(Row) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut unshortened = BTreeSet::new();
+        for row in self.state_rows(bytes_max) {
+            let row = row?;
+            if long_keys::is_long(&row.key) && self.get(&prefixed(ROW, &row.key))?.is_some() {
+                unshortened.insert(row.key.clone());
+            }
+            each(row)?;
+        }
+        self.unshortened = unshortened;
+        Ok(())
+    }
+
     /// A reader of the records that needs no lock.
     pub(super) fn records(&self) -> Records {
         self.payloads.records()
@@ -348,14 +368,13 @@ impl Checkpoint {
         self.store.flush().map_err(io::Error::other)
     }
 
-    /// Finds the rows that are split, and those with a long key.
-    fn scan_keys(&mut self) -> io::Result<()> {
-        let visited = self.tree.scan_prefix(&[ROW], &[ROW], &mut |key, value| {
-            if let Some(count) = part_count(value) {
-                self.parts.insert(key[1..].to_vec(), count);
-            }
-            if long_keys::is_long(&key[1..]) {
-                self.unshortened.insert(key[1..].to_vec());
+    /// Finds the rows that are split.
+    fn count_parts(&mut self) -> io::Result<()> {
+        let visited = self.tree.scan_prefix(&[PART], &[PART], &mut |key, _| {
+            // The last part of a row comes last.
+            if let Some((row, part)) = key[1..].split_last_chunk() {
+                self.parts
+                    .insert(row.to_vec(), u32::from_be_bytes(*part) + 1);
             }
             true
         });
@@ -543,8 +562,8 @@ impl Staging {
         })
     }
 
-    pub(super) const fn checkpoint(&self) -> &Checkpoint {
-        &self.0
+    pub(super) const fn checkpoint(&mut self) -> &mut Checkpoint {
+        &mut self.0
     }
 }
 

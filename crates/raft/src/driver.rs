@@ -139,7 +139,7 @@ impl<M: StateMachine> Driver<M> {
     ) -> io::Result<Self> {
         let mut checkpoint = Checkpoint::open(stores, group, M::RECORDS)?;
         let meta = checkpoint.meta().clone();
-        let machine: M = load(&store, &checkpoint)?;
+        let machine: M = load(&store, &mut checkpoint)?;
         checkpoint.raise_format(machine.format_of_rows());
         let applied = meta.last_log_id.map_or(0, |last| last.index);
         let latest = LatestMeta::default();
@@ -470,7 +470,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
         let mut checkpoint = Arc::clone(&self.shared.checkpoint).write_owned().await;
         let store = self.shared.store.clone();
         let (machine, lineage, checkpoint, receiving) = magpie_task::spawn_blocking(move || {
-            let (staging, receiving) = *staged;
+            let (mut staging, receiving) = *staged;
             let machine: M = load(&store, staging.checkpoint())?;
             checkpoint.install(staging)?;
             Ok::<_, io::Error>((machine, checkpoint.lineage()?, checkpoint, receiving))
@@ -536,12 +536,13 @@ impl<M: StateMachine> RaftSnapshotBuilder<Types> for Driver<M> {
 }
 
 /// Builds a state machine from a checkpoint, without reading its payload files. Blocks.
-fn load<M: StateMachine>(store: &LogStore, checkpoint: &Checkpoint) -> io::Result<M> {
-    let mut machine = M::default();
-    for row in checkpoint.state_rows(LOAD_BYTES) {
-        let loaded = machine.load(row?);
-        loaded.map_err(|error| store.mark_unreadable("a row of the state", error))?;
-    }
+fn load<M: StateMachine>(store: &LogStore, checkpoint: &mut Checkpoint) -> io::Result<M> {
+    let mut machine = M::load_with(|machine| {
+        checkpoint.load(LOAD_BYTES, &mut |row| {
+            let loaded = machine.load(row);
+            loaded.map_err(|error| store.mark_unreadable("a row of the state", error))
+        })
+    })?;
     // The loaded rows are already on disk, so they do not count as changed.
     machine.take_changed();
     Ok(machine)

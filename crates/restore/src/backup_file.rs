@@ -193,22 +193,23 @@ impl BackupFile {
         message: &mut dyn FnMut(StoredRow) -> Result<(), Error>,
     ) -> Result<PartitionState, Error> {
         self.skip_to(group)?;
-        let mut state = PartitionState::default();
         let invalid = |error| invalid(&self.path, error);
-        while let Some((key, value)) = self.reader.next_row().map_err(invalid)? {
-            if PartitionState::message_of_row(&key).is_some() {
-                message((key.clone(), value.clone()))?;
+        PartitionState::load_with(|state| {
+            while let Some((key, value)) = self.reader.next_row().map_err(invalid)? {
+                if PartitionState::message_of_row(&key).is_some() {
+                    message((key.clone(), value.clone()))?;
+                }
+                let value = Some(value.to_vec().into());
+                state
+                    .load(Row { key, value })
+                    .map_err(|error| Error::Replica {
+                        path: self.path.clone(),
+                        group,
+                        error: io::Error::other(error),
+                    })?;
             }
-            let value = Some(value.to_vec().into());
-            state
-                .load(Row { key, value })
-                .map_err(|error| Error::Replica {
-                    path: self.path.clone(),
-                    group,
-                    error: io::Error::other(error),
-                })?;
-        }
-        Ok(state)
+            Ok(())
+        })
     }
 
     /// Begins the next piece of history, after all partitions.

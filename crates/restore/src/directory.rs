@@ -165,12 +165,10 @@ impl Replica<'_> {
     /// The state after the last entry. The end of the log counts even if this replica does not know it to be committed, because the leader
     /// may have acknowledged it.
     pub(crate) fn state<M: StateMachine>(&self) -> Result<M, Error> {
-        let mut state = M::default();
-        self.checked(
-            self.stopped
-                .rows()
-                .try_for_each(|row| state.load(row?).map_err(io::Error::other)),
-        )?;
+        let mut state = self.checked(M::load_with(|state| {
+            let mut rows = self.stopped.rows();
+            rows.try_for_each(|row| state.load(row?).map_err(io::Error::other))
+        }))?;
         let from = self.stopped.checkpointed() + 1;
         self.checked(self.stopped.for_each_command(from, &mut |index, command| {
             M::unreadable(&state.apply(index, &command)).map_or(Ok(()), |error| {

@@ -120,6 +120,17 @@ pub trait StateMachine: Default + Send + Sync + 'static {
     /// A row that this version cannot read.
     fn load(&mut self, row: Row) -> Result<(), crate::DecodeError>;
 
+    /// Returns a fresh state into which `fill` has [loaded](Self::load) rows. Its indexes are built
+    /// once, at the end, so `fill` must do nothing else with it.
+    ///
+    /// # Errors
+    /// That of `fill`.
+    fn load_with<E>(fill: impl FnOnce(&mut Self) -> Result<(), E>) -> Result<Self, E> {
+        let mut state = Self::default();
+        fill(&mut state)?;
+        Ok(state)
+    }
+
     /// The index up to which the log may be purged once the current rows are on disk. Later entries must stay in the log, whatever else would allow
     /// purging them. It never decreases.
     fn purge_bound(&self) -> u64 {

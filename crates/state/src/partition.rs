@@ -487,6 +487,14 @@ impl StateMachine for PartitionState {
         self.load_row(row)
     }
 
+    fn load_with<E>(fill: impl FnOnce(&mut Self) -> Result<(), E>) -> Result<Self, E> {
+        let mut state = Self::default();
+        state.topic_memberships.defer_index();
+        fill(&mut state)?;
+        state.topic_memberships.build_index();
+        Ok(state)
+    }
+
     fn holds_record(&self, position: Position) -> bool {
         self.kept.contains(position)
     }

@@ -210,3 +210,25 @@ proptest! {
         prop_assert_eq!(topic.compact(), topic);
     }
 }
+
+#[test]
+fn the_check_of_a_filter_agrees_with_its_parser() {
+    let parts: [&[u8]; 9] = [
+        b"",
+        b"a",
+        b"/",
+        b"+",
+        b"#",
+        b"\0",
+        b"\xff",
+        "é".as_bytes(),
+        b"$share/",
+    ];
+    for number in 0..9_usize.pow(4) {
+        let bytes = [1, 9, 81, 729]
+            .map(|place| parts[number / place % 9])
+            .concat();
+        let parsed = TopicFilter::try_from(bytes::Bytes::from(bytes.clone()));
+        assert_eq!(TopicFilter::is_valid(&bytes), parsed.is_ok(), "{bytes:?}");
+    }
+}

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use futures::TryStreamExt as _;
 use magpie_partitions::interface::group_ids::{CONTROL, group_of};
 use magpie_partitions::replica_task::{Partition, until_stopped};
 use magpie_partitions::{Config, Fatal};
@@ -66,14 +67,16 @@ pub(crate) struct Replicas {
 impl Replicas {
     /// Starts every replica that is on disk. Its group may still need it, regardless of the placement.
     pub(crate) async fn start_partitions_on_disk(&self) -> Result<(), Fatal> {
-        let groups = self.disk.log.groups().into_iter();
-        for group in groups.filter(|group| *group != CONTROL) {
-            let number = group.0.checked_sub(CONTROL.0 + 1);
-            if let Some(partition) = number.and_then(|number| u16::try_from(number).ok()) {
-                self.start_replica(PartitionId(partition)).await?;
-            }
-        }
-        Ok(())
+        let partition = |group: GroupId| {
+            let number = group.0.checked_sub(CONTROL.0 + 1)?;
+            Some(PartitionId(number.try_into().ok()?))
+        };
+        let partitions = self.disk.log.groups().into_iter().filter_map(partition);
+        // Loading a state keeps one core busy.
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        futures::stream::iter(partitions.map(Ok))
+            .try_for_each_concurrent(cores, |partition| self.start_replica(partition))
+            .await
     }
 
     /// Starts this node's replica of a Raft group. A failure of the group is fatal for the node.

@@ -124,7 +124,7 @@ pub(super) fn part_key(key: &[u8], part: u32) -> Vec<u8> {
     part_key
 }
 
-pub(super) fn part_count(value: &[u8]) -> Option<u32> {
+fn part_count(value: &[u8]) -> Option<u32> {
     let (&1, count) = value.split_first()? else {
         return None;
     };

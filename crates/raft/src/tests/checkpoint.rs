@@ -81,7 +81,9 @@ impl Tree for FailingTree {
 }
 
 fn open(store: impl KeyValue) -> std::io::Result<Checkpoint> {
-    Checkpoint::open(&in_memory(store), GROUP, None)
+    let mut checkpoint = Checkpoint::open(&in_memory(store), GROUP, None)?;
+    checkpoint.load(10_000, &mut |_| Ok(()))?;
+    Ok(checkpoint)
 }
 
 pub(super) fn meta(index: u64) -> SnapshotMeta {

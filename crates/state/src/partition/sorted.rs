@@ -17,6 +17,16 @@ pub(super) struct Sorted<T> {
 }
 
 impl<T: Copy> Sorted<T> {
+    /// Takes items that are in order.
+    pub(super) fn from_ascending(mut items: impl Iterator<Item = T>) -> Self {
+        let next_chunk = || {
+            let chunk = Vec::from_iter(items.by_ref().take(CHUNK_MAX * 3 / 4));
+            Some((*chunk.last()?, chunk))
+        };
+        let (lasts, chunks) = std::iter::from_fn(next_chunk).unzip();
+        Self { lasts, chunks }
+    }
+
     /// The items from the first for which `is_before` is false.
     pub(super) fn iter_from(&self, is_before: impl Fn(T) -> bool) -> impl Iterator<Item = T> {
         let (chunk, at) = self.seek(is_before);

@@ -367,12 +367,8 @@ impl Replica {
 
     /// A copy of the state, loaded from its rows.
     fn reloaded(&self) -> PartitionState {
-        let mut state = PartitionState::default();
-        self.state
-            .rows()
-            .into_iter()
-            .for_each(|row| state.load(row).unwrap());
-        state
+        let mut rows = self.state.rows().into_iter();
+        PartitionState::load_with(|state| rows.try_for_each(|row| state.load(row))).unwrap()
     }
 }
 

@@ -455,13 +455,22 @@ impl TopicMemberships {
     pub(super) fn load(&mut self, table: u8, key: Bytes, value: Bytes) -> Result<(), DecodeError> {
         match table {
             table::TOPIC_MEMBERSHIP => self.users.load_membership(key, value),
-            table::MEMBERSHIP_PAGE => self.users.load_page(key, &value),
+            table::MEMBERSHIP_PAGE => self.users.load_page(key, value.into()),
             table::MEMBER_PARTITIONS => self.directory.members.load(&key, &value),
             table::SESSION_PARTITIONS => self.directory.sessions.load(key, value),
             table::DIRECTORY => self.directory.load(value),
             table::ERASED_CHAT => self.erased_chats.load(key),
             _ => self.load_unconfirmed(key, value),
         }
+    }
+
+    /// Leaves the index by filter to [`build_index`](Self::build_index). The table must be empty.
+    pub(super) fn defer_index(&mut self) {
+        self.users.defer_index();
+    }
+
+    pub(super) fn build_index(&mut self) {
+        self.users.build_index();
     }
 
     /// The row without a user name holds the partition's two revisions.

@@ -30,6 +30,8 @@ const HAS_CHANGE: u8 = 1 << 7;
 // The further flags, which are left out if none is set. Since data format 7.
 const HAS_RECEIPT: u64 = 1;
 
+type Start = (PartitionId, Position);
+
 /// All of a membership but its names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Terms {
@@ -54,13 +56,13 @@ pub(super) struct Entry<'a> {
 
 impl Page {
     /// Checks all bytes, so that no later read can fail.
-    pub(super) fn load(id: u32, bytes: &[u8]) -> Result<Self, DecodeError> {
-        let (mut rest, mut last) = (bytes, &[][..]);
+    pub(super) fn load(id: u32, bytes: Vec<u8>) -> Result<Self, DecodeError> {
+        let (mut rest, mut last) = (&bytes[..], &[][..]);
         loop {
-            let entry = Entry::take(&mut rest)
-                .filter(|it| it.filter > last && Terms::decode(it.terms).is_some());
-            let entry = entry.filter(|it| {
-                str::from_utf8(it.filter).is_ok_and(|it| TopicFilter::try_from(it).is_ok())
+            let entry = Entry::take(&mut rest).filter(|it| {
+                it.filter > last
+                    && TopicFilter::is_valid(it.filter)
+                    && Terms::decode(it.terms, |_, _| {}).is_some()
             });
             last = entry
                 .ok_or(DecodeError::new(
@@ -143,7 +145,7 @@ impl<'a> Entry<'a> {
     }
 
     pub(super) fn terms(self) -> Terms {
-        Terms::decode(self.terms).expect("a page is checked when it is loaded")
+        Terms::decode(self.terms, Vec::push).expect("a page is checked when it is loaded")
     }
 
     pub(super) fn membership(self, user: Text) -> TopicMembership {
@@ -206,7 +208,8 @@ impl Terms {
         out
     }
 
-    fn decode(mut bytes: &[u8]) -> Option<Self> {
+    /// `add` collects the start positions. A mere check drops them, and so allocates nothing.
+    fn decode(mut bytes: &[u8], add: impl Fn(&mut Vec<Start>, Start)) -> Option<Self> {
         let rest = &mut bytes;
         let flags = *rest.split_off_first()?;
         let options = MembershipOptions {
@@ -216,13 +219,11 @@ impl Terms {
             receipts: flags & RECEIPTS != 0,
         };
         let (at_ms, count) = (take_number(rest)?, take_number(rest)?);
-        let place = |_| {
-            Some((
-                PartitionId(take_number(rest)?.try_into().ok()?),
-                Position(take_number(rest)?),
-            ))
-        };
-        let since = (0..count).map(place).collect::<Option<_>>()?;
+        let mut since = Vec::new();
+        for _ in 0..count {
+            let partition = PartitionId(take_number(rest)?.try_into().ok()?);
+            add(&mut since, (partition, Position(take_number(rest)?)));
+        }
         let read = Position(take_number(rest)?);
         let mut optional = |flag| {
             if flags & flag == 0 {
@@ -241,7 +242,10 @@ impl Terms {
             take_number(rest).filter(|more_flags| *more_flags == HAS_RECEIPT)?;
             marker.stored_receipt = Some(Position(take_number(rest)?));
         }
-        let start = MembershipStart { at_ms, since };
+        let start = MembershipStart {
+            at_ms,
+            since: since.into(),
+        };
         rest.is_empty().then_some(Self {
             options,
             start,

@@ -28,6 +28,8 @@ pub(super) struct Users {
     hasher: foldhash::fast::FixedState,
     /// The index by filter, ordered by hash and then by user name. A user with two filters of one hash appears twice.
     members: Sorted<Member>,
+    /// Takes the place of `members` while a state is loaded.
+    unsorted: Option<Vec<Member>>,
     /// The number of memberships.
     count: usize,
 }
@@ -207,7 +209,7 @@ impl Users {
         Some(user.pages.iter().find(|it| it.id == id)?.bytes().to_vec())
     }
 
-    pub(super) fn load_page(&mut self, mut key: Bytes, value: &[u8]) -> Result<(), DecodeError> {
+    pub(super) fn load_page(&mut self, mut key: Bytes, value: Vec<u8>) -> Result<(), DecodeError> {
         let name = read_text(&mut key, "user name")?;
         let page = Page::load(read_u32(&mut key, "page")?, value)?;
         let number = self.find(&name).unwrap_or_else(|| self.add(&name, true));
@@ -220,6 +222,28 @@ impl Users {
             page,
         );
         finish(&key, "key of a page of memberships")
+    }
+
+    pub(super) fn defer_index(&mut self) {
+        self.unsorted = Some(Vec::new());
+    }
+
+    pub(super) fn build_index(&mut self) {
+        let mut by_rank = Vec::from_iter(self.iter_from(0).map(|(number, _)| number));
+        by_rank.sort_unstable_by_key(|number| &self.slots[*number as usize].name);
+        let mut ranks = vec![0; self.slots.len()];
+        for (rank, number) in (0..).zip(&by_rank) {
+            ranks[*number as usize] = rank;
+        }
+        // With ranks in place of names, the sort compares plain numbers, and misses no cache.
+        let members = self.unsorted.take().unwrap_or_default().into_iter();
+        let key = |it: Member| u64::from(it.hash) << 32 | ranks[it.user as usize];
+        let mut keys = Vec::from_iter(members.map(key));
+        keys.sort_unstable();
+        self.members = Sorted::from_ascending(keys.into_iter().map(|key| Member {
+            hash: (key >> 32) as u32,
+            user: by_rank[key as u32 as usize],
+        }));
     }
 
     fn find(&self, name: &str) -> Option<u32> {
@@ -244,9 +268,13 @@ impl Users {
 
     fn count_in(&mut self, user: u32, FilterHash(hash): FilterHash) {
         let slots = &mut self.slots;
-        self.members.insert(Member { hash, user }, |it| {
-            it.cmp(slots, hash, &slots[user as usize].name).is_lt()
-        });
+        let member = Member { hash, user };
+        match &mut self.unsorted {
+            Some(unsorted) => unsorted.push(member),
+            None => self.members.insert(member, |it| {
+                it.cmp(slots, hash, &slots[user as usize].name).is_lt()
+            }),
+        }
         slots[user as usize].count += 1;
         self.count += 1;
     }
