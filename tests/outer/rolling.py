@@ -27,6 +27,7 @@ from nodes import STEADY, Cluster
 from report import Suite, check, say, wait_until
 from rolling_backlog import Backlog
 from rolling_features import Chat
+from rolling_memberships import Memberships
 from stored_features import SETTINGS
 
 # The exit code of a node that finds data of a newer format.
@@ -135,7 +136,7 @@ def begin(first, this):
     return fault
 
 
-def finish(others, before, this, formats, backlog):
+def finish(others, before, this, formats, backlog, memberships):
     """The others follow, then one goes back and comes again."""
     def fault(rig):
         began = time.monotonic()
@@ -144,6 +145,7 @@ def finish(others, before, this, formats, backlog):
         back = rig.random.choice(rig.cluster.nodes)
         exchange_alone(rig.cluster, back, before)
         backlog.drain(back, "early")
+        memberships.change_and_verify()
         if formats.has_newer():
             formats.check_refused(back.name, rig.cluster.others(back)[0])
         exchange(rig.cluster, [back], this)
@@ -159,10 +161,11 @@ def check_no_start(node, older):
         check(code == NEWER_DATA, f"{version} ended with {code} on newer data:\n{node.log_tail()}")
 
 
-def switch_on(before, this, formats, backlog):
+def switch_on(before, this, formats, backlog, memberships):
     """The cluster writes the data format of this version, and a node is killed. The release does not start on its data, and harms nothing."""
     def fault(rig):
-        formats.raise_to(formats.newest())
+        with memberships.converting():
+            formats.raise_to(formats.newest())
         formats.check_refused("no node knows a newer one")
         backlog.add()
         node = rig.random.choice(rig.cluster.nodes)
@@ -226,6 +229,7 @@ def scenario(suite, versions, is_long):
     cluster = Cluster(before.magpie, defaults={} if is_long else STEADY)
     for node in cluster.nodes:
         node.environment = before.environment
+        node.defaults["FAILPOINTS_FILE"] = str(cluster.home / "failpoints")
 
     def logged_step(*arguments):
         """Prints the end of each node's log if the step fails."""
@@ -249,22 +253,29 @@ def upgrade(suite, logged_step, cluster, versions, is_long):
         publisher.pause *= slowdown
     chat = Chat(cluster, before.magpie, slowdown)
     backlog = Backlog(cluster)
+    memberships = Memberships(cluster)
     rows = []
     first, *others = suite.random.sample(cluster.nodes, 3)
     formats = Formats(cluster, this.magpie)
     steps = {
         f"one node goes to {this}, one is killed": begin(first, this),
-        f"all go to {this}, one back to {before} and forth again": finish(others, before, this, formats, backlog),
+        f"all go to {this}, one back to {before} and forth again": finish(others, before, this, formats, backlog, memberships),
     }
     if formats.has_newer():
-        steps[f"the cluster writes the data format of {this}"] = switch_on(before, this, formats, backlog)
+        steps[f"the cluster writes the data format of {this}"] = switch_on(before, this, formats, backlog, memberships)
     if is_long or not formats.has_newer():
         steps[f"all go to {following}, and write its data format"] = go_on([before, this], following, formats)
     try:
-        setup = {"a chat gets history, a member, a sink and a bridge": chat.start, "sessions get a backlog": backlog.start, "clients start and subscribe": rig.start}
+        setup = {
+            "a chat gets history, a member, a sink and a bridge": chat.start,
+            "users get pages of memberships": memberships.start,
+            "sessions get a backlog": backlog.start,
+            "clients start and subscribe": rig.start,
+        }
         if all(logged_step(*it) for it in setup.items()):
             for name, fault in steps.items():
                 logged_step(name, step, rig, chat, name, fault, rows)
+                logged_step("the memberships are whole", memberships.change_and_verify)
             logged_step("the backlog of all versions arrives", backlog.drain, first, "late")
     finally:
         rig.stop()

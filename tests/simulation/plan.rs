@@ -471,6 +471,9 @@ pub(crate) enum Fault {
     ObservedRebalance,
     /// A traced user discards a queue.
     CleanStart,
+    /// Members join and are erased, while nodes lose power at this fail point. It needs a short
+    /// `cluster.erase_within`.
+    MembershipFiles(String),
     /// Deletes the files in these directories of all running nodes. They are stopped at once, or
     /// else lose power later.
     DeleteFiles {

@@ -14,6 +14,7 @@ pub(crate) mod device;
 pub(crate) mod faults;
 mod greed;
 mod hoarder;
+mod membership_files;
 pub(crate) mod moderator;
 pub(crate) mod operator;
 pub(crate) mod other_broker;

@@ -320,6 +320,18 @@ fn describe_messages() {
         "magpie_payload_files_damaged",
         "Payload files of this node's replica of a partition that have messages which are waiting for repair."
     );
+    describe_gauge!(
+        "magpie_membership_file_bytes",
+        "Size of this node's files of memberships, including outdated records."
+    );
+    count(
+        "magpie_membership_file_rewrites_total",
+        "Files of memberships that were written again: for compaction, an erasure, a repair or the conversion.",
+    );
+    describe_gauge!(
+        "magpie_membership_conversion_steps",
+        "Steps that remain until this node's memberships have moved from the store to files. They begin with data format 7."
+    );
     count(
         "magpie_files_deleted_total",
         "Times that the node found one of its files deleted or replaced by another program.",

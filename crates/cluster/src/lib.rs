@@ -22,6 +22,7 @@ mod api;
 mod backup;
 mod erasure;
 mod files;
+mod membership_files;
 mod operator;
 mod permission;
 mod scheduled;

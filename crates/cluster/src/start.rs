@@ -40,6 +40,7 @@ use crate::api::{Cluster, Features};
 use crate::backup::Backups;
 use crate::erasure::Eraser;
 use crate::files::OpenFiles;
+use crate::membership_files::MembershipFiles;
 use crate::operator::fan_out::NodeQueries;
 use crate::operator::inspect::Inspector;
 use crate::scheduled::Scheduler;
@@ -390,11 +391,16 @@ async fn run(cluster: Cluster, disk: OnDisk, listener: TcpListener, services: Se
         identity_file: disk.identity_file.clone(),
         log: disk.log.clone(),
         store: Arc::clone(&disk.store),
+        groups: groups.clone(),
         disk: cluster.disk.clone(),
         fatal: cluster.fatal.clone(),
         is_saving: cluster.is_saving_files.clone(),
     };
     let watched = magpie_task::spawn(files.watch(stop.clone()));
+    let membership_files = MembershipFiles {
+        groups: groups.clone(),
+        store: Arc::clone(&disk.stores.rows),
+    };
     cluster.queued.start();
     cluster.history.start(cluster.health.clone());
     magpie_task::spawn(cluster.erasures.clone().run());
@@ -417,7 +423,10 @@ async fn run(cluster: Cluster, disk: OnDisk, listener: TcpListener, services: Se
         () = stop.cancelled() => {}
         () = follow => {}
         () = keep_reserves(&disk) => {}
+        () = membership_files.maintain() => {}
     }
+    // The last check needs the groups. It fails only if it panics, which ends the process.
+    let _ = watched.await;
     for (_, group) in groups.partitions() {
         group.stop().await;
     }
@@ -433,8 +442,6 @@ async fn run(cluster: Cluster, disk: OnDisk, listener: TcpListener, services: Se
             "the listener for other nodes failed: {failed:?}"
         ))),
     }
-    // It fails only if it panics, which ends the process.
-    let _ = watched.await;
     drop(disk);
     cluster.stopped.cancel();
 }

@@ -1,6 +1,7 @@
 //! A group's applied state in the key-value store: incremental checkpoints, and the staging slot for incoming snapshots.
 //!
 //! Rows are opaque here. `driver` supplies them, and `snapshot` transfers them. The values of queued messages are in [payload files](payloads).
+//! Memberships are in the files of [shards].
 //! Each group has two slots, one active and one for staging:
 //!
 //! ```text
@@ -23,6 +24,7 @@ mod long_keys;
 mod payloads;
 mod redo;
 mod rows;
+mod shards;
 mod upkeep;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -31,8 +33,8 @@ use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes};
 use magpie_failpoint::fail_point;
-use magpie_state::{Position, RecordTable, Row, RowValue, Version};
-use magpie_storage::{Batch, Claim, GroupId, KeyValue, PayloadDir, Tree};
+use magpie_state::{Position, Row, RowValue, Shard, Tables, Version};
+use magpie_storage::{Batch, Claim, GroupId, KeyValue, PayloadDir, ShardFiles, Tree};
 use parking_lot::Mutex;
 use prost::Message as _;
 
@@ -40,6 +42,8 @@ pub(super) use self::payloads::Records;
 use self::payloads::{Payloads, Update};
 pub(super) use self::rows::Rows;
 use self::rows::{part_key, prefixed};
+pub use self::shards::Shards;
+pub(super) use self::shards::{Rewrite, Rewritten, ShardChanges};
 use super::entry::SnapshotMeta;
 use super::lineage::Lineage;
 use super::row::StoredRow;
@@ -67,7 +71,7 @@ pub(super) type ReadBack<'a> = &'a mut dyn FnMut(Position) -> io::Result<Option<
 pub struct Stores {
     /// The rows of their states.
     pub rows: Arc<dyn KeyValue>,
-    /// The queued messages that have left the log.
+    /// The queued messages that have left the log. The files of shards are beside them.
     pub payloads: PayloadDir,
 }
 
@@ -84,22 +88,19 @@ pub(super) struct Checkpoint {
     format: Version,
     /// The long keys that are stored in full, as before data format 5.
     unshortened: BTreeSet<Vec<u8>>,
-    table: Option<RecordTable>,
+    tables: Tables,
     payloads: Payloads,
+    shards: Shards,
     /// Set while rows are written, and for good if that fails. The store may then be ahead of what is known here.
     is_torn: bool,
 }
 
 impl Checkpoint {
-    /// Opens the group's checkpoint, and completes or rolls back a write that a crash interrupted. `table` is that of the group's state.
+    /// Opens the group's checkpoint, and completes or rolls back a write that a crash interrupted. `tables` are those of the group's state.
     /// [Load](Self::load) it before writing to it.
     ///
     /// It removes no file. The store may be the wrong one, which shows only when the group starts.
-    pub(super) fn open(
-        stores: &Stores,
-        group: GroupId,
-        table: Option<RecordTable>,
-    ) -> io::Result<Self> {
+    pub(super) fn open(stores: &Stores, group: GroupId, tables: Tables) -> io::Result<Self> {
         let claims = [0, 1].map(|slot| stores.payloads.claim(&tree_name(group, slot)));
         let slots = stores.rows.tree(SLOTS).map_err(io::Error::other)?;
         let slot = slots
@@ -107,13 +108,14 @@ impl Checkpoint {
             .map_err(io::Error::other)?;
         let slot = u8::from(slot.is_some_and(|value| value[..] == [1]));
         let claim = claims[usize::from(slot)].clone();
-        let mut checkpoint = Self::empty(Arc::clone(&stores.rows), claim, (group, slot), table)?;
+        let mut checkpoint = Self::empty(Arc::clone(&stores.rows), claim, (group, slot), tables)?;
         if let Some(meta) = checkpoint.get(&[META])? {
             checkpoint.meta = decode_meta(meta)?;
         }
         checkpoint.count_parts()?;
         checkpoint.recover()?;
         checkpoint.payloads.load()?;
+        checkpoint.shards.load()?;
         // A process that was killed may have left rows that a power loss would still revert. They must not outlive their files.
         checkpoint.flush()?;
 
@@ -124,7 +126,7 @@ impl Checkpoint {
         store: Arc<dyn KeyValue>,
         claim: Claim,
         (group, slot): (GroupId, u8),
-        table: Option<RecordTable>,
+        tables: Tables,
     ) -> io::Result<Self> {
         let tree = store
             .tree(&tree_name(group, slot))
@@ -141,8 +143,9 @@ impl Checkpoint {
             parts: HashMap::new(),
             format: Version::FIRST,
             unshortened: BTreeSet::new(),
-            table,
-            payloads: Payloads::new(claim, rows, table)?,
+            tables,
+            shards: Shards::new(&claim, rows.clone(), tables.sharded),
+            payloads: Payloads::new(claim, rows, tables.records)?,
             is_torn: false,
         })
     }
@@ -185,13 +188,19 @@ impl Checkpoint {
     pub(super) fn write(
         &mut self,
         mut rows: Vec<Row>,
+        changes: ShardChanges,
         meta: SnapshotMeta,
         read_back: ReadBack<'_>,
     ) -> io::Result<()> {
         self.exclusively(|this| {
             let update = this.take_records(&mut rows, read_back)?;
             this.payloads.sync()?;
-            this.commit(rows, update, meta, read_back)
+            let shards = this.shards.take(&mut rows, changes, this.format)?;
+            this.shards.sync(&shards)?;
+            let committed = this.commit(rows, update, meta, read_back);
+            committed
+                .and_then(|()| this.shards.publish(shards))
+                .inspect_err(|_| this.is_torn = true)
         })
     }
 
@@ -250,7 +259,7 @@ impl Checkpoint {
     }
 
     /// Returns the rows after the one with the key `after`: about `bytes_max` bytes, and at least one row if any remains. Those in payload
-    /// files come last.
+    /// files come last. Those of [shards](Self::shards) are missing, or [stale](Shards::is_stale).
     pub(super) fn rows_after(
         &self,
         after: Option<&[u8]>,
@@ -269,7 +278,13 @@ impl Checkpoint {
 
     /// The rows from which the state is loaded, reading about `bytes_max` bytes at a time. Those in payload files have only a position.
     pub(super) fn state_rows(&self, bytes_max: usize) -> impl Iterator<Item = io::Result<Row>> {
-        let stored = self.rows().scan(&[], bytes_max).map(|row| {
+        let stored = self.rows().scan(&[], bytes_max);
+        let stored = stored.filter(|row| !matches!(row, Ok((key, _)) if self.shards.is_stale(key)));
+        let sharded = Shard::all().flat_map(|shard| match self.shards.read(shard) {
+            Ok(rows) => rows.into_iter().map(Ok).collect(),
+            Err(error) => vec![Err(error)],
+        });
+        let stored = stored.chain(sharded).map(|row| {
             let (key, value) = row?;
             let value = Some(value.to_vec().into());
             Ok(Row { key, value })
@@ -280,7 +295,7 @@ impl Checkpoint {
             .into_iter()
             .filter_map(|position| {
                 let (key, value) = (
-                    self.table?.key(position),
+                    self.tables.records?.key(position),
                     Some(RowValue::Logged { position }),
                 );
                 Some(Ok(Row { key, value }))
@@ -312,6 +327,10 @@ impl Checkpoint {
         self.payloads.records()
     }
 
+    pub(super) const fn shards(&self) -> &Shards {
+        &self.shards
+    }
+
     /// The rows that are in the store.
     pub(super) fn rows(&self) -> Rows {
         Rows {
@@ -322,7 +341,7 @@ impl Checkpoint {
     /// Clears the staging slot for a new snapshot of a state in this data format.
     pub(super) fn stage(&self, format: Version) -> io::Result<Staging> {
         let (claim, slot) = (self.clear_inactive()?, (self.group, 1 - self.slot));
-        let mut staged = Self::empty(Arc::clone(&self.store), claim, slot, self.table)?;
+        let mut staged = Self::empty(Arc::clone(&self.store), claim, slot, self.tables)?;
         staged.raise_format(self.format.max(format));
         Ok(Staging(staged))
     }
@@ -346,6 +365,7 @@ impl Checkpoint {
     }
 
     /// Clears the inactive slot, which holds the rows that [`install`](Self::install) replaced, or a discarded snapshot.
+    /// It also removes the replaced files of shards that a crash has left.
     pub(super) fn drop_replaced(&self) -> io::Result<()> {
         self.clear_inactive().map(drop)
     }
@@ -353,6 +373,9 @@ impl Checkpoint {
     fn clear_inactive(&self) -> io::Result<Claim> {
         let own = self.payloads.claim();
         let _busy = own.hold().map_err(io::Error::other)?;
+        if !self.is_torn {
+            self.shards.remove_unused_files()?;
+        }
         clear_slot(&*self.store, own.dir(), self.group, 1 - self.slot)
     }
 
@@ -532,6 +555,7 @@ impl Staging {
             let (mut rows, read_back) = (rows.into_iter().map(row).collect(), &mut |_| Ok(None));
             let mut update = staged.take_records(&mut rows, read_back)?;
             rows.append(&mut update.rows);
+            staged.shards.stage(&mut rows, staged.format)?;
             let mut pending = PendingBatch::default();
             for row in staged.shorten_keys(rows, read_back)? {
                 staged.write_in_place(&mut pending, (row.key, value_of(row.value, read_back)?))?;
@@ -555,6 +579,7 @@ impl Staging {
         self.0.exclusively(|staged| {
             staged.payloads.sync()?;
             staged.payloads.remove_unused_files()?;
+            staged.shards.finish_staging()?;
             let mut batch = Batch::default();
             batch.put(vec![META], encode_meta(&meta));
             staged.meta = meta;
@@ -601,11 +626,14 @@ fn clear_slot(
     let name = tree_name(group, slot);
     let claim = dir.claim(&name);
     claim.remove_all().map_err(io::Error::other)?;
+    ShardFiles::beside(&claim)
+        .retain(&[])
+        .map_err(io::Error::other)?;
     store.drop_tree(&name).map_err(io::Error::other)?;
     Ok(claim)
 }
 
-/// Also the name of the slot's payload files.
+/// Also the name of the slot's files.
 fn tree_name(group: GroupId, slot: u8) -> String {
     format!("raft-{group}-{slot}")
 }

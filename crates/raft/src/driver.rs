@@ -21,11 +21,14 @@ use openraft::{OptionalSend, alias};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::sync::{oneshot, watch};
 
-use super::checkpoint::{self, Checkpoint, LatestMeta, Records, Staging, Stores};
+use super::checkpoint::{
+    self, Checkpoint, LatestMeta, Records, ShardChanges, Shards, Staging, Stores,
+};
 use super::entry::{LogId, Payload, Reply, SnapshotMeta, StoredMembership, Types};
 use super::lineage::Lineage;
 use super::log_store::LogStore;
-use super::snapshot::SnapshotBody;
+use super::shard_rewrites::ShardRewrites;
+use super::snapshot::{AllRows, SnapshotBody};
 use super::stored::{RawAccess, ReadBack};
 use super::unread;
 
@@ -88,6 +91,9 @@ pub(super) struct AppliedState<M: StateMachine> {
     store: LogStore,
     /// Gives access to the checkpoint's records without its lock, which is held for long while a checkpoint is written.
     records: RwLock<Records>,
+    /// The same for its shards.
+    pub(super) shards: RwLock<Shards>,
+    pub(super) shard_rewrites: ShardRewrites,
     /// The state machine's [purge bound](StateMachine::purge_bound) as of the last durable checkpoint.
     purge_bound: AtomicU64,
     /// See [`RaftGroup::set_archived`](crate::RaftGroup::set_archived).
@@ -137,7 +143,7 @@ impl<M: StateMachine> Driver<M> {
         store: LogStore,
         observer: Arc<dyn Observer<M>>,
     ) -> io::Result<Self> {
-        let mut checkpoint = Checkpoint::open(stores, group, M::RECORDS)?;
+        let mut checkpoint = Checkpoint::open(stores, group, M::TABLES)?;
         let meta = checkpoint.meta().clone();
         let machine: M = load(&store, &mut checkpoint)?;
         checkpoint.raise_format(machine.format_of_rows());
@@ -148,6 +154,8 @@ impl<M: StateMachine> Driver<M> {
             shared: Arc::new(AppliedState {
                 store,
                 records: RwLock::new(checkpoint.records()),
+                shards: RwLock::new(checkpoint.shards().clone()),
+                shard_rewrites: ShardRewrites::default(),
                 purge_bound: AtomicU64::new(machine.purge_bound()),
                 archived: AtomicU64::new(0),
                 discarded: AtomicU64::new(0),
@@ -185,18 +193,15 @@ impl<M: StateMachine> Driver<M> {
         let receiving = Arc::clone(&self.shared.staging).lock_owned().await;
         let from = from.read_owned().await;
         let own = Arc::clone(&self.shared.checkpoint).read_owned().await;
+        let store = self.shared.store.clone();
         magpie_task::spawn_blocking(move || {
             let mut staging = own.stage(from.format())?;
-            let mut after: Option<Vec<u8>> = None;
-            loop {
-                let rows = from.rows_after(after.as_deref(), LOAD_BYTES)?;
-                let Some((last, _)) = rows.last() else {
-                    break;
-                };
-                after = Some(last.clone());
-                staging.put(rows)?;
+            let meta = from.meta().clone();
+            let mut rows = AllRows::new(from, store, Box::new(()));
+            while let Some(chunk) = rows.next()? {
+                staging.put(chunk)?;
             }
-            staging.finish(from.meta().clone())?;
+            staging.finish(meta)?;
             Ok((staging, receiving))
         })
         .await
@@ -329,7 +334,7 @@ impl<M: StateMachine> AppliedState<M> {
         // Do most of the waiting before taking the lock, so that snapshots can still be sent and installed while the disk is full.
         self.wait_for_log().await?;
         let mut checkpoint = Arc::clone(&self.checkpoint).write_owned().await;
-        let (mut rows, meta, lineage, purge_bound) = {
+        let (mut rows, changes, meta, lineage, purge_bound) = {
             let mut state = self.write();
             if state.is_broken {
                 return Err(io::Error::other(
@@ -339,9 +344,19 @@ impl<M: StateMachine> AppliedState<M> {
             let bytes = self.applied_bytes.load(Ordering::Relaxed);
             self.checkpointed_bytes.store(bytes, Ordering::Relaxed);
             checkpoint.raise_format(state.machine.format_of_rows());
+            let changes = ShardChanges {
+                edits: state.machine.take_edits(),
+                rewrite: self.shard_rewrites.pop(&state.machine),
+            };
             let rows = state.machine.take_changed();
             let lineage = self.lineage.lock().clone();
-            (rows, state.meta(), lineage, state.machine.purge_bound())
+            (
+                rows,
+                changes,
+                state.meta(),
+                lineage,
+                state.machine.purge_bound(),
+            )
         };
         self.wait_for_log().await?;
         let store = self.store.clone();
@@ -354,7 +369,7 @@ impl<M: StateMachine> AppliedState<M> {
             let mut log = ReadBack::<M>::new(store);
             let mut read_back = |position: Position| log.record(position);
             checkpoint
-                .write(rows, meta.clone(), &mut read_back)
+                .write(rows, changes, meta.clone(), &mut read_back)
                 .map(|()| meta)
         })
         .await
@@ -483,6 +498,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
         magpie_failpoint::case!("a snapshot is installed");
         shared.extend_snapshot_gap(index);
         *shared.records.write() = checkpoint.records();
+        *shared.shards.write() = checkpoint.shards().clone();
         shared
             .purge_bound
             .store(machine.purge_bound(), Ordering::Release);

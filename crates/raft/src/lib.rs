@@ -42,6 +42,7 @@ mod read_round;
 mod rollback;
 mod row;
 mod service;
+mod shard_rewrites;
 mod snapshot;
 mod stored;
 mod transport;
@@ -49,7 +50,7 @@ mod unread;
 mod upkeep;
 mod wire;
 
-pub use checkpoint::Stores;
+pub use checkpoint::{Shards, Stores};
 pub use config::Config;
 pub use driver::Observer;
 pub use erase::{erase, erase_remains};

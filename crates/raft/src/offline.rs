@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
-use magpie_state::{NodeId, Position, RecordTable, Row, Version};
+use magpie_state::{NodeId, Position, Row, Tables, Version};
 use magpie_storage::{GroupId, Log, Purged, ReadOnlyLog};
 
 use super::checkpoint::{Checkpoint, Staging, Stores};
@@ -37,9 +37,9 @@ impl StoppedReplica {
         log: Arc<ReadOnlyLog>,
         stores: &Stores,
         group: GroupId,
-        table: Option<RecordTable>,
+        tables: Tables,
     ) -> io::Result<Option<Self>> {
-        let checkpoint = Checkpoint::open(stores, group, table)?;
+        let checkpoint = Checkpoint::open(stores, group, tables)?;
         let applied = checkpoint.meta().last_log_id;
         let applied = applied.map(|id| (entry::term_of(&id), id.index));
         let id_at = |index| Some((entry::term_of_tag(log.term(group, index)?), index));
@@ -181,8 +181,8 @@ impl FirstReplica {
     ///
     /// # Errors
     /// The store fails.
-    pub fn begin(stores: &Stores, group: GroupId, table: Option<RecordTable>) -> io::Result<Self> {
-        let checkpoint = Checkpoint::open(stores, group, table)?;
+    pub fn begin(stores: &Stores, group: GroupId, tables: Tables) -> io::Result<Self> {
+        let checkpoint = Checkpoint::open(stores, group, tables)?;
         Ok(Self {
             group,
             staging: checkpoint.stage(Version::NEWEST)?,
@@ -250,7 +250,7 @@ mod tests {
             ..Options::default()
         };
         let (log, _) = Log::open(dir.path(), options, RealDisk).unwrap();
-        let replica = FirstReplica::begin(&stores, GROUP, None).unwrap();
+        let replica = FirstReplica::begin(&stores, GROUP, Tables::NONE).unwrap();
         replica.finish(&log, NodeId(7), 10).unwrap();
         log.remove_group(GROUP, |_| {}).unwrap();
         let entries = (first..).zip(terms).map(|(index, term)| Entry {
@@ -261,7 +261,7 @@ mod tests {
         log.append(GROUP, entries.collect(), |_| {}).unwrap();
         log.close();
         let log = Arc::new(ReadOnlyLog::open(dir.path()).unwrap());
-        StoppedReplica::open(log, &stores, GROUP, None).map(Option::unwrap)
+        StoppedReplica::open(log, &stores, GROUP, Tables::NONE).map(Option::unwrap)
     }
 
     fn indexes(replica: &StoppedReplica) -> Vec<u64> {

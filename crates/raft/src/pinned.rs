@@ -15,7 +15,7 @@ use super::row::StoredRow;
 use super::snapshot::AllRows;
 
 /// The interval at which a checkpoint is requested. A request has no effect while an earlier checkpoint is still being written.
-const REQUEST_EVERY: Duration = Duration::from_millis(20);
+pub(super) const REQUEST_EVERY: Duration = Duration::from_millis(20);
 
 type Chunk = io::Result<Option<Vec<StoredRow>>>;
 /// Removes the erased messages from a chunk.
@@ -145,6 +145,6 @@ async fn read(
     }
 }
 
-fn stopped() -> io::Error {
+pub(super) fn stopped() -> io::Error {
     io::Error::other("the replica has stopped")
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use magpie_failpoint::Size;
 use magpie_rpc::MESSAGE_BYTES_MAX;
-use magpie_state::{LogExcerpt, Version};
+use magpie_state::{LogExcerpt, Shard, Version};
 use openraft::raft::SnapshotResponse;
 use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard, mpsc};
 use tokio::time::Instant;
@@ -184,6 +184,8 @@ pub(super) struct AllRows {
 }
 
 enum NextRows {
+    /// The rest of one shard, and the shards that follow.
+    Shards(std::vec::IntoIter<StoredRow>, Vec<Shard>),
     After(Option<Vec<u8>>),
     Log(std::ops::Range<u64>),
 }
@@ -198,15 +200,33 @@ impl AllRows {
             checkpoint,
             log,
             excerpt,
-            next_rows: NextRows::After(None),
+            next_rows: NextRows::Shards(Vec::new().into_iter(), Shard::all().collect()),
         }
     }
 
     /// Returns the next chunk, which may be empty, or `None` at the end. Blocks.
     pub(super) fn next(&mut self) -> io::Result<Option<Vec<StoredRow>>> {
         match &mut self.next_rows {
+            NextRows::Shards(rows, shards) => {
+                while rows.len() == 0 {
+                    let Some(shard) = shards.pop() else {
+                        self.next_rows = NextRows::After(None);
+                        return self.next();
+                    };
+                    *rows = self.checkpoint.shards().read(shard)?.into_iter();
+                }
+                let mut chunk = Vec::new();
+                let mut bytes = 0;
+                while bytes < CHUNK_BYTES.get()
+                    && let Some((key, value)) = rows.next()
+                {
+                    bytes += key.len() + value.len();
+                    chunk.push((key, value));
+                }
+                Ok(Some(chunk))
+            }
             NextRows::After(after) => {
-                let rows = self
+                let mut rows = self
                     .checkpoint
                     .rows_after(after.as_deref(), CHUNK_BYTES.get())?;
                 for (key, value) in &rows {
@@ -220,6 +240,7 @@ impl AllRows {
                         NextRows::Log(self.excerpt.first_index().unwrap_or(end)..end)
                     }
                 };
+                rows.retain(|(key, _)| !self.checkpoint.shards().is_stale(key));
                 Ok(Some(rows))
             }
             NextRows::Log(range) => {

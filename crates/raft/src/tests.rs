@@ -14,6 +14,7 @@ mod peer;
 mod power_loss;
 mod read_round;
 mod rollback;
+mod shards;
 
 /// Stores for a state that has no records.
 pub(crate) fn in_memory(rows: impl magpie_storage::KeyValue) -> crate::Stores {

@@ -18,7 +18,7 @@ use magpie_state::{
 };
 use magpie_storage::{ReadOnlyLog, StoppedDataDir};
 
-use crate::target::{check_space, group_id, record_table};
+use crate::target::{check_space, group_id, tables};
 use crate::{Error, STORE_CACHE_BYTES};
 
 /// The entries at the end of a log that are searched for its newest message.
@@ -99,7 +99,7 @@ impl Directory {
 
     fn open_replica(&self, group: Group) -> Result<Option<Replica<'_>>, Error> {
         let log = Arc::clone(&self.log);
-        let stopped = StoppedReplica::open(log, &self.stores, group_id(group), record_table(group));
+        let stopped = StoppedReplica::open(log, &self.stores, group_id(group), tables(group));
         let stopped = stopped.map_err(|error| self.unreadable(group, error))?;
         Ok(stopped.map(|stopped| Replica {
             directory: self,

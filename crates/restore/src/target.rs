@@ -7,7 +7,7 @@ use magpie_backup::Group;
 use magpie_cluster::{CONTROL, group_of};
 use magpie_raft::{FirstReplica, GroupId, StoredRow, Stores};
 use magpie_state::partition::PartitionState;
-use magpie_state::{NodeId, RecordTable, Row, RowValue, StateMachine};
+use magpie_state::{NodeId, Row, RowValue, StateMachine, Tables};
 use magpie_storage::{DataDir, Disk as _, Log, Options, PayloadDir, RealDisk, SledStore};
 
 use crate::{Error, STORE_CACHE_BYTES};
@@ -52,7 +52,7 @@ impl Target {
 
     pub(crate) fn begin(&self, group: Group) -> Result<NewGroup<'_>, Error> {
         check_space(&self.path)?;
-        let replica = FirstReplica::begin(&self.stores, group_id(group), record_table(group));
+        let replica = FirstReplica::begin(&self.stores, group_id(group), tables(group));
         Ok(NewGroup {
             target: self,
             replica: replica.map_err(Error::io(&self.path))?,
@@ -108,10 +108,10 @@ pub(crate) const fn group_id(group: Group) -> GroupId {
     }
 }
 
-pub(crate) const fn record_table(group: Group) -> Option<RecordTable> {
+pub(crate) const fn tables(group: Group) -> Tables {
     match group {
-        Group::Control => None,
-        Group::Partition(_) => PartitionState::RECORDS,
+        Group::Control => Tables::NONE,
+        Group::Partition(_) => PartitionState::TABLES,
     }
 }
 

@@ -24,6 +24,7 @@ mod machine;
 pub mod partition;
 mod record;
 mod replay_terms;
+mod shards;
 mod sinks;
 mod version;
 mod wire;
@@ -35,7 +36,7 @@ pub use ident::{
     PartitionId, Position, ShareGroupId, partition_of, partitions_of,
 };
 pub use log_message::LogMessage;
-pub use machine::{LogExcerpt, RecordSummary, RecordTable, Row, RowValue, StateMachine};
+pub use machine::{LogExcerpt, RecordSummary, RecordTable, Row, RowValue, StateMachine, Tables};
 pub use record::{
     Archived, Basis, Binding, CloseKind, Condition, Cursor, Dedup, DirectoryRecord, EncodedRecords,
     ErasedBy, Erasure, Erasures, FilterHash, Inflight, Laggard, LostTopic, Marker,
@@ -47,6 +48,7 @@ pub use record::{
     VisibleHistory, encode_publish, name_digest, published_ms,
 };
 pub use replay_terms::{ReplayOldest, ReplayTerms, ReplayWindow};
+pub use shards::{RowEdit, RowEdits, Shard, ShardedTables, Splice};
 pub use sinks::{
     SINK_BYTES_DEFAULT, SINK_BYTES_MIN, SINK_FILTERS_MAX, SINKS_MAX, Sink, SinkChange,
     SinkDestination, SinkPause, SinkStart, Sinks,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::Position;
+use crate::{Position, RowEdits, Shard, ShardedTables};
 
 /// With more changed rows than this, a state asks for a checkpoint. They are collected under its lock, so small checkpoints keep the pauses short.
 pub(crate) const CHANGED_MAX: usize = 16_384;
@@ -44,6 +44,23 @@ impl From<Vec<u8>> for RowValue {
     fn from(bytes: Vec<u8>) -> Self {
         Self::Bytes(bytes)
     }
+}
+
+/// The tables of a state that a checkpoint keeps in files.
+#[derive(Debug, Clone, Copy)]
+pub struct Tables {
+    /// The table whose rows are records of the log.
+    pub records: Option<RecordTable>,
+    /// The tables whose rows are divided into shards.
+    pub sharded: Option<ShardedTables>,
+}
+
+impl Tables {
+    /// All rows are in the store.
+    pub const NONE: Self = Self {
+        records: None,
+        sharded: None,
+    };
 }
 
 /// The table of a state whose rows are [records of the log](RowValue::Logged). A checkpoint keeps their values in payload files, and
@@ -92,8 +109,8 @@ pub trait StateMachine: Default + Send + Sync + 'static {
     /// Selects the log records that a snapshot includes in addition to the rows of a checkpoint.
     type LogExcerpt: LogExcerpt + Default;
 
-    /// The table whose rows are records of the log, if there is one.
-    const RECORDS: Option<RecordTable> = None;
+    /// The tables that are not in the store.
+    const TABLES: Tables = Tables::NONE;
 
     /// Applies the encoded command that was committed at `index`. Indexes only grow, and skip Raft's own entries. If the command is
     /// [unreadable](Self::unreadable), it may be partly applied, so the state must be neither used nor stored afterwards.
@@ -109,6 +126,17 @@ pub trait StateMachine: Default + Send + Sync + 'static {
 
     /// The current value of each row that has changed since the last call.
     fn take_changed(&mut self) -> Vec<Row>;
+
+    /// Describes some of the changes that the next [`take_changed`](Self::take_changed) returns.
+    /// Nothing may be applied between the two calls.
+    fn take_edits(&mut self) -> RowEdits {
+        RowEdits::default()
+    }
+
+    /// Every row of a shard. All values are bytes.
+    fn rows_of_shard(&self, _: Shard) -> Vec<Row> {
+        Vec::new()
+    }
 
     /// Every row. All values are `Some`. Rows that were copied from the log are `Logged`, even if the log has been purged since. Rows that the
     /// state never reads are left out once a checkpoint has taken them.
@@ -165,7 +193,7 @@ pub trait StateMachine: Default + Send + Sync + 'static {
         None
     }
 
-    /// Whether the table of [records](Self::RECORDS) has this position.
+    /// Whether the table of [records](Tables::records) has this position.
     fn holds_record(&self, _: Position) -> bool {
         false
     }
@@ -180,7 +208,8 @@ pub trait StateMachine: Default + Send + Sync + 'static {
 /// Selects the records of the sender's log that a snapshot must include, as rows, in addition to its checkpoint. The receiver needs them because its
 /// log begins after the snapshot.
 pub trait LogExcerpt: Send + 'static {
-    /// Inspects a row of the checkpoint. The caller passes all rows before it calls the other methods.
+    /// Inspects a row of the checkpoint. The caller passes all but those of shards before it calls
+    /// the other methods.
     ///
     /// # Errors
     /// A row that this version cannot read.

@@ -101,8 +101,8 @@ use magpie_codec::PacketId;
 
 use crate::machine::CHANGED_MAX;
 use crate::{
-    ClientId, DecodeError, Epoch, Erasures, NodeIncarnation, PartitionId, Position, Row,
-    StateMachine, Version,
+    ClientId, DecodeError, Epoch, Erasures, NodeIncarnation, PartitionId, Position, Row, RowEdits,
+    Shard, StateMachine, Tables, Version,
 };
 
 /// The state of one partition, of which each replica has a copy.
@@ -310,7 +310,10 @@ impl StateMachine for PartitionState {
     type Answer = PartitionAnswer;
     type LogExcerpt = LogMessages;
 
-    const RECORDS: Option<crate::RecordTable> = Some(Self::MESSAGES);
+    const TABLES: Tables = Tables {
+        records: Some(Self::MESSAGES),
+        sharded: Some(TopicMemberships::SHARDED),
+    };
 
     fn apply(&mut self, index: u64, entry: &Bytes) -> PartitionAnswer {
         self.prepare_sessions();
@@ -463,6 +466,7 @@ impl StateMachine for PartitionState {
 
     fn take_changed(&mut self) -> Vec<Row> {
         self.kept.copied();
+        drop(self.take_edits());
         let keys = std::mem::take(&mut self.changed);
         let rows = keys
             .into_iter()
@@ -473,6 +477,14 @@ impl StateMachine for PartitionState {
             .collect();
         self.erasure_record.written();
         rows
+    }
+
+    fn take_edits(&mut self) -> RowEdits {
+        self.topic_memberships.take_edits()
+    }
+
+    fn rows_of_shard(&self, shard: Shard) -> Vec<Row> {
+        self.topic_memberships.rows_of_shard(shard)
     }
 
     fn rows(&self) -> Vec<Row> {

@@ -8,6 +8,7 @@
 //! log/      the node-wide log
 //! db/       the key-value store; while it is rewritten, also db.new/ and db.old/
 //! payloads/ the payload files, with their own reserve beside them
+//! memberships/ the shard files
 //! ```
 //! While a restore fills the directory, it has `restoring/` and no `FORMAT`.
 //! Further small files belong to the caller and are written with [`DataDir::write_file`].

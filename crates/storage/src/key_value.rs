@@ -6,7 +6,9 @@
 mod memory;
 mod sled_store;
 
+use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -47,6 +49,11 @@ pub trait KeyValue: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Whether a rewrite would drop [abandoned](Tree::abandon) rows. Does not block.
+    fn has_abandoned_rows(&self) -> bool {
+        false
+    }
+
     /// Whether a write found the disk full, although space was reserved for it. All operations then fail until the store is reopened.
     fn has_found_no_room(&self) -> bool;
 
@@ -65,6 +72,8 @@ pub struct StoreUsage {
     pub live_bytes: u64,
     /// Rewrites that were completed since the store was opened.
     pub rewrites: u64,
+    /// The time that all rewrites have taken, including those that failed.
+    pub rewrite_time: Duration,
     /// Rewrites that were due and failed, most likely for lack of disk space.
     pub rewrites_failed: u64,
 }
@@ -95,6 +104,10 @@ pub trait Tree: Send + Sync {
     /// [`Error::TooLarge`] beyond [`Batch::KEYS_MAX`] keys or with a value beyond
     /// [`Batch::VALUE_BYTES_MAX`]; [`Error::KeyValue`].
     fn apply(&self, batch: Batch) -> Result<(), Error>;
+
+    /// Lets the next [rewrite](KeyValue::rewrite) leave out these keys, which is much cheaper than
+    /// deleting many rows. They stay readable until then, and reopening the store cancels it.
+    fn abandon(&self, _keys: Range<Vec<u8>>) {}
 }
 
 /// Changes that take effect together. The last one of a key counts.

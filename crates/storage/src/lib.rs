@@ -3,6 +3,7 @@
 //! - [`Log`]: one durable, ordered log for all Raft groups of the node.
 //! - [`KeyValue`]: the small store for applied state, with two implementations.
 //! - [`PayloadDir`]: append-only files for the queued messages that have left the log.
+//! - [`ShardFiles`]: append-only files for the memberships.
 //! - [`DataDir`]: the directory that holds them, locked against a second process.
 //!
 //! This crate knows neither Raft nor MQTT: an entry is a group, an index, a term and bytes.
@@ -27,4 +28,6 @@ pub use log::{
     Entry, FsyncHistogram, Log, LogEnd, Metrics, Options, Purged, ReadOnlyLog, Recovered, Space,
     TornTail,
 };
-pub use payloads::{Claim, Location, PayloadDir, PayloadFiles, PayloadReader};
+pub use payloads::{
+    Claim, Location, PayloadDir, PayloadFiles, PayloadReader, ShardFile, ShardFiles,
+};

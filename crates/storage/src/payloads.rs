@@ -10,6 +10,7 @@
 mod claim;
 mod files;
 mod reader;
+mod shard_files;
 
 use std::collections::HashMap;
 use std::io;
@@ -23,6 +24,7 @@ pub use self::claim::Claim;
 use self::claim::Ownership;
 pub use self::files::PayloadFiles;
 pub use self::reader::PayloadReader;
+pub use self::shard_files::{ShardFile, ShardFiles};
 use crate::disk::{Disk, DiskFile, RealDisk};
 use crate::error::Error;
 
@@ -61,7 +63,7 @@ pub struct PayloadDir(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    disk: Box<dyn Disk>,
+    disk: Arc<dyn Disk>,
     path: PathBuf,
     is_read_only: bool,
     owners: Mutex<HashMap<String, Arc<Ownership>>>,
@@ -70,21 +72,27 @@ struct Shared {
 impl PayloadDir {
     /// The directory at `path`. Nothing is read or written yet.
     pub fn new(path: impl Into<PathBuf>, disk: impl Disk) -> Self {
-        Self::with(path.into(), Box::new(disk), false)
+        Self::with(path.into(), Arc::new(disk), false)
     }
 
     /// The directory of a stopped node. Its files are opened for reading only.
     pub(crate) fn read_only(path: PathBuf) -> Self {
-        Self::with(path, Box::new(RealDisk), true)
+        Self::with(path, Arc::new(RealDisk), true)
     }
 
-    fn with(path: PathBuf, disk: Box<dyn Disk>, is_read_only: bool) -> Self {
+    fn with(path: PathBuf, disk: Arc<dyn Disk>, is_read_only: bool) -> Self {
         Self(Arc::new(Shared {
             disk,
             path,
             is_read_only,
             owners: Mutex::default(),
         }))
+    }
+
+    /// Another directory beside this one, with the same reserve.
+    fn sibling(&self, name: &str) -> Self {
+        let path = self.0.path.with_file_name(name);
+        Self::with(path, Arc::clone(&self.0.disk), self.0.is_read_only)
     }
 
     /// Takes the files with this name from their previous owner in this process. Blocks until its current operation has ended.
@@ -131,7 +139,7 @@ impl PayloadDir {
     }
 
     fn reserve(&self) -> PathBuf {
-        self.0.path.with_extension("reserve")
+        self.0.path.with_file_name("payloads.reserve")
     }
 
     fn parent(&self) -> &Path {
@@ -165,6 +173,17 @@ impl PayloadDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             opened => opened.map(Some).map_err(Error::io("open", path)),
         }
+    }
+
+    /// Creates an empty file with a durable name, and the directory if it is missing.
+    fn create(&self, path: &Path) -> Result<Arc<dyn DiskFile>, Error> {
+        let disk = &self.0.disk;
+        let file = disk
+            .create_dir(&self.0.path)
+            .and_then(|()| disk.create(path));
+        let file = file.map_err(Error::io("create", path))?;
+        self.sync(self.parent())?;
+        self.sync(&self.0.path).map(|()| file)
     }
 
     fn sync(&self, dir: &Path) -> Result<(), Error> {

@@ -13,6 +13,7 @@ sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 import connects
 import replication
+from memberships import membership_bytes
 from report import Suite
 from subscribing import subscribing
 from table import Measurement, Table
@@ -26,6 +27,7 @@ MEASUREMENTS: dict[str, Measurement] = {
     "takeover": replication.takeover,
     "watches": replication.watches,
     "subscribing": subscribing,
+    "memberships": membership_bytes,
 }
 
 

@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
 use super::{
-    clean_start, costs, deletions, greed, hoarder, operator, partial_partition, permissions,
-    rebalance, refill, rollback, slips, slowness,
+    clean_start, costs, deletions, greed, hoarder, membership_files, operator, partial_partition,
+    permissions, rebalance, refill, rollback, slips, slowness,
 };
 use crate::hooks::ARMED;
 use crate::machine::Machine;
@@ -58,6 +58,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::Greed
         | Fault::ObservedRebalance
         | Fault::CleanStart
+        | Fault::MembershipFiles(_)
         | Fault::ReplaceNode(_)
         | Fault::MoveFilesAway(_)
         | Fault::CloneNode(_)
@@ -186,6 +187,9 @@ async fn apply(
         Fault::Hoard => Box::pin(hoarder::observe(world)).await?,
         Fault::Slow(it) => slowness::inject(world, it, time).await,
         Fault::ObservedSlow(it) => Box::pin(slowness::observe(world, it, time)).await?,
+        Fault::MembershipFiles(ref point) => {
+            Box::pin(membership_files::observe(world, point)).await?
+        }
         Fault::Greed => Box::pin(greed::observe(world)).await?,
         Fault::Revocations => Box::pin(permissions::observe(world, time)).await?,
         Fault::WrongClock { node, ahead_ms } => {
@@ -265,7 +269,7 @@ pub(super) async fn isolate(world: &World, node: usize, time: Duration) {
     others.for_each(|it| world.links.heal(name, &it.name));
 }
 
-async fn await_death(machines: &[Machine]) -> Option<&Machine> {
+pub(super) async fn await_death(machines: &[Machine]) -> Option<&Machine> {
     let is_dead = |it: &&Machine| it.process().is_some_and(|it| it.is_dead.load(Relaxed));
     let dying = async {
         loop {
@@ -279,7 +283,7 @@ async fn await_death(machines: &[Machine]) -> Option<&Machine> {
 }
 
 /// Unlike a crash, this closes no connection: peers learn of it when the machine is back.
-async fn lose_power(world: &World, node: usize, in_sync: u32, time: Duration) {
+pub(super) async fn lose_power(world: &World, node: usize, in_sync: u32, time: Duration) {
     let machine = &world.machines[node];
     if in_sync > 0 {
         machine.disk.kill_in_sync(Some(in_sync));

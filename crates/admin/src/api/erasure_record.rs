@@ -102,7 +102,7 @@ impl ErasureEntry {
             Erasure::Topic(topic) => (ErasureKind::Topic, Some(topic.as_str()), None, None),
             Erasure::Sender(user) => (ErasureKind::User, Some(user.as_str()), None, None),
             Erasure::Expired { until_ms } => (ErasureKind::Expired, None, None, Some(*until_ms)),
-            Erasure::Leftovers { .. } => return None,
+            Erasure::Leftovers { .. } | Erasure::FormerMembers => return None,
         };
         Some(Self {
             kind,

@@ -56,6 +56,7 @@ fn report_store(cluster: &Cluster) {
     gauge!("magpie_store_file_bytes").set(usage.file_bytes as f64);
     gauge!("magpie_store_live_bytes").set(usage.live_bytes as f64);
     counter!("magpie_store_rewrites_total").absolute(usage.rewrites);
+    counter!("magpie_store_rewrite_seconds_total").absolute(usage.rewrite_time.as_secs());
     counter!("magpie_store_rewrites_failed_total").absolute(usage.rewrites_failed);
 }
 
@@ -282,6 +283,10 @@ fn describe_node() {
     describe_counter!(
         "magpie_store_rewrites_total",
         "Completed rewrites of the store."
+    );
+    describe_counter!(
+        "magpie_store_rewrite_seconds_total",
+        "Time spent on rewrites of the store. It rises when one ends."
     );
     describe_counter!(
         "magpie_store_rewrites_failed_total",

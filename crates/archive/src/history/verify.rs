@@ -1,4 +1,4 @@
-//! Reads all history and payload files of this node in the background, so that damage is found while other replicas still have intact
+//! Reads all history, payload and membership files of this node in the background, so that damage is found while other replicas still have intact
 //! copies. A damaged history file becomes a hole, which `repair` fills.
 
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use magpie_failpoint::wall_ms;
 use magpie_history::{Check, Error, Series};
 use magpie_partitions::replica_task::Partition;
-use magpie_state::Position;
+use magpie_state::{Position, Shard};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{HistoryTasks, blocking};
@@ -37,6 +37,7 @@ impl HistoryTasks {
             let mut is_complete = true;
             for (partition, group) in partitions {
                 self.check_payloads(&group).await;
+                self.check_memberships(&group).await;
                 let archive = Archive::of(&self.partitions.groups, partition);
                 is_complete &= archive.is_some();
                 for it in archive.map(|it| it.all()).unwrap_or_default() {
@@ -72,6 +73,17 @@ impl HistoryTasks {
         {
             from = next;
             self.pause_after(bytes as u64).await;
+        }
+    }
+
+    /// The node writes a damaged file again, as it does a deleted one.
+    async fn check_memberships(&self, group: &Partition) {
+        for shard in Shard::all() {
+            let shards = group.shards();
+            if let Ok(bytes @ 1..) = magpie_task::spawn_blocking(move || shards.verify(shard)).await
+            {
+                self.pause_after(bytes).await;
+            }
         }
     }
 

@@ -44,7 +44,7 @@ pub struct HistoryConfig {
     pub index_memory: ByteSize,
     /// The bytes per second at which the node copies history from other replicas: for a replica that moves to it, or to repair one. Default 64MiB.
     pub copy_rate: ByteSize,
-    /// How often the node reads all its history files and queued messages to find damage, which it then repairs from other replicas; 0s means
+    /// How often the node reads all its history files, memberships and queued messages to find damage, which it then repairs from other replicas; 0s means
     /// never. The first time is at most 10 minutes after its start. Default 7d.
     #[serde(with = "humantime_serde")]
     pub verify_every: Duration,

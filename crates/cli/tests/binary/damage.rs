@@ -30,6 +30,7 @@ fn damage_is_named_with_what_to_do() {
     node.ctl("history set chat/# --for 1d");
     node.prints("pub -q 1 -t chat/a -m x");
     node.prints("pub -q 1 -t chat/b -m x");
+    node.ctl("membership add ann chat/b");
     node.ctl("erasure topic chat/a --yes");
     node.ctl("erasure flush");
     drop(node);
@@ -55,6 +56,11 @@ fn damage_is_named_with_what_to_do() {
         assert!(output.contains(named), "{damage}: {output}");
     }
     for (damage, named) in [
+        ("rm -r memberships", "copy/memberships/raft-"),
+        (
+            "for f in memberships/*; do echo >$f; done",
+            "the file is truncated",
+        ),
         (
             "rm log/*.log",
             "copy/log: damaged: the files of the write-ahead log",

@@ -21,16 +21,26 @@ impl Eraser {
     /// Never returns.
     pub(crate) async fn spread_erasure_batches(&self) {
         let (mut spread_ms, mut missing) = (0, Vec::new());
+        let mut erasure = LEFTOVERS;
         loop {
             magpie_task::tick(LOOK_EVERY).await;
             self.recent_erasures.expire();
             let end_ms = self.partitions.config.erasure_period_at(wall_ms());
-            if end_ms != spread_ms && self.has_erasures_in(spread_ms..end_ms) {
+            if end_ms != spread_ms
+                && self.has_erasures_in(spread_ms..end_ms, Erasure::names_messages)
+            {
+                if self.control.allows(Version::MEMBERSHIP_FILES)
+                    && self.has_erasures_in(spread_ms..end_ms, |it| matches!(it, Erasure::Topic(_)))
+                {
+                    erasure = Erasure::FormerMembers;
+                } else if missing.is_empty() {
+                    erasure = LEFTOVERS;
+                }
                 missing = Vec::from_iter(self.partitions.all());
             }
             spread_ms = end_ms;
             // Retry only where it failed: each further record is due at once, and would make the nodes scrub their disks again.
-            self.join_batch(&mut missing, &LEFTOVERS, end_ms).await;
+            self.join_batch(&mut missing, &erasure, end_ms).await;
         }
     }
 
@@ -88,8 +98,8 @@ impl Eraser {
         partitions.retain(|_| results.next().is_some_and(|it| it.is_err()));
     }
 
-    /// Whether a local replica has a pending erasure of messages from this period.
-    fn has_erasures_in(&self, period_ms: Range<u64>) -> bool {
+    /// Whether a local replica has a pending erasure of some kind from this period.
+    fn has_erasures_in(&self, period_ms: Range<u64>, is_wanted: fn(&Erasure) -> bool) -> bool {
         self.partitions
             .groups
             .partitions()
@@ -98,7 +108,7 @@ impl Eraser {
                 group.with_state(|state| {
                     let pending = state.pending_erasures();
                     let mut open = pending.above(pending.progress().forgotten);
-                    open.any(|(_, it)| it.erasure.names_messages() && period_ms.contains(&it.at_ms))
+                    open.any(|(_, it)| is_wanted(&it.erasure) && period_ms.contains(&it.at_ms))
                 })
             })
     }

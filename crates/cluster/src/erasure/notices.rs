@@ -110,7 +110,9 @@ impl Eraser {
             Erasure::Sender(user) => {
                 format!("user:{}", name_digest(user.as_bytes()).escape_ascii())
             }
-            Erasure::Expired { .. } | Erasure::Leftovers { .. } => return None,
+            Erasure::Expired { .. } | Erasure::Leftovers { .. } | Erasure::FormerMembers => {
+                return None;
+            }
         };
         let pairs = [
             (ERASED_PROPERTY, what),

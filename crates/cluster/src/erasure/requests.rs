@@ -73,7 +73,10 @@ impl Eraser {
                     self.retained.settle(filter.as_slice()).await;
                     vec![self.partitions.of_topic(topic)]
                 }
-                Erasure::Sender(_) | Erasure::Expired { .. } | Erasure::Leftovers { .. } => {
+                Erasure::Sender(_)
+                | Erasure::Expired { .. }
+                | Erasure::Leftovers { .. }
+                | Erasure::FormerMembers => {
                     self.retained.settle(&[TopicFilter::from_static("#")]).await;
                     self.drain_outboxes().await?;
                     Vec::from_iter(self.partitions.all())

@@ -4,6 +4,7 @@
 //! files. The log's segments and the store are shared by all
 //! replicas, so they are scrubbed once for all that are ready at about the same time.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use magpie_task::Backoff;
 use tokio::time::Instant;
 
 use super::Eraser;
+use crate::membership_files;
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 const IDLE_LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -88,7 +90,7 @@ impl Eraser {
         let (began, mut rewritten, mut result) = (Instant::now(), Vec::new(), Ok(()));
         // A replica whose files fail must not hold up the others.
         for (group, archive, upto) in ready {
-            if let Err(error) = group.scrub().await {
+            if let Err(error) = scrub_checkpoint(&group, &archive, upto).await {
                 result = Err(error.to_string());
                 continue;
             }
@@ -120,4 +122,18 @@ impl Eraser {
         );
         result
     }
+}
+
+/// The files of memberships have nothing of a message, so most batches leave them alone.
+async fn scrub_checkpoint(group: &Partition, archive: &Archive, upto: Position) -> io::Result<()> {
+    let done = Position(archive.store.erased().recent);
+    let clears_memberships = group.with_state(|state| {
+        let pending = state.pending_erasures().above(done);
+        let mut batch = pending.take_while(|(at, _)| *at <= upto);
+        batch.any(|(_, it)| it.erasure.clears_memberships())
+    });
+    if clears_memberships {
+        membership_files::scrub(group).await?;
+    }
+    group.scrub().await
 }

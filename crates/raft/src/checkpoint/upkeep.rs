@@ -5,7 +5,7 @@ use std::io;
 use bytes::Bytes;
 use magpie_state::{Position, Row};
 
-use super::{Checkpoint, Update};
+use super::{Checkpoint, ShardChanges, Update};
 
 /// The pages of the catalog that one step of a scrub rewrites.
 const SCRUB_PAGES: usize = 256;
@@ -39,7 +39,7 @@ impl Checkpoint {
 
     /// Stores these records again.
     pub(crate) fn repair(&mut self, records: Vec<(Position, Bytes)>) -> io::Result<()> {
-        let Some(table) = self.table else {
+        let Some(table) = self.tables.records else {
             return Ok(());
         };
         let row = |(position, record): (Position, Bytes)| Row {
@@ -47,7 +47,12 @@ impl Checkpoint {
             value: Some(record.to_vec().into()),
         };
         let rows = records.into_iter().map(row).collect();
-        self.write(rows, self.meta.clone(), &mut |_| Ok(None))
+        self.write(
+            rows,
+            ShardChanges::default(),
+            self.meta.clone(),
+            &mut |_| Ok(None),
+        )
     }
 
     /// The steps after which the payload files and the catalog have nothing of the records that are deleted now.

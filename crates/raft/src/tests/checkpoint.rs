@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use magpie_state::{Position, Row, RowValue, Version};
+use magpie_state::{Position, Row, RowValue, Tables, Version};
 use magpie_storage::{Batch, Error, GroupId, KeyValue, MemoryStore, SledStore, Tree};
 
 use super::in_memory;
-use crate::checkpoint::Checkpoint;
+use crate::checkpoint::{Checkpoint, ShardChanges};
 use crate::entry::{SnapshotMeta, log_id};
 
 const GROUP: GroupId = GroupId(5);
@@ -81,7 +81,7 @@ impl Tree for FailingTree {
 }
 
 fn open(store: impl KeyValue) -> std::io::Result<Checkpoint> {
-    let mut checkpoint = Checkpoint::open(&in_memory(store), GROUP, None)?;
+    let mut checkpoint = Checkpoint::open(&in_memory(store), GROUP, Tables::NONE)?;
     checkpoint.load(10_000, &mut |_| Ok(()))?;
     Ok(checkpoint)
 }
@@ -102,7 +102,12 @@ fn rows(content: &Content) -> Vec<Row> {
 }
 
 fn write(checkpoint: &mut Checkpoint, content: &Content, index: u64) -> std::io::Result<()> {
-    checkpoint.write(rows(content), meta(index), &mut |_| panic!("all is here"))
+    checkpoint.write(
+        rows(content),
+        ShardChanges::default(),
+        meta(index),
+        &mut |_| panic!("all is here"),
+    )
 }
 
 pub(super) fn content(checkpoint: &Checkpoint) -> Content {
@@ -227,7 +232,7 @@ fn a_big_checkpoint_of_copies_is_there_wholly_or_not_at_all() {
                 let key = &keys[position.0 as usize];
                 Ok(Some(new[key].clone().into()))
             };
-            checkpoint.write(copies(), meta(20), &mut read_back)
+            checkpoint.write(copies(), ShardChanges::default(), meta(20), &mut read_back)
         },
         &new,
     );
@@ -270,7 +275,7 @@ fn the_rows_that_a_snapshot_replaces_can_be_read_until_they_are_dropped() {
     // What was dropped is gone for readers, too.
     let dir = tempfile::tempdir().unwrap();
     let stores = in_memory(SledStore::open(dir.path().join("db"), 1 << 20).unwrap());
-    let mut checkpoint = Checkpoint::open(&stores, GROUP, None).unwrap();
+    let mut checkpoint = Checkpoint::open(&stores, GROUP, Tables::NONE).unwrap();
     write(&mut checkpoint, &many(1), 1).unwrap();
     let before = checkpoint.rows();
     let mut staging = checkpoint.stage(Version::NEWEST).unwrap();
@@ -306,7 +311,9 @@ fn changes_and_deletions_add_up() {
         },
     ];
     checkpoint
-        .write(changes, meta(2), &mut |_| panic!("all is here"))
+        .write(changes, ShardChanges::default(), meta(2), &mut |_| {
+            panic!("all is here")
+        })
         .unwrap();
     drop(checkpoint);
     let checkpoint = open(store).unwrap();
@@ -326,7 +333,7 @@ fn unsynced_files(write: impl FnOnce(&mut Checkpoint, &Content)) -> usize {
     all.insert(long_key(7, 56_000), vec![2; 1 << 20]);
     let dir = tempfile::tempdir().unwrap();
     let stores = in_memory(SledStore::open(dir.path().join("db"), 1 << 20).unwrap());
-    let mut checkpoint = Checkpoint::open(&stores, GROUP, None).unwrap();
+    let mut checkpoint = Checkpoint::open(&stores, GROUP, Tables::NONE).unwrap();
     write(&mut checkpoint, &all);
     assert!(content(&checkpoint) == all);
     let blobs = std::fs::read_dir(dir.path().join("db/blobs"));
@@ -393,7 +400,12 @@ fn long_keys_of_an_earlier_format_are_shortened_by_the_next_checkpoint() {
             key,
         });
         checkpoint
-            .write(changes.into(), meta(2), &mut |_| panic!("all is here"))
+            .write(
+                changes.into(),
+                ShardChanges::default(),
+                meta(2),
+                &mut |_| panic!("all is here"),
+            )
             .unwrap();
         assert!(longest_key() < 200);
         assert!(content(&checkpoint) == all);

@@ -8,12 +8,12 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use bytes::Bytes;
-use magpie_state::{Position, RecordSummary, RecordTable, Row, RowValue, Version};
+use magpie_state::{Position, RecordSummary, RecordTable, Row, RowValue, Tables, Version};
 use magpie_storage::{Disk, GroupId, KeyValue, MemoryStore, PayloadDir, RealDisk, SimulatedDisk};
 
 use super::checkpoint::{Failing, content, meta};
 use crate::Stores;
-use crate::checkpoint::{self, Checkpoint};
+use crate::checkpoint::{self, Checkpoint, ShardChanges};
 
 const GROUP: GroupId = GroupId(5);
 const DIR: &str = "/payloads";
@@ -23,6 +23,10 @@ const TABLE: RecordTable = RecordTable {
         topic: record.slice(..12),
         published_ms: u64::from(record[11]) << 40,
     },
+};
+const TABLES: Tables = Tables {
+    records: Some(TABLE),
+    sharded: None,
 };
 
 fn record(number: u64) -> Bytes {
@@ -35,7 +39,7 @@ fn record(number: u64) -> Bytes {
 
 fn open(rows: impl KeyValue, payloads: PayloadDir) -> io::Result<Checkpoint> {
     let rows = Arc::new(rows);
-    let mut checkpoint = Checkpoint::open(&Stores { rows, payloads }, GROUP, Some(TABLE))?;
+    let mut checkpoint = Checkpoint::open(&Stores { rows, payloads }, GROUP, TABLES)?;
     checkpoint.raise_format(Version(5));
     Ok(checkpoint)
 }
@@ -55,9 +59,12 @@ fn change(
     let rows = added
         .map(|it| (it, true))
         .chain(removed.map(|it| (it, false)));
-    checkpoint.write(rows.map(row).collect(), meta(1), &mut |at| {
-        Ok(Some(record(at.0)))
-    })
+    checkpoint.write(
+        rows.map(row).collect(),
+        ShardChanges::default(),
+        meta(1),
+        &mut |at| Ok(Some(record(at.0))),
+    )
 }
 
 /// The numbers of the records, after checking that a snapshot, a start and the summaries agree on them.
@@ -163,7 +170,7 @@ impl Node {
 #[test]
 fn records_of_an_earlier_format_stay_in_the_store_until_they_are_deleted() {
     let node = Node::new();
-    let mut checkpoint = Checkpoint::open(&node.stores(), GROUP, Some(TABLE)).unwrap();
+    let mut checkpoint = Checkpoint::open(&node.stores(), GROUP, TABLES).unwrap();
     checkpoint.raise_format(Version(4));
     change(&mut checkpoint, (0..600).step_by(2), 0..0).unwrap();
     assert!(node.files().is_empty(), "release 0.3.0 must still read it");

@@ -350,7 +350,7 @@ const fn kind_of(recorded: &RecordedErasure) -> u8 {
     match recorded.erasure {
         Erasure::Message(..) => 0,
         Erasure::Topic(_) | Erasure::Sender(_) => 1,
-        Erasure::Expired { .. } | Erasure::Leftovers { .. } => 2,
+        Erasure::Expired { .. } | Erasure::Leftovers { .. } | Erasure::FormerMembers => 2,
     }
 }
 

@@ -143,7 +143,7 @@ impl RetainedMessages {
                 own.map(|(topic, _)| topic.clone()).collect()
             }
             Erasure::Expired { until_ms } => return self.expire(*until_ms, changed),
-            Erasure::Leftovers { .. } => Vec::new(),
+            Erasure::Leftovers { .. } | Erasure::FormerMembers => Vec::new(),
         };
         for topic in topics {
             if self.remove(topic.as_str()) {

@@ -146,7 +146,10 @@ impl Schedule {
                 (Position::START..=Position(u64::MAX), None, Some(user))
             }
             // The expiry of a scheduled message counts from its publication.
-            Erasure::Sender(_) | Erasure::Expired { .. } | Erasure::Leftovers { .. } => return,
+            Erasure::Sender(_)
+            | Erasure::Expired { .. }
+            | Erasure::Leftovers { .. }
+            | Erasure::FormerMembers => return,
         };
         let is_named = |it: Archived<'_>| {
             topic.is_some_and(|topic| topic.as_str().as_bytes() == it.topic)

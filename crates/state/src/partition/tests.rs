@@ -224,6 +224,7 @@ impl Replica {
                 assert_eq!(needed(&twin), needed(&self.state), "{name}");
             }
         }
+        self.check_shards(&rows);
         for Row { key, value } in self.state.take_changed() {
             match value {
                 Some(value) => self.checkpoint.insert(key, value),
@@ -244,6 +245,25 @@ impl Replica {
             "changed rows add up"
         );
         answer
+    }
+
+    /// The shards have all sharded rows, and the splices lead to them from the checkpoint.
+    fn check_shards(&mut self, rows: &BTreeMap<Vec<u8>, RowValue>) {
+        for (key, edit) in self.state.take_edits() {
+            if let (Some(splices), Some(new)) = (edit.splices, rows.get(&key)) {
+                let mut value = self.checkpoint[&key].clone().bytes().unwrap();
+                for it in splices {
+                    value.splice(it.offset..it.offset + it.removed, it.inserted);
+                }
+                assert_eq!(RowValue::Bytes(value), *new);
+            }
+        }
+        let shard_of = TopicMemberships::SHARDED.shard_of;
+        let sharded = Vec::from_iter(rows.iter().filter_map(|it| Some((shard_of(it.0)?, it))));
+        for shard in Shard::all() {
+            let expected = sharded.iter().filter(|it| it.0 == shard).map(|it| it.1);
+            assert!(expected.eq(&sorted(self.state.rows_of_shard(shard))));
+        }
     }
 
     fn attach(&mut self, stream: NodeIncarnation, seq: u64, id: &'static str) -> Attached {

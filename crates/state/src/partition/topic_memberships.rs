@@ -10,6 +10,7 @@ mod markers;
 mod member_partitions;
 mod page;
 mod session_partitions;
+mod shards;
 mod users;
 
 use std::collections::BTreeMap;

@@ -29,6 +29,9 @@ pub enum Erasure {
         /// Whether the disk work for this and all earlier erasures begins at once.
         is_urgent: bool,
     },
+    /// As leftovers that are not urgent, including the memberships that have ended. It follows the
+    /// erasure of a topic, whose members are in all partitions. Since data format 7.
+    FormerMembers,
 }
 
 /// Erasures of one partition, indexed by what they hide. Cheap to clone.
@@ -70,6 +73,7 @@ layout! {
         3 => Sender(user: read_compact),
         4 => Leftovers { is_urgent },
         5 => Expired { until_ms },
+        6 => FormerMembers,
     }
 }
 
@@ -90,7 +94,10 @@ impl Erasure {
     /// Whether it can hide a message that would be visible otherwise.
     #[must_use]
     pub const fn names_messages(&self) -> bool {
-        !matches!(self, Self::Expired { .. } | Self::Leftovers { .. })
+        !matches!(
+            self,
+            Self::Expired { .. } | Self::Leftovers { .. } | Self::FormerMembers
+        )
     }
 
     /// Whether it stays pending until old history is rewritten too, from data format 6 on. A flush does, so that it waits for that.
@@ -102,13 +109,19 @@ impl Erasure {
         )
     }
 
+    /// Whether it also removes the memberships that have ended from the disks.
+    #[must_use]
+    pub const fn clears_memberships(&self) -> bool {
+        self.is_deferrable() || matches!(self, Self::FormerMembers)
+    }
+
     /// The approximate memory that it takes while it is pending, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let name = match self {
             Self::Message(topic, _) | Self::Topic(topic) => topic.as_str().len(),
             Self::Sender(user) => user.len(),
-            Self::Expired { .. } | Self::Leftovers { .. } => 0,
+            Self::Expired { .. } | Self::Leftovers { .. } | Self::FormerMembers => 0,
         };
         256 + 2 * name
     }

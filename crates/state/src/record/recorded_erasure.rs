@@ -49,7 +49,7 @@ impl RecordedErasure {
                 Erasure::Sender(Text::try_from(digest(user).as_str()).ok()?)
             }
             Erasure::Expired { .. } => erasure.clone(),
-            Erasure::Sender(_) | Erasure::Leftovers { .. } => return None,
+            Erasure::Sender(_) | Erasure::Leftovers { .. } | Erasure::FormerMembers => return None,
         };
         Some(Self {
             at,

@@ -196,6 +196,8 @@ impl Version {
     pub const LOG_END: Self = Self(7);
     /// The first entry of a Raft term has a nonce, and a checkpoint lists the recent terms.
     pub const LINEAGE: Self = Self(7);
+    /// Checkpoints write memberships to files, which the erasure of a topic clears everywhere.
+    pub const MEMBERSHIP_FILES: Self = Self(7);
     /// A node that is slow or drained can be taken out of service.
     pub const SERVICE_STATES: Self = Self(7);
     /// A sink can pause only for the rejected messages of several senders.

@@ -184,11 +184,12 @@ impl UnfinishedDataDir {
 
 /// Refuses a directory that holds anything but the remains of an unfinished restore.
 fn check_empty(path: &Path) -> Result<(), Error> {
-    const WRITTEN: [&str; 9] = [
+    const WRITTEN: [&str; 10] = [
         RESTORING_DIR,
         "log",
         "history",
         "payloads",
+        "memberships",
         "db",
         "db.new",
         "db.old",

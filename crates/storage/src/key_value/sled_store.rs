@@ -8,7 +8,8 @@ mod directories;
 mod rewrite;
 mod room;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -45,9 +46,13 @@ struct Shared {
     turnstile: Mutex<()>,
     /// Held by the rewrite that is running.
     rewriting: Mutex<()>,
+    /// The keys that a rewrite leaves out, each range with the name of its tree.
+    abandoned: Mutex<HashSet<(String, Keys)>>,
     usage: Mutex<StoreUsage>,
     is_closing: AtomicBool,
 }
+
+type Keys = Range<Vec<u8>>;
 
 /// A change of the tree with this name.
 #[derive(Debug)]
@@ -91,6 +96,7 @@ impl SledStore {
             changing: Mutex::default(),
             turnstile: Mutex::default(),
             rewriting: Mutex::default(),
+            abandoned: Mutex::default(),
             usage: Mutex::default(),
             is_closing: AtomicBool::new(false),
         });
@@ -193,6 +199,10 @@ impl KeyValue for SledStore {
         if let Some(handle) = self.handles.lock().remove(name) {
             handle.is_dropped.store(true, Ordering::Release);
         }
+        self.shared
+            .abandoned
+            .lock()
+            .retain(|(tree, _)| tree != name);
         self.shared.change(Change::Drop(name.to_owned()), || Ok(()))
     }
 
@@ -203,6 +213,10 @@ impl KeyValue for SledStore {
 
     fn rewrite(&self) -> Result<(), Error> {
         rewrite::run(&self.shared)
+    }
+
+    fn has_abandoned_rows(&self) -> bool {
+        !self.shared.abandoned.lock().is_empty()
     }
 
     fn has_found_no_room(&self) -> bool {
@@ -261,5 +275,13 @@ impl Tree for SledTree {
         let exists = || self.find(&self.shared.database()).map(drop);
         let change = Change::Apply(self.name.clone(), batch);
         self.shared.change(change, exists)
+    }
+
+    fn abandon(&self, keys: Keys) {
+        // Under the lock, so that a concurrent drop cannot leave the range to a later tree.
+        let mut abandoned = self.shared.abandoned.lock();
+        if !self.is_dropped.load(Ordering::Acquire) {
+            abandoned.insert((self.name.clone(), keys));
+        }
     }
 }

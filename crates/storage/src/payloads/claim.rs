@@ -108,6 +108,16 @@ impl Claim {
         }
     }
 
+    /// Waits while the data directory is missing. A moved one is complete, and must stay so.
+    pub(super) fn await_data_dir(&self) -> Result<(), Error> {
+        let inspect = || self.dir.0.disk.free_bytes(self.dir.parent());
+        while inspect().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            std::thread::sleep(LOOK_EVERY);
+            self.check()?;
+        }
+        Ok(())
+    }
+
     /// Repeats an operation while the node is short of disk space or file descriptors, until the claim ends. An error would stop the
     /// replica, whose checkpoints are what frees the log.
     pub(super) fn insist<T>(&self, act: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
@@ -119,7 +129,7 @@ impl Claim {
                         continue;
                     }
                     if !std::mem::replace(&mut has_waited, true) {
-                        tracing::warn!(%error, "checkpoints are paused until queued messages can be written; free some space");
+                        tracing::warn!(%error, "checkpoints are paused until their files can be written; free some space");
                     }
                     std::thread::sleep(LOOK_EVERY);
                     self.check()?;

@@ -229,15 +229,7 @@ impl PayloadFiles {
         let (number, path) = (self.next, claim.path(self.next));
         self.next += 1;
         self.files.insert(number, Usage::default());
-        let file = claim.insist(|| {
-            let disk = &dir.0.disk;
-            let file = disk
-                .create_dir(&dir.0.path)
-                .and_then(|()| disk.create(&path));
-            let file = file.map_err(Error::io("create", &path))?;
-            dir.sync(dir.parent())?;
-            dir.sync(&dir.0.path).map(|()| file)
-        })?;
+        let file = claim.insist(|| dir.create(&path))?;
         Ok(unsynced(number, file, 0))
     }
 

@@ -17,7 +17,7 @@ const BLACKOUT: Kind = |it, _, _| {
 };
 const FAIL_RECEIVER: Kind = |_, _, _| Some(Fault::FailReceiver);
 
-const KINDS: [Kind; 28] = [
+const KINDS: [Kind; 29] = [
     |_, node, _| Some(Fault::Stop(node)),
     |_, node, _| Some(Fault::Kill(node)),
     |it, _, _| Some(Fault::KillAt(it.pick(&POINTS).into())),
@@ -25,6 +25,11 @@ const KINDS: [Kind; 28] = [
     |it, node, _| {
         let in_sync = it.rng.u32(..6);
         Some(Fault::PowerLoss { node, in_sync })
+    },
+    |it, _, _| {
+        let point = it.pick(&["shards.written", "shards.committed"]);
+        let erases_soon = it.plan.settings["cluster.erase_within"] == "10s";
+        (it.plan.has_access && erases_soon).then(|| Fault::MembershipFiles(point.into()))
     },
     BLACKOUT,
     |_, node, _| Some(Fault::Freeze(node)),
@@ -176,6 +181,8 @@ impl Generator {
         self.rng.shuffle(&mut directories);
         directories.truncate(self.rng.usize(1..=3));
         let stops = self.one_in(2);
+        // It may be empty, so it is never the only one.
+        directories.push("memberships".into());
         Fault::DeleteFiles { directories, stops }
     }
 

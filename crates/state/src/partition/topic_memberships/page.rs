@@ -13,11 +13,11 @@ use std::ops::Range;
 use magpie_codec::{QoS, Text, TopicFilter};
 
 use crate::{
-    DecodeError, Marker, MembershipOptions, MembershipStart, PartitionId, Position,
+    DecodeError, Marker, MembershipOptions, MembershipStart, PartitionId, Position, Splice,
     TopicMembership, VisibleHistory,
 };
 
-/// A longer page is split, unless it has only one membership. A marker rewrites its page. All replicas must use the same value.
+/// A longer page is split, unless it has only one membership. All replicas must use the same value.
 const BYTES_MAX: usize = 4096;
 
 // The flags. The QoS is in the two lowest bits.
@@ -92,8 +92,8 @@ impl Page {
         self.entries().next().map_or(&[], |it| it.filter)
     }
 
-    /// Adds or replaces a membership, or removes it if `terms` is `None`. Returns whether the page had it.
-    pub(super) fn put(&mut self, filter: &str, terms: Option<&Terms>) -> bool {
+    /// Adds or replaces a membership, or removes it if `terms` is `None`.
+    pub(super) fn put(&mut self, filter: &str, terms: Option<&Terms>) -> Splice {
         let (mut new, old) = (Vec::new(), self.range_of(filter.as_bytes()));
         if let Some(terms) = terms {
             put_slice(&mut new, filter.as_bytes());
@@ -107,7 +107,11 @@ impl Page {
                     .into()
             }
         }
-        !old.is_empty()
+        Splice {
+            offset: old.start,
+            removed: old.len(),
+            inserted: new,
+        }
     }
 
     /// Takes the second half of a page that is too long.

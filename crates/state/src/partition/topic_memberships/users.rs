@@ -16,7 +16,7 @@ use crate::partition::sorted::Sorted;
 use crate::partition::{Changed, table};
 use crate::record::{put_terms, read_terms};
 use crate::wire::{finish, put_text, read_filter, read_text, read_u32};
-use crate::{DecodeError, FilterHash};
+use crate::{DecodeError, FilterHash, Row, RowEdit, RowEdits};
 
 /// User numbers differ between replicas. No answer or row depends on them.
 #[derive(Debug, Default)]
@@ -32,6 +32,8 @@ pub(super) struct Users {
     unsorted: Option<Vec<Member>>,
     /// The number of memberships.
     count: usize,
+    /// How pages have changed since the last checkpoint.
+    pub(super) edits: RowEdits,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -46,7 +48,7 @@ pub(super) struct User {
     /// Ordered by their filters. None is empty.
     pages: SmallVec<[Page; 1]>,
     pub(super) count: u32,
-    /// The checksum of the name. A digest selects its few users by it.
+    /// The checksum of the name. A digest selects its few users by it, and so does a shard.
     pub(super) checksum: u32,
     /// Whether its rows are its pages. Only then are these the same on all replicas.
     pub(super) is_paged: bool,
@@ -108,7 +110,8 @@ impl Users {
         changed: Option<&mut Changed>,
     ) {
         let number = self.find(name).unwrap_or_else(|| self.add(name, is_paged));
-        if !self.slots[number as usize].put(filter, Some(terms), changed) {
+        let changes = changed.map(|changed| (changed, &mut self.edits));
+        if !self.slots[number as usize].put(filter, Some(terms), changes) {
             self.count_in(number, FilterHash::of(filter));
         }
     }
@@ -124,7 +127,7 @@ impl Users {
         let (slots, hash) = (&mut self.slots, FilterHash::of(filter).0);
         self.members.remove(|it| it.cmp(slots, hash, name).is_lt());
         let user = &mut slots[number as usize];
-        user.put(filter, None, Some(changed));
+        user.put(filter, None, Some((changed, &mut self.edits)));
         user.count -= 1;
         self.count -= 1;
         if user.count == 0 {
@@ -333,8 +336,20 @@ impl User {
         paged.iter().map(|it| self.page_key(it.id)).chain(single)
     }
 
+    pub(super) fn page_rows(&self) -> impl Iterator<Item = Row> {
+        self.pages.iter().map(|page| Row {
+            key: self.page_key(page.id),
+            value: Some(page.bytes().to_vec().into()),
+        })
+    }
+
     /// Adds, replaces or removes a membership. Returns whether it existed.
-    fn put(&mut self, filter: &str, terms: Option<&Terms>, changed: Option<&mut Changed>) -> bool {
+    fn put(
+        &mut self,
+        filter: &str,
+        terms: Option<&Terms>,
+        changes: Option<(&mut Changed, &mut RowEdits)>,
+    ) -> bool {
         if self.pages.is_empty() {
             self.pages.push(Page::default());
         }
@@ -343,19 +358,28 @@ impl User {
             self.pages.iter().map(|it| it.id + 1).max().unwrap_or(0),
         );
         let page = &mut self.pages[at];
-        let (id, existed) = (page.id, page.put(filter, terms));
+        let id = page.id;
+        let old_bytes = page.bytes().len();
+        let splice = page.put(filter, terms);
+        let existed = splice.removed > 0;
         let second = page.split(next_id);
-        let ids = [Some(id), second.as_ref().map(|it| it.id)];
+        let is_split = second.is_some();
         match second {
             Some(second) => self.pages.insert(at + 1, second),
             None if page.bytes().is_empty() => drop(self.pages.remove(at)),
             None => {}
         }
-        match changed {
-            Some(changed) if self.is_paged => {
-                changed.extend(ids.into_iter().flatten().map(|id| self.page_key(id)))
+        match changes {
+            Some((changed, edits)) if self.is_paged => {
+                let edit = edit_of(self.page_key(id), old_bytes, changed, edits);
+                edit.removes_name |= terms.is_none();
+                edit.push(splice);
+                if is_split {
+                    edit.splices = None;
+                    edit_of(self.page_key(next_id), 0, changed, edits).splices = None;
+                }
             }
-            Some(changed) => drop(changed.insert(self.membership_key(filter))),
+            Some((changed, _)) => drop(changed.insert(self.membership_key(filter))),
             None => {}
         }
         existed
@@ -385,4 +409,23 @@ impl User {
         put_text(&mut key, &self.name);
         key
     }
+}
+
+/// Marks a page as changed, and returns its edit. `old_bytes` is its length before this change.
+fn edit_of<'a>(
+    key: Vec<u8>,
+    old_bytes: usize,
+    changed: &mut Changed,
+    edits: &'a mut RowEdits,
+) -> &'a mut RowEdit {
+    edits.entry(key).or_insert_with_key(|key| {
+        // Splices need the previous value in the checkpoint, which lacks a page that was just
+        // created or converted.
+        let is_stored = changed.insert(key.clone()) && old_bytes > 0;
+        RowEdit {
+            old_bytes,
+            splices: is_stored.then(Vec::new),
+            removes_name: false,
+        }
+    })
 }

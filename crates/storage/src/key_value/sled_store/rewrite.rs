@@ -98,10 +98,15 @@ pub(super) fn run(shared: &Shared) -> Result<(), Error> {
     clean_up(shared)?;
     shared.directories.check_movable()?;
     check_space(shared, COPY_FACTOR * shared.database().live_bytes())?;
+    let began = Instant::now();
+    let abandoned = shared.abandoned.lock().clone();
     let (to_copy, changes) = sync_channel(QUEUED_MAX);
     let rewritten = Rewrite { shared, changes }.run(to_copy);
     let cleaned_up = clean_up(shared);
+    shared.usage.lock().rewrite_time += began.elapsed();
     rewritten.and(cleaned_up)?;
+    // A range that was abandoned meanwhile may have been copied.
+    shared.abandoned.lock().retain(|it| !abandoned.contains(it));
     shared.usage.lock().rewrites += 1;
     Ok(())
 }
@@ -193,6 +198,10 @@ impl<'a> Rewrite<'a> {
                 && batch.len() < BATCH_KEYS
                 && let Some((key, value)) = read(rows.next().transpose())?
             {
+                if let Some(end) = self.end_of_abandoned(name, &key) {
+                    rows = tree.range(sled::IVec::from(end)..=last.clone());
+                    continue;
+                }
                 // sled evicts pages only after many accesses, and a scan makes one for each page. Without more, it would keep thousands.
                 for _ in 0..value.len().div_ceil(BYTES_PER_ACCESS) {
                     read(tree.get(&key).map(|_| None))?;
@@ -214,6 +223,14 @@ impl<'a> Rewrite<'a> {
                 change.make(copy)?;
             }
         }
+    }
+
+    /// The end of the abandoned range that has this key, if there is one.
+    fn end_of_abandoned(&self, name: &str, key: &[u8]) -> Option<Vec<u8>> {
+        let abandoned = self.shared.abandoned.lock();
+        let mut ranges = abandoned.iter().filter(|it| it.0 == name).map(|it| &it.1);
+        let range = ranges.find(|it| (&it.start[..]..&it.end[..]).contains(&key))?;
+        Some(range.end.clone())
     }
 
     /// Takes the lock that changes need, and leaves none in the queue. Its holder may be waiting for the queue or for disk space.

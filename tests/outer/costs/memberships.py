@@ -1,0 +1,74 @@
+"""The bytes that one node with 40,000 users writes to its disk for a delete and for a marker."""
+
+import contextlib
+import re
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from chats.rig import call, join, marker_path, send, started
+from nodes import Node
+from report import check
+from table import Row
+
+USERS = 40_000
+CHATS_PER_USER = 50
+MEMBERS = 10
+MARKERS = 5_000
+# Every group that has changed writes a checkpoint in this time.
+CHECKPOINT_S = 32
+
+
+def membership_bytes(magpie: Path) -> Iterator[Row]:
+    with started(magpie, 1) as cluster, ThreadPoolExecutor(16) as pool:
+        node = cluster.nodes[0]
+        list(pool.map(lambda first: add_users(node, range(first, first + 100)), range(0, USERS, 100)))
+        readers = range(0, USERS, USERS // MARKERS)
+        ids = list(pool.map(lambda user: send(node, chat(user, 0)), readers))
+        deleted = send(node, "chat/deleted")
+        call(node, "POST", "/erasures/flush")
+
+        state, log = written(node)
+        call(node, "DELETE", f"/messages/chat%2Fdeleted/{deleted}")
+        call(node, "POST", "/erasures/flush")
+        state_after, log_after = written(node)
+        yield Row("written for one deleted message, with 40,000 users", (state_after - state) / 1e6, "MB", at_most=9)
+        yield Row("the same in the log, which fills new segments for any number of users", (log_after - log) / 1e6, "MB")
+
+        list(pool.map(lambda user, read: call(node, "PUT", marker_path(name(user), chat(user, 0)), {"read": read}), readers, ids))
+        time.sleep(CHECKPOINT_S)
+        per_marker = (written(node)[0] - state_after) / MARKERS
+        check(per_marker > 50, f"no checkpoint has the markers: {per_marker} bytes were written for each")
+        yield Row("written to the store and its files per marker", per_marker / 1e3, "kB", at_most=1)
+
+        node.kill()
+        node.start()
+        yield Row("restart with 40,000 users", cluster.wait_ready(), "s")
+
+
+def name(user: int) -> str:
+    return f"user-{user}"
+
+
+def chat(user: int, number: int) -> str:
+    return f"chat/group/{number:02}-{user // MEMBERS:011}"
+
+
+def add_users(node: Node, users: range) -> None:
+    join(node, [(name(user), chat(user, number)) for user in users for number in range(CHATS_PER_USER)])
+
+
+def written(node: Node) -> tuple[int, int]:
+    """The bytes that the process has written to files so far: outside the log, and by its threads."""
+    def of(task: Path) -> int:
+        return int(re.findall(r"(?m)^write_bytes: (\d+)", (task / "io").read_text())[0])
+
+    process = Path(f"/proc/{node.process.pid}")
+    log = 0
+    for task in (process / "task").iterdir():
+        # Idle threads of the pools end at any time.
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            if "log-" in (task / "comm").read_text():
+                log += of(task)
+    return of(process) - log, log

@@ -1,0 +1,89 @@
+//! Follows two memberships into the files of all nodes and out again, with a power loss each time.
+
+use std::fs;
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::api::Request;
+use super::faults::{await_death, lose_power};
+use super::operator::await_redundancy;
+use crate::hooks::ARMED;
+use crate::machine::Machine;
+use crate::os::lock;
+use crate::record::Violation;
+use crate::story::count;
+use crate::world::World;
+
+const USER: &str = "erased-member";
+const TOPIC: &str = "erased-chat";
+
+/// The supervisor reports a node that cannot start afterwards.
+pub(super) async fn observe(world: &World, point: &str) -> Result<(), Violation> {
+    let delete = async |path: &str| Request::new("DELETE", path).insist(world).await;
+    let of_user = format!("users/{USER}/memberships/other-chat");
+    let of_topic = format!("users/other-member/memberships/{TOPIC}");
+    await_redundancy(world).await;
+
+    let join = async {
+        for path in [&of_user, &of_topic] {
+            Request::new("PUT", path)
+                .with(json!({}))
+                .insist(world)
+                .await;
+        }
+        // Its batch makes all replicas write a checkpoint.
+        delete("messages/other-chat").await;
+    };
+    tokio::join!(lose_power_at(world, point), join).0?;
+    let are_filed = || is_filed(world, USER) && is_filed(world, TOPIC);
+    world.until("memberships are in files", are_filed).await?;
+
+    delete(&format!("users/{USER}/data?messages=true")).await;
+    lose_power_at(world, point).await?;
+    let is_gone = || !is_filed(world, USER);
+    world
+        .until("an erased user leaves the files", is_gone)
+        .await?;
+
+    delete(&of_topic).await;
+    delete(&format!("messages/{TOPIC}")).await;
+    let is_gone = || !is_filed(world, TOPIC);
+    world
+        .until("an erased topic leaves the files", is_gone)
+        .await?;
+    count("check: erased names leave the files of memberships");
+    Ok(())
+}
+
+/// Cuts the power of the next node that reaches a fail point.
+async fn lose_power_at(world: &World, point: &str) -> Result<(), Violation> {
+    *lock(&ARMED) = Some(point.to_owned());
+    let dying = async {
+        loop {
+            if let Some(machine) = await_death(&world.machines).await {
+                return machine;
+            }
+        }
+    };
+    let machine = world
+        .within("a file of memberships is written", dying)
+        .await?;
+    lock(&ARMED).take();
+    lose_power(world, machine.index, 0, Duration::from_millis(100)).await;
+    await_redundancy(world).await;
+    Ok(())
+}
+
+/// Whether any node has this name in a file of memberships.
+fn is_filed(world: &World, name: &str) -> bool {
+    world.nodes().any(|Machine { disk, .. }| {
+        let files = disk.files().into_iter();
+        files
+            .filter(|it| it.starts_with("memberships"))
+            .any(|file| {
+                let content = fs::read(disk.root.join(file)).expect("a readable file");
+                content.windows(name.len()).any(|it| it == name.as_bytes())
+            })
+    })
+}
