@@ -120,7 +120,7 @@ groups:
         expr: max by (job, setting) (magpie_limit_used_ratio) >= 0.8
         labels: {severity: warning}
         annotations:
-          summary: "A partition has used {{ $value | humanizePercentage }} of its share of cluster.{{ $labels.setting }}. Raise that limit on all nodes"
+          summary: "A partition has used {{ $value | humanizePercentage }} of its share of cluster.{{ $labels.setting }}. Raise that limit with magpie ctl settings set"
       - alert: MagpieHistoryNotRepaired
         expr: max by (job, instance) (magpie_history_repair_stalled_seconds) > 120
         labels: {severity: warning}

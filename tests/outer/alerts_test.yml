@@ -158,7 +158,7 @@ tests:
         alertname: MagpieLimitNearlyReached
         exp_alerts:
           - exp_labels: {job: magpie, setting: keys_max, severity: warning}
-            exp_annotations: {summary: "A partition has used 85% of its share of cluster.keys_max. Raise that limit on all nodes"}
+            exp_annotations: {summary: "A partition has used 85% of its share of cluster.keys_max. Raise that limit with magpie ctl settings set"}
 
   - name: one rewrite of the store fails on a, and every one on b
     interval: 1m

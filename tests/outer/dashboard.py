@@ -25,7 +25,7 @@ from report import Failure, Suite, check, wait_until
 PHONES = 60
 VIEWS = (
     "overview", "clients", "client/phone-00", "subscriptions", "topics", "retained", "sessions", "users", "user/anna", "groups?user=anna", "rules", "bans", "keys",
-    "trace", "tester", "history", dashboard_history.MESSAGES, "sinks", "top",
+    "trace", "tester", "history", dashboard_history.MESSAGES, "sinks", "top", "settings",
 )
 
 
@@ -353,6 +353,7 @@ def main():
             ("history rules are added, changed and removed", dashboard_history.rules),
             ("a topic's history is paged both ways, stays text, and is erased", dashboard_history.browse_and_erase),
             ("the heaviest users are listed, and their names stay text", dashboard_pages.top),
+            ("a setting is changed after a warning", dashboard_pages.settings),
             ("a sink is tested, shows its lag and error, is paused, changed and resumed, and shows no secret", dashboard_history.sinks),
             ("a key is shown once, works, and is revoked", dashboard_keys.add_and_revoke),
             ("a read-only key gets no button that changes anything, and the login once it is revoked", dashboard_keys.read_only),

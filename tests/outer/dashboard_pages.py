@@ -61,6 +61,19 @@ def top(page, nodes):
     ctl(nodes[1], "retained", "clear", "heavy")
 
 
+def settings(page, nodes):
+    page.open("settings")
+    page.fill("Name or description contains", "cluster.message_hold_age")
+    shows(page, ["cluster.message_hold_age"])
+    page.press("Edit cluster.message_hold_age")
+    page.fill("Value", "900d")
+    page.press("Preview")
+    page.see("queued messages beyond the new limit are deleted")
+    page.press("Change")
+    page.see("set for the cluster")
+    check("900d" in ctl(nodes[1], "settings", "unset", "cluster.message_hold_age"), "the value was not set")
+
+
 def trace(page, nodes):
     page.open(f"client/{quote(MARKUP, safe='')}")
     page.follow("Trace this client")

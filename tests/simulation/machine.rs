@@ -21,6 +21,8 @@ use crate::story::{count, tell};
 pub(crate) const MQTT_PORT: u16 = 1883;
 pub(crate) const HTTP_PORT: u16 = 9883;
 const CLUSTER_PORT: u16 = 7883;
+/// The settings of the section `cluster` that plans use, and that are not cluster-wide.
+const NEEDED_IN_FILES: [&str; 2] = ["cluster.down_after", "cluster.log_hold"];
 /// The cluster secret, the API token and the secret of tokens.
 pub(crate) const SECRET: &str = "the secret of the simulated cluster";
 
@@ -91,6 +93,11 @@ impl Machine {
         let hold = settings.entry("cluster.log_hold".into());
         hold.or_insert_with(|| "0s".into());
         settings.extend(fixed.map(|(key, value)| (key.to_owned(), value)));
+        if index == plan.nodes {
+            // A node that joins gets these from its cluster.
+            settings
+                .retain(|key, _| !key.starts_with("cluster.") || NEEDED_IN_FILES.contains(&&**key));
+        }
         Self {
             settings: settings.into(),
             name,

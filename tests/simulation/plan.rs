@@ -392,6 +392,8 @@ pub(crate) enum Call {
 /// These run one at a time, and are repeated until they succeed.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Change {
+    /// Sets several cluster-wide settings to the values of this number; 0 unsets them.
+    Configure(u64),
     /// Adds an ACL rule that denies this, or removes it if it exists.
     ToggleDeny {
         user: usize,

@@ -18,7 +18,7 @@ use crate::workload::backups;
 use crate::workload::device::Device;
 use crate::workload::{
     backend, cached_device, changes, deletions, faults, moderator, other_broker, receiver,
-    rollback, teardown,
+    rollback, settings, teardown,
 };
 use crate::world::World;
 
@@ -54,6 +54,7 @@ pub(crate) async fn play(world: &Rc<World>) -> Result<(), Violation> {
     world
         .within("a read of metrics", deletions::check_alarms(world))
         .await??;
+    settings::check(world, |_| true).await;
     rollback::none_is_imagined(world)?;
     count_metrics(world).await;
     let Some(seconds) = world.plan.empty_within_s else {

@@ -25,6 +25,7 @@ pub(crate) mod receiver;
 mod refill;
 pub(crate) mod rollback;
 mod session;
+pub(crate) mod settings;
 mod slips;
 mod slowness;
 pub(crate) mod teardown;

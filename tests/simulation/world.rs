@@ -17,6 +17,7 @@ use crate::plan::Plan;
 use crate::record::{Record, Violation};
 use crate::workload::backups::Backups;
 use crate::workload::changes::Denials;
+use crate::workload::settings::Configured;
 use crate::{check, hooks, scenario};
 
 /// The host of all devices, backends and the sink's receiver.
@@ -48,6 +49,7 @@ pub(crate) struct World {
     pub(crate) fault_turn: RwLock<()>,
     /// Held by each [`Change`](crate::plan::Change).
     pub(crate) change_turn: Mutex<Denials>,
+    pub(crate) configured: Configured,
     /// Held shared while the devices with a cache must be offline.
     pub(crate) cache_pause: RwLock<()>,
     pub(crate) backups: RefCell<Backups>,
@@ -88,6 +90,7 @@ pub(crate) fn run(plan: Plan) -> Vec<Violation> {
         acknowledged: Notify::new(),
         fault_turn: RwLock::default(),
         change_turn: Mutex::default(),
+        configured: Configured::default(),
         cache_pause: RwLock::default(),
         backups: RefCell::default(),
         backup_turn: Mutex::default(),

@@ -26,7 +26,8 @@ use counters::{CERTIFICATE, CLUSTER_CERTIFICATE, RISING};
 pub(crate) use history::of_history;
 pub(crate) use limits::of_access_limits;
 pub(crate) use resources::resource_of;
-pub(crate) use settings::{export_digest, of_settings};
+pub use settings::export_digest;
+pub(crate) use settings::{of_files, of_settings};
 pub(crate) use sinks::of_sinks;
 pub(crate) use slow::of_slow_node;
 

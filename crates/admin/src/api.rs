@@ -34,6 +34,7 @@ pub mod restore;
 pub mod retained;
 mod scheduled;
 pub mod sessions;
+pub mod settings;
 pub mod sinks;
 pub mod status;
 pub mod subscriptions;
@@ -74,6 +75,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 drain::routes,
                 rebalance::routes,
                 reload::routes,
+                settings::routes,
                 upgrade::routes,
                 backup::routes,
                 restore::routes,

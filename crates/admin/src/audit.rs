@@ -21,6 +21,10 @@ pub(crate) struct Details(pub(crate) Value);
 #[derive(Clone)]
 pub(crate) struct Target(pub(crate) String);
 
+/// A response extension for a request that could change nothing, and so is not recorded.
+#[derive(Clone)]
+pub(crate) struct DryRun;
+
 /// Middleware that runs the handler and records the outcome.
 pub(crate) async fn record(
     action: &'static str,
@@ -39,6 +43,9 @@ pub(crate) async fn record(
         caller: caller.map(|Extension(caller)| caller),
     };
     let mut answer = next.run(request).await;
+    if answer.extensions().get::<DryRun>().is_some() {
+        pending.caller = None;
+    }
     if let Some(Target(target)) = answer.extensions_mut().remove() {
         pending.target = target;
     }

@@ -33,6 +33,7 @@ const FILES: &[(&str, &str)] = &files![
     "subscriptions.js",
     "retained.js",
     "sessions.js",
+    "settings.js",
     "user.js",
     "users.js",
     "rules.js",

@@ -26,12 +26,15 @@ mod peer_service;
 mod reload;
 mod route;
 mod server;
+mod settings_catalog;
 mod state;
 mod traffic;
 
+pub use alarms::export_digest;
 pub use config::{Config, Limits, Tokens};
 pub use metrics::{Metrics, MetricsError};
 pub use server::{Error, Server};
+pub use settings_catalog::{SettingDefinition, SettingsCatalog};
 
 #[cfg(test)]
 mod openapi;

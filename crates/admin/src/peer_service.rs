@@ -18,6 +18,7 @@ use crate::api::rebalance::{LoadQuery, RebalanceCommand};
 use crate::api::receivers::{ConnectedReceiversQuery, OfflineReceiversQuery};
 use crate::api::reload::ReloadCommand;
 use crate::api::resources::ResourcesQuery;
+use crate::api::settings::InstalledQuery;
 use crate::api::status::StatusQuery;
 use crate::api::subscriptions::SubscriptionsQuery;
 use crate::api::top::TopQuery;
@@ -52,6 +53,7 @@ async fn answer(state: &State, kind: &str, query: &[u8]) -> Result<Vec<u8>, Quer
         FiltersQuery::KIND => run::<FiltersQuery>(state, query).await,
         TrafficQuery::KIND => run::<TrafficQuery>(state, query).await,
         KickQuery::KIND => run::<KickQuery>(state, query).await,
+        InstalledQuery::KIND => run::<InstalledQuery>(state, query).await,
         KickUserQuery::KIND => run::<KickUserQuery>(state, query).await,
         LastSeenQuery::KIND => run::<LastSeenQuery>(state, query).await,
         LoadQuery::KIND => run::<LoadQuery>(state, query).await,

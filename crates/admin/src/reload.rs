@@ -10,7 +10,7 @@ pub type ReloadRequest = oneshot::Sender<Reloaded>;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Reloaded {
-    /// The settings whose files were reloaded.
+    /// The settings whose files were reloaded, and those whose new values were read.
     pub reloaded: Vec<String>,
     /// The settings whose files will be reloaded when the node has started.
     pub pending: Vec<String>,
@@ -18,7 +18,7 @@ pub struct Reloaded {
     pub failed: Vec<FileProblem>,
     /// Likely mistakes in files that were reloaded.
     pub warnings: Vec<FileProblem>,
-    /// The settings that have changed in the configuration file since the node started. A reload does not apply them.
+    /// The settings that have changed in the configuration file since the node started, and that a reload cannot apply.
     #[serde(default)]
     pub needs_restart: Vec<String>,
 }

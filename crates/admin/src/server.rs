@@ -148,6 +148,12 @@ impl Server {
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(measuring));
     }
 
+    /// Starts to serve the cluster-wide settings.
+    pub fn attach_settings(&self, catalog: Arc<dyn crate::SettingsCatalog>) {
+        // A server has one node.
+        let _ = self.state.catalog.set(catalog);
+    }
+
     /// Starts to report the clients too.
     pub fn attach_node(&self, node: Node) {
         self.state.set_node(node);

@@ -16,6 +16,7 @@ use crate::error::ApiError;
 use crate::metrics::Metrics;
 use crate::metrics::resources::Resources;
 use crate::reload::ReloadRequest;
+use crate::settings_catalog::SettingsCatalog;
 use crate::traffic::Traffic;
 
 /// Passwords that are hashed at the same time: each takes 19 MiB.
@@ -39,6 +40,7 @@ pub(crate) struct State {
     waiting: Mutex<String>,
     cluster: OnceLock<Cluster>,
     node: OnceLock<Node>,
+    pub(crate) catalog: OnceLock<Arc<dyn SettingsCatalog>>,
     pub(crate) reloads: OnceLock<mpsc::Sender<ReloadRequest>>,
     pub(crate) drain: Drain,
     /// Limits how many passwords are hashed at once.
@@ -63,6 +65,7 @@ impl State {
             waiting: Mutex::default(),
             cluster: OnceLock::new(),
             node: OnceLock::new(),
+            catalog: OnceLock::new(),
             reloads: OnceLock::new(),
             drain: Drain::default(),
             hashing: Semaphore::new(HASHING_MAX),
@@ -107,6 +110,15 @@ impl State {
         let what = "the control group has no leader: start the nodes that are down, and try again";
         confirmed.map_err(|_| ApiError::unavailable(&what))?;
         Ok(cluster)
+    }
+
+    /// Fails until this node is a member of a cluster.
+    pub(crate) fn catalog(&self) -> Result<&dyn SettingsCatalog, ApiError> {
+        let catalog = self
+            .catalog
+            .get()
+            .ok_or_else(|| ApiError::unavailable(&STARTING))?;
+        Ok(&**catalog)
     }
 
     /// The broker. Fails until this node is a member of a cluster.

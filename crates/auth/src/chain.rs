@@ -97,15 +97,13 @@ impl Authenticator {
         policy.has_users() && self.config.order.contains(&Kind::Users)
     }
 
-    /// Whether `auth.bind_client_ids` lets an authenticated client choose its client id.
+    /// Whether `auth.bind_client_ids` would let an authenticated client choose its client id.
     #[must_use]
-    pub fn allows_client_id(&self, identity: &Identity) -> bool {
+    pub fn owns_client_id(identity: &Identity) -> bool {
         let subject = &identity.subject;
         // With a mere prefix, `ann` could take the ids of `ann-marie`.
         let owner = subject.client_id.rsplit_once('-').map(|(user, _)| user);
-        !self.config.bind_client_ids
-            || subject.is_superuser
-            || owner.is_some_and(|it| subject.username.as_deref() == Some(it))
+        subject.is_superuser || owner.is_some_and(|it| subject.username.as_deref() == Some(it))
     }
 
     /// Whether tokens are accepted, and so the method [`JWT_METHOD`](crate::JWT_METHOD).

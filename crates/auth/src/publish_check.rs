@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::header::HeaderValue;
-use magpie_codec::{Message, QoS, SENDER_PROPERTY, Text, TopicFilter, TopicName};
+use magpie_codec::{Message, QoS, SENDER_PROPERTY, Text};
 use magpie_config::Problem;
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -31,7 +31,6 @@ const ESCAPED_BYTES_MAX: usize = 6;
 pub struct PublishCheck {
     config: PublishCheckConfig,
     url: String,
-    filters: Vec<TopicFilter>,
     access: Mutex<(Web, Option<HeaderValue>)>,
     turns: Turns,
     /// Set while the service fails, so that an outage is logged once.
@@ -91,13 +90,9 @@ impl PublishCheck {
         let Some(url) = config.url.clone() else {
             return Ok(None);
         };
-        let filters = config.filters.iter();
         Ok(Some(Self {
             config: config.clone(),
             url,
-            filters: filters
-                .filter_map(|it| it.as_str().try_into().ok())
-                .collect(),
             access: Mutex::new(config.read_files()?),
             turns: Turns::new(config.concurrency),
             is_down: AtomicBool::new(false),
@@ -111,12 +106,6 @@ impl PublishCheck {
     pub fn reload(&self) -> Result<(), Problem> {
         *self.access.lock() = self.config.read_files()?;
         Ok(())
-    }
-
-    /// Whether messages to this topic are checked.
-    #[must_use]
-    pub fn covers(&self, topic: &TopicName) -> bool {
-        self.filters.iter().any(|it| it.matches(topic))
     }
 
     /// Asks the service. Returns `None` if it fails, or does not answer within the timeout, which includes the wait for a turn.
@@ -138,7 +127,7 @@ impl PublishCheck {
             self.is_down.swap(failure.is_some(), Ordering::Relaxed),
         ) {
             (Some(why), false) => {
-                warn!(why, on_failure = ?self.config.on_failure, "the service of publish_check fails")
+                warn!(why, "the service of publish_check fails")
             }
             (None, true) => info!("the service of publish_check answers again"),
             _ => {}

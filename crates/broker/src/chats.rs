@@ -48,7 +48,7 @@ impl Chats {
 
     fn require_chats(&self) -> Result<(), Failure> {
         if !self.cluster.memberships.has_chats() {
-            let error = "chats are not enabled: set cluster.chats on all nodes";
+            let error = "chats are not enabled: run magpie ctl settings set cluster.chats true";
             return Err(Failure::new(Code::NotEnabled, error));
         }
         let allowed = self.cluster.memberships.require_chats();

@@ -1,6 +1,7 @@
 //! The configuration of this crate: a section per subject.
 
 mod connection;
+mod current;
 mod history;
 mod sys_topics;
 
@@ -11,6 +12,7 @@ use crate::limits::session::SessionConfig;
 use crate::mailbox::MailboxConfig;
 pub(crate) use connection::CLOSE_TIMEOUT;
 pub use connection::ConnectionConfig;
+pub(crate) use current::CurrentConfig;
 pub use history::HistoryConfig;
 pub use sys_topics::SysTopicsConfig;
 

@@ -134,6 +134,8 @@ struct Driver {
     permissions: Option<Box<Permissions>>,
     /// Present if the client has a publish rate limit.
     rate: Option<Box<PublishRate>>,
+    /// The revision of the settings from which its rate limiters were made.
+    rates_revision: u16,
     /// The client exceeded its rate limit and is to be disconnected.
     was_too_fast: bool,
     socket: Stream,
@@ -207,7 +209,7 @@ impl Driver {
         let now = Instant::now();
         let number = node.clients.registry.next_number();
         let handle = Handle::new(number, opened.peer, &node.config.mailbox);
-        let limits = Arc::clone(&node.sessions.limits);
+        let limits = node.sessions.limits.get();
         Self {
             handle: Arc::new(handle),
             anonymity: opened.anonymity,
@@ -216,6 +218,7 @@ impl Driver {
             exchange: None,
             permissions: None,
             rate: None,
+            rates_revision: node.current.rates_revision(),
             was_too_fast: false,
             socket: opened.stream,
             decoder: Decoder::server(node.config.session.decoder_limits()),

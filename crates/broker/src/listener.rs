@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use magpie_codec::ReasonCode;
 use magpie_dial::TcpStream;
 use magpie_task::Backoff;
+use magpie_task::Live;
 use magpie_transport::{Kind, Listener, Peer, Stream, Transport, UpgradeRefusal};
 use tokio::time::timeout_at;
 use tokio_util::sync::CancellationToken;
@@ -44,7 +45,7 @@ impl Acceptor {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         let config = &shared.config.listener;
         let gate = Gate {
-            rates: ConnectRates::new(config.max_connect_rate, config.max_connect_rate_per_address),
+            rates: Live::new(connect_rates(&shared.config)),
             access: Arc::clone(&shared.access),
             metrics: Arc::clone(&shared.metrics),
         };
@@ -56,6 +57,17 @@ impl Acceptor {
             shared,
         }
     }
+
+    pub(crate) fn set_rates(&self, config: &Config) {
+        self.gate.rates.set(connect_rates(config));
+    }
+}
+
+fn connect_rates(Config { listener, .. }: &Config) -> ConnectRates {
+    ConnectRates::new(
+        listener.max_connect_rate,
+        listener.max_connect_rate_per_address,
+    )
 }
 
 /// Accepts connections until `stop` is cancelled.

@@ -14,6 +14,7 @@ use magpie_codec::{MessageId, TopicName};
 use magpie_config::Problem;
 use magpie_session::{Eviction, SubscriptionChange};
 use magpie_state::{ClientId, PartitionId};
+use magpie_task::Live;
 use magpie_transport::{BindError, Listening, Stream};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -24,7 +25,7 @@ use tracing::{error, info, warn};
 use crate::auth::access::Access;
 use crate::auth::{password_sharing, revocation};
 use crate::chats::Chats;
-use crate::config::CLOSE_TIMEOUT;
+use crate::config::{CLOSE_TIMEOUT, CurrentConfig};
 use crate::connection::{CoarseTimers, Shared, wake_paused};
 use crate::delivery::clients::Clients;
 use crate::delivery::history::Reader;
@@ -183,6 +184,18 @@ impl Node {
     /// A file is unusable. The previous contents stay in use.
     pub fn reload_publish_check(&self) -> Result<(), Problem> {
         self.0.shared.checker.reload()
+    }
+
+    /// Applies the cluster-wide settings and the rate limits of `config`. Its other values must be
+    /// those of the start.
+    pub fn reconfigure(&self, config: &Config) {
+        let shared = &self.0.shared;
+        shared.checker.reconfigure(config);
+        let limits = config.session.limits(shared.cluster.partitions());
+        shared.sessions.limits.set(limits);
+        if shared.current.set(config.clone()) {
+            self.0.acceptor.set_rates(config);
+        }
     }
 
     /// The authenticators, whose files can be reloaded.
@@ -457,7 +470,7 @@ impl Node {
         &self.0.shared.cluster
     }
 
-    /// The configuration in use.
+    /// The configuration at the start.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.0.shared.config
@@ -489,7 +502,7 @@ fn build_shared(
     Ok(Shared {
         sessions: Arc::new(Sessions {
             cluster: cluster.clone(),
-            limits: Arc::new(config.session.limits(cluster.partitions())),
+            limits: Live::new(config.session.limits(cluster.partitions())),
             access: Arc::clone(&access),
             checker: Arc::clone(&checker),
             registry: Arc::clone(&clients.registry),
@@ -512,6 +525,7 @@ fn build_shared(
         refuses_clients: AtomicBool::new(false),
         shedding: Shedding::new(cluster.clone(), Arc::clone(&clients.registry)),
         lease: cluster.health.lease.clone(),
+        current: Arc::new(CurrentConfig::new(config.clone())),
         config: Arc::new(config),
         cluster,
         metrics,
@@ -540,7 +554,14 @@ fn spawn_tasks(shared: &Shared, acceptor: &Acceptor, events: Events, stop: &Canc
     }
     task::spawn(watches().run(stop()));
     let slots = Arc::clone(&acceptor.slots);
-    let gauges = gauges::run(config(), cluster(), access(), slots, clients(), stop());
+    let gauges = gauges::run(
+        Arc::clone(&shared.current),
+        cluster(),
+        access(),
+        slots,
+        clients(),
+        stop(),
+    );
     task::spawn(gauges);
     task::spawn(Arc::clone(&shared.coarse_timers).run(stop()));
     let policy = shared.cluster.access.policy();

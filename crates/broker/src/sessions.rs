@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use magpie_cluster::Cluster;
 use magpie_session::Limits;
+use magpie_task::Live;
 use tokio::sync::Semaphore;
 
 use crate::auth::access::Access;
@@ -26,7 +27,7 @@ use crate::registry::last_seen::LastSeen;
 /// The parts of the node that attach, change and detach a stored session.
 pub(crate) struct Sessions {
     pub(crate) cluster: Cluster,
-    pub(crate) limits: Arc<Limits>,
+    pub(crate) limits: Live<Limits>,
     pub(crate) access: Arc<Access>,
     /// Checks Will Messages.
     pub(crate) checker: Arc<Checker>,

@@ -146,16 +146,21 @@ impl TopicMemberships {
         })
     }
 
-    /// Whether `cluster.chats` is set on this node.
+    /// Whether `cluster.chats` is set.
     #[must_use]
     pub fn has_chats(&self) -> bool {
-        self.partitions.config.settings.chats
+        self.partitions.config.settings.get().chats
     }
 
     /// The filters whose push events name members.
     #[must_use]
-    pub fn member_push_filters(&self) -> &[String] {
-        &self.partitions.config.settings.member_push_filters
+    pub fn member_push_filters(&self) -> Vec<String> {
+        self.partitions
+            .config
+            .settings
+            .get()
+            .member_push_filters
+            .clone()
     }
 
     /// Checks that the data format has markers.

@@ -28,7 +28,7 @@ use magpie_failpoint::wall_ms;
 use magpie_partitions::index::PartitionIndex;
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::replica_task::{Partition, propose, rounds, uncancelled};
-use magpie_partitions::{Config, Partitions};
+use magpie_partitions::{ClusterSettings, Config, Partitions};
 use magpie_state::partition::{OpenRound, PartitionCommand, PartitionState, PushCursor, PushStep};
 use magpie_state::{ClientId, PartitionId, Position, Version};
 use tokio::sync::Mutex;
@@ -51,7 +51,39 @@ const FORMAT_KNOWN_AFTER: Duration = Duration::from_secs(10);
 
 /// Publishes the push events of the partitions that this node leads, until the node stops. Call it once the cluster has formed.
 pub async fn run(partitions: Partitions, control: ControlGroup, access: Access, history: History) {
-    let (config, stop) = (Arc::clone(&partitions.config), partitions.stop.clone());
+    let config = &partitions.config;
+    let inputs = |it: &ClusterSettings| {
+        let filters = (it.push_filters.clone(), it.member_push_filters.clone());
+        (filters, it.push_interval, it.push_delay, it.is_provisional)
+    };
+    let following = async {
+        loop {
+            let settings = config.settings.get();
+            let stop = partitions.stop.child_token();
+            if let Some(push) = prepare(&partitions, &control, &access, &history, &settings) {
+                // After a change, new tasks resume from the cursors as new leaders would.
+                partitions.groups.lead(&stop, Arc::clone(&push), lead);
+                magpie_task::spawn(stop.clone().run_until_cancelled_owned(async move {
+                    tokio::join!(push.follow(), push.warn_of_old_format());
+                }));
+            }
+            while inputs(&config.settings.get()) == inputs(&settings) {
+                magpie_task::tick(LOOK_EVERY).await;
+            }
+            stop.cancel();
+        }
+    };
+    partitions.stop.run_until_cancelled(following).await;
+}
+
+/// `None` if these settings cause no events.
+fn prepare(
+    partitions: &Partitions,
+    control: &ControlGroup,
+    access: &Access,
+    history: &History,
+    settings: &ClusterSettings,
+) -> Option<Arc<Push>> {
     let parse = |texts: &[String]| {
         Vec::from_iter(
             texts
@@ -59,33 +91,22 @@ pub async fn run(partitions: Partitions, control: ControlGroup, access: Access, 
                 .filter_map(|it| TopicFilter::try_from(it.as_str()).ok()),
         )
     };
-    let (filters, member_filters) = (
-        parse(&config.all_push_filters()),
-        parse(&config.settings.member_push_filters),
-    );
-    if filters.is_empty() {
-        return;
+    let member_filters = parse(&settings.member_push_filters);
+    let filters = [parse(&settings.push_filters), member_filters.clone()].concat();
+    if filters.is_empty() || settings.is_provisional {
+        return None;
     }
-    let pace = |_| {
-        Pace::new(
-            config.settings.push_interval,
-            config.settings.push_delay,
-            Instant::now(),
-        )
-    };
-    let push = Arc::new(Push {
+    let pace = |_| Pace::new(settings.push_interval, settings.push_delay, Instant::now());
+    Some(Arc::new(Push {
         paces: partitions.all().map(pace).map(Mutex::new).collect(),
-        partitions,
-        control,
-        access,
-        history,
-        config,
+        partitions: partitions.clone(),
+        control: control.clone(),
+        access: access.clone(),
+        history: history.clone(),
+        config: Arc::clone(&partitions.config),
         filters,
         member_filters,
-    });
-    push.partitions.groups.lead(&stop, Arc::clone(&push), lead);
-    let follow = futures::future::join(push.follow(), push.warn_of_old_format());
-    stop.run_until_cancelled(follow).await;
+    }))
 }
 
 /// The settings and handles that all partitions share.
@@ -194,17 +215,17 @@ impl Leader<'_> {
         };
         let index = self.push.partitions.groups.index(self.partition)?;
         let mut round = Round::new(
-            self.push.config.settings.push_payload_bytes.as_u64() as usize,
+            self.push.config.settings.get().push_payload_bytes.as_u64() as usize,
             cursor.round.is_some(),
         );
         (round.skips_quiet, round.member_filters) = (
-            self.push.config.settings.chats,
+            self.push.config.settings.get().chats,
             self.push.member_filters().to_vec(),
         );
         let Some(upto) = self.read(&mut round, &index, after, upto).await else {
             // The age of the messages is unknown, but at least this.
             let since = *self.unreadable_since.get_or_insert_with(Instant::now);
-            let age = self.push.config.settings.push_delay + since.elapsed();
+            let age = self.push.config.settings.get().push_delay + since.elapsed();
             self.lag.set([age.as_secs()]);
             return None;
         };
@@ -260,7 +281,8 @@ impl Leader<'_> {
         let (summaries, mut after) = round.remaining(cursor.round.as_ref());
         let mut rest: &[Summary] = &summaries;
         let wait_until = Instant::now() + config.down_after + PROGRESS_SLACK;
-        let bytes_max = STEP_BYTES_MAX.min(config.settings.outbox_bytes_max.as_u64() / 4) as usize;
+        let bytes_max =
+            STEP_BYTES_MAX.min(config.settings.get().outbox_bytes_max.as_u64() / 4) as usize;
         loop {
             self.lag.set([wall_ms().saturating_sub(oldest_ms) / 1000]);
             let (is_current, has_room) = self.group.with_state(|state| {

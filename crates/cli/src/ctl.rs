@@ -29,6 +29,7 @@ mod restore_history;
 mod retained;
 mod secrets;
 mod sessions;
+mod settings;
 mod sink;
 mod status;
 pub(crate) mod table;
@@ -66,6 +67,8 @@ enum Command {
     Top,
     /// List the nodes of the cluster
     Nodes,
+    /// List or change the cluster-wide settings
+    Settings(settings::SettingsArgs),
     /// Check that all nodes have the same cluster secret
     ///
     /// Exits with 1 unless every member has the same first secret, so that the second ones can be removed. It reveals nothing about a secret.
@@ -154,6 +157,7 @@ impl CtlArgs {
             Command::Top => top::top(&node, self.json),
             Command::Nodes => nodes::nodes(&node, self.json),
             Command::Secrets => secrets::secrets(&node, self.json),
+            Command::Settings(args) => args.run(&node, self.json),
             Command::Remove(args) => args.run(&node, self.json),
             Command::Drain(args) => args.run(&node, self.json),
             Command::Undrain(args) => args.run(&node, self.json),

@@ -52,7 +52,7 @@ impl StartArgs {
         magpie_platform::process::restore_name();
         let mut config = NodeConfig::load(&self.config.layers())?;
         config.cluster.build = String::from(env!("MAGPIE_COMMIT"));
-        logging::install(config.log_format, &config.log_level)?;
+        let log_filter = logging::install(config.log_format, &config.log_level)?;
         for warning in config.outdated.iter().chain(&config.adjusted) {
             warn!("{warning}");
         }
@@ -69,6 +69,7 @@ impl StartArgs {
         let result = runtime.block_on(run_node(
             config,
             metrics,
+            log_filter,
             self.stop_with_stdin,
             self.in_memory_clients,
         ));
@@ -81,6 +82,7 @@ impl StartArgs {
 async fn run_node(
     config: NodeConfig,
     metrics: Metrics,
+    log_filter: logging::LogFilter,
     with_stdin: bool,
     in_memory_clients: usize,
 ) -> Result<(), Error> {
@@ -89,6 +91,7 @@ async fn run_node(
     let signals = Signals::install(with_stdin).map_err(|error| Error::Start(error.to_string()))?;
     let (node, handle) = Node::bind(config, metrics).await?;
     tokio::spawn(signals.forward(handle.clone(), manager.clone()));
+    tokio::spawn(log_filter.follow(handle.log_level()));
     tokio::spawn(reload_socket::serve(handle.clone()));
     if in_memory_clients > 0 {
         tokio::spawn(crate::bench::in_memory::run(

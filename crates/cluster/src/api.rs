@@ -38,6 +38,7 @@ use crate::erasure::Eraser;
 use crate::operator::fan_out::NodeQueries;
 use crate::operator::inspect::Inspector;
 use crate::scheduled::Scheduler;
+use crate::settings::SettingsStore;
 use crate::{ConfigError, Error, Fatal, Status, Submission, Submitted};
 
 /// Handle to the cluster, cheap to clone. It dereferences to the handles of the [`Features`].
@@ -85,6 +86,8 @@ pub struct Features {
     pub scheduler: Scheduler,
     /// The sessions of this node's connections.
     pub sessions: Sessions,
+    /// The cluster-wide settings.
+    pub settings: SettingsStore,
     /// Shared subscriptions.
     pub shares: Shares,
     /// Webhooks, Kafka and bridges.

@@ -12,6 +12,7 @@
 //! | `api` | the [`Cluster`] handle, which no module below names |
 //! | `backup`, `operator` | backups; operators' queries |
 //! | `erasure`, `scheduled` | the removal of erased messages from logs, stores and files; scheduled messages |
+//! | `settings` | the stored cluster-wide settings |
 //! | `permission`, `wills` | whether a scheduled message or a will is still allowed when it is due |
 
 /// For the nodes that tests of whole nodes share.
@@ -27,6 +28,7 @@ mod operator;
 mod permission;
 mod scheduled;
 mod services;
+mod settings;
 mod start;
 mod wills;
 mod withdrawal;
@@ -62,6 +64,7 @@ pub use magpie_partitions::{
     Watch, ZoneStatus, group_of,
 };
 pub use magpie_rpc::TlsFiles;
+pub use magpie_state::control::{SettingValues, SharedSettings};
 pub use magpie_storage::holder as data_dir_holder;
 pub use magpie_task::OpaqueArc;
 pub use operator::fan_out::{NodeQueries, NodeReply, QueryError, QueryHandler};
@@ -70,6 +73,7 @@ pub use operator::inspect::{Inspector, WaitingMessages};
 pub use operator::scan::OfflineSubscription;
 pub use scheduled::Scheduler;
 pub use scheduled::list::{ScheduledAt, ScheduledPage, ScheduledQuery};
+pub use settings::{SettingsStore, SettingsView};
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]

@@ -49,6 +49,7 @@ use crate::services::links::LinkService;
 use crate::services::operators::serve_operators;
 use crate::services::partitions::PartitionService;
 use crate::services::sessions::SessionService;
+use crate::settings::SettingsStore;
 use crate::wills::Wills;
 use crate::{Config, Event, Events, Fatal, StartError};
 
@@ -200,6 +201,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         ),
         memberships,
         sessions,
+        settings: SettingsStore::new(&partitions, &plane.control),
         shares: Shares::new(&partitions, &plane, feeds.clone()),
         sinks,
         subscriptions: Subscriptions::new(&partitions, &plane, feeds.clone()),

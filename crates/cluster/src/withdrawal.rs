@@ -53,6 +53,11 @@ impl Cluster {
     /// [`Error::NotProposed`] if it cannot catch up with the control group.
     pub fn confirm_routes(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
+            if self.settings.is_provisional() {
+                return Err(Error::NotProposed(
+                    "the node is waiting for the cluster's settings",
+                ));
+            }
             if self.health.lease.is_valid(std::time::Instant::now()) {
                 return Ok(());
             }

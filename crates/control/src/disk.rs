@@ -49,8 +49,8 @@ impl Limits {
         (replicas > 0).then(|| Self {
             replicas: replicas as u64,
             partitions: state.placement().len() as u64,
-            log_retain_bytes: config.settings.log_retain_bytes.as_u64(),
-            message_hold_bytes: config.settings.message_hold_bytes.as_u64(),
+            log_retain_bytes: config.settings.get().log_retain_bytes.as_u64(),
+            message_hold_bytes: config.settings.get().message_hold_bytes.as_u64(),
             budget_bytes: rules.chain(sinks).fold(0, u64::saturating_add),
         })
     }
@@ -90,7 +90,7 @@ impl Limits {
         let hold = left(0, self.budget_bytes) / 100 * PayloadFiles::LIVE_PERCENT_MIN;
         let setting = |bytes: u64| {
             format!(
-                "set cluster.message_hold_bytes to \"{}MiB\" on all nodes",
+                "set cluster.message_hold_bytes to \"{}MiB\" with magpie ctl settings set",
                 bytes / MIB
             )
         };
@@ -232,7 +232,7 @@ mod tests {
         assert_eq!(
             DEFAULTS.shortfall(20 * GIB).unwrap(),
             "has a disk of 20.0 GiB, but its limits can fill 55 GiB, and a full disk refuses all publishes: enlarge the disk, or set \
-             cluster.message_hold_bytes to \"1420MiB\" on all nodes"
+             cluster.message_hold_bytes to \"1420MiB\" with magpie ctl settings set"
         );
         for budget_bytes in [0, GIB, 17 * GIB, 500 * GIB, u64::MAX] {
             for (replicas, message_hold_bytes) in [(8, 4 * GIB), (5, u64::MAX), (1, 10 * MIB)] {

@@ -15,7 +15,7 @@ use magpie_partitions::{Event, Readiness};
 use magpie_raft::GroupId;
 use magpie_state::PartitionId;
 use magpie_storage::Space;
-use magpie_task::OpaqueArc;
+use magpie_task::{Live, OpaqueArc};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -60,6 +60,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) is_rolled_back: bool,
     /// Why the seeds keep a cluster of one from being ready.
     pub(crate) seeds_objection: Option<String>,
+    /// Why the node cannot serve with the cluster-wide settings.
+    pub(crate) settings_objection: Option<String>,
     /// By how much this node's clock is off, and what is allowed.
     pub(crate) clock_off: Duration,
     pub(crate) clock_off_max: Duration,
@@ -119,6 +121,9 @@ fn readiness(facts: &Facts<'_>) -> Readiness {
             "the control group has not registered this start yet",
         ));
     }
+    if let Some(why) = &facts.settings_objection {
+        return not(why.clone());
+    }
     let mut partitions = (0..partitions).map(PartitionId);
     if let Some(partition) = partitions.find(|number| !(facts.is_confirmed)(group_of(*number))) {
         return not(format!(
@@ -160,6 +165,7 @@ pub struct Health {
     pub(crate) renewed: watch::Sender<Option<Instant>>,
     /// Whether other nodes may have stopped waiting for this one, and it has not rejoined since.
     pub(crate) is_out: watch::Sender<bool>,
+    pub(crate) settings_objection: Arc<Live<Option<String>>>,
 }
 
 impl Health {
@@ -301,6 +307,7 @@ impl Health {
             has_lease: self.lease.is_valid(Instant::now().into_std()),
             is_rolled_back: self.announcer.registry.is_rolled_back(),
             seeds_objection: self.seed_check.seeds_objection(),
+            settings_objection: self.settings_objection(),
             clock_off: self.members.peers.clock_off(age),
             clock_off_max: CLOCK_DIFFERENCE_MAX,
             is_disk_full: self.disk.log.space() == Space::Hard,
@@ -308,6 +315,18 @@ impl Health {
             missing,
             is_confirmed,
         }
+    }
+
+    /// While there is a reason, the node is not ready.
+    pub fn object_to_settings(&self, why: Option<String>) {
+        self.settings_objection.set(why);
+    }
+
+    fn settings_objection(&self) -> Option<String> {
+        // This is read first, because it ends after an objection is made.
+        let is_waiting = self.node.config.settings.get().is_provisional;
+        let waiting = is_waiting.then(|| "the node is waiting for the cluster's settings".into());
+        Option::clone(&self.settings_objection.get()).or(waiting)
     }
 
     pub(crate) fn set_readiness(&self, now: Readiness) {
@@ -343,6 +362,7 @@ mod tests {
     fn facts(is_confirmed: &dyn Fn(GroupId) -> bool) -> Facts<'_> {
         Facts {
             waiting: None,
+            settings_objection: None,
             partitions: Some(4),
             is_announced: true,
             is_draining: false,

@@ -223,6 +223,7 @@ impl ControlPlane {
             lease: Lease::new(),
             renewed: watch::Sender::default(),
             is_out: watch::Sender::default(),
+            settings_objection: Arc::default(),
         };
         let pinger = Pinger {
             node: node.clone(),

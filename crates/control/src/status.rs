@@ -83,7 +83,7 @@ impl ControlPlane {
         partitions.sort_by_key(|(partition, _)| *partition);
         let partitions = partitions.iter().map(|(partition, group)| GroupStatus {
             holds: Some(group.with_state(|state| {
-                PartitionContents::of(state, &self.node.config.settings, count)
+                PartitionContents::of(state, &self.node.config.settings.get(), count)
             })),
             compared: self
                 .checker

@@ -3,6 +3,7 @@
 //! The struct `Settings` and its sections declare everything that can be set. Flags, environment variables, `--help` and the configuration reference
 //! are derived from them. `magpie start` and `magpie check-config` both call [`NodeConfig::load`], which reports all problems at once.
 
+pub(crate) mod cluster_wide;
 mod comparison;
 mod effective;
 mod entry;
@@ -14,6 +15,7 @@ mod node_config;
 mod problem;
 mod reference;
 mod retired;
+pub(crate) mod risk;
 pub(crate) mod rotation;
 mod secrets;
 mod settings;

@@ -23,6 +23,7 @@ pub struct Handle {
     streams: mpsc::Sender<Stream>,
     pub(crate) reloads: mpsc::Sender<ReloadRequest>,
     status: watch::Receiver<Status>,
+    log_level: watch::Receiver<String>,
     addresses: watch::Receiver<Option<Addresses>>,
 }
 
@@ -65,7 +66,7 @@ impl Handle {
         let _ = self.stops.try_send(how);
     }
 
-    /// Reloads the TLS certificates and the secrets, and reopens the audit log. A part that has not started yet reloads as soon as it has. A failure raises an alarm.
+    /// Reloads the configuration file, the TLS certificates and the secrets, and reopens the audit log. A part that has not started yet reloads as soon as it has. A failure raises an alarm.
     pub fn reload(&self) {
         // Fails only if the node has stopped, or a reload is about to begin anyway.
         let _ = self.reloads.try_send(oneshot::channel().0);
@@ -86,6 +87,12 @@ impl Handle {
     #[must_use]
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.clone()
+    }
+
+    /// The setting `log_level` and its reloads, for the caller that owns the log subscriber.
+    #[must_use]
+    pub fn log_level(&self) -> watch::Receiver<String> {
+        self.log_level.clone()
     }
 
     /// Waits until the node accepts clients, which it does from its first readiness on. `None` if it stopped before that.
@@ -115,7 +122,9 @@ pub(crate) struct Channels {
 }
 
 impl Channels {
-    pub(crate) fn new() -> (Self, mpsc::Receiver<ReloadRequest>, Handle) {
+    pub(crate) fn new(
+        log_level: watch::Receiver<String>,
+    ) -> (Self, mpsc::Receiver<ReloadRequest>, Handle) {
         let (stop_sender, receiver) = mpsc::channel(STOP_REQUESTS_MAX);
         let (reload_sender, reloads) = mpsc::channel(RELOAD_REQUESTS_MAX);
         let (stream_sender, streams) = mpsc::channel(STREAMS_MAX);
@@ -132,6 +141,7 @@ impl Channels {
             stops: stop_sender,
             streams: stream_sender,
             reloads: reload_sender,
+            log_level,
             status: channels.status.subscribe(),
             addresses: channels.addresses.subscribe(),
         };

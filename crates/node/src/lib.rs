@@ -27,6 +27,7 @@ mod error;
 mod handle;
 mod lifecycle;
 mod reload;
+mod settings;
 
 pub use error::Error;
 pub use handle::{Addresses, Handle, Status, Stop};

@@ -6,6 +6,7 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_admin::{Metrics, Server};
@@ -22,6 +23,7 @@ use tracing::{debug, error, info, warn};
 use crate::config::NodeConfig;
 use crate::handle::Channels;
 use crate::reload::{self, Reloader, Started};
+use crate::settings::{FileSettings, SettingsFollower};
 use crate::{Addresses, Error, Handle, Status, Stop};
 
 /// Time for transferring leaderships. Together with [`CLIENTS_DEADLINE`] and the clients' last packets, it stays below the ten seconds after which
@@ -50,6 +52,7 @@ pub struct Node {
     server: Server,
     /// Gives the reloader the cluster and the broker.
     started: watch::Sender<Started>,
+    file: watch::Receiver<FileSettings>,
     audit: Audit,
     channels: Channels,
     /// Aborted when the node is dropped.
@@ -72,7 +75,8 @@ impl Node {
         let listeners = config.broker.listener.addresses().into_iter();
         let mut listeners = listeners.filter_map(|(_, address)| address);
         listeners.try_for_each(check_can_bind)?;
-        let (channels, reloads, handle) = Channels::new();
+        let file = reloader.file.settings.subscribe();
+        let (channels, reloads, handle) = Channels::new(reloader.file.log_level.subscribe());
         server.attach_reloads(handle.reloads.clone());
         let (started, mut tasks) = (watch::Sender::default(), JoinSet::new());
         tasks.spawn(reloader.run(reloads, started.subscribe()));
@@ -80,6 +84,7 @@ impl Node {
             config,
             server,
             started,
+            file,
             audit,
             channels,
             tasks,
@@ -151,9 +156,14 @@ impl Node {
     async fn run_broker(&mut self, cluster: &Cluster, events: Events) -> Result<(), Error> {
         let (config, audit) = (self.config.broker.clone(), self.audit.clone());
         let broker = Broker::start(config, cluster.clone(), events, audit).map_err(Error::start)?;
+        let settings = SettingsFollower::new(&self.config, &broker, &self.audit, self.file.clone());
+        self.tasks.spawn(Arc::clone(&settings).run());
+        self.server.attach_settings(settings.clone());
         self.server.attach_node(broker.clone());
-        self.started
-            .send_modify(|it| it.broker = Some(broker.clone()));
+        self.started.send_modify(|it| {
+            it.broker = Some(broker.clone());
+            it.settings = Some(settings);
+        });
 
         let (server, channels) = (&self.server, &mut self.channels);
         let result = tokio::select! {

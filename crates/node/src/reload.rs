@@ -1,12 +1,12 @@
-//! Reloads certificates and secrets while a node runs: all of them on request, and some when their files change.
+//! Reloads settings, certificates and secrets while a node runs: all of them on request, and some when their files change.
 //!
 //! One task does all reloads, in turn. Each [`Part`] is reloaded as a whole or keeps its previous value. A failure sets `magpie_reload_failed`, and
 //! so raises an alarm, until a later reload succeeds.
 
+mod config_file;
 mod part;
 mod watch;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_admin::api::reload::{FileProblem, ReloadRequest, Reloaded};
@@ -17,13 +17,11 @@ use metrics::{counter, describe_counter, describe_gauge, gauge};
 use tokio::sync::mpsc;
 use tracing::{error, warn};
 
-use crate::config::{NodeConfig, StartValues};
+use crate::config::NodeConfig;
+use config_file::ConfigFile;
 pub(crate) use part::Started;
 use part::{Outcome, Part};
 use watch::{Change, Watch};
-
-/// The settings that the cluster stores when it forms.
-const FIXED: [&str; 3] = ["direct_filters", "partitions", "replication_factor"];
 
 /// The pause between two reads of the watched files.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
@@ -31,7 +29,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// Everything that a node can reload.
 pub(crate) struct Reloader {
     entries: Vec<Entry>,
-    start_values: Arc<StartValues>,
+    pub(crate) file: ConfigFile,
 }
 
 struct Entry {
@@ -74,7 +72,7 @@ impl Reloader {
         }
         Self {
             entries,
-            start_values: Arc::clone(&config.start_values),
+            file: ConfigFile::new(config),
         }
     }
 
@@ -135,40 +133,8 @@ impl Reloader {
                 Outcome::NotStarted => report.pending.extend(settings),
             }
         }
-        self.compare_settings(&mut report).await;
+        self.file.reload(started, &mut report).await;
         report
-    }
-
-    /// A reload applies no setting, which an operator who has just edited one would assume.
-    async fn compare_settings(&self, report: &mut Reloaded) {
-        let start_values = Arc::clone(&self.start_values);
-        match tokio::task::spawn_blocking(move || start_values.changed()).await {
-            Ok(Ok(mut changed)) => {
-                for setting in changed.extract_if(.., |it| FIXED.contains(&it.as_str())) {
-                    let message =
-                        "is fixed when the cluster forms, so not even a restart applies the change"
-                            .to_owned();
-                    warn!("{setting} {message}");
-                    report.warnings.push(FileProblem { setting, message });
-                }
-                if !changed.is_empty() {
-                    warn!(
-                        settings = changed.join(", "),
-                        "changed settings take effect only after a restart"
-                    );
-                }
-                report.needs_restart = changed;
-            }
-            Ok(Err(problems)) => report.warnings.extend(problems.iter().map(|problem| {
-                warn!("the next start will fail: {problem}");
-                FileProblem {
-                    setting: "config".to_owned(),
-                    message: format!("the next start will fail: {problem}"),
-                }
-            })),
-            // The task fails only when the runtime is shutting down.
-            Err(_) => {}
-        }
     }
 }
 

@@ -15,6 +15,7 @@ use magpie_rpc::{NodeTls, TlsError, TlsFiles};
 use magpie_state::control::{Settings, Zones};
 use magpie_state::partition::PartitionLimits;
 use magpie_state::{ClusterId, MembershipLimits, Version};
+use magpie_task::Live;
 use settings::{ClusterSettings, WILL_WAIT};
 
 /// Bounds the work of a retention round, which evaluates every rule.
@@ -71,10 +72,6 @@ pub struct Config {
     pub down_after: Duration,
     /// The longest wait for a commit. Default 10 s.
     pub publish_deadline: Duration,
-    /// The time within which expired messages are removed from all disks. It also bounds `cluster.erase_within`. Default 24 h.
-    pub expire_within: Duration,
-    /// The time within which erased topics and users leave old history files. Zero means `cluster.erase_within`, which is the default.
-    pub erase_old_within: Duration,
     /// The most history files that stay open. Default 256.
     pub history_files_max: u64,
     /// The memory for the indexes of history files. Default 64 MiB.
@@ -86,7 +83,7 @@ pub struct Config {
     /// The rate at which they are read. Default 8 MiB/s.
     pub verify_bytes_per_s: u64,
     /// The section `[cluster]`. Its timeouts take effect only through [`derive_timeouts`](Self::derive_timeouts).
-    pub settings: ClusterSettings,
+    pub settings: Live<ClusterSettings>,
     /// The limit on bytes queued in one link to a peer, or in one stream into a partition. Default 16 MiB.
     pub queue_bytes: usize,
 }
@@ -139,14 +136,12 @@ impl Default for Config {
             quorum_lost_after: Duration::from_millis(1500),
             down_after: Duration::from_secs(10),
             publish_deadline: Duration::from_secs(10),
-            expire_within: Duration::from_secs(86_400),
-            erase_old_within: Duration::ZERO,
             history_files_max: 256,
             history_index_bytes: 64 << 20,
             copy_bytes_per_s: 64 << 20,
             verify_every: Duration::from_secs(7 * 86_400),
             verify_bytes_per_s: 8 << 20,
-            settings: ClusterSettings::default(),
+            settings: Live::default(),
             queue_bytes: 16 << 20,
         }
     }
@@ -168,22 +163,23 @@ impl Config {
 
     /// The limits of one partition in a cluster with `partitions` partitions.
     pub fn limits(&self, partitions: u16) -> PartitionLimits {
+        let settings = self.settings.get();
         let share = |limit: u64| limit.div_ceil(u64::from(partitions.max(1)));
         PartitionLimits {
-            sessions_max: share(self.settings.sessions_max),
-            outbox_bytes_max: self.settings.outbox_bytes_max.as_u64(),
-            retained_max: share(self.settings.retained_max),
-            retained_bytes_max: share(self.settings.retained_bytes_max.as_u64()),
-            keys_max: share(self.settings.keys_max),
+            sessions_max: share(settings.sessions_max),
+            outbox_bytes_max: settings.outbox_bytes_max.as_u64(),
+            retained_max: share(settings.retained_max),
+            retained_bytes_max: share(settings.retained_bytes_max.as_u64()),
+            keys_max: share(settings.keys_max),
         }
     }
 
     /// The limits on topic memberships in a cluster with `partitions` partitions.
     pub fn membership_limits(&self, partitions: u16) -> MembershipLimits {
+        let settings = self.settings.get();
         MembershipLimits {
-            user_max: self.settings.user_memberships_max,
-            partition_max: self
-                .settings
+            user_max: settings.user_memberships_max,
+            partition_max: settings
                 .memberships_max
                 .div_ceil(u64::from(partitions.max(1))),
         }
@@ -233,6 +229,7 @@ impl Config {
     /// Validates the settings and returns all errors.
     #[must_use]
     pub fn problems(&self) -> Vec<ConfigError> {
+        let settings = self.settings.get();
         let mut problems = Vec::new();
         let mut problem = |key, text: &str| {
             problems.push(ConfigError {
@@ -270,30 +267,29 @@ impl Config {
             problem(error.key, &error.problem);
         }
         push::check(self, &mut problem);
-        if !(1..=USER_MEMBERSHIPS_MAX).contains(&self.settings.user_memberships_max) {
+        if !(1..=USER_MEMBERSHIPS_MAX).contains(&settings.user_memberships_max) {
             problem("user_memberships_max", "must be 1 to 25000");
         }
         for (key, time) in [
-            ("erase_within", self.settings.erase_within),
-            ("history.expire_within", self.expire_within),
-            ("delay_max", self.settings.delay_max),
+            ("erase_within", settings.erase_within),
+            ("history.expire_within", settings.expire_within),
+            ("delay_max", settings.delay_max),
         ] {
             if time < Duration::from_secs(1) {
                 problem(key, "must be at least 1s");
             }
         }
-        if !(Duration::from_millis(10)..=Duration::from_secs(60)).contains(&self.settings.will_wait)
-        {
+        if !(Duration::from_millis(10)..=Duration::from_secs(60)).contains(&settings.will_wait) {
             problem("will_wait", "must be 10ms to 1m");
-        } else if self.settings.will_wait > WILL_WAIT.max(self.publish_deadline / 2) {
+        } else if settings.will_wait > WILL_WAIT.max(self.publish_deadline / 2) {
             problem(
                 "will_wait",
                 "must be at most half of session.publish_deadline, which limits the wait for CONNACK; raise that too",
             );
         }
-        if !self.erase_old_within.is_zero()
+        if !settings.erase_old_within.is_zero()
             && !(self.erasure_deadline()..=Duration::from_secs(366 * 86_400))
-                .contains(&self.erase_old_within)
+                .contains(&settings.erase_old_within)
         {
             problem(
                 "history.erase_old_within",
@@ -323,22 +319,22 @@ impl Config {
         {
             problem("history.verify_every", "must be 0s, or 1s to 366d");
         }
-        if self.settings.membership_routes_max == 0 {
+        if settings.membership_routes_max == 0 {
             problem("membership_routes_max", "must be at least 1");
         }
-        if self.settings.share_window == 0 {
+        if settings.share_window == 0 {
             problem("share_window", "must be at least 1");
         }
-        if self.settings.outbox_bytes_max.as_u64() < OUTBOX_BYTES_MIN {
+        if settings.outbox_bytes_max.as_u64() < OUTBOX_BYTES_MIN {
             problem(
                 "outbox_bytes_max",
                 "must be at least 64KiB; this limit cannot be disabled",
             );
         }
-        if self.settings.retention.len() > RETENTION_RULES_MAX {
+        if settings.retention.len() > RETENTION_RULES_MAX {
             problem("retention", "has too many rules: at most 64");
         }
-        for rule in &self.settings.retention {
+        for rule in &settings.retention {
             let filter = magpie_codec::TopicFilter::try_from(rule.filter.as_str());
             if !filter.is_ok_and(|filter| !filter.is_shared()) {
                 problem(

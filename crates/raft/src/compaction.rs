@@ -5,8 +5,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use magpie_state::StateMachine;
+use magpie_task::Live;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -24,6 +26,8 @@ pub(super) struct Compaction<M: StateMachine> {
     pub(super) shared: Arc<AppliedState<M>>,
     pub(super) store: LogStore,
     pub(super) config: Arc<Config>,
+    /// See [`RaftGroup::retain_log`](crate::RaftGroup::retain_log).
+    pub(super) retained: Arc<Live<(u64, Duration)>>,
     /// See [`GroupParts::hold`](crate::GroupParts::hold).
     pub(super) hold: Arc<AtomicU64>,
 }
@@ -68,9 +72,10 @@ impl<M: StateMachine> Compaction<M> {
     /// The last index that may be purged now; `None` if there is nothing to purge.
     fn purge_upto(&self) -> Option<u64> {
         let growth = self.store.growth();
-        let settled = growth.settled(self.config.log_retain_bytes, self.config.log_retain);
+        let (bytes, age) = *self.retained.get();
+        let settled = growth.settled(bytes, age);
         let settled = settled.map(|settled| {
-            let bound = log_hold::purge_bound(&self.store, &self.config).unwrap_or(u64::MAX);
+            let bound = log_hold::purge_bound(&self.store, &self.config, bytes).unwrap_or(u64::MAX);
             magpie_failpoint::case!("the log is held for a member", bound < settled);
             settled.min(bound)
         });

@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use magpie_rpc::Channels;
 use magpie_state::{LogExcerpt, NodeId, StateMachine, Version};
 use magpie_storage::{GroupId, Log};
-use magpie_task::OpaqueArc;
+use magpie_task::{Live, OpaqueArc};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{Fatal, RaftError};
 use openraft::{ConfigError, Instant as _, ServerState};
@@ -130,6 +130,7 @@ pub(super) struct RunningGroup<M: StateMachine> {
     pub(super) store: LogStore,
     registry: Registry,
     config: Arc<Config>,
+    retained: Arc<Live<(u64, Duration)>>,
     format: ClusterFormat,
     reads: ReadQueue,
     inflight: Arc<Semaphore>,
@@ -219,7 +220,9 @@ impl<M: StateMachine> RaftGroup<M> {
         let stop = CancellationToken::new();
         let (leadership, fatal) =
             watch_raft(&raft, &shared, group, node, stop.clone(), span.clone());
+        let retained = Arc::new(Live::new((config.log_retain_bytes, config.log_retain)));
         let compaction = Compaction {
+            retained: Arc::clone(&retained),
             raft: raft.clone(),
             shared: Arc::clone(&shared),
             store: store.clone(),
@@ -252,6 +255,7 @@ impl<M: StateMachine> RaftGroup<M> {
                 store,
                 registry,
                 config,
+                retained,
                 format,
                 leadership,
                 fatal,
@@ -464,6 +468,11 @@ impl<M: StateMachine> RaftGroup<M> {
     #[must_use]
     pub fn settled(&self, bytes: u64, age: Duration) -> Option<u64> {
         self.inner.store.growth().settled(bytes, age)
+    }
+
+    /// Replaces [`Config::log_retain_bytes`] and [`Config::log_retain`].
+    pub fn retain_log(&self, bytes: u64, age: Duration) {
+        self.inner.retained.set((bytes, age));
     }
 
     /// Index of the last entry that the durable checkpoint includes; 0 if there is no checkpoint.

@@ -47,10 +47,10 @@ impl NeededFrom {
 }
 
 /// The last index that the hold allows to be purged; `None` if nothing is held.
-pub(super) fn purge_bound(store: &LogStore, config: &Config) -> Option<u64> {
+pub(super) fn purge_bound(store: &LogStore, config: &Config, retain_bytes: u64) -> Option<u64> {
     let needed = store.needed_from().get();
     let share = config.log_hold_bytes_max / store.groups_on_disk().max(1) as u64;
-    let bytes_max = config.log_retain_bytes.saturating_add(share);
+    let bytes_max = retain_bytes.saturating_add(share);
     // A member that lacks even one purged entry needs a snapshot, so the rest is of no use to it.
     let is_held = !config.log_hold.is_zero()
         && needed >= store.range().start

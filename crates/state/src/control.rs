@@ -9,9 +9,11 @@ mod restore;
 mod routes;
 mod rows;
 mod service;
+mod shared_settings;
 mod zones;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use magpie_access::{Change, Tables};
@@ -23,6 +25,7 @@ pub use member::{Member, MemberState, Settings};
 pub use placement::{Moves, plan};
 pub use raise::Raise;
 pub use service::{Service, Slowness};
+pub use shared_settings::{SettingValues, SharedSettings};
 pub use zones::Zones;
 
 use crate::machine::CHANGED_MAX;
@@ -47,6 +50,7 @@ pub struct ControlState {
     /// For each restore to more partitions, oldest first: its log index, and the number of partitions before it.
     splits: Vec<(u64, u16)>,
     settings: Settings,
+    shared_settings: Arc<SharedSettings>,
     version: Version,
     raise: Option<Raise>,
     members: BTreeMap<NodeId, Member>,
@@ -76,6 +80,7 @@ impl Default for ControlState {
             replaced: Vec::new(),
             splits: Vec::new(),
             settings: Settings::default(),
+            shared_settings: Arc::default(),
             version: Version::FIRST,
             raise: None,
             members: BTreeMap::new(),
@@ -260,6 +265,7 @@ impl StateMachine for ControlState {
                 incarnation,
                 changes,
             }) => self.change_routes(node, incarnation, &changes),
+            Ok(ControlCommand::SetSharedSettings(next)) => self.set_shared_settings(next),
             Ok(ControlCommand::SetDirect { filters }) => self.set_direct(filters),
             Ok(ControlCommand::UseTopicMemberships) => {
                 self.uses_topic_memberships = true;

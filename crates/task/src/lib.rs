@@ -5,6 +5,7 @@
 
 mod background;
 mod backoff;
+mod live;
 mod long_work;
 mod opaque_arc;
 mod spawn;
@@ -12,6 +13,7 @@ mod ticks;
 
 pub use background::spawn_background;
 pub use backoff::Backoff;
+pub use live::Live;
 pub use long_work::{WAKES_PER_STEP, give_way, off_worker};
 pub use opaque_arc::OpaqueArc;
 pub use spawn::{spawn, spawn_blocking};

@@ -131,6 +131,9 @@ def unequal_settings(cluster: Cluster, _: Service) -> None:
     node.environment = {name: value for name, value in node.environment.items() if "PUBLISH_CHECK" not in name}
     node.start()
     wait_until("an alarm", 60, is_alarmed, every=0.5)
+    wait_until("it is not ready", 60, lambda: "has no publish_check.url" in get(node.http, "/readyz")[1])
+    call(cluster.nodes[0], "POST", "/settings", {"set": {"publish_check.filters": []}})
+    wait_until("it is ready", 60, lambda: get(node.http, "/readyz")[0] == 200)
 
 
 CASES = {
@@ -138,5 +141,5 @@ CASES = {
     "a malformed or huge answer refuses the message": bad_answers,
     "a message that waits is dropped when its user is erased": erased_meanwhile,
     "a silent service pauses a flood, and closes an MQTT 3 connection": flood,
-    "a node without the check raises an alarm": unequal_settings,
+    "a node without the check raises an alarm, and is not ready": unequal_settings,
 }

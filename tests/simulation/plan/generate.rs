@@ -181,6 +181,7 @@ impl Plan {
         it.maybe_add_hoarder();
         it.maybe_add_greedy_user();
         it.maybe_add_clean_start();
+        it.maybe_change_settings();
         it.plan
     }
 }

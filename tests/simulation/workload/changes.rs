@@ -119,6 +119,7 @@ pub(crate) async fn make(world: Rc<World>, change: Change) {
             .await;
             return list_members(&world, group).await;
         }
+        Change::Configure(number) => return super::settings::change(&world, number).await,
         Change::SetRule(rule) => return set_rule(&world, rule).await,
         Change::EraseUser(user) => erase_user(&world, user).await,
     }

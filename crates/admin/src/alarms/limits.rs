@@ -22,7 +22,7 @@ pub(super) fn of_limits(groups: &[GroupStatus]) -> impl Iterator<Item = Alarm> {
     BTreeSet::from_iter(full.map(|(setting, _)| *setting)).into_iter().map(|setting| Alarm {
         severity: Severity::Warning,
         node: None,
-        text: format!("A partition has used 80 % or more of its share of cluster.{setting}, and refuses requests at 100 %: raise that limit on all nodes"),
+        text: format!("A partition has used 80 % or more of its share of cluster.{setting}, and refuses requests at 100 %: raise that limit with magpie ctl settings set"),
     })
 }
 

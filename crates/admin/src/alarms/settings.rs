@@ -3,6 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use magpie_cluster::{Cluster, SharedSettings};
+use serde_json::Value;
+
 use super::nodes::list;
 use super::{Alarm, Severity};
 
@@ -42,8 +45,53 @@ pub(crate) fn of_settings(nodes: &[(String, BTreeMap<String, String>)]) -> Vec<A
     alarms
 }
 
+/// One alarm for each value in the nodes' files that differs from the one in effect.
+pub(crate) fn of_files(
+    cluster: &Cluster,
+    stored: &SharedSettings,
+    key: &str,
+    effective: &Value,
+) -> Vec<Alarm> {
+    let mut values = BTreeMap::<_, Vec<_>>::new();
+    for (node, value) in stored
+        .votes(key)
+        .filter(|it| !it.1.is_null() && it.1 != effective)
+    {
+        values
+            .entry(value.to_string())
+            .or_default()
+            .push(cluster.name_of(node));
+    }
+    let (severity, remedy) = if stored.overrides.contains_key(key) {
+        (
+            Severity::Warning,
+            "which was set for the cluster: remove it from the files, or run magpie ctl settings unset",
+        )
+    } else {
+        (
+            Severity::Critical,
+            "until the files agree: correct them and run magpie ctl reload, or run magpie ctl settings set",
+        )
+    };
+    let effective = shortened(&effective.to_string());
+    let alarm = |(value, mut nodes): (String, Vec<String>)| {
+        nodes.sort_unstable();
+        let value = shortened(&value);
+        let nodes = list(&nodes);
+        let text = format!(
+            "The setting {key} is {value} in the configuration of {nodes}, but all nodes use {effective}, {remedy}"
+        );
+        Alarm {
+            severity,
+            node: None,
+            text,
+        }
+    };
+    values.into_iter().map(alarm).collect()
+}
+
 /// Lets Prometheus compare the nodes. Releases may differ in their settings, so the label keeps their digests apart.
-pub(crate) fn export_digest(settings: &BTreeMap<String, String>) {
+pub fn export_digest(settings: &BTreeMap<String, String>) {
     let digest = crc32fast::hash(serde_json::json!(settings).to_string().as_bytes());
     metrics::gauge!("magpie_shared_settings_digest", "release" => env!("CARGO_PKG_VERSION"))
         .set(digest);

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::alarms::{Alarm, Severity};
 use crate::alarms::{
-    Counts, of_access_limits, of_api_key, of_history, of_node, of_settings, of_sinks, of_slow_node,
-    of_stalled_members,
+    Counts, of_access_limits, of_api_key, of_files, of_history, of_node, of_settings, of_sinks,
+    of_slow_node, of_stalled_members,
 };
 use crate::error::ApiError;
 use crate::peer_query::{self, MissingNode, PeerQuery};
@@ -105,11 +105,21 @@ async fn show(State(state): State<SharedState>) -> Result<Json<AlarmList>, ApiEr
         Err(_) => (AlarmsQuery {}.answer(&state).await?, Vec::new()),
         Ok(_) => {
             let cluster = state.cluster()?;
-            let (mut gathered, settings) = tokio::join!(
+            let (mut gathered, mut settings) = tokio::join!(
                 peer_query::all(cluster, &AlarmsQuery {}),
                 peer_query::all(cluster, &SettingsQuery {})
             );
-            let mut alarms = of_settings(&settings.answers);
+            let mut alarms = Vec::new();
+            let stored = cluster.settings.view().stored;
+            if stored.agreed.is_some() {
+                for (key, value) in state.catalog()?.values(&stored) {
+                    alarms.extend(of_files(cluster, &stored, &key, &value));
+                    for (_, at_start) in &mut settings.answers {
+                        at_start.remove(&key);
+                    }
+                }
+            }
+            alarms.extend(of_settings(&settings.answers));
             for member in cluster.status().members {
                 alarms.extend(of_slow_node(&member, &mut gathered));
             }

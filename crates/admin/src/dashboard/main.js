@@ -16,6 +16,7 @@ import * as overview from './overview.js';
 import * as retained from './retained.js';
 import * as rules from './rules.js';
 import * as sessions from './sessions.js';
+import * as settings from './settings.js';
 import * as sinks from './sinks.js';
 import * as subscriptions from './subscriptions.js';
 import * as tester from './tester.js';
@@ -26,10 +27,10 @@ import * as user from './user.js';
 import * as users from './users.js';
 
 /** Each has `show(main, { id, query, signal })`, which fills the page until `signal`. */
-const VIEWS = { overview, top, clients, client, subscriptions, topics, retained, sessions, history, messages, sinks, user, users, groups, rules, bans, keys, trace, tester };
+const VIEWS = { overview, top, settings, clients, client, subscriptions, topics, retained, sessions, history, messages, sinks, user, users, groups, rules, bans, keys, trace, tester };
 const ADMIN_VIEWS = ['keys', 'messages', 'sinks'];
 const MENU = [
-  [null, [['overview', 'Overview'], ['top', 'Top users']]],
+  [null, [['overview', 'Overview'], ['top', 'Top users'], ['settings', 'Settings']]],
   ['Messaging', [
     ['clients', 'Clients'], ['subscriptions', 'Subscriptions'], ['topics', 'Topics'], ['retained', 'Retained messages'], ['sessions', 'Sessions'],
     ['history', 'History'], ['sinks', 'Sinks'],

@@ -80,7 +80,24 @@ impl PublishCheckConfig {
                 "must begin with http:// or https://, and have a host",
             ));
         }
-        if !(1..=FILTERS_MAX).contains(&self.filters.len()) {
+        problems.extend(self.filter_problems());
+        if self.timeout.is_zero() || self.timeout > publish_deadline / 2 {
+            problems.push(problem(
+                "timeout",
+                "must be above 0, and at most half of session.publish_deadline",
+            ));
+        }
+        if self.concurrency == 0 {
+            problems.push(problem("concurrency", "must be at least 1"));
+        }
+        problems
+    }
+
+    /// The errors in `filters` alone.
+    #[must_use]
+    pub fn filter_problems(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        if self.filters.len() > FILTERS_MAX || (self.filters.is_empty() && self.url.is_some()) {
             problems.push(problem(
                 "filters",
                 "must have 1 to 64 topic filters; # checks all messages",
@@ -96,15 +113,6 @@ impl PublishCheckConfig {
                     format!("{filter:?} is not a topic filter without $share"),
                 ));
             }
-        }
-        if self.timeout.is_zero() || self.timeout > publish_deadline / 2 {
-            problems.push(problem(
-                "timeout",
-                "must be above 0, and at most half of session.publish_deadline",
-            ));
-        }
-        if self.concurrency == 0 {
-            problems.push(problem("concurrency", "must be at least 1"));
         }
         problems
     }

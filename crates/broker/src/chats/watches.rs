@@ -198,7 +198,9 @@ impl Watches {
         let members = members.map_err(unavailable)?;
         drop(slot);
         let new = chat.roster.lock().new_users(&members);
-        let online = match new.is_empty() || !self.cluster.memberships.notices.shows_presence() {
+        let shows_presence = self.cluster.memberships.notices.shows_presence();
+        chat.roster.lock().shows_presence = shows_presence;
+        let online = match new.is_empty() || !shows_presence {
             true => BTreeMap::new(),
             false => self.presence(new).await,
         };

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use magpie_audit::What;
+use magpie_auth::Authenticator;
 use magpie_cluster::Attach;
 use magpie_codec::ReasonCode;
 use magpie_inbox::QueueLock;
@@ -45,7 +46,7 @@ impl Driver {
             return self.session.handle_answer(ticket, refused, now);
         };
         if let Some(rate) = &self.rate
-            && self.node.config.session.counts_packets()
+            && self.node.current.counts_packets()
             && let subject = &permissions.identity().subject
             && !self
                 .node
@@ -58,9 +59,8 @@ impl Driver {
         }
         let access = &self.node.access;
         if !wanted.assigned
-            && !access
-                .authenticator
-                .allows_client_id(permissions.identity())
+            && self.node.current.get().auth.bind_client_ids
+            && !Authenticator::owns_client_id(permissions.identity())
         {
             let why =
                 "auth.bind_client_ids needs the client id USER-DEVICE, with no hyphen in DEVICE";

@@ -24,7 +24,7 @@ use crate::task;
 /// The marks of a connection that are not answered yet, in order.
 pub(super) struct Marks {
     /// Unlike a read, a mark above this rate or the limit on open requests is not refused: reading pauses.
-    rate: TokenBucket,
+    pub(super) rate: TokenBucket,
     paused_until: Option<Instant>,
     open: VecDeque<(OpenMark, oneshot::Receiver<Result<Marked, Failure>>)>,
     done: u64,

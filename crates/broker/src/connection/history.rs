@@ -27,7 +27,7 @@ use crate::publish::Outgoing;
 
 /// The unanswered requests of a connection.
 pub(super) struct HistoryRequests {
-    rate: TokenBucket,
+    pub(super) rate: TokenBucket,
     queue: VecDeque<Arc<Queued>>,
     /// The read of the first request.
     running: Option<Running>,
@@ -110,7 +110,10 @@ impl Driver {
     #[cold]
     pub(super) fn request_history(&mut self, outgoing: &Outgoing, now: Instant) {
         self.history.get_or_insert_with(|| {
-            let rate = TokenBucket::new(self.node.config.history.requests_per_second.into(), now);
+            let rate = TokenBucket::new(
+                self.node.current.get().history.requests_per_second.into(),
+                now,
+            );
             Box::new(HistoryRequests {
                 rate,
                 queue: VecDeque::new(),
@@ -217,7 +220,7 @@ impl HistoryRequests {
         if !self.rate.try_take(1, now) {
             let error = format!(
                 "more than {} requests per second: retry later",
-                config.requests_per_second
+                self.rate.per_s()
             );
             return Err(Failure::new(Code::RateLimited, error));
         }

@@ -17,6 +17,7 @@ use super::buffer_pool;
 use super::{Driver, Pause};
 use crate::abandoned;
 use crate::limits::publish_rate::RateVerdict;
+use crate::limits::token_bucket::TokenBucket;
 use crate::packet_trace::From;
 
 /// An incomplete packet up to this size is copied into the next read's buffer. A larger one keeps its own buffer until it is complete.
@@ -142,6 +143,9 @@ impl Driver {
 
     fn decode(&mut self, buffer: &mut BytesMut, now: Instant) {
         self.is_stalled = false;
+        if self.rates_revision != self.node.current.rates_revision() {
+            self.renew_rates(now);
+        }
         // One timestamp serves all packets of this read.
         self.handle.heard(now);
         if !self.pass_over(buffer, now) {
@@ -181,6 +185,22 @@ impl Driver {
         }
     }
 
+    /// Replaces the rate limiters after a reload.
+    #[cold]
+    fn renew_rates(&mut self, now: Instant) {
+        self.rates_revision = self.node.current.rates_revision();
+        let config = self.node.current.get();
+        if let Some(permissions) = &self.permissions {
+            self.rate = config
+                .session
+                .rate(&permissions.identity().extras.limits, now);
+        }
+        if let Some(history) = &mut self.history {
+            history.rate = TokenBucket::new(config.history.requests_per_second.into(), now);
+            history.marks.rate = history.rate;
+        }
+    }
+
     /// Counts a packet of this size. Returns the same as [`is_too_fast`](Self::is_too_fast).
     fn count_packet(&mut self, packet: &Packet, bytes: usize, now: Instant) -> bool {
         let Packet::Publish(publish) = packet else {
@@ -192,7 +212,7 @@ impl Driver {
         let topic = self.session.topic_of(publish).map_or("", |it| it.as_str());
         // Requests to `$history/` and `$chats/` have a rate of their own.
         let is_request = self.node.history.reserves(topic);
-        if !self.node.config.session.counts_packets() {
+        if !self.node.current.counts_packets() {
             return self.is_too_fast(u64::from(!is_request), publish.payload.len(), now);
         }
         // A record also has the client id, and the topic that an alias stands for.
@@ -208,7 +228,7 @@ impl Driver {
     /// Counts a packet that is no message but can cause a write, if whole packets count.
     pub(super) fn count_request(&mut self, bytes: usize, now: Instant) {
         if let Some(rate) = &mut self.rate
-            && self.node.config.session.counts_packets()
+            && self.node.current.counts_packets()
             && rate.count_request(bytes, now)
         {
             self.node.metrics.rate_exceeded.increment(1);

@@ -11,7 +11,7 @@ use tracing::warn;
 use super::timer::coarse::CoarseTimers;
 use crate::auth::access::Access;
 use crate::chats::Chats;
-use crate::config::Config;
+use crate::config::{Config, CurrentConfig};
 use crate::delivery::clients::Clients;
 use crate::delivery::history;
 use crate::delivery::progress::ProgressTracker;
@@ -29,7 +29,9 @@ use crate::subscribe::replay::PageReader;
 
 /// The state that connections share. Each part does its own locking.
 pub(crate) struct Shared {
+    /// The values at the start. Read those that can change from `current`.
     pub(crate) config: Arc<Config>,
+    pub(crate) current: Arc<CurrentConfig>,
     pub(crate) cluster: Cluster,
     pub(crate) lease: Lease,
     pub(crate) metrics: Arc<Metrics>,

@@ -117,7 +117,10 @@ impl PublishRate {
 
     /// Continues the limiter of a closed connection that had the same rates.
     pub(crate) fn resume(&mut self, spent: Self) {
-        *self = spent;
+        *self = Self {
+            policy: self.policy,
+            ..spent
+        };
         if self.policy == RatePolicy::Disconnect {
             // With an empty bucket, the client's first retry would disconnect it again, and so on forever.
             self.paused_until = Some(self.full_at());

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use magpie_audit::{Refusal, What};
+use magpie_task::Live;
 use magpie_transport::{OpeningError, UpgradeRefusal};
 use metrics::Counter;
 
@@ -34,7 +35,7 @@ impl From<Denied> for UpgradeRefusal {
 
 /// Checks the addresses of new connections, and reports each refusal.
 pub(super) struct Gate {
-    pub(super) rates: ConnectRates,
+    pub(super) rates: Live<ConnectRates>,
     pub(super) access: Arc<Access>,
     pub(super) metrics: Arc<Metrics>,
 }
@@ -77,8 +78,9 @@ impl Gate {
         }
         // The address limit is first, so that one host cannot use up the node's budget.
         let now = Instant::now();
-        let admitted = self.rates.admit_address(address, now);
-        let admitted = admitted.and_then(|()| self.rates.admit(now));
+        let rates = self.rates.get();
+        let admitted = rates.admit_address(address, now);
+        let admitted = admitted.and_then(|()| rates.admit(now));
         admitted.map_err(Denied::Rate)
     }
 

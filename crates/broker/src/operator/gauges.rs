@@ -10,7 +10,7 @@ use magpie_session::Eviction;
 use tokio_util::sync::CancellationToken;
 
 use crate::auth::access::Access;
-use crate::config::Config;
+use crate::config::{Config, CurrentConfig};
 use crate::delivery::clients::Clients;
 use crate::handle::Handle;
 use crate::limits::slots::Slots;
@@ -56,7 +56,7 @@ impl Totals {
     reason = "a gauge needs no more than 52 bits"
 )]
 pub(crate) async fn run(
-    config: Arc<Config>,
+    config: Arc<CurrentConfig>,
     cluster: Cluster,
     access: Arc<Access>,
     slots: Arc<Slots>,
@@ -71,7 +71,7 @@ pub(crate) async fn run(
         let passwords = access.authenticator.password_cache().count();
         metrics::gauge!("magpie_auth_password_cache_entries").set(passwords as f64);
         let metrics = &clients.metrics;
-        let settings_digest = settings_digest(&config, &cluster);
+        let settings_digest = settings_digest(&config.get(), &cluster);
         ::metrics::gauge!("magpie_settings_digest").set(settings_digest);
         cluster.loads.report(Load {
             settings_digest,
@@ -130,7 +130,7 @@ fn settings_digest(config: &Config, cluster: &Cluster) -> u32 {
     let sorted = |filters: &[String]| BTreeSet::from_iter(filters.to_vec());
     let check = (check.url.as_ref()).map(|_| (sorted(&check.filters), check.on_failure));
     let chats = cluster.memberships.has_chats();
-    let push = sorted(cluster.memberships.member_push_filters());
+    let push = sorted(&cluster.memberships.member_push_filters());
     let scheduled = cluster.scheduler.delay_max().is_some();
     if check.is_none() && !chats && push.is_empty() && !scheduled {
         return 0;

@@ -149,7 +149,7 @@ fn wanted(
         // A suspended subscription restarts with its earlier options.
         present.resume(Vec::new());
     }
-    if !sessions.limits.admits_levels(filter.filter()) {
+    if !sessions.limits.get().admits_levels(filter.filter()) {
         return Err(ReasonCode::TopicFilterInvalid);
     }
     let policy = sessions.access.policy();
@@ -172,7 +172,7 @@ fn wanted(
     if !is_suspended && present.is_some_and(|it| wanted.is_met_by(it.options)) {
         return Ok(None);
     }
-    let max = usize::try_from(sessions.limits.subscriptions_max).unwrap_or(usize::MAX);
+    let max = usize::try_from(sessions.limits.get().subscriptions_max).unwrap_or(usize::MAX);
     let counted = session.subscriptions.iter().filter(|it| !is_membership(it));
     if known.is_none() && counted.count() >= max {
         return Err(ReasonCode::QuotaExceeded);

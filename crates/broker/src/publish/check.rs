@@ -2,16 +2,19 @@
 //! `connection::check` applies the results in order.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use magpie_auth::{CheckRequest, OnFailure, PublishCheck, Verdict};
 use magpie_cluster::{Cluster, Retry};
-use magpie_codec::{Message, PayloadFormat, QoS, ReasonCode, Text, TopicName, Will};
+use magpie_codec::{Message, PayloadFormat, QoS, ReasonCode, Text, TopicFilter, TopicName, Will};
 use magpie_config::Problem;
 use magpie_state::{ClientId, PartitionId, Position};
+use magpie_task::Live;
 use metrics::{Counter, Gauge, counter, gauge, histogram};
 use tokio::sync::oneshot;
 
@@ -28,7 +31,11 @@ pub(crate) struct Checker {
     /// Reads the originals of edits and deletes.
     pub(super) history: Arc<Reader>,
     service: Option<PublishCheck>,
-    on_failure: OnFailure,
+    /// Without a service, the checks of these topics fail.
+    filters: ArcSwap<Vec<TopicFilter>>,
+    /// Spares each message the load of an empty list.
+    has_filters: AtomicBool,
+    on_failure: Live<OnFailure>,
     packet_bytes_max: usize,
     /// In the order of allowed, replaced, denied and failed.
     results: [Counter; 4],
@@ -82,11 +89,21 @@ impl Checker {
             cluster,
             history,
             service: PublishCheck::new(&config.publish_check)?,
-            on_failure: config.publish_check.on_failure,
+            filters: ArcSwap::from_pointee(filters_of(config)),
+            has_filters: AtomicBool::new(!config.publish_check.filters.is_empty()),
+            on_failure: Live::new(config.publish_check.on_failure),
             packet_bytes_max: config.session.decoder_limits().packet_bytes_max,
             results: ["allowed", "replaced", "denied", "failed"].map(result),
             pending: gauge!("magpie_publish_checks_pending"),
         })
+    }
+
+    pub(crate) fn reconfigure(&self, config: &Config) {
+        let filters = filters_of(config);
+        self.on_failure.set(config.publish_check.on_failure);
+        self.has_filters
+            .store(!filters.is_empty(), Ordering::Relaxed);
+        self.filters.store(Arc::new(filters));
     }
 
     pub(crate) fn reload(&self) -> Result<(), Problem> {
@@ -95,7 +112,8 @@ impl Checker {
 
     #[inline]
     pub(crate) fn covers(&self, topic: &TopicName) -> bool {
-        self.service.as_ref().is_some_and(|it| it.covers(topic))
+        self.has_filters.load(Ordering::Relaxed)
+            && self.filters.load().iter().any(|it| it.matches(topic))
     }
 
     /// Checks a Will Message at CONNECT, and replaces its payload if the service says so.
@@ -138,13 +156,9 @@ impl Checker {
         verified: Option<Verified>,
     ) -> Checked {
         let allow = |payload| Checked::Allowed { payload, verified };
-        let Some(service) = self
-            .service
-            .as_ref()
-            .filter(|it| it.covers(&subject.message.topic))
-        else {
+        if !self.covers(&subject.message.topic) {
             return allow(None);
-        };
+        }
         let message = &*subject.message;
         let room = self.packet_bytes_max.saturating_sub(message.bytes());
         let request = CheckRequest {
@@ -158,7 +172,10 @@ impl Checker {
         };
         let began = Instant::now();
         self.pending.increment(1);
-        let verdict = service.decide(&request).await;
+        let verdict = match &self.service {
+            Some(service) => service.decide(&request).await,
+            None => None,
+        };
         self.pending.decrement(1);
         histogram!("magpie_publish_check_seconds").record(began.elapsed());
         let [allowed, replaced, denied, failed] = &self.results;
@@ -166,7 +183,7 @@ impl Checker {
             Some(Verdict::Allow) => (allowed, allow(None)),
             Some(Verdict::Replace(payload)) => (replaced, allow(Some(payload))),
             Some(Verdict::Deny(reason)) => (denied, Checked::Denied(reason)),
-            None if self.on_failure == OnFailure::Allow => (failed, allow(None)),
+            None if *self.on_failure.get() == OnFailure::Allow => (failed, allow(None)),
             None | Some(Verdict::Unusable(_)) => (
                 failed,
                 Checked::Refused(
@@ -254,6 +271,13 @@ pub(crate) fn refusal_of_will(cluster: &Cluster, will: &Will) -> Option<ReasonCo
         .history
         .edit_window_s(&message_of(will))
         .map(|_| ReasonCode::ImplementationSpecificError)
+}
+
+fn filters_of(config: &Config) -> Vec<TopicFilter> {
+    let filters = config.publish_check.filters.iter();
+    filters
+        .filter_map(|it| it.as_str().try_into().ok())
+        .collect()
 }
 
 fn message_of(will: &Will) -> Message {

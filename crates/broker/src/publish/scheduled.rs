@@ -56,7 +56,7 @@ pub(crate) fn split(cluster: &Cluster, topic: &TopicName) -> Result<(u32, TopicN
 pub(crate) fn check(cluster: &Cluster, seconds: u64) -> Result<u32, Refusal> {
     let max = cluster.scheduler.delay_max().ok_or(
         Cause::NotEnabled
-            .because("scheduled messages are not enabled: set cluster.delayed on all nodes"),
+            .because("scheduled messages are not enabled: set cluster.delayed to true"),
     )?;
     let seconds = u32::try_from(seconds)
         .ok()

@@ -77,7 +77,7 @@ pub(crate) async fn on_resume(
         sessions.access.refused(What::Stay, why, handle, filter);
     }
     // Suspended subscriptions do not count against the limit when the client subscribes. To keep them bounded, the excess is removed here.
-    let max = usize::try_from(sessions.limits.subscriptions_max).unwrap_or(usize::MAX);
+    let max = usize::try_from(sessions.limits.get().subscriptions_max).unwrap_or(usize::MAX);
     let mut room = max.saturating_sub(all.iter().filter(|it| !it.basis.is_membership()).count());
     let is_excess = |it: &mut StoredSubscription| {
         let was_full = room == 0;

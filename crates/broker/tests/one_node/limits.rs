@@ -22,7 +22,7 @@ async fn one_session_more_than_there_may_be_is_refused_and_resuming_works() {
     let node = TestNode::start_limited(
         |cluster| {
             cluster.partitions = 1;
-            cluster.settings.sessions_max = 2;
+            cluster.settings.get_mut().sessions_max = 2;
         },
         |_| {},
     )
@@ -125,8 +125,8 @@ async fn who_holds_one_message_open_is_not_remembered_without_end() {
 async fn too_much_for_one_session_is_lost_to_that_one_alone() {
     let node = TestNode::start_limited(
         |cluster| {
-            cluster.settings.session_bytes_max.0 = 64 << 10;
-            cluster.settings.log_retain = Duration::from_secs(1);
+            cluster.settings.get_mut().session_bytes_max.0 = 64 << 10;
+            cluster.settings.get_mut().log_retain = Duration::from_secs(1);
         },
         |_| {},
     )
@@ -207,7 +207,7 @@ async fn one_retained_topic_more_than_there_may_be_is_refused() {
     let node = TestNode::start_limited(
         |cluster| {
             cluster.partitions = 1;
-            cluster.settings.retained_max = 2;
+            cluster.settings.get_mut().retained_max = 2;
         },
         |_| {},
     )

@@ -111,7 +111,7 @@ async fn cluster(
         ..magpie_cluster::Config::default()
     };
     // With the default timeouts, a node that a busy machine pauses closes its clients.
-    config.settings.heartbeat = Some(Duration::from_secs(1));
+    config.settings.get_mut().heartbeat = Some(Duration::from_secs(1));
     config.derive_timeouts();
     change(&mut config);
     Cluster::start(config)

@@ -47,6 +47,18 @@ async fn is_held_back(client: &mut TestClient) -> bool {
     }
 }
 
+#[tokio::test]
+async fn a_reloaded_rate_applies_to_a_connected_client() {
+    let node = TestNode::start().await;
+    let mut client = TestClient::connect(node.address, "phone").await;
+    assert!(!is_held_back(&mut client).await);
+    let mut config = node.node.config().clone();
+    config.session.publish_rate = 5;
+    config.session.publish_rate_policy = RatePolicy::Disconnect;
+    node.node.reconfigure(&config);
+    assert!(is_held_back(&mut client).await);
+}
+
 /// It would come back with the same messages for ever.
 #[tokio::test]
 async fn who_publishes_too_fast_learns_what_was_taken_before_it_is_closed() {

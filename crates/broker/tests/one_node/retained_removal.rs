@@ -36,7 +36,7 @@ async fn try_retain(writer: &mut TestClient, topic: &str) -> ReasonCode {
 #[tokio::test]
 async fn an_expired_message_frees_its_place() {
     let limit = |cluster: &mut magpie_cluster::Config| {
-        (cluster.partitions, cluster.settings.retained_max) = (1, 2)
+        (cluster.partitions, cluster.settings.get_mut().retained_max) = (1, 2)
     };
     let node = TestNode::start_limited(limit, |_| {}).await;
     node.limited().await;

@@ -15,8 +15,8 @@ const RARE: &str = "weather";
 
 /// What waits is out of the log soon.
 fn hasty(cluster: &mut magpie_cluster::Config) {
-    cluster.settings.log_retain = Duration::from_millis(800);
-    cluster.settings.log_retain_bytes.0 = 64 << 20;
+    cluster.settings.get_mut().log_retain = Duration::from_millis(800);
+    cluster.settings.get_mut().log_retain_bytes.0 = 64 << 20;
     cluster.partitions = 2;
 }
 
@@ -60,7 +60,7 @@ async fn beyond_the_room_of_a_partition_the_oldest_go_and_their_sessions_are_tol
         |cluster| {
             hasty(cluster);
             // 62 of them, and not 63.
-            cluster.settings.message_hold_bytes.0 = 65_000;
+            cluster.settings.get_mut().message_hold_bytes.0 = 65_000;
         },
         |_| {},
     )
@@ -93,7 +93,7 @@ async fn what_nobody_waits_for_takes_no_room_from_what_waits() {
         |cluster| {
             hasty(cluster);
             cluster.partitions = 1;
-            cluster.settings.message_hold_bytes.0 = 64 << 10;
+            cluster.settings.get_mut().message_hold_bytes.0 = 64 << 10;
         },
         |_| {},
     )
@@ -120,7 +120,7 @@ async fn limits_of_topics_take_what_is_old_or_too_much_of_those_alone() {
     let node = TestNode::start_limited(
         |cluster| {
             hasty(cluster);
-            cluster.settings.retention = vec![
+            cluster.settings.get_mut().retention = vec![
                 rule("short/+", Some(Duration::from_secs(2)), None),
                 rule("big", None, Some(32 << 10)),
             ];
@@ -166,7 +166,7 @@ async fn what_one_limit_has_taken_is_no_longer_too_much_for_the_next() {
         |cluster| {
             hasty(cluster);
             cluster.partitions = 1;
-            cluster.settings.retention = vec![rule("big/#"), rule("big/+")];
+            cluster.settings.get_mut().retention = vec![rule("big/#"), rule("big/+")];
         },
         |_| {},
     )
@@ -191,7 +191,7 @@ async fn what_is_too_old_for_the_cluster_goes() {
     let node = TestNode::start_limited(
         |cluster| {
             hasty(cluster);
-            cluster.settings.message_hold_age = Duration::from_secs(2);
+            cluster.settings.get_mut().message_hold_age = Duration::from_secs(2);
         },
         |_| {},
     )
@@ -232,9 +232,10 @@ async fn inboxes_are_filled(limit: impl FnOnce(&mut magpie_cluster::Config)) -> 
 
 #[tokio::test]
 async fn what_is_too_old_is_counted_however_many_topics_it_has() {
-    let node =
-        inboxes_are_filled(|cluster| cluster.settings.message_hold_age = Duration::from_secs(2))
-            .await;
+    let node = inboxes_are_filled(|cluster| {
+        cluster.settings.get_mut().message_hold_age = Duration::from_secs(2)
+    })
+    .await;
     assert_eq!(node.lost_at_least("archive", 400).await, 400);
     let mut archive = TestClient::resume(node.address, "archive").await;
     archive.hears_nothing().await;
@@ -244,7 +245,7 @@ async fn what_is_too_old_is_counted_however_many_topics_it_has() {
 async fn what_has_no_room_is_counted_however_many_topics_it_has() {
     let node = inboxes_are_filled(|cluster| {
         cluster.partitions = 1;
-        cluster.settings.message_hold_bytes.0 = 64 << 10;
+        cluster.settings.get_mut().message_hold_bytes.0 = 64 << 10;
     })
     .await;
     // There is room for 62 at most. The last steps of the removal may still be under way.
@@ -263,7 +264,7 @@ async fn with_offline_backend() -> (TestNode, TestClient) {
     let limits = |cluster: &mut magpie_cluster::Config| {
         hasty(cluster);
         cluster.partitions = 1;
-        cluster.settings.message_hold_bytes.0 = 65_000;
+        cluster.settings.get_mut().message_hold_bytes.0 = 65_000;
     };
     let node = TestNode::start_limited(limits, |_| {}).await;
     node.put_to_sleep("worker", &["$share/workers/jobs"]).await;

@@ -321,7 +321,11 @@ async fn a_message_too_large_for_one_member_goes_to_another() {
 
 #[tokio::test]
 async fn declined_messages_do_not_pile_up_at_a_slow_member() {
-    let node = TestNode::start_limited(|cluster| cluster.settings.share_window = 2, |_| {}).await;
+    let node = TestNode::start_limited(
+        |cluster| cluster.settings.get_mut().share_window = 2,
+        |_| {},
+    )
+    .await;
     let mut writer = TestClient::connect(node.address, "writer").await;
     let mut small = taking_200_bytes(&node).await;
     small.subscribe(JOBS, QOS1).await;

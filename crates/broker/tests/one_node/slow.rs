@@ -117,8 +117,8 @@ async fn what_waits_comes_also_if_the_client_asks_for_qos_0_from_now_on() {
 #[tokio::test]
 async fn who_is_too_slow_for_the_log_is_closed() {
     let keep_nothing = |config: &mut magpie_cluster::Config| {
-        config.settings.log_retain_bytes.0 = 0;
-        config.settings.log_retain = Duration::from_millis(100);
+        config.settings.get_mut().log_retain_bytes.0 = 0;
+        config.settings.get_mut().log_retain = Duration::from_millis(100);
     };
     let small = |config: &mut magpie_broker::Config| config.mailbox.messages_max = 50;
     let node = TestNode::start_limited(keep_nothing, small).await;

@@ -18,10 +18,10 @@ const USERS_MAX: usize = 2048;
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 impl ChatNotices {
-    /// Whether `cluster.chat_presence` is set on this node.
+    /// Whether `cluster.chat_presence` is set.
     #[must_use]
     pub fn shows_presence(&self) -> bool {
-        self.partitions.config.settings.chat_presence
+        self.partitions.config.settings.get().chat_presence
     }
 
     /// Whether each user is online. That is unknown for those without a connection while a node is silent, and not yet declared down. It needs

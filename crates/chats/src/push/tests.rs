@@ -189,7 +189,7 @@ fn a_round_waits_for_the_delay_and_for_the_interval_of_any_leader() {
 fn filters_that_match_events_are_refused() {
     let problems = |filter: &str| {
         let mut config = Config::default();
-        config.settings.push_filters = vec![filter.to_owned()];
+        config.settings.get_mut().push_filters = vec![filter.to_owned()];
         config.problems().len()
     };
     let filters = ["#", "chat/+", "$events/#", "$share/g/chat", "chat/#/x", ""];

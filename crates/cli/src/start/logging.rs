@@ -5,7 +5,10 @@ mod escaped;
 use std::io::IsTerminal;
 
 use anyhow::Context as _;
-use tracing_subscriber::EnvFilter;
+use tokio::sync::watch;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use self::escaped::{EscapedFields, EscapedStderr};
 use magpie_node::config::LogFormat;
@@ -18,26 +21,48 @@ const QUIET: &str = "openraft=error,openraft::core::heartbeat=off,openraft::raft
 ///
 /// # Errors
 /// If there is one already, or `level` is not a valid filter.
-pub(super) fn install(format: LogFormat, level: &str) -> anyhow::Result<()> {
-    let level = super::log_targets::follow_moves(level);
-    let filter = EnvFilter::try_new(format!("{QUIET},{level}")).context("log_level")?;
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
+pub(super) fn install(format: LogFormat, level: &str) -> anyhow::Result<LogFilter> {
+    let (filter, handle) = reload::Layer::new(filter_of(level)?);
+    let registry = tracing_subscriber::registry().with(filter);
+    let lines = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
         // Otherwise a line that cannot be written, as on a full disk, causes a panic.
         .log_internal_errors(false);
     let installed = match format {
-        LogFormat::Text => builder
-            .with_ansi(is_coloured())
-            .fmt_fields(EscapedFields)
+        LogFormat::Text => registry
+            .with(lines.with_ansi(is_coloured()).fmt_fields(EscapedFields))
             .try_init(),
-        LogFormat::Json => builder
-            .with_writer(|| EscapedStderr)
-            .json()
-            .flatten_event(true)
+        LogFormat::Json => registry
+            .with(
+                lines
+                    .with_writer(|| EscapedStderr)
+                    .json()
+                    .flatten_event(true),
+            )
             .try_init(),
     };
-    installed.map_err(|error| anyhow::anyhow!("the log cannot be set up: {error}"))
+    installed.context("the log cannot be set up")?;
+    Ok(LogFilter(handle))
+}
+
+/// The filter of the installed subscriber.
+pub(super) struct LogFilter(reload::Handle<EnvFilter, Registry>);
+
+impl LogFilter {
+    /// Applies each new level, until the node stops.
+    pub(super) async fn follow(self, mut level: watch::Receiver<String>) {
+        while level.changed().await.is_ok() {
+            let filter = filter_of(&level.borrow_and_update());
+            if let Err(error) = filter.and_then(|it| Ok(self.0.reload(it)?)) {
+                tracing::error!("the log level stays as it was: {error:#}");
+            }
+        }
+    }
+}
+
+fn filter_of(level: &str) -> anyhow::Result<EnvFilter> {
+    let level = super::log_targets::follow_moves(level);
+    EnvFilter::try_new(format!("{QUIET},{level}")).context("log_level")
 }
 
 /// Colours are used on a terminal, unless `NO_COLOR` is set. `magpie dev` forces them for its children if it runs on a terminal itself.

@@ -29,27 +29,22 @@ impl Eraser {
     /// Trims the partition's record during one term.
     pub(super) async fn trim_record(self, partition: PartitionId, group: Partition) {
         let gauges = LeaderGauges::new(partition, &GAUGES);
-        let age_ms = u64::try_from(
-            self.partitions
-                .config
-                .settings
-                .erasure_record_age
-                .as_millis(),
-        )
-        .unwrap_or(u64::MAX);
         loop {
             gauges.set([
                 group.with_state(|it| it.erasure_record().bytes()),
                 self.unsaved_percent(&group),
             ]);
             // The clock is read before the sleep, so that the other nodes have had time to contradict it.
-            let from_ms = wall_ms().saturating_sub(age_ms);
+            let now_ms = wall_ms();
             magpie_task::tick(TRIM_EVERY).await;
+            let settings = self.partitions.config.settings.get();
+            let age_ms = u64::try_from(settings.erasure_record_age.as_millis()).unwrap_or(u64::MAX);
             let limits = RecordLimits {
-                from_ms,
+                from_ms: now_ms.saturating_sub(age_ms),
                 bytes_max: self.record_bytes_max(),
             };
-            if !self.members.has_wrong_clock()
+            if !settings.is_provisional
+                && !self.members.has_wrong_clock()
                 && group.with_state(|state| state.exceeds_erasure_record(limits))
             {
                 propose(&group, &PartitionCommand::TrimErasureRecord(limits)).await;
@@ -92,6 +87,7 @@ impl Eraser {
         self.partitions
             .config
             .settings
+            .get()
             .erasure_record_bytes
             .as_u64()
             / u64::from(partitions)

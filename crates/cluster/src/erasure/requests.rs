@@ -54,8 +54,9 @@ impl Eraser {
     pub fn erase(&self, mut erasure: Erasure) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.check_format()?;
+            let settings = self.partitions.config.settings.get();
             if let Erasure::Message(topic, position) = &mut erasure
-                && self.partitions.config.settings.delayed
+                && (settings.delayed || settings.is_provisional)
                 && self.control.allows(Version::SCHEDULED_DELETES)
             {
                 *position = match self.resolve_scheduled(topic, *position).await {

@@ -12,30 +12,26 @@ use crate::scheduled::list;
 use crate::{Error, ScheduledPage, ScheduledQuery};
 
 impl Scheduler {
-    /// The longest delay of a scheduled message; `None` unless `cluster.delayed` is set on this node.
+    /// The longest delay of a scheduled message; `None` unless `cluster.delayed` is set.
     #[must_use]
     pub fn delay_max(&self) -> Option<Duration> {
-        self.partitions
-            .config
-            .settings
-            .delayed
-            .then_some(self.partitions.config.settings.delay_max)
+        let settings = self.partitions.config.settings.get();
+        settings.delayed.then_some(settings.delay_max)
     }
 
     /// The limits for a record that schedules a message.
     #[must_use]
     pub fn limits(&self) -> ScheduleLimits {
-        let (config, share) = (&self.partitions.config, |limit: u64| {
-            limit.div_ceil(self.partitions.count().into())
-        });
+        let settings = self.partitions.config.settings.get();
+        let share = |limit: u64| limit.div_ceil(self.partitions.count().into());
         ScheduleLimits {
             all: ScheduleSize {
-                messages: share(config.settings.delayed_max),
-                bytes: share(config.settings.delayed_bytes_max.as_u64()),
+                messages: share(settings.delayed_max),
+                bytes: share(settings.delayed_bytes_max.as_u64()),
             },
             user: ScheduleSize {
-                messages: config.settings.user_delayed_max,
-                bytes: config.settings.user_delayed_bytes_max.as_u64(),
+                messages: settings.user_delayed_max,
+                bytes: settings.user_delayed_bytes_max.as_u64(),
             },
         }
     }

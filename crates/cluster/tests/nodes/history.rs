@@ -19,8 +19,8 @@ const PARTITION: PartitionId = PartitionId(0);
 /// Nodes that trim their logs, and so flush their history, several times a second.
 pub(crate) async fn nodes(count: usize) -> Vec<Node> {
     nodes_with(count, |config| {
-        (config.partitions, config.settings.log_retain) = (1, Duration::from_millis(200));
-        config.settings.log_hold = Duration::ZERO;
+        (config.partitions, config.settings.get_mut().log_retain) = (1, Duration::from_millis(200));
+        config.settings.get_mut().log_hold = Duration::ZERO;
     })
     .await
 }
@@ -200,8 +200,8 @@ async fn a_damaged_file_is_replaced_from_another_replica() {
 #[tokio::test]
 async fn the_node_with_the_only_copy_of_some_history_is_removed_only_by_force() {
     let mut nodes = nodes_with(3, |config| {
-        (config.partitions, config.settings.log_retain) = (1, Duration::from_millis(200));
-        config.settings.log_hold = Duration::ZERO;
+        (config.partitions, config.settings.get_mut().log_retain) = (1, Duration::from_millis(200));
+        config.settings.get_mut().log_hold = Duration::ZERO;
         config.down_after = Duration::from_secs(3);
     })
     .await;

@@ -201,7 +201,7 @@ async fn sessions_and_retained_messages_are_read_from_nodes_without_a_replica() 
 async fn a_user_has_no_more_sessions_than_one_may_have_on_all_nodes() {
     let nodes = nodes_with(2, |config| {
         calm(config);
-        config.settings.user_sessions_max = 4;
+        config.settings.get_mut().user_sessions_max = 4;
     })
     .await;
     let of = |owner: &str, number: usize, session_expiry_s| Attach {

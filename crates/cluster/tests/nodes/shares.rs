@@ -122,10 +122,10 @@ async fn messages_wait_for_a_session_and_its_window_bounds_what_it_has() {
     // One without a replica of each partition.
     let mut nodes = nodes_with(4, |config| {
         calm(config);
-        config.settings.share_window = 5;
-        config.settings.log_retain = Duration::from_secs(1);
-        config.settings.log_hold = Duration::ZERO;
-        config.settings.log_retain_bytes.0 = 1;
+        config.settings.get_mut().share_window = 5;
+        config.settings.get_mut().log_retain = Duration::from_secs(1);
+        config.settings.get_mut().log_hold = Duration::ZERO;
+        config.settings.get_mut().log_retain_bytes.0 = 1;
     })
     .await;
     join(&nodes[0], 1, session("worker", 1)).await;

@@ -21,8 +21,9 @@ use crate::node::{
 /// Nodes that trim their logs, and so write their backlogs into files, several times a second.
 async fn nodes(count: usize, partitions: u16) -> Vec<Node> {
     nodes_with(count, |config| {
-        (config.partitions, config.settings.log_retain) = (partitions, Duration::from_millis(200));
-        config.settings.log_hold = Duration::ZERO;
+        (config.partitions, config.settings.get_mut().log_retain) =
+            (partitions, Duration::from_millis(200));
+        config.settings.get_mut().log_hold = Duration::ZERO;
     })
     .await
 }
@@ -504,7 +505,7 @@ async fn an_erased_message_is_not_sent_even_if_it_was_read_already() {
 #[tokio::test]
 async fn an_invalid_sink_is_refused_with_its_field() {
     let nodes = nodes_with(1, |config| {
-        config.settings.push_filters = vec!["chat/#".into()]
+        config.settings.get_mut().push_filters = vec!["chat/#".into()]
     })
     .await;
     let (cluster, receiver) = (&nodes[0].cluster, Receiver::start().await);

@@ -361,9 +361,9 @@ async fn applied(cluster: &Cluster, partition: PartitionId) -> Position {
 
 /// Trims and purges as fast as it can.
 fn hasty(config: &mut Config) {
-    config.settings.log_retain = Duration::from_millis(100);
-    config.settings.log_hold = Duration::ZERO;
-    config.settings.log_retain_bytes.0 = 4096;
+    config.settings.get_mut().log_retain = Duration::from_millis(100);
+    config.settings.get_mut().log_hold = Duration::ZERO;
+    config.settings.get_mut().log_retain_bytes.0 = 4096;
 }
 
 fn big(number: usize, topic: String) -> (String, String) {
@@ -501,9 +501,9 @@ async fn nothing_that_a_session_needs_is_dropped() {
 async fn kept_messages_go_while_others_are_kept_in_every_round() {
     let node = nodes(1, |config| {
         config.partitions = 1;
-        config.settings.log_retain = Duration::from_secs(4);
+        config.settings.get_mut().log_retain = Duration::from_secs(4);
         // Each round finds a part of the log to trim.
-        config.settings.log_retain_bytes.0 = 4096;
+        config.settings.get_mut().log_retain_bytes.0 = 4096;
     });
     let node = node.await.remove(0);
     let mut ends = Session::attach(&node.cluster, "ends").await;

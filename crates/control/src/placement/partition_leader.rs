@@ -76,9 +76,11 @@ impl PartitionLeader {
         // This comes first, so that a new partition has the cluster's data format by the time it serves clients.
         self.raise_partition(group).await;
         self.configure(partition, group).await;
-        self.limit(group).await;
-        self.publish_events(group).await;
-        self.remove_push_cursor(group).await;
+        if !self.node.config.settings.get().is_provisional {
+            self.limit(group).await;
+            self.publish_events(group).await;
+            self.remove_push_cursor(group).await;
+        }
         self.end_streams(group, term).await;
         self.checker.compare(group, &mut term.compared).await;
         let placed = self
@@ -109,7 +111,7 @@ impl PartitionLeader {
         let _ = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.encode())).await;
     }
 
-    /// Proposes this node's configured limits if the state has different ones.
+    /// Proposes the configured limits if the state has different ones.
     async fn limit(&self, group: &Partition) {
         let Some((_, partitions)) = group.with_state(PartitionState::configured) else {
             return;
@@ -125,10 +127,10 @@ impl PartitionLeader {
         }
     }
 
-    /// Switches session events on or off as this node is configured, and publishes the pending ones in one batch per round.
+    /// Switches session events on or off as configured, and publishes the pending ones in one batch per round.
     async fn publish_events(&self, group: &Partition) {
         let is_on =
-            self.node.config.settings.events && self.control.allows(Version::SESSION_EVENTS);
+            self.node.config.settings.get().events && self.control.allows(Version::SESSION_EVENTS);
         let (is_so, has_untold) =
             group.with_state(|state| (state.emits_events() == is_on, state.has_pending_events()));
         let command = match (is_so, has_untold) {

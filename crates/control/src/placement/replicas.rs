@@ -44,9 +44,9 @@ pub(crate) fn raft_config(config: &Config) -> magpie_raft::Config {
         call_within: config.election_timeout,
         read_within: config.election_timeout * 4,
         append_within: config.election_timeout * 10,
-        log_retain_bytes: config.settings.log_retain_bytes.as_u64(),
-        log_retain: config.settings.log_retain,
-        log_hold: config.settings.log_hold,
+        log_retain_bytes: config.settings.get().log_retain_bytes.as_u64(),
+        log_retain: config.settings.get().log_retain,
+        log_hold: config.settings.get().log_hold,
         ..magpie_raft::Config::default()
     }
 }

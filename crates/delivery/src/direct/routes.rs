@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use magpie_codec::TopicFilter;
 use magpie_control::{ControlGroup, ControlPlane, Members};
-use magpie_partitions::{Partitions, proto};
+use magpie_partitions::{Config, Partitions, proto};
 use magpie_rpc::{Channels, Purpose};
 use magpie_state::control::{ControlAnswer, ControlCommand, ControlState, RouteChange};
 use magpie_state::{NodeId, NodeIncarnation};
@@ -46,9 +46,7 @@ struct RouteAnnouncer {
     control: ControlGroup,
     members: Members,
     channels: Channels,
-    linger: Duration,
-    /// The setting `membership_routes_max`.
-    covered_from: usize,
+    config: Arc<Config>,
     table: Mutex<Table>,
     more: Notify,
     /// The latest announcement: its index in the control log, and the ticket that it completes.
@@ -91,8 +89,7 @@ impl Routes {
             control: plane.control.clone(),
             members: plane.members.clone(),
             channels: partitions.channels.clone(),
-            linger: partitions.config.settings.route_linger,
-            covered_from: partitions.config.settings.membership_routes_max,
+            config: Arc::clone(&partitions.config),
             table: Mutex::default(),
             more: Notify::new(),
             announced: watch::Sender::default(),
@@ -130,7 +127,7 @@ impl Routes {
         // The announcer already waits for the oldest lingering route, if there is one.
         let work = |table: &Table| (table.dirty.len(), table.lingering.is_empty());
         let before = work(&table);
-        table.remove(&filter, self.inner.linger);
+        table.remove(&filter, self.inner.config.settings.get().route_linger);
         let has_more = work(&table) != before;
         drop(table);
         if has_more {
@@ -156,7 +153,7 @@ impl Routes {
                 .is_some_and(|it| !it.direct_filters.iter().any(overlaps))
         };
         covers.search(
-            self.inner.covered_from,
+            self.inner.config.settings.get().membership_routes_max,
             |it| filters.contains_key(it),
             is_allowed,
         );

@@ -97,7 +97,7 @@ impl Eviction {
 
     /// Proposes the loss reports and returns how many messages they cover. A failed step is not retried, because it could be counted twice.
     async fn tell(&self, steps: impl Iterator<Item = Vec<LostTopic>>) -> u64 {
-        let within = self.config.settings.log_retain.max(TELL_WITHIN_MIN);
+        let within = self.config.settings.get().log_retain.max(TELL_WITHIN_MIN);
         let mut messages = 0;
         for lost in steps.take_while(|_| self.began.elapsed() < within) {
             let (positions, more) = (Vec::new(), messages_of(&lost));
@@ -113,7 +113,7 @@ impl Eviction {
     fn has_room_for(&self, step: &[LostTopic]) -> bool {
         let bytes = step.iter().map(bytes_of).sum::<usize>() as u64 * u64::from(self.partitions);
         let taken = self.group.with_state(|it| it.outbox().bytes());
-        taken + bytes <= self.config.settings.outbox_bytes_max.as_u64() / OUTBOX_PART
+        taken + bytes <= self.config.settings.get().outbox_bytes_max.as_u64() / OUTBOX_PART
     }
 }
 

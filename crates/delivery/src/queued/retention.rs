@@ -119,7 +119,13 @@ impl Retention {
             this.partitions.groups.tend(&until, repair).await;
         });
         while !stop.is_cancelled() {
+            let settings = self.partitions.config.settings.get();
+            let retain_bytes = settings.log_retain_bytes.as_u64();
+            if let Some(control) = groups.control() {
+                control.retain_log(retain_bytes, settings.log_retain);
+            }
             for (partition, group) in groups.partitions() {
+                group.retain_log(retain_bytes, settings.log_retain);
                 let trimmed = group.with_state(PartitionState::trimmed);
                 let mut trims = self.trims.lock();
                 let trims = trims.entry(partition).or_default();
@@ -132,7 +138,7 @@ impl Retention {
 
     /// The interval between rounds of retention and of the per-session limit.
     pub(super) fn round_every(&self) -> Duration {
-        let every = self.partitions.config.settings.log_retain / ROUNDS_PER_RETENTION;
+        let every = self.partitions.config.settings.get().log_retain / ROUNDS_PER_RETENTION;
         every.clamp(ROUND_MIN, ROUND_MAX)
     }
 
@@ -179,8 +185,13 @@ impl Retention {
             sessionless: Some(&round.sessionless),
         };
         let settled = group.settled(
-            self.partitions.config.settings.log_retain_bytes.as_u64(),
-            self.partitions.config.settings.log_retain,
+            self.partitions
+                .config
+                .settings
+                .get()
+                .log_retain_bytes
+                .as_u64(),
+            self.partitions.config.settings.get().log_retain,
         );
         let settled = settled.unwrap_or(0).min(group.applied());
         let mut batches = 0;
@@ -219,7 +230,7 @@ impl Retention {
         };
         // After a failed sweep, the excess may consist of delivered messages.
         let is_swept = swept.is_some();
-        if trimmed.is_none() {
+        if trimmed.is_none() && !self.partitions.config.settings.get().is_provisional {
             limit_stuck_log(&evictor, &index).await;
         }
         let enforced = retention_rules::enforce(
@@ -270,7 +281,7 @@ pub async fn trim(
 /// Drops the oldest messages if trimming has failed for so long that the log itself exceeds
 /// `message_hold_bytes`. Their holders are unknown then.
 async fn limit_stuck_log(evictor: &Eviction, index: &PartitionIndex) -> Option<()> {
-    let limit = evictor.config.settings.message_hold_bytes.as_u64();
+    let limit = evictor.config.settings.get().message_hold_bytes.as_u64();
     let held = evictor.group.settled(limit, Duration::MAX).unwrap_or(0);
     if held <= evictor.group.with_state(PartitionState::trimmed) {
         return Some(());

@@ -119,16 +119,20 @@ pub(super) async fn exceeds_bytes(
 
 /// The rules that apply to a partition, with its share of each size limit.
 fn rules(config: &Config, partition: PartitionId, partitions: u16) -> Vec<Rule> {
+    let settings = config.settings.get();
+    if settings.is_provisional {
+        return Vec::new();
+    }
     let mut rules = Vec::new();
-    if !config.settings.message_hold_age.is_zero() {
+    if !settings.message_hold_age.is_zero() {
         rules.push(Rule {
             filter: None,
-            age: Some(config.settings.message_hold_age),
+            age: Some(settings.message_hold_age),
             bytes: None,
         });
     }
-    for rule in &config.settings.retention {
-        // The filters were validated at startup.
+    for rule in &settings.retention {
+        // The filters were validated when they were set.
         let Ok(filter) = TopicFilter::try_from(rule.filter.as_str()) else {
             continue;
         };
@@ -153,7 +157,7 @@ fn rules(config: &Config, partition: PartitionId, partitions: u16) -> Vec<Rule> 
     rules.push(Rule {
         filter: None,
         age: None,
-        bytes: Some(config.settings.message_hold_bytes.as_u64()),
+        bytes: Some(settings.message_hold_bytes.as_u64()),
     });
     rules
 }

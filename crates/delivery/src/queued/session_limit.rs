@@ -36,9 +36,11 @@ impl Retention {
         partition: PartitionId,
         group: &Partition,
     ) -> Option<()> {
-        let limit = self.partitions.config.settings.session_bytes_max.as_u64();
+        let settings = self.partitions.config.settings.get();
+        let limit = settings.session_bytes_max.as_u64();
         let partitions = self.control.settings().borrow().as_ref()?.partitions;
-        if group.with_state(|state| state.sessions().stored_count() == 0) {
+        if settings.is_provisional || group.with_state(|state| state.sessions().stored_count() == 0)
+        {
             return Some(());
         }
         let size_query = SessionSizeQuery {

@@ -159,7 +159,13 @@ impl Takeover {
     ) -> Result<Attached, Error> {
         let began = Instant::now();
         let (client, owner) = (attach.client.clone(), attach.owner.clone());
-        let usual = self.inner.partitions.config.settings.user_sessions_max;
+        let usual = self
+            .inner
+            .partitions
+            .config
+            .settings
+            .get()
+            .user_sessions_max;
         let max = attach.user_sessions_max.map_or(usual, u64::from);
         // A client that gets no CONNACK keeps retrying. Wait for an attempt that is still raising fences: if each attempt superseded the
         // one before, each would need fences of its own.

@@ -231,7 +231,7 @@ impl Dispatcher {
 
     /// Finds the groups that have messages to assign and an available member.
     fn find_work(&mut self) -> Vec<GroupWork> {
-        let window = self.parts.partitions.config.settings.share_window;
+        let window = self.parts.partitions.config.settings.get().share_window;
         let out_of_service = self.parts.members.out_of_service();
         let mut all_offline = Vec::new();
         let round = self.group.with_state(|state| {

@@ -101,7 +101,7 @@ impl TailBarrier {
             up.map(|it| (it.id, it.incarnation, it.name.clone()))
                 .collect()
         });
-        let will_wait = self.partitions.config.settings.will_wait;
+        let will_wait = self.partitions.config.settings.get().will_wait;
         let waits = members.into_iter().map(async |(node, incarnation, name)| {
             let passed = self.passed_on(node, partition, index);
             let has_passed = self

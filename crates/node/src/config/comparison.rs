@@ -1,17 +1,17 @@
 //! Compares settings: between nodes, for those that must be equal, and with the files, for those that only a restart applies.
 //!
-//! Each setting is in one of the two lists here, and a test names any that is not.
+//! Each setting is in `EQUAL` or in `OWN`, and a test names any that is not.
 
 use std::collections::BTreeMap;
 
 use bytesize::ByteSize;
-use magpie_cluster::RetentionRule;
+use magpie_cluster::{RetentionRule, SettingValues};
 use serde_json::{Value, json};
 
 use super::effective::with_derived;
 use super::keys::{self, Key};
 use super::layers::{self, Layers, Merged};
-use super::{NodeConfig, Problem};
+use super::{NodeConfig, Problem, cluster_wide};
 
 /// By section, the settings that must be equal on all nodes. Whichever node leads a partition applies its value to all clients, or a client
 /// could escape it by choosing another node.
@@ -28,6 +28,29 @@ const EQUAL: &[(&str, &str)] = &[
         delay_max delayed_max delayed_bytes_max user_delayed_max user_delayed_bytes_max push_interval push_delay push_payload_bytes \
         keys_max outbox_bytes_max session_bytes_max share_window route_linger membership_routes_max",
     ),
+];
+
+/// Those of [`EQUAL`] that stay in files: a node needs the timing before it can reach the control
+/// group, and sends a secret to the URL. The cluster holds the others.
+const IN_FILES: &[(&str, &str)] = &[
+    ("publish_check", "url"),
+    (
+        "cluster",
+        "pause_max heartbeat election_timeout quorum_lost_after down_after",
+    ),
+];
+
+/// A node's own settings that a reload applies. `magpie_broker::Config::copy_rates` copies the rates.
+const RELOADED: &[(&str, &str)] = &[
+    (
+        "",
+        "log_level max_connect_rate max_connect_rate_per_address",
+    ),
+    (
+        "session",
+        "publish_rate publish_bytes_rate publish_bytes_count publish_rate_policy",
+    ),
+    ("history", "requests_per_second"),
 ];
 
 /// The settings that concern only a node and its own connections, or that the cluster stores when it forms.
@@ -67,9 +90,11 @@ const OWN: &[(&str, &str)] = &[
     ("http", "max_connections trusted_proxies"),
 ];
 
-/// The values that a node has started with, and where it read them.
+/// The values that a node has read at its start or in a reload, and where it read them.
 pub(crate) struct StartValues {
-    layers: Layers,
+    pub(crate) layers: Layers,
+    /// The cluster-wide settings that the layers set.
+    pub(crate) votes: SettingValues,
     values: BTreeMap<String, Value>,
 }
 
@@ -78,34 +103,55 @@ impl Key {
     pub(crate) fn must_be_equal(&self) -> bool {
         is_listed(EQUAL, self)
     }
+
+    /// Whether the control group holds its value.
+    pub(crate) fn is_cluster_wide(&self) -> bool {
+        self.must_be_equal() && !is_listed(IN_FILES, self)
+    }
+
+    /// Whether the cluster stores it when it forms.
+    pub(crate) fn is_fixed(&self) -> bool {
+        is_listed(
+            &[("", "direct_filters partitions replication_factor")],
+            self,
+        )
+    }
+
+    /// Whether a reload applies it to one node.
+    pub(crate) fn is_reloaded(&self) -> bool {
+        is_listed(RELOADED, self)
+    }
 }
 
 impl StartValues {
     pub(super) fn new(layers: &Layers, merged: &Merged) -> Self {
         Self {
             layers: layers.clone(),
+            votes: cluster_wide::votes(merged),
             values: values(merged),
         }
     }
 
-    /// The settings that the files would now give another value. Blocks.
+    /// Reads the files again, if that is possible. Blocks.
     ///
     /// # Errors
     /// The problems that would prevent a start.
-    pub(crate) fn changed(&self) -> Result<Vec<String>, Vec<Problem>> {
+    pub(crate) fn read_again(&self) -> Result<Option<Self>, Vec<Problem>> {
         let mut files = self.layers.defaults.iter().chain(&self.layers.file);
         // A pipe cannot be read again.
         if files.any(|it| it.metadata().is_ok_and(|it| !it.is_file())) {
-            return Ok(Vec::new());
+            return Ok(None);
         }
         let (merged, problems) = layers::merge(&self.layers);
-        let changed = values(&merged)
-            .into_iter()
-            .filter(|(key, value)| self.values[key] != *value);
-        match problems.is_empty() {
-            true => Ok(changed.map(|it| it.0).collect()),
-            false => Err(problems),
+        if !problems.is_empty() {
+            return Err(problems);
         }
+        Ok(Some(Self::new(&self.layers, &merged)))
+    }
+
+    /// The settings that have another value in `other`.
+    pub(crate) fn differences(&self, other: &Self) -> impl Iterator<Item = Key> {
+        keys::known().filter(|key| self.values[&key.path()] != other.values[&key.path()])
     }
 }
 

@@ -47,6 +47,11 @@ pub(crate) fn find(path: &str) -> Option<Key> {
     known().find(|key| key.path() == path)
 }
 
+/// The path of a key in the cluster's validation, which leaves out the section `cluster`.
+pub(crate) fn of_cluster(key: &str) -> String {
+    find(&format!("cluster.{key}")).map_or_else(|| key.to_owned(), |it| it.path())
+}
+
 /// The key that had this path in an older release.
 pub(crate) fn find_renamed(path: &str) -> Option<Key> {
     let (_, new) = RENAMED.iter().find(|(old, _)| *old == path)?;

@@ -170,6 +170,27 @@ fn typed_value(defaults: &Figment, entry: &Entry) -> Result<Value, String> {
     Err(first_error.unwrap_or_else(|| "the number is too large".to_owned()))
 }
 
+/// Checks the type of a value from the HTTP API. Text is read as JSON, or as that of a variable.
+pub(super) fn typed_json(
+    key: &str,
+    value: &serde_json::Value,
+) -> Result<serde_json::Value, String> {
+    let candidates = match value.as_str() {
+        Some(text) => serde_json::from_str(text)
+            .into_iter()
+            .chain(interpretations(text))
+            .collect(),
+        None => Vec::from_iter(Value::serialize(value)),
+    };
+    let entry = Entry {
+        key: key.to_owned(),
+        candidates,
+        origin: Origin::Default,
+    };
+    let defaults = Figment::from(Serialized::defaults(Settings::default()));
+    serde_json::to_value(typed_value(&defaults, &entry)?).map_err(|error| error.to_string())
+}
+
 /// The key that an environment variable sets, even if there is no such key; `None` if the variable is not a setting.
 #[must_use]
 pub fn key_of_variable(name: &str, text: &str) -> Option<String> {

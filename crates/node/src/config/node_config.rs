@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use magpie_auth::AuthConfig;
 use magpie_cluster::ConfigError;
+use magpie_task::Live;
 
 use super::comparison::{self, StartValues};
 use super::keys;
@@ -171,16 +172,15 @@ impl NodeConfig {
             replication_factor: settings.replication_factor,
             direct_filters: settings.direct_filters.clone(),
             publish_deadline: settings.session.publish_deadline,
-            expire_within: settings.history.expire_within,
-            erase_old_within: settings.history.erase_old_within,
             history_files_max: settings.history.open_files,
             history_index_bytes: settings.history.index_memory.as_u64(),
             copy_bytes_per_s: settings.history.copy_rate.as_u64(),
             verify_every: settings.history.verify_every,
             verify_bytes_per_s: settings.history.verify_rate.as_u64(),
-            settings: settings.cluster.clone(),
+            settings: Live::new(settings.of_cluster()),
             ..magpie_cluster::Config::default()
         };
+        cluster.settings.get_mut().is_provisional = true;
         let adjusted = cluster.derive_timeouts();
         cluster.newest.0 += formats_ahead();
         let config = Self {
@@ -221,8 +221,7 @@ impl NodeConfig {
     fn problems(&self, settings: &Settings, merged: &Merged) -> Vec<Problem> {
         let mut problems = Vec::new();
         for problem in self.cluster.problems() {
-            let in_section = keys::find(&format!("cluster.{}", problem.key));
-            let key = in_section.map_or_else(|| problem.key.to_owned(), |it| it.path());
+            let key = keys::of_cluster(problem.key);
             problems.push(merged.locate(&key, problem.problem));
         }
         for problem in self.broker.problems() {

@@ -23,8 +23,12 @@ With `--print`, it lists the effective value of every setting and where it came 
 Durations are strings like `\"10s\"` or `\"250ms\"`, and sizes are strings like `\"1MiB\"`. Lists are TOML arrays in the file, and comma-separated in
 variables and flags.
 
-A changed setting takes effect at the next start. Those marked ≡ must be equal on all nodes: `magpie ctl alarms` names each that differs, with its nodes.
-Of `publish_check.url`, only whether it is set is compared. The settings of nodes that run 0.4.0 or earlier are not compared.
+| Mark | A change takes effect |
+|---|---|
+| ◆ | In the whole cluster, [without a restart](../guides/settings.md) |
+| ↻ | On one node, at a [reload](../guides/reload.md) |
+| ≡ | At the next start. It must be equal on all nodes, or `magpie ctl alarms` names it. Of `publish_check.url`, only whether it is set is compared |
+| none | At the next start |
 
 Secrets are never flags. Set `MAGPIE_CLUSTER_SECRET` and `MAGPIE_API_TOKEN` in the environment, or name files with `cluster_secret_file` and
 `api_token_file`. A leading byte order mark and trailing line ends are not part of a secret.
@@ -111,7 +115,12 @@ pub fn reference() -> String {
                 .documentation()
                 .replace("\n\n", "<br>")
                 .replace('|', "\\|");
-            let mark = if key.must_be_equal() { " ≡" } else { "" };
+            let mark = match key {
+                _ if key.is_cluster_wide() => " ◆",
+                _ if key.must_be_equal() => " ≡",
+                _ if key.is_reloaded() => " ↻",
+                _ => "",
+            };
             let _ = writeln!(
                 page,
                 "| `{}`{mark} | {} | {meaning} |",

@@ -140,8 +140,19 @@ impl Default for Settings {
             history: magpie_broker::HistoryConfig::default(),
             sys_topics: magpie_broker::SysTopicsConfig::default(),
             websocket: magpie_broker::WebSocketConfig::default(),
-            cluster: cluster.settings,
+            cluster: magpie_cluster::ClusterSettings::default(),
             http: magpie_admin::Limits::default(),
+        }
+    }
+}
+
+impl Settings {
+    /// The section `[cluster]`, with the settings of other sections that belong to it.
+    pub(crate) fn of_cluster(&self) -> magpie_cluster::ClusterSettings {
+        magpie_cluster::ClusterSettings {
+            expire_within: self.history.expire_within,
+            erase_old_within: self.history.erase_old_within,
+            ..self.cluster.clone()
         }
     }
 }

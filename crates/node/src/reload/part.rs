@@ -1,6 +1,7 @@
 //! The parts of a node that can be reloaded: their files, and how each is reloaded.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use magpie_admin::Tokens;
 use magpie_audit::Audit;
@@ -14,6 +15,7 @@ use tracing::{error, info};
 use super::in_one_line;
 use crate::config::NodeConfig;
 use crate::config::rotation::{Sources, Values};
+use crate::settings::SettingsFollower;
 
 /// A setting, and the file that it names.
 pub(super) type File = (&'static str, PathBuf);
@@ -45,6 +47,7 @@ enum Kind {
 pub(crate) struct Started {
     pub(crate) cluster: Option<Cluster>,
     pub(crate) broker: Option<Broker>,
+    pub(crate) settings: Option<Arc<SettingsFollower>>,
 }
 
 pub(super) enum Outcome {
@@ -132,7 +135,9 @@ impl Part {
 
     pub(super) async fn reload(&self, started: &Started) -> Outcome {
         let setting = self.settings[0];
-        let Started { cluster, broker } = started.clone();
+        let Started {
+            cluster, broker, ..
+        } = started.clone();
         let reload: Box<dyn FnOnce() -> Outcome + Send> = match (self.kind.clone(), cluster, broker)
         {
             (Kind::AuditLog(audit, path), ..) => Box::new(move || {

@@ -37,7 +37,8 @@ impl Config {
 
     /// The time within which erased and deleted messages leave the disks.
     pub fn erasure_deadline(&self) -> Duration {
-        self.settings.erase_within.min(self.expire_within)
+        let settings = self.settings.get();
+        settings.erase_within.min(settings.expire_within)
     }
 
     /// The last erasure of the batch that a partition's leader should release now.
@@ -47,7 +48,10 @@ impl Config {
 
     /// The time within which erased topics and users leave old history too.
     pub fn old_erasure_deadline(&self) -> Duration {
-        self.erase_old_within.max(self.erasure_deadline())
+        self.settings
+            .get()
+            .erase_old_within
+            .max(self.erasure_deadline())
     }
 
     /// How long a deadline has passed, in milliseconds; 0 if none has. The times are those of a partition's oldest pending erasure, and of the
@@ -76,7 +80,7 @@ impl Config {
         };
         let (bytes, period_ms) = (
             deferrable().map(|it| it.erasure.bytes()).sum::<usize>(),
-            half_ms(self.erase_old_within),
+            half_ms(self.settings.get().erase_old_within),
         );
         if period_ms == 0
             || !(1..ERASURE_BYTES_MAX / 4).contains(&bytes)
@@ -98,6 +102,7 @@ impl Config {
         let period_ms = self.erasure_period_ms();
         let delay_ms = self
             .settings
+            .get()
             .log_retain
             .as_millis()
             .min(u128::from(period_ms / 2)) as u64;
@@ -126,8 +131,10 @@ impl Config {
 
     /// The length of an expiry period, which is a multiple of an erasure period.
     pub fn expiry_period_ms(&self) -> u64 {
-        let half_ms = half_ms(self.expire_within);
-        half_ms - half_ms % self.erasure_period_ms()
+        // Both values come from one read, or a change between two could make the period zero.
+        let settings = self.settings.get();
+        let period_ms = half_ms(settings.expire_within);
+        period_ms - period_ms % half_ms(settings.erase_within).min(period_ms)
     }
 }
 
@@ -174,10 +181,8 @@ mod tests {
     #[test]
     fn old_history_waits_for_the_end_of_the_longer_period_unless_it_is_flushed() {
         let pass = |hours: u64, erasures: &[(&Erasure, u64)], now_minute: u64| {
-            let config = Config {
-                erase_old_within: Duration::from_secs(hours * 3600),
-                ..Config::default()
-            };
+            let mut config = Config::default();
+            config.settings.get_mut().erase_old_within = Duration::from_secs(hours * 3600);
             config.old_pass_at(&state_with(erasures), Position::START, now_minute * MINUTE)
         };
         let (topic, flush) = (

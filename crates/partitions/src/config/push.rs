@@ -9,19 +9,17 @@ use super::Config;
 impl Config {
     /// The filters of all push events.
     pub fn all_push_filters(&self) -> Vec<String> {
-        [
-            &self.settings.push_filters[..],
-            &self.settings.member_push_filters,
-        ]
-        .concat()
+        let settings = self.settings.get();
+        [&settings.push_filters[..], &settings.member_push_filters].concat()
     }
 }
 
 /// Reports each invalid setting with its key.
 pub(super) fn check(config: &Config, mut problem: impl FnMut(&'static str, &str)) {
+    let settings = config.settings.get();
     for (key, filters) in [
-        ("push_filters", &config.settings.push_filters),
-        ("member_push_filters", &config.settings.member_push_filters),
+        ("push_filters", &settings.push_filters),
+        ("member_push_filters", &settings.member_push_filters),
     ] {
         if filters.len() > 64 {
             problem(key, "has more than 64 filters: use wildcards");
@@ -38,15 +36,13 @@ pub(super) fn check(config: &Config, mut problem: impl FnMut(&'static str, &str)
             problem(key, &format!("{filter:?} {why}"));
         }
     }
-    if !(Duration::from_secs(1)..=Duration::from_secs(3600))
-        .contains(&config.settings.push_interval)
-    {
+    if !(Duration::from_secs(1)..=Duration::from_secs(3600)).contains(&settings.push_interval) {
         problem("push_interval", "must be 1s to 1h");
     }
-    if config.settings.push_delay > Duration::from_secs(60) {
+    if settings.push_delay > Duration::from_secs(60) {
         problem("push_delay", "must be at most 1m");
     }
-    if config.settings.push_payload_bytes.as_u64() > 4096 {
+    if settings.push_payload_bytes.as_u64() > 4096 {
         problem("push_payload_bytes", "must be at most 4KiB");
     }
 }

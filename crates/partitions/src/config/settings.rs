@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
-/// These settings must be the same on every node.
+/// Apart from the timing of Raft, these settings can change while the node runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClusterSettings {
@@ -154,6 +154,16 @@ pub struct ClusterSettings {
     /// Once a node's clients have this many memberships below one prefix, such as `app/chat/`, the node tells the others only of `app/chat/#`. A
     /// connect then writes no routes, but all QoS 0 messages below that prefix reach the node. At least 1.
     pub membership_routes_max: usize,
+    /// The setting `history.expire_within`, which also bounds `erase_within`.
+    #[serde(skip)]
+    pub expire_within: Duration,
+    /// The setting `history.erase_old_within`. Zero means `erase_within`.
+    #[serde(skip)]
+    pub erase_old_within: Duration,
+    /// Set from the start until the node has its cluster's values. Meanwhile it is not ready, and
+    /// as a leader it neither deletes by these values nor proposes them.
+    #[serde(skip)]
+    pub is_provisional: bool,
 }
 
 /// One `[[cluster.retention]]`: an age or size limit on the queued messages of the topics that match a filter.
@@ -219,6 +229,9 @@ impl Default for ClusterSettings {
             share_window: 256,
             route_linger: Duration::from_secs(30),
             membership_routes_max: 256,
+            expire_within: Duration::from_secs(86_400),
+            erase_old_within: Duration::ZERO,
+            is_provisional: false,
         }
     }
 }

@@ -18,6 +18,7 @@ const HEARTBEAT_MAX: Duration = Duration::from_millis(200);
 impl Config {
     /// Sets the timeouts from the settings. A configured timeout that is too short for the others is raised; returns one warning for each.
     pub fn derive_timeouts(&mut self) -> Vec<ConfigError> {
+        let settings = self.settings.get();
         let mut longer = Vec::new();
         // The configured or derived value, but at least what the other timeouts require.
         let mut time = |key, set: Option<Duration>, follows: Duration, needed: Duration| {
@@ -32,16 +33,15 @@ impl Config {
             }
             time
         };
-        let pause = self.settings.pause_max.clamp(PAUSE_MIN, PAUSE_MAX);
-        let heartbeat = self
-            .settings
+        let pause = settings.pause_max.clamp(PAUSE_MIN, PAUSE_MAX);
+        let heartbeat = settings
             .heartbeat
             .map(|set| set.clamp(HEARTBEAT_MIN, PAUSE_MAX));
         // Tolerates two late heartbeats.
         let election_needed = heartbeat.unwrap_or_default() * 5 / 2;
         let election = time(
             "election_timeout",
-            self.settings.election_timeout.map(|set| set.min(PAUSE_MAX)),
+            settings.election_timeout.map(|set| set.min(PAUSE_MAX)),
             pause,
             election_needed.max(PAUSE_MIN),
         );
@@ -49,14 +49,14 @@ impl Config {
         // A leader's confirmation can be two heartbeats old, and pings are two heartbeats apart.
         let quorum_lost = time(
             "quorum_lost_after",
-            self.settings.quorum_lost_after,
+            settings.quorum_lost_after,
             election * 3,
             (heartbeat * 5).max(election * 2),
         );
         // A node pauses after half of `down_after`, and replacing an unresponsive leader takes up to four election timeouts.
         let down = time(
             "down_after",
-            self.settings.down_after,
+            settings.down_after,
             election * 20,
             (quorum_lost * 5).max(election * 15),
         );
@@ -77,6 +77,7 @@ impl Config {
     #[must_use]
     pub fn slow_after(&self) -> Duration {
         self.settings
+            .get()
             .slow_after
             .unwrap_or(self.election_timeout / 10)
     }
@@ -91,13 +92,15 @@ impl Config {
 
 #[cfg(test)]
 mod tests {
+    use magpie_task::Live;
+
     use super::*;
     use crate::ClusterSettings;
 
     /// Heartbeat, election timeout, loss of readiness, declared down, in milliseconds; and what was made longer.
     fn check(timing: &ClusterSettings, expected: [u128; 4], longer: &[&str]) {
         let mut config = Config {
-            settings: timing.clone(),
+            settings: Live::new(timing.clone()),
             ..Config::default()
         };
         let raised = config.derive_timeouts();
@@ -186,7 +189,7 @@ mod tests {
                 ..ClusterSettings::default()
             };
             let mut config = Config {
-                settings: absurd,
+                settings: Live::new(absurd),
                 ..Config::default()
             };
             config.derive_timeouts();

@@ -15,6 +15,7 @@ pub use version::Requirement;
 use super::member::{Member, Settings};
 use super::raise::Raise;
 use super::service::Service;
+use super::shared_settings::SharedSettings;
 use crate::wire::{Wire, finish, from_json, layout, read, read_u8};
 use crate::{ClusterId, DecodeError, Incarnation, NodeId, PartitionId, Version};
 
@@ -100,6 +101,8 @@ pub enum ControlCommand {
         /// The whole new list of Topic Filters.
         filters: Vec<String>,
     },
+    /// Replaces the cluster-wide settings. It is refused unless it has the next revision.
+    SetSharedSettings(SharedSettings),
     /// Sets or removes a history rule.
     History(crate::HistoryChange),
     /// Adds, changes or removes a sink.

@@ -1,5 +1,7 @@
 //! Turns the control state of a lost cluster into that of a new one, which has a single member.
 
+use std::sync::Arc;
+
 use magpie_codec::{ClusterMark, PartitionSplit};
 use magpie_router::RouteTable;
 
@@ -53,6 +55,7 @@ impl ControlState {
             routes,
             history,
             sinks,
+            shared_settings,
             // These are kept.
             settings,
             splits: _,
@@ -80,6 +83,8 @@ impl ControlState {
         *members = [(node, member)].into();
         zones.0.clear();
         services.clear();
+        // The values stay, so that a node without a file deletes nothing by a default limit.
+        Arc::make_mut(shared_settings).files.clear();
         former.clear();
         let partitions = (0..settings.partitions).map(PartitionId);
         *placement = partitions.map(|id| (id, vec![node])).collect();

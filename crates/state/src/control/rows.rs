@@ -1,5 +1,7 @@
 //! The control state as rows of a checkpoint or snapshot.
 
+use std::sync::Arc;
+
 use bytes::{BufMut, Bytes};
 use magpie_access::Key;
 use magpie_codec::TopicFilter;
@@ -12,6 +14,7 @@ use crate::{ClusterId, DecodeError, NodeId, PartitionId, Row, RowValue, Version}
 /// The tables, by the first byte of a row's key. Part of the stored format.
 mod table {
     pub(super) const SETTINGS: u8 = b'c';
+    pub(super) const SHARED_SETTINGS: u8 = b'C';
     pub(super) const MEMBER: u8 = b'm';
     pub(super) const FORMER: u8 = b'x';
     pub(super) const ZONE: u8 = b'z';
@@ -45,6 +48,10 @@ struct SettingsRow {
 
 pub(super) fn settings_key() -> Vec<u8> {
     vec![table::SETTINGS]
+}
+
+pub(super) fn shared_settings_key() -> Vec<u8> {
+    vec![table::SHARED_SETTINGS]
 }
 
 pub(super) fn topic_memberships_key() -> Vec<u8> {
@@ -140,6 +147,7 @@ impl ControlState {
                     .map(|partition| founders_key(*partition)),
             )
             .chain(self.uses_topic_memberships.then(topic_memberships_key))
+            .chain((self.shared_settings.revision > 0).then(shared_settings_key))
             .chain(self.last_backup_ms.map(|_| last_backup_key()))
             .chain(routes.map(|filter| route_key(&filter)))
             .chain((self.history.revision > 0).then(history_key))
@@ -162,6 +170,7 @@ impl ControlState {
                 splits: self.splits.clone(),
             })),
             table::TOPIC_MEMBERSHIPS => self.uses_topic_memberships.then(Vec::new),
+            table::SHARED_SETTINGS => Some(to_json(&*self.shared_settings)),
             table::MEMBER => self.members.get(&node()?).map(to_json),
             table::FORMER => self.former.contains(&node()?).then(Vec::new),
             table::ZONE => self.zones.0.get(&node()?).map(to_json),
@@ -207,6 +216,9 @@ impl ControlState {
                 self.splits = row.splits;
             }
             table::TOPIC_MEMBERSHIPS => self.uses_topic_memberships = true,
+            table::SHARED_SETTINGS => {
+                self.shared_settings = Arc::new(from_json(&value, "shared settings")?)
+            }
             table::MEMBER => {
                 let node = NodeId(read_u64(&mut key, "member")?);
                 self.members.insert(node, from_json(&value, "member")?);

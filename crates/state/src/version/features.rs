@@ -200,6 +200,8 @@ impl Version {
     pub const MEMBERSHIP_FILES: Self = Self(7);
     /// A node that is slow or drained can be taken out of service.
     pub const SERVICE_STATES: Self = Self(7);
+    /// The control group holds the cluster-wide settings.
+    pub const SHARED_SETTINGS: Self = Self(7);
     /// A sink can pause only for the rejected messages of several senders.
     pub const SINK_PAUSE_SENDERS: Self = Self(7);
     /// A will records the source of its permission, which is checked again when the will is due.

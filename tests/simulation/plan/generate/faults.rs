@@ -165,6 +165,20 @@ impl Generator {
         }
     }
 
+    /// Adds changes of settings at the times of other steps.
+    pub(super) fn maybe_change_settings(&mut self) {
+        if self.plan.steps.is_empty() || self.one_in(2) {
+            return;
+        }
+        for number in 0..self.rng.u64(2..6) {
+            let index = self.rng.usize(..self.plan.steps.len());
+            let at_ms = self.plan.steps[index].0;
+            self.plan
+                .steps
+                .insert(index, (at_ms, Step::Change(Change::Configure(number))));
+        }
+    }
+
     /// Plans without faults stay so, because some guarantees are checked only there.
     pub(super) fn maybe_end_with_revocations(&mut self) {
         if self.plan.has_access && self.is_disturbed() && self.one_in(4) {

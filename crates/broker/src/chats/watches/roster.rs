@@ -45,7 +45,7 @@ pub(super) struct Roster {
     topic: TopicName,
     partition: PartitionId,
     mark: ClusterMark,
-    shows_presence: bool,
+    pub(super) shows_presence: bool,
     members: BTreeMap<Text, Member>,
     /// The last name that it covers, if the chat has more members.
     last: Option<Text>,

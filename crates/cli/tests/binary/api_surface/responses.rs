@@ -431,6 +431,9 @@ fn nodes(api: &mut Api, cluster: &mut Cluster) {
         &json!({ "started_ms": 1_u64 << 60 }),
         400,
     );
+    api.list("GET /settings", "settings");
+    let change = json!({ "set": { "cluster.message_hold_age": "1h" }, "dry_run": true });
+    api.call("POST /settings", &change, 200);
     api.call("POST /upgrade", &NO_BODY, 409);
     api.call("DELETE /upgrade", &NO_BODY, 409);
     api.call("DELETE /nodes/node3", &NO_BODY, 409);

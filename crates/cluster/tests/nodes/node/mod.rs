@@ -100,7 +100,7 @@ pub(crate) async fn nodes(count: usize, direct_filters: &[&str]) -> Vec<Node> {
 
 /// Timeouts for tests without faults, so that a busy machine causes no election.
 pub(crate) fn calm(config: &mut Config) {
-    config.settings.heartbeat = Some(Duration::from_secs(1));
+    config.settings.get_mut().heartbeat = Some(Duration::from_secs(1));
     config.derive_timeouts();
 }
 
@@ -138,7 +138,7 @@ async fn form(count: usize, change: impl Fn(&mut Config), takes_tails: bool) -> 
             partitions: 3,
             ..Config::default()
         };
-        config.settings.route_linger = Duration::from_millis(200);
+        config.settings.get_mut().route_linger = Duration::from_millis(200);
         if count == 1 {
             calm(&mut config);
         }

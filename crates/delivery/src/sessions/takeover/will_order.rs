@@ -58,7 +58,7 @@ impl Takeover {
         match parts.partitions.leaders.is_led(group_of(target)) {
             // The whole attach has a deadline.
             true => FINISH_WITHIN
-                .max(parts.partitions.config.settings.will_wait + COMMIT_WITHIN)
+                .max(parts.partitions.config.settings.get().will_wait + COMMIT_WITHIN)
                 .min(parts.partitions.config.publish_deadline / 2),
             false => Duration::ZERO,
         }

@@ -33,6 +33,8 @@ impl Requirement {
     pub const CHATS: Self = Self::new(Version::CHATS, None, "chats and receipts need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of the requests `since`, `watch` and `typing`.
     pub const LIVE_CHATS: Self = Self::new(Version::LIVE_CHATS, None, "since, watch and typing need data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    /// The requirement of any change to the cluster-wide settings.
+    pub const SHARED_SETTINGS: Self = Self::new(Version::SHARED_SETTINGS, None, "changing a setting at run time needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const ERASURE_NOTICES: Self =
         Self::new(Version::ERASURE_NOTICES, Some("announce_erasures"), "notices of erasures need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const HISTORY_QUOTA: Self =
@@ -87,6 +89,7 @@ impl ControlCommand {
             | Self::Routes { node: _, incarnation: _, changes: _ }
             | Self::SetDirect { filters: _ } => Vec::new(),
             Self::SetService { node: _, incarnation: _, service: _ } => vec![Requirement::SERVICE],
+            Self::SetSharedSettings(_) => vec![Requirement::SHARED_SETTINGS],
             Self::SetZone { node: _, zone: _ } => vec![Requirement::ZONES],
             Self::UseTopicMemberships => vec![Requirement::MEMBERSHIPS],
             Self::RecordBackup { started_ms: _ } => vec![Requirement::BACKUP_TIME],

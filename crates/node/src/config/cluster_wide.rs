@@ -1,0 +1,213 @@
+//! Converts the cluster-wide settings between the form that the control group stores and the
+//! configuration of the cluster and the broker.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use magpie_admin::SettingDefinition;
+use magpie_cluster::{ClusterSettings, SettingValues};
+use magpie_config::Problem;
+use magpie_task::Live;
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use super::Settings;
+use super::keys::{self, Key};
+use super::layers::{self, Merged};
+
+pub(crate) const CHECK_FILTERS: &str = "publish_check.filters";
+
+/// A longer time could overflow a clock, which would stop every node.
+const DURATION_MAX: Duration = Duration::from_secs(1000 * 366 * 86_400);
+/// Every change commits all values.
+const VALUE_BYTES_MAX: usize = 64 << 10;
+
+const SIZE_UNITS: [(&str, u128); 4] = [
+    ("B", 1),
+    ("KiB", 1 << 10),
+    ("MiB", 1 << 20),
+    ("GiB", 1 << 30),
+];
+const SECOND_NS: u128 = 1_000_000_000;
+const TIME_UNITS: [(&str, u128); 6] = [
+    ("ns", 1),
+    ("ms", SECOND_NS / 1000),
+    ("s", SECOND_NS),
+    ("m", 60 * SECOND_NS),
+    ("h", 3600 * SECOND_NS),
+    ("d", 86_400 * SECOND_NS),
+];
+
+/// All cluster-wide settings, by name.
+pub(crate) fn definitions() -> Vec<SettingDefinition> {
+    let define = |key: Key| SettingDefinition {
+        name: key.path(),
+        default: canonical(key.value_type, &key.default().unwrap_or_default()),
+        description: key.documentation(),
+    };
+    let mut all = Vec::from_iter(keys::known().filter(Key::is_cluster_wide).map(define));
+    all.sort_by(|one, other| one.name.cmp(&other.name));
+    all
+}
+
+/// The cluster-wide settings that a node's layers set.
+pub(super) fn votes(merged: &Merged) -> SettingValues {
+    let set = keys::known().filter(|key| key.is_cluster_wide() && !merged.is_default(&key.path()));
+    let vote = |key: Key| {
+        Some((
+            key.path(),
+            canonical(key.value_type, &merged.written(&key.path())?),
+        ))
+    };
+    set.filter_map(vote).collect()
+}
+
+/// The canonical form of an operator's value, or why the setting cannot have it.
+pub(crate) fn parse(name: &str, value: &Value) -> Result<Value, String> {
+    if value.to_string().len() > VALUE_BYTES_MAX {
+        return Err("must be shorter than 64KiB".to_owned());
+    }
+    let key = find(name)?;
+    let value = canonical(key.value_type, &layers::typed_json(name, value)?);
+    if duration(&value).is_some_and(|it| it > DURATION_MAX) {
+        return Err("must be at most 1000years".to_owned());
+    }
+    Ok(value)
+}
+
+/// The cluster-wide setting of this name, or what to do instead.
+pub(crate) fn find(name: &str) -> Result<Key, String> {
+    let Some(key) = keys::find(name) else {
+        let advice = match keys::similar(name) {
+            Some(similar) => format!("did you mean {similar}?"),
+            None => "see magpie ctl settings list".to_owned(),
+        };
+        return Err(format!("there is no such setting; {advice}"));
+    };
+    let then = match key {
+        _ if key.is_cluster_wide() => return Ok(key),
+        _ if key.is_fixed() => return Err("is fixed when the cluster forms".to_owned()),
+        _ if key.is_reloaded() => "run magpie ctl reload",
+        _ => "restart it",
+    };
+    Err(format!(
+        "is not cluster-wide: change it in the file of each node, and {then}"
+    ))
+}
+
+/// Replaces the cluster-wide part of a node's configuration. `values` has every such setting.
+pub(crate) fn apply(
+    values: &SettingValues,
+    cluster: &mut ClusterSettings,
+    broker: &mut magpie_broker::Config,
+) -> Result<(), serde_json::Error> {
+    let mut sections = json!({ "cluster": cluster });
+    for key in keys::known().filter(Key::is_cluster_wide) {
+        sections[key.section][key.name] = values[&key.path()].clone();
+    }
+    let settings: Settings = serde_json::from_value(sections)?;
+    *cluster = settings.of_cluster();
+    broker.auth.bind_client_ids = settings.auth.bind_client_ids;
+    broker.session.session_expiry_max = settings.session.session_expiry_max;
+    broker.publish_check.filters = settings.publish_check.filters;
+    broker.publish_check.on_failure = settings.publish_check.on_failure;
+    Ok(())
+}
+
+/// Validates the values together, as a start does.
+pub(crate) fn problems(values: &SettingValues, publish_deadline: Duration) -> Vec<Problem> {
+    let mut settings = ClusterSettings::default();
+    let mut broker = magpie_broker::Config::default();
+    if let Err(error) = apply(values, &mut settings, &mut broker) {
+        return vec![Problem::new("set", error.to_string())];
+    }
+    let cluster = magpie_cluster::Config {
+        settings: Live::new(settings),
+        publish_deadline,
+        ..Default::default()
+    };
+    let problems = cluster.problems().into_iter();
+    let problems = problems.map(|it| Problem::new(keys::of_cluster(it.key), it.problem));
+    problems
+        .chain(broker.publish_check.filter_problems())
+        .collect()
+}
+
+/// Writes a valid value exactly, and in the same way however it was spelled.
+fn canonical(value_type: &str, value: &Value) -> Value {
+    let converted = match value_type {
+        "ByteSize" => size(value).map(|it| in_largest_unit(it.into(), &SIZE_UNITS, "0B")),
+        "Duration" => duration(value).map(|it| in_largest_unit(it.as_nanos(), &TIME_UNITS, "0s")),
+        "String" => magpie_config::list(value)
+            .ok()
+            .map(|it| json!(BTreeSet::<String>::from_iter(it))),
+        "RetentionRule" => value.as_array().map(|rules| {
+            let mut rules = Vec::from_iter(rules.iter().map(canonical_rule));
+            rules.sort_by_cached_key(Value::to_string);
+            rules.dedup();
+            rules.into()
+        }),
+        _ => None,
+    };
+    converted.unwrap_or_else(|| value.clone())
+}
+
+fn canonical_rule(rule: &Value) -> Value {
+    let mut result = json!({ "filter": rule["filter"] });
+    for (field, value_type) in [("age", "Duration"), ("bytes", "ByteSize")] {
+        if !rule[field].is_null() {
+            result[field] = canonical(value_type, &rule[field]);
+        }
+    }
+    result
+}
+
+fn in_largest_unit(amount: u128, units: &[(&str, u128)], zero: &str) -> Value {
+    match units
+        .iter()
+        .rfind(|(_, unit)| amount > 0 && amount.is_multiple_of(*unit))
+    {
+        Some((name, unit)) => format!("{}{name}", amount / unit).into(),
+        None => zero.into(),
+    }
+}
+
+pub(super) fn size(value: &Value) -> Option<u64> {
+    Some(ByteSize::deserialize(value).ok()?.as_u64())
+}
+
+pub(super) fn duration(value: &Value) -> Option<Duration> {
+    humantime::parse_duration(value.as_str()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn every_cluster_wide_setting_reaches_the_configuration() {
+        let defaults =
+            SettingValues::from_iter(definitions().into_iter().map(|it| (it.name, it.default)));
+        let configured = |values: &SettingValues| {
+            let mut config = <(ClusterSettings, magpie_broker::Config)>::default();
+            apply(values, &mut config.0, &mut config.1).unwrap();
+            config
+        };
+        assert_eq!(configured(&defaults), Default::default());
+        for key in keys::known().filter(Key::is_cluster_wide) {
+            let other = match key.value_type {
+                "bool" => "true",
+                "Duration" => "7s",
+                "String" | "OnFailure" => "allow",
+                "RetentionRule" => r#"[{"filter": "a", "age": "7s"}]"#,
+                _ => "7",
+            };
+            let mut values = defaults.clone();
+            values.insert(key.path(), parse(&key.path(), &other.into()).unwrap());
+            assert_ne!(configured(&values), Default::default(), "{}", key.path());
+        }
+    }
+}
