@@ -72,18 +72,20 @@ def move(mosquitto, home, node):
             await_line(home / "old.log", "running")
             return process
 
-        def chatter(side):
-            client = stack.enter_context(closing(Paho(side, 4)))
-            client.subscribe(("chat/#", 1))
-            return client
+        def connect(side):
+            return stack.enter_context(closing(Paho(side, 4)))
 
         def exchange(number):
-            """Each side publishes one message, and both receive just these two."""
-            old.publish("chat/old", b"%d" % number, 1)
-            new.publish("chat/new", b"%d" % number, 1)
+            """Each side publishes one message, and both receive just these two. A reconnect may repeat those of earlier exchanges."""
             for client in (old, new):
-                found = sorted((it.topic, int(it.payload)) for it in client.take(2, 3 * ANSWER_S) + client.settle(0.5))
-                check(found == [("chat/new", number), ("chat/old", number)], f"received {found}")
+                client.unsubscribe(f"chat/{number - 1}")
+                client.settle(0)
+                client.subscribe((f"chat/{number}", 1))
+            old.publish(f"chat/{number}", b"old", 1)
+            new.publish(f"chat/{number}", b"new", 1)
+            for client in (old, new):
+                found = sorted(it.payload for it in client.take(2, 3 * ANSWER_S) + client.settle(0.5))
+                check(found == [b"new", b"old"], f"received {found}")
 
         def change(client, topic, value):
             client.publish(topic, value, 1, retain=True)
@@ -92,8 +94,8 @@ def move(mosquitto, home, node):
         # The copy needs no change to Mosquitto.
         broker = start()
         values = retain_many(port, "status")
-        old = chatter(port)
-        new = chatter(node.mqtt)
+        old = connect(port)
+        new = connect(node.mqtt)
         with relay():
             for side in ("OLD", "NEW"):
                 await_line(home / "relay.log", f"{side}: subscribed")
@@ -105,7 +107,7 @@ def move(mosquitto, home, node):
         broker.wait()
         config.write_text(config.read_text() + block("conf"))
         start()
-        old = chatter(port)
+        old = connect(port)
         values |= retain_many(port, "status/later")
         change(new, "status/1", b"newer in the cluster")
         change(old, "status/2", b"newer in the old broker")
