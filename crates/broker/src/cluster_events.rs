@@ -89,7 +89,7 @@ pub(crate) async fn run(
                 }
             }
             Event::ChatActivity(activity) => watches.handle(activity),
-            Event::ChatActivityLost => watches.read_all(),
+            Event::ChatActivityLost => watches.handle_loss(),
             Event::Presence { users, online } => {
                 task::spawn(presence(Arc::clone(registry), users, online));
             }

@@ -100,7 +100,7 @@ impl Watches {
     }
 
     /// Makes up for lost notices.
-    pub(crate) fn read_all(&self) {
+    pub(crate) fn handle_loss(&self) {
         self.has_lost.notify_one();
     }
 
