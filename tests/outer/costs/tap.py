@@ -11,7 +11,7 @@ import threading
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Self
 
 from nodes import Cluster, Node, free_ports
 
@@ -44,7 +44,7 @@ class Tap:
         self.thread = threading.Thread(target=self.loop.run_forever, daemon=True)
         self.servers: list[asyncio.Server] = []
 
-    def __enter__(self) -> "Tap":
+    def __enter__(self) -> Self:
         addresses = []
         for node in self.cluster.nodes:
             port = free_ports(1)
