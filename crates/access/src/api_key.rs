@@ -69,6 +69,20 @@ impl ApiKey {
         credential.starts_with(SECRET_PREFIX.as_bytes())
     }
 
+    /// Checks a secret that an operator has chosen. Its hash is fast, so it has to be long.
+    ///
+    /// # Errors
+    /// The secret has another form. The error does not quote it.
+    pub fn check_secret(secret: &str) -> Result<(), Error> {
+        let random = secret.strip_prefix(SECRET_PREFIX).unwrap_or_default();
+        if (32..=256).contains(&random.len()) && random.bytes().all(|it| it.is_ascii_graphic()) {
+            return Ok(());
+        }
+        Err(Error::ApiKey(format!(
+            "a key must be {SECRET_PREFIX} followed by 32 to 256 random ASCII characters, such as the output of `echo {SECRET_PREFIX}$(openssl rand -hex 32)`"
+        )))
+    }
+
     /// The SHA-256 of a secret, in Base64.
     #[must_use]
     pub fn hash_of(secret: &[u8]) -> String {
@@ -224,6 +238,23 @@ impl Tables {
         touched.extend(expired.map(|(name, _)| Key::ApiKey(name)));
         touched.push(Key::ApiKey(key.name.clone()));
         keys.insert(key.name.clone(), Arc::new(key));
+        Ok(Changed::Done)
+    }
+
+    /// Replaces a key in one step, so that no request finds it missing.
+    pub(crate) fn set_api_key(
+        &mut self,
+        key: ApiKey,
+        touched: &mut Vec<Key>,
+    ) -> Result<Changed, Error> {
+        if !self.now.api_keys.contains_key(&key.name) {
+            return self.add_api_key(key, touched);
+        }
+        if let Some((_, what)) = key.problem() {
+            return Err(Error::ApiKey(what));
+        }
+        touched.push(Key::ApiKey(key.name.clone()));
+        Arc::make_mut(&mut self.now.api_keys).insert(key.name.clone(), Arc::new(key));
         Ok(Changed::Done)
     }
 

@@ -63,6 +63,13 @@ pub enum Change {
         /// The rules. Their numbers are returned in [`Changed::Rules`], in this order.
         rules: Vec<Rule>,
     },
+    /// Adds and removes ACL rules atomically. Since data format 7.
+    ReplaceRules {
+        /// All rules that must exist afterwards; at least one. Those that exist keep their numbers.
+        rules: Vec<Rule>,
+        /// The rules to remove. They are named, so that a late retry removes no newer rule.
+        remove: Vec<RuleId>,
+    },
     /// Removes an ACL rule. Removing it again also succeeds.
     RemoveRule {
         /// The number that the rule got when it was added.
@@ -87,6 +94,11 @@ pub enum Change {
     /// Adds an API key, and deletes those that have expired. Since data format 4.
     AddApiKey {
         /// The key, whose name must not be in use.
+        key: ApiKey,
+    },
+    /// Adds an API key, or replaces the one of its name. Since data format 7.
+    SetApiKey {
+        /// The key.
         key: ApiKey,
     },
     /// Revokes an API key. Since data format 4.

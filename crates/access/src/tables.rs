@@ -91,6 +91,7 @@ impl Tables {
                 numbers.map(|numbers| Changed::Rule(numbers[0]))
             }
             Change::AddRules { rules } => self.add_rules(&rules, touched).map(Changed::Rules),
+            Change::ReplaceRules { rules, remove } => self.replace_rules(&rules, &remove, touched),
             Change::RemoveRule { id } => Ok(self.remove_rule(id, touched)),
             Change::AddBan {
                 target,
@@ -106,6 +107,7 @@ impl Tables {
                 Ok(removed)
             }
             Change::AddApiKey { key } => self.add_api_key(key, touched),
+            Change::SetApiKey { key } => self.set_api_key(key, touched),
             Change::RemoveApiKey { name } => Ok(self.remove_api_key(name, touched)),
         };
         if touched.len() > before {
@@ -179,6 +181,23 @@ impl Tables {
         touched.extend(new.iter().map(|(id, _)| Key::Rule(*id)));
         Arc::make_mut(&mut self.now.rules).extend(new);
         Ok(numbers)
+    }
+
+    fn replace_rules(
+        &mut self,
+        rules: &[Rule],
+        remove: &[RuleId],
+        touched: &mut Vec<Key>,
+    ) -> Result<Changed, Error> {
+        if rules.is_empty() {
+            return Err(Error::NoRules);
+        }
+        // The limit is checked on a copy, so that a refusal removes nothing.
+        self.now.with_rules(rules.iter().cloned(), remove)?;
+        for id in remove {
+            self.remove_rule(*id, touched);
+        }
+        self.add_rules(rules, touched).map(|_| Changed::Done)
     }
 
     fn remove_rule(&mut self, id: RuleId, touched: &mut Vec<Key>) -> Changed {
@@ -290,6 +309,11 @@ impl Snapshot {
     #[must_use]
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name).map(|user| &**user)
+    }
+
+    /// All users, in arbitrary order.
+    pub fn users(&self) -> impl Iterator<Item = (&String, &Arc<User>)> {
+        self.users.iter()
     }
 
     /// Returns up to `limit` users that follow `after`, ordered by name.

@@ -18,4 +18,7 @@ pub struct User {
     /// The limits that override the configuration for this user. Since data format 3.
     #[serde(default, skip_serializing_if = "Limits::are_usual")]
     pub limits: Limits,
+    /// `ctl apply` created this user, and so may prune it. Since data format 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_managed: bool,
 }

@@ -10,6 +10,7 @@ pub mod backup;
 pub mod bans;
 pub mod chats;
 pub mod clients;
+pub mod configuration;
 pub mod devices;
 pub mod disconnects;
 pub mod drain;
@@ -77,6 +78,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 reload::routes,
                 settings::routes,
                 upgrade::routes,
+                configuration::routes,
                 backup::routes,
                 restore::routes,
                 missing_files::routes,

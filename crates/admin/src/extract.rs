@@ -109,7 +109,7 @@ impl<S: Send + Sync> FromRequest<S> for RawBody {
         let bytes = Bytes::from_request(request, state).await.map_err(|rejection| {
             let error = match rejection.status() {
                 StatusCode::PAYLOAD_TOO_LARGE => {
-                    "the body is too large: the limit is 64 KiB, 2 MiB for ACL rules and lists of users, and 16 MiB for messages"
+                    "the body is too large: the limit is 64 KiB, 2 MiB for ACL rules, configurations and lists of users, and 16 MiB for messages"
                 }
                 _ => "the body could not be read",
             };

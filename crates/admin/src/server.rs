@@ -239,6 +239,9 @@ fn time_for(request: &Request, usual: Duration) -> Duration {
             ["", "api", "v1", "users", _, "data"] | ["", "api", "v1", "messages", ..],
         )
         | (&Method::POST, ["", "api", "v1", "erasures", "flush"]) => usual.max(ERASE_TIMEOUT),
+        (&Method::POST, ["", "api", "v1", "configuration", ..]) => {
+            usual.max(api::configuration::APPLY_TIMEOUT)
+        }
         (&Method::POST, ["", "api", "v1", "reload"]) => usual.max(RELOAD_TIMEOUT),
         _ => usual,
     }

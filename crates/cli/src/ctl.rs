@@ -8,6 +8,7 @@ mod api_key;
 mod backup;
 mod ban;
 mod clients;
+mod configuration;
 mod drain;
 mod erasure;
 pub(crate) mod erasure_export;
@@ -135,6 +136,17 @@ enum Command {
     Ban(ban::BanArgs),
     /// Add, remove or list API keys
     ApiKey(api_key::ApiKeyArgs),
+    /// Print the settings, ACL rules, history rules, sinks, service users and API keys as TOML
+    ///
+    /// In place of each secret, it names an environment variable.
+    Export,
+    /// Compare the cluster with a file as `export` prints it; exit code 0 only if nothing differs
+    Diff(configuration::DiffArgs),
+    /// Make the cluster match a file as `export` prints it
+    ///
+    /// The whole file is checked first, and a section that it lacks is left alone. On a terminal,
+    /// the command asks for confirmation. A script needs --yes for a change that deletes data.
+    Apply(configuration::ApplyArgs),
 }
 
 impl CtlArgs {
@@ -182,6 +194,9 @@ impl CtlArgs {
             Command::Explain(args) => args.run(&node, self.json),
             Command::Ban(args) => args.run(&node, self.json),
             Command::ApiKey(args) => args.run(&node, self.json),
+            Command::Export => configuration::export(&node, self.json),
+            Command::Diff(args) => return args.run(&node, self.json),
+            Command::Apply(args) => args.run(&node, self.json),
         }?;
         Ok(ExitCode::SUCCESS)
     }

@@ -240,6 +240,28 @@ impl NodeHttp {
         read.map(|_| bytes).map_err(|error| (error.into(), true))
     }
 
+    /// Sends a `POST` with a document that the node checks. The inner error is its objection.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get), with whether a retry may succeed.
+    pub(crate) fn submit<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        document: &str,
+    ) -> Result<Result<T, ErrorBody>, (anyhow::Error, bool)> {
+        let response = self.post_if_supported(path, document.into());
+        let response = response.map_err(|error| (error, true))?;
+        let status = response.status();
+        let outcome = match status.as_u16() {
+            400 | 409 | 422 => self.parse(response).map(Err),
+            _ => self
+                .accepted(response)
+                .and_then(|it| self.parse(it))
+                .map(Ok),
+        };
+        outcome.map_err(|error| (error, status.is_server_error() || status == 429))
+    }
+
     /// Has the node reload its files. The result may list failures.
     ///
     /// # Errors

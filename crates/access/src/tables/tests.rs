@@ -20,6 +20,7 @@ fn user(text: &str) -> User {
         scram: None,
         is_superuser: false,
         limits: Limits::default(),
+        is_managed: false,
     }
 }
 
@@ -149,6 +150,32 @@ fn of_a_set_of_rules_all_hold_or_none() {
     assert_eq!(tables.snapshot().rules().len(), 3);
     let next = apply(&mut tables, add_rule("d"));
     assert_eq!(next, Ok(Changed::Rule(RuleId(4))));
+}
+
+#[test]
+fn rules_are_replaced_all_at_once_or_not_at_all() {
+    let rule = |number: usize| match add_rule(&number.to_string()) {
+        Change::AddRule { rule } => rule,
+        _ => unreachable!(),
+    };
+    let replace_first = |numbers: std::ops::Range<usize>| Change::ReplaceRules {
+        rules: numbers.map(rule).collect(),
+        remove: vec![RuleId(1)],
+    };
+    let mut tables = Tables::default();
+    apply(&mut tables, add_rule("0")).unwrap();
+    apply(&mut tables, add_rule("1")).unwrap();
+    let before = tables.snapshot();
+    assert_eq!(apply(&mut tables, replace_first(0..0)), Err(Error::NoRules));
+    let full = apply(&mut tables, replace_first(2..RULES_MAX + 2));
+    assert_eq!(full, Err(Error::Full(RULES_MAX, "rules")));
+    assert_eq!(tables.snapshot().rules(), before.rules());
+
+    apply(&mut tables, replace_first(1..3)).unwrap();
+    apply(&mut tables, add_rule("3")).unwrap();
+    apply(&mut tables, replace_first(1..3)).unwrap();
+    let expected = [(2, 1), (3, 2), (4, 3)].map(|(id, number)| (RuleId(id), rule(number)));
+    assert_eq!(*tables.snapshot().rules(), BTreeMap::from(expected));
 }
 
 #[test]
@@ -365,6 +392,7 @@ fn any_change() -> impl Strategy<Value = Change> {
                     scram: None,
                     is_superuser,
                     limits: Limits::default(),
+                    is_managed: false,
                 },
                 expect,
             }

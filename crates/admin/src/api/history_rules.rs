@@ -9,7 +9,7 @@ use magpie_codec::TopicFilter;
 use magpie_failpoint::wall_ms;
 use magpie_state::HistoryChange;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::audit::Details;
 use crate::error::ApiError;
@@ -93,7 +93,7 @@ pub struct HistoryRule {
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct HistoryLimits {
+pub(super) struct HistoryLimits {
     /// How long a message is kept, in seconds; at most 100 years.
     for_s: u64,
     /// The budget of one copy of the history, 4 KiB to 1 PiB. By default 10 GiB for a new rule, and unchanged for an existing one.
@@ -131,40 +131,18 @@ async fn set(
     Path(filter): Path<String>,
     Body(limits): Body<HistoryLimits>,
 ) -> Result<(Extension<Details>, Json<HistoryRule>), ApiError> {
-    stored_filter(&filter).map_err(|error| error.field("filter"))?;
+    let parsed = stored_filter(&filter).map_err(|error| error.field("filter"))?;
     limits.check()?;
     let cluster = state.current_cluster().await?;
-    let known = find(cluster, &filter);
-    let known_quota = known.as_ref().map_or(0, |rule| rule.user_bytes_per_day);
-    let user_bytes_per_day = limits.user_bytes_per_day.unwrap_or(known_quota);
-    let known = known.map_or((BYTES_DEFAULT, 0, false), |rule| {
-        (rule.bytes_max, rule.edit_within_s, rule.announces_erasures)
-    });
-    let (bytes_max, edit_within_s, announces_erasures) = (
-        limits.bytes_max.unwrap_or(known.0),
-        limits.edit_within_s.unwrap_or(known.1),
-        limits.announce_erasures.unwrap_or(known.2),
-    );
-    let change = HistoryChange::Set {
-        filter: filter.clone(),
-        retention_s: limits.for_s,
-        bytes_max,
-        edit_within_s,
-        announces_erasures,
-        user_bytes_per_day,
-        now_ms: wall_ms(),
-    };
-    cluster.history.change(change).await?;
+    let rule = limits.applied_to(find(cluster, &filter).as_ref(), parsed);
+    let details = limits_of(&rule);
+    cluster.history.change(change_to(&rule)).await?;
     let rule = find(cluster, &filter)
         .ok_or_else(|| ApiError::new(StatusCode::CONFLICT, "another request removed the rule"))?;
-    let details = json!({ "for_s": limits.for_s, "bytes_max": bytes_max, "edit_within_s": edit_within_s, "announce_erasures": announces_erasures, "user_bytes_per_day": user_bytes_per_day });
-    let mut described = describe(cluster, &rule);
-    if cluster.memberships.has_chats() || rule.user_bytes_per_day > 0 {
-        described
-            .warnings
-            .extend(quota_warning(&rule, cluster.partitions()));
-    }
-    Ok((Extension(Details(details)), Json(described)))
+    Ok((
+        Extension(Details(details)),
+        Json(describe_new(cluster, &rule)),
+    ))
 }
 
 async fn remove(
@@ -182,7 +160,33 @@ async fn remove(
 }
 
 impl HistoryLimits {
-    fn check(&self) -> Result<(), ApiError> {
+    /// The rule with these limits, and otherwise with those of `known`, or the defaults.
+    pub(super) fn applied_to(
+        &self,
+        known: Option<&magpie_state::HistoryRule>,
+        filter: TopicFilter,
+    ) -> magpie_state::HistoryRule {
+        let known = known.cloned().unwrap_or(magpie_state::HistoryRule {
+            id: 0,
+            filter,
+            retention_s: 0,
+            bytes_max: BYTES_DEFAULT,
+            created_ms: 0,
+            edit_within_s: 0,
+            announces_erasures: false,
+            user_bytes_per_day: 0,
+        });
+        magpie_state::HistoryRule {
+            retention_s: self.for_s,
+            bytes_max: self.bytes_max.unwrap_or(known.bytes_max),
+            edit_within_s: self.edit_within_s.unwrap_or(known.edit_within_s),
+            announces_erasures: self.announce_erasures.unwrap_or(known.announces_erasures),
+            user_bytes_per_day: self.user_bytes_per_day.unwrap_or(known.user_bytes_per_day),
+            ..known
+        }
+    }
+
+    pub(super) fn check(&self) -> Result<(), ApiError> {
         if !(1..=FOR_S_MAX).contains(&self.for_s) {
             let what = "the retention period must be between 1 second and 100 years";
             return Err(ApiError::bad_request(&what).field("for_s"));
@@ -210,9 +214,43 @@ impl HistoryLimits {
     }
 }
 
-fn find(cluster: &Cluster, filter: &str) -> Option<magpie_state::HistoryRule> {
+/// The limits of a rule, as a request has them.
+pub(super) fn limits_of(rule: &magpie_state::HistoryRule) -> Value {
+    json!({
+        "for_s": rule.retention_s,
+        "bytes_max": rule.bytes_max,
+        "edit_within_s": rule.edit_within_s,
+        "announce_erasures": rule.announces_erasures,
+        "user_bytes_per_day": rule.user_bytes_per_day,
+    })
+}
+
+pub(super) fn change_to(rule: &magpie_state::HistoryRule) -> HistoryChange {
+    HistoryChange::Set {
+        filter: rule.filter.as_str().to_owned(),
+        retention_s: rule.retention_s,
+        bytes_max: rule.bytes_max,
+        edit_within_s: rule.edit_within_s,
+        announces_erasures: rule.announces_erasures,
+        user_bytes_per_day: rule.user_bytes_per_day,
+        now_ms: wall_ms(),
+    }
+}
+
+pub(super) fn find(cluster: &Cluster, filter: &str) -> Option<magpie_state::HistoryRule> {
     let mut rules = cluster.history.rules().into_iter();
     rules.find(|rule| rule.filter.as_str() == filter)
+}
+
+/// Describes a rule that was just set, with the advice that a list does not repeat.
+pub(super) fn describe_new(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryRule {
+    let mut described = describe(cluster, rule);
+    if cluster.memberships.has_chats() || rule.user_bytes_per_day > 0 {
+        described
+            .warnings
+            .extend(quota_warning(rule, cluster.partitions()));
+    }
+    described
 }
 
 fn describe(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryRule {

@@ -1,12 +1,12 @@
 //! `/sinks`: the webhooks, Kafka topics and MQTT brokers that receive messages. No response and no audit entry has a sink's secrets.
 
-mod settings;
+pub(super) mod settings;
 
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use magpie_access::Scope::Admin;
-use magpie_cluster::{Cluster, NewSink, SinkError, SinkStatus, SinkUpdate};
+use magpie_cluster::{Cluster, SinkError, SinkStatus, SinkUpdate};
 use magpie_sink::{Destination, Sender};
 use magpie_state::{SinkPause, SinkStart};
 use serde::{Deserialize, Serialize};
@@ -213,14 +213,7 @@ async fn add(
     Path(name): Path<String>,
     Body(settings): Body<SinkSettings>,
 ) -> Result<(StatusCode, Extension<Details>, Json<Sink>), ApiError> {
-    let new = NewSink {
-        name: name.clone(),
-        filters: settings.filters()?,
-        destination: settings.applied_to(Destination::default())?,
-        bytes_max: settings.bytes_max,
-        dead_letter_topic: settings.dead_letter_topic.clone(),
-        start: settings.start()?,
-    };
+    let new = settings.new_sink(&name)?;
     let cluster = state.current_cluster().await?;
     let refusal = |error| refusal(&name, error);
     cluster.sinks.check(&new).map_err(refusal)?;
@@ -311,7 +304,7 @@ async fn remove(
 }
 
 /// Tries the destination from this node.
-async fn probe(
+pub(super) async fn probe(
     cluster: &Cluster,
     name: &str,
     destination: &Destination,
@@ -327,7 +320,7 @@ async fn probe(
     }
     probed.map_err(|why| {
         let what = format!(
-            "the test of the destination failed, and nothing was changed: {why}. To skip the test, use --no-probe (API: \"probe\": false)"
+            "the test of the destination failed, and nothing was changed: {why}. To skip the test, use --no-probe (API: \"probe\": false; in a file: probe = false)"
         );
         ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, what).field("url")
     })
@@ -339,9 +332,7 @@ async fn changed(
     name: &str,
     settings: &SinkSettings,
 ) -> Result<(Extension<Details>, Json<Sink>), ApiError> {
-    let mut sinks = describe_all(cluster).await.into_iter();
-    let sink = sinks.find(|it| it.name == name);
-    let sink = sink.ok_or_else(|| refusal(name, SinkError::NotFound))?;
+    let sink = describe_one(cluster, name).await?;
     let details = json!({
         "filters": sink.filters, "url": sink.url, "bytes_max": sink.bytes_max, "from": settings.from, "credentials_set": settings.credentials(),
     });
@@ -353,7 +344,7 @@ fn no_content(name: &str, outcome: Result<(), SinkError>) -> Result<StatusCode, 
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn refusal(name: &str, error: SinkError) -> ApiError {
+pub(super) fn refusal(name: &str, error: SinkError) -> ApiError {
     match error {
         SinkError::Invalid { field, .. } => {
             let field = if field == "bytes" { "bytes_max" } else { field };
@@ -369,6 +360,12 @@ fn refusal(name: &str, error: SinkError) -> ApiError {
         SinkError::NotFound => ApiError::not_found(format!("there is no sink \"{name}\"")),
         SinkError::Cluster(error) => error.into(),
     }
+}
+
+pub(super) async fn describe_one(cluster: &Cluster, name: &str) -> Result<Sink, ApiError> {
+    let mut sinks = describe_all(cluster).await.into_iter();
+    let sink = sinks.find(|it| it.name == name);
+    sink.ok_or_else(|| refusal(name, SinkError::NotFound))
 }
 
 async fn describe_all(cluster: &Cluster) -> Vec<Sink> {

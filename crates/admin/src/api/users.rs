@@ -272,6 +272,7 @@ async fn put(
         scram,
         is_superuser,
         limits: new.limits,
+        is_managed: false,
     };
     state
         .change_access(Change::SetUser { name, user, expect })
@@ -334,7 +335,7 @@ async fn set_limits(
     Ok((StatusCode::NO_CONTENT, Extension(Details(details))))
 }
 
-fn check_limits(limits: Limits) -> Result<(), ApiError> {
+pub(super) fn check_limits(limits: Limits) -> Result<(), ApiError> {
     match limits.problem() {
         Some((field, what)) => Err(ApiError::bad_request(&what).field(field)),
         None => Ok(()),
@@ -377,7 +378,7 @@ impl From<magpie_broker::AnonymousAccess> for AnonymousAccess {
 }
 
 /// Hashes on a blocking thread, and few at a time: each takes 19 MiB and about 20 ms of CPU.
-async fn hashed(
+pub(super) async fn hashed(
     state: &SharedState,
     password: String,
     with_scram: bool,
@@ -410,12 +411,12 @@ fn absent(name: &str) -> ApiError {
 }
 
 #[cfg(test)]
-mod schema {
+pub(super) mod schema {
     /// Limits that override the settings of the same names. 0 means unlimited.
     #[derive(schemars::JsonSchema)]
     #[schemars(inline, deny_unknown_fields)]
     #[expect(dead_code, reason = "the schema of `magpie_access::Limits`")]
-    pub(super) struct Limits {
+    pub(crate) struct Limits {
         /// PUBLISH packets per second of each client.
         #[schemars(skip_serializing_if = "Option::is_none")]
         publish_rate: Option<u32>,

@@ -41,6 +41,15 @@ pub struct NewSink {
     pub start: SinkStart,
 }
 
+impl NewSink {
+    /// The dead-letter topic, or its default.
+    #[must_use]
+    pub fn dead_letter_topic(&self) -> String {
+        let given = self.dead_letter_topic.clone();
+        given.unwrap_or_else(|| dead_letter_topic(&self.name))
+    }
+}
+
 /// The values of a sink to replace. Its cursor and backlog stay.
 #[derive(Debug, Clone, Default)]
 pub struct SinkUpdate {
@@ -217,11 +226,10 @@ impl Sinks {
             let sink = Sink {
                 id: 0,
                 revision: 0,
+                dead_letter_topic: new.dead_letter_topic(),
                 filters: new.filters,
                 destination: SinkDestination(new.destination.to_bytes()),
                 bytes_max: new.bytes_max.unwrap_or(SINK_BYTES_DEFAULT),
-                dead_letter_topic: (new.dead_letter_topic)
-                    .unwrap_or_else(|| dead_letter_topic(&new.name)),
                 name: new.name,
                 start: new.start,
                 created_ms: wall_ms(),

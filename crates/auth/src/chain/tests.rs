@@ -24,6 +24,7 @@ pub(crate) fn user(password: &[u8]) -> User {
         scram: None,
         is_superuser: false,
         limits: magpie_access::Limits::default(),
+        is_managed: false,
     }
 }
 

@@ -16,6 +16,7 @@ fn policy(name: &str, verifier: Option<ScramVerifier>) -> Policy {
         scram: verifier,
         is_superuser: false,
         limits: magpie_access::Limits::default(),
+        is_managed: false,
     };
     crate::chain::tests::set_user(&mut tables, name, user);
     Policy::new(&tables)

@@ -32,6 +32,7 @@ pub(crate) fn user(password: &str) -> User {
         scram: None,
         is_superuser: false,
         limits: magpie_access::Limits::default(),
+        is_managed: false,
     }
 }
 

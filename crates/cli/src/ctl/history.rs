@@ -231,7 +231,7 @@ fn edit_window(rule: &HistoryRule) -> Option<String> {
 }
 
 /// A period in the largest unit that divides it. `humantime` would show 90 days as months, days and hours.
-fn period(seconds: u64) -> String {
+pub(super) fn period(seconds: u64) -> String {
     let units = [(86_400, "d"), (3600, "h"), (60, "min")].into_iter();
     let mut units = units.filter(|(length, _)| seconds.is_multiple_of(*length));
     let (length, unit) = units.next().unwrap_or((1, "s"));
@@ -246,7 +246,7 @@ fn parse_period(text: &str) -> Result<u64, String> {
     }
 }
 
-fn parse_window(text: &str) -> Result<u64, String> {
+pub(super) fn parse_window(text: &str) -> Result<u64, String> {
     if matches!(text, "0" | "0s") {
         Ok(0)
     } else {

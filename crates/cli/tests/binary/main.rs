@@ -7,6 +7,7 @@ mod api_surface;
 mod backup;
 mod clients;
 mod cluster;
+mod configuration;
 mod ctl;
 mod damage;
 mod dev;

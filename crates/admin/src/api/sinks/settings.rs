@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::num::{NonZeroU8, NonZeroU32};
 
 use magpie_broker::history::parse_time_ms;
+use magpie_cluster::NewSink;
 use magpie_failpoint::wall_ms;
 use magpie_sink::{Compression, ContentType, Destination, Invalid, MqttVersion, Sasl};
 use magpie_state::SinkStart;
@@ -16,13 +17,13 @@ use crate::error::ApiError;
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-pub(super) struct SinkSettings {
+pub(crate) struct SinkSettings {
     /// 1 to 32 topic filters. `$events/` topics match only a filter that names them. It cannot be changed later.
     filters: Option<Vec<String>>,
     /// The first message: `now` (the default), `all` of history, or a time in history as RFC 3339 or Unix milliseconds. It cannot be changed later.
     pub(super) from: Option<String>,
     /// The topic for messages that the receiver rejects; by default `$events/dead-letters/NAME`. It cannot be changed later.
-    pub(super) dead_letter_topic: Option<String>,
+    dead_letter_topic: Option<String>,
     /// `http://...`, `https://...`, `kafka://HOST:PORT,.../TOPIC`, `mqtt://HOST:PORT,...` or `mqtts://HOST:PORT,...`.
     url: Option<String>,
     /// The most messages in one request, up to 10,000. By default, and with 0, an HTTP request holds one event instead of an array.
@@ -70,11 +71,22 @@ pub(super) struct SinkSettings {
     /// The budget of one copy of the backlog: at least 64 KiB, by default 1 GiB.
     pub(super) bytes_max: Option<u64>,
     /// Whether to try a new or changed destination first; true by default.
-    pub(super) probe: Option<bool>,
+    pub(crate) probe: Option<bool>,
 }
 
 impl SinkSettings {
-    pub(super) fn filters(&self) -> Result<Vec<String>, ApiError> {
+    pub(crate) fn new_sink(&self, name: &str) -> Result<NewSink, ApiError> {
+        Ok(NewSink {
+            name: name.to_owned(),
+            filters: self.filters()?,
+            destination: self.applied_to(Destination::default())?,
+            bytes_max: self.bytes_max,
+            dead_letter_topic: self.dead_letter_topic.clone(),
+            start: self.start()?,
+        })
+    }
+
+    fn filters(&self) -> Result<Vec<String>, ApiError> {
         let filters = self.filters.clone().unwrap_or_default();
         for filter in &filters {
             stored_filter(filter).map_err(|error| error.field("filters"))?;

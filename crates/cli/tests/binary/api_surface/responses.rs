@@ -188,6 +188,10 @@ fn access_control(api: &mut Api) {
     api.call("POST /api-keys", &key, 201);
     api.call("POST /api-keys", &key, 409);
     api.list("GET /api-keys", "keys");
+    api.call("GET /configuration", &NO_BODY, 200);
+    let keys = json!({ "api_keys": { "feed": { "key": "<hidden>", "scope": "read" } } });
+    api.call("POST /configuration/preview", &keys, 200);
+    api.call("POST /configuration", &keys, 200);
     api.delete("/api-keys/feed", 204);
     api.call("GET /whoami", &NO_BODY, 200);
 }

@@ -29,6 +29,8 @@ impl Requirement {
     pub const SINK_RATE: Self = Self::new(Version::SINK_RATE, Some("rate"), "a sink's rate needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of a sink that pauses only for several senders.
     pub const SINK_PAUSE_SENDERS: Self = Self::new(Version::SINK_PAUSE_SENDERS, Some("pause_senders"), "a sink's pause_senders needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    /// The requirement of `ctl apply`.
+    pub const CONFIGURATION: Self = Self::new(Version::CONFIGURATION, None, "applying a configuration needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of read markers, receipts and chat lists.
     pub const CHATS: Self = Self::new(Version::CHATS, None, "chats and receipts need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of the requests `since`, `watch` and `typing`.
@@ -114,24 +116,30 @@ impl ControlCommand {
 
 fn of_access(change: &Change) -> Vec<Requirement> {
     match change {
-        Change::SetUser { name: _, user: User { password, scram: _, is_superuser: _, limits }, expect: _ } => {
+        Change::SetUser { name: _, user: User { password, scram: _, is_superuser: _, limits, is_managed }, expect: _ } => {
             let limits = (!limits.are_usual()).then(|| of_limits(limits));
-            limits.into_iter().chain([Requirement::of_hash(password)]).collect()
+            limits.into_iter().chain([Requirement::of_hash(password)]).chain(is_managed.then_some(Requirement::CONFIGURATION)).collect()
         }
         Change::SetPassword { name: _, password, scram: _ } => vec![Requirement::of_hash(password)],
         Change::RenewPassword { name: _, was, password } => vec![Requirement::REHASH, Requirement::of_hash(was), Requirement::of_hash(password)],
         Change::SetLimits { name: _, limits } => vec![of_limits(limits)],
         Change::AddRule { rule } => of_rules(std::slice::from_ref(rule)).collect(),
         Change::AddRules { rules } => of_rules(rules).chain([Requirement::RULE_LISTS]).collect(),
-        Change::AddApiKey { key } => match key.scope {
-            Scope::Read | Scope::Publish | Scope::Backend | Scope::Admin => vec![Requirement::API_KEYS],
-            Scope::Backup => vec![Requirement::BACKUP_SCOPE],
-        },
+        Change::ReplaceRules { rules, remove: _ } => of_rules(rules).chain([Requirement::CONFIGURATION]).collect(),
+        Change::AddApiKey { key } => vec![of_scope(key.scope)],
+        Change::SetApiKey { key } => vec![of_scope(key.scope), Requirement::CONFIGURATION],
         Change::RemoveApiKey { name: _ } => vec![Requirement::API_KEYS],
         Change::AddBan { target, ban: _, now_ms: _ } | Change::RemoveBan { target, now_ms: _ } => match target {
             BanTarget::Client(_) | BanTarget::User(_) | BanTarget::Address(_) | BanTarget::Network(_) => Vec::new(),
         },
         Change::SetSuperuser { name: _, is_superuser: _ } | Change::RemoveUser { name: _ } | Change::RemoveRule { id: _ } => Vec::new(),
+    }
+}
+
+const fn of_scope(scope: Scope) -> Requirement {
+    match scope {
+        Scope::Read | Scope::Publish | Scope::Backend | Scope::Admin => Requirement::API_KEYS,
+        Scope::Backup => Requirement::BACKUP_SCOPE,
     }
 }
 

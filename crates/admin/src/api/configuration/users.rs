@@ -1,0 +1,160 @@
+//! The section `users`, for the accounts of services. Those of people and devices are data.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use magpie_access::{
+    Change, HashMemory, Limits, Snapshot, USERS_MAX, User, UserIs, Who, check_name,
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::document::{HIDDEN, exported, missing_secret, parse, within};
+use super::plan::{Plan, Step};
+use super::{Difference, Section};
+use crate::api::users::{check_limits, hashed};
+use crate::error::ApiError;
+use crate::state::SharedState;
+
+/// Each comparison hashes all their passwords.
+const SERVICE_USERS_MAX: usize = 1000;
+
+/// A user in a configuration.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct DeclaredUser {
+    /// 1 to 1024 bytes.
+    #[cfg_attr(test, schemars(extend("format" = "password")))]
+    password: String,
+    /// Whether the user bypasses the ACL rules.
+    #[serde(default)]
+    superuser: bool,
+    /// Whether to store keys for SCRAM-SHA-256 too.
+    #[serde(default)]
+    scram: bool,
+    #[serde(default)]
+    #[cfg_attr(test, schemars(with = "crate::api::users::schema::Limits"))]
+    limits: Limits,
+}
+
+/// The users that a configuration has created, and those with permissions or limits of their own,
+/// unless they are so many that they must be a fleet.
+pub(super) async fn export(tables: &Snapshot) -> Result<Section, ApiError> {
+    let named = tables.rules().values().filter_map(|rule| match &rule.who {
+        Who::User(name) => Some(name.clone()),
+        _ => None,
+    });
+    let named: HashSet<String> = named.collect();
+    let is_service = move |name: &str, user: &User| {
+        user.is_managed || user.is_superuser || !user.limits.are_usual() || named.contains(name)
+    };
+    let mut users = select(tables, is_service).await?;
+    if users.len() > SERVICE_USERS_MAX {
+        users = select(tables, |_, user| user.is_managed).await?;
+    }
+    let entries = users
+        .into_iter()
+        .map(|(name, user)| (name, exported(&entry_of(&user))));
+    Ok(entries.collect())
+}
+
+pub(super) async fn compare(plan: &mut Plan<'_>, wanted: &Section) -> Result<(), ApiError> {
+    if wanted.len() > SERVICE_USERS_MAX {
+        let what = format!(
+            "a configuration can have {SERVICE_USERS_MAX} users: add the others with `magpie ctl user import`"
+        );
+        return Err(ApiError::bad_request(&what).field("users"));
+    }
+    for (name, entry) in wanted {
+        let compared = compare_one(plan, name, entry).await;
+        compared.map_err(|error| within(&format!("users.{name}"), error))?;
+    }
+    let managed = select(plan.policy.tables(), |_, user| user.is_managed).await?;
+    plan.check_capacity("users", managed.len(), SERVICE_USERS_MAX)?;
+    plan.check_capacity("users", plan.policy.tables().user_count(), USERS_MAX)?;
+    for name in managed.into_keys().filter(|it| !wanted.contains_key(it)) {
+        plan.add(
+            plan.surplus("users", &name),
+            Step::Access(Change::RemoveUser { name }),
+        );
+    }
+    Ok(())
+}
+
+async fn compare_one(plan: &mut Plan<'_>, name: &str, entry: &Value) -> Result<(), ApiError> {
+    check_name(name).map_err(|error| ApiError::bad_request(&error))?;
+    let declared: DeclaredUser = parse(entry)?;
+    check_limits(declared.limits).map_err(|error| within("limits", error))?;
+    let known = plan.policy.user(name);
+    // A new salt would close the user's connections.
+    let (password, scram) = match known {
+        Some(known) if has_credentials(plan.state, known, &declared).await? => (
+            known.password.clone(),
+            known.scram.clone().filter(|_| declared.scram),
+        ),
+        _ if declared.password == HIDDEN => return Err(missing_secret().field("password")),
+        _ => hashed(plan.state, declared.password, declared.scram).await?,
+    };
+    let user = User {
+        password,
+        scram,
+        is_superuser: declared.superuser,
+        limits: declared.limits,
+        is_managed: known.is_none_or(|it| it.is_managed),
+    };
+    let before = known.map(entry_of).unwrap_or_default();
+    if let Some(difference) = Difference::between("users", name, &before, &entry_of(&user)) {
+        let change = Change::SetUser {
+            name: name.to_owned(),
+            user,
+            expect: known.map_or(UserIs::New, |_| UserIs::NewOrKnown),
+        };
+        plan.add(difference, Step::Access(change));
+    }
+    Ok(())
+}
+
+async fn has_credentials(
+    state: &SharedState,
+    known: &User,
+    declared: &DeclaredUser,
+) -> Result<bool, ApiError> {
+    if declared.scram && known.scram.is_none() {
+        return Ok(false);
+    }
+    if declared.password == HIDDEN {
+        return Ok(true);
+    }
+    let hash = known.password.clone();
+    let password = declared.password.clone();
+    let _seat = state.hashing.acquire().await;
+    let verify = move || hash.verify(password.as_bytes(), &mut HashMemory::default());
+    let verified = magpie_task::spawn_blocking(verify).await;
+    verified.map_err(|error| ApiError::unavailable(&error))
+}
+
+/// Returns at most one user more than the limit. It may visit a million, so it takes a thread.
+async fn select(
+    tables: &Snapshot,
+    is_selected: impl Fn(&str, &User) -> bool + Send + 'static,
+) -> Result<BTreeMap<String, Arc<User>>, ApiError> {
+    let tables = tables.clone();
+    let scan = magpie_task::spawn_blocking(move || {
+        let users = tables
+            .users()
+            .filter(|(name, user)| is_selected(name, user));
+        let users = users.map(|(name, user)| (name.clone(), Arc::clone(user)));
+        users.take(SERVICE_USERS_MAX + 1).collect()
+    });
+    scan.await.map_err(|error| ApiError::unavailable(&error))
+}
+
+fn entry_of(user: &User) -> Value {
+    json!({
+        "password": user.password.as_str(),
+        "superuser": user.is_superuser,
+        "scram": user.scram.is_some(),
+        "limits": user.limits,
+    })
+}
