@@ -400,6 +400,9 @@ pub(crate) enum Change {
         topic: String,
         right: Right,
     },
+    /// Replaces the ACL several times. It needs [access](Plan::has_access), and a plan in which
+    /// no other step changes the ACL.
+    ApplyConfigurations,
     /// `lacks` are the rights that the membership does not give.
     Join {
         user: usize,

@@ -8,6 +8,7 @@ pub(crate) mod cached_device;
 pub(crate) mod changes;
 mod chats;
 mod clean_start;
+mod configuration;
 mod costs;
 pub(crate) mod deletions;
 pub(crate) mod device;

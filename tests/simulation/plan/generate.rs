@@ -182,6 +182,7 @@ impl Plan {
         it.maybe_add_greedy_user();
         it.maybe_add_clean_start();
         it.maybe_change_settings();
+        it.maybe_apply_configurations();
         it.plan
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::api::{Request, in_path};
-use super::{backend, other_broker, receiver, token};
+use super::{backend, configuration, other_broker, receiver, token};
 use crate::plan::{CHATS, Change, EDIT_WITHIN_S, GROUPS, Plan, Right, Rule, USERS};
 use crate::record::{MemberList, Source, Span, Timeline, Withheld, outside, withheld};
 use crate::story::{count, kind, tell};
@@ -120,6 +120,7 @@ pub(crate) async fn make(world: Rc<World>, change: Change) {
             return list_members(&world, group).await;
         }
         Change::Configure(number) => return super::settings::change(&world, number).await,
+        Change::ApplyConfigurations => return configuration::apply_generations(&world).await,
         Change::SetRule(rule) => return set_rule(&world, rule).await,
         Change::EraseUser(user) => erase_user(&world, user).await,
     }

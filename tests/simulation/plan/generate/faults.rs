@@ -131,6 +131,21 @@ impl Generator {
         }
     }
 
+    /// Applies configurations during the last fault, if no other step changes the ACL.
+    pub(super) fn maybe_apply_configurations(&mut self) {
+        let steps = &mut self.plan.steps;
+        let changes_rules = steps.iter().any(|(_, step)| {
+            matches!(
+                step,
+                Step::Change(Change::ToggleDeny { .. }) | Step::Fault(Fault::Revocations, _)
+            )
+        });
+        let fault = steps.iter().rposition(|it| matches!(it.1, Step::Fault(..)));
+        if let Some(at) = fault.filter(|_| self.plan.has_access && !changes_rules) {
+            steps.insert(at, (steps[at].0, Step::Change(Change::ApplyConfigurations)));
+        }
+    }
+
     /// Lets one user fill the queues in some plans that have no other cause of a loss.
     pub(super) fn maybe_add_hoarder(&mut self) {
         if self.is_disturbed() || self.plan.settings.contains_key(QUEUE_LIMIT) || self.one_in(2) {
