@@ -39,7 +39,7 @@ services:
     build:
       context: ../..
       dockerfile: deploy/docker/messenger.Dockerfile
-    command: [/messenger/provision, keys]
+    command: [/messenger/generate-keys]
     network_mode: none
     volumes: ["messenger-keys:/keys"]
 
@@ -76,10 +76,11 @@ services:
     depends_on: [node1, node2, node3, balancer]
     # The image declares a volume here, which would be left behind.
     tmpfs: [/var/lib/magpie]
-    entrypoint: [/provision]
-    command: [cluster, magpie, "balancer:9883", "http://push:8001/"]
+    command: ctl --http balancer:9883 apply /cluster.toml --wait 3m
+    environment:
+      PUSH_SINK_URL: http://push:8001/
     working_dir: /keys
-    volumes: ["../../docs/examples/messenger/provision:/provision:ro", "messenger-keys:/keys"]
+    volumes: ["../../docs/examples/messenger/cluster.toml:/cluster.toml:ro", "messenger-keys:/keys:ro"]
 
   backend:
     <<: *program

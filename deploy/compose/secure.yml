@@ -5,7 +5,7 @@
 #
 # Before the first start, install a certificate for this host's name, readable by the nodes (uid 10001):
 #   mkdir -p tls && cp your.crt tls/tls.crt && cp your.key tls/tls.key && sudo chown -R 10001 tls
-# After the start, add users and ACL rules on any node:
+# After the start, add users and ACL rules from a file (docs/guides/apply.md#compose), or one by one:
 #   docker-compose exec node1 magpie ctl user add anna
 #   docker-compose exec node1 magpie ctl acl add allow all 'home/#' --user anna
 # Nodes notice a renewed certificate within a minute. To reload it at once, run the line below.

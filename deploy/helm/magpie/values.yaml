@@ -35,6 +35,18 @@ settings:
     # Queued messages per partition. This fits volumes of 20 GiB, and leaves 4 GiB for history and sinks.
     message_hold_bytes: 1GiB
 
+# A Job that runs `magpie ctl apply` (docs/guides/apply.md#helm). It has the labels, annotations,
+# placement and resources of `backup`.
+apply:
+  # The text of the file: use --set-file apply.file=cluster.toml. Without it, there is no Job.
+  file: ""
+  # A Secret whose keys are the variables that the file names.
+  secretName: ""
+  # Removes what the file's sections lack.
+  prune: false
+  # Permits changes that delete data. Set it only for the upgrade that needs it.
+  confirm: false
+
 # The volume of each node. To enlarge it later, see docs/guides/kubernetes.md#scaling-and-volumes.
 storage:
   size: 20Gi

@@ -84,7 +84,7 @@ def install() -> None:
     step("Bundling the page", LIBRARY / "node_modules/.bin/esbuild", HERE / "page/app.js", *bundle)
     # From here on, the files are keys, users and messages.
     os.umask(0o077)
-    step("Generating the missing keys", HERE / "provision", "keys")
+    step("Generating the missing keys", HERE / "generate-keys")
     shutil.copy(HERE / "magpie.toml", ".")
 
 
@@ -101,7 +101,11 @@ def serve(magpie: Path, port: int, programs: contextlib.ExitStack) -> None:
     flags = ("--config", "magpie.toml", "--ws-listen", f"127.0.0.1:{port + WEBSOCKET}", "--log-level", "warn")
     running = [start(programs, {"MAGPIE_PUBLISH_CHECK__URL": check}, magpie, "dev", "--nodes", NODES, "--data-dir", "cluster", *ports, "--", *flags)]
     wait_until(lambda: all(map(responds, addresses("http", HTTP, "/readyz"))), running)
-    step("Configuring the cluster", HERE / "provision", "cluster", magpie, f"127.0.0.1:{port + HTTP}", push)
+    os.environ["PUSH_SINK_URL"] = push
+    ctl = (str(magpie), "ctl", "--http", f"127.0.0.1:{port + HTTP}")
+    # The data may be from an earlier release. If this fails and was needed, the next step says so.
+    subprocess.run([*ctl, "upgrade"], capture_output=True, check=False)
+    step("Configuring the cluster", *ctl, "apply", HERE / "cluster.toml", "--wait", "3m")
     environment = {
         "ORIGIN": origin,
         "LISTEN": f"127.0.0.1:{port}",

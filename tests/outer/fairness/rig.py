@@ -88,8 +88,9 @@ class Rig(Service):
 
     def configure(self) -> None:
         node = self.cluster.nodes[0]
-        command = ["./provision", "configure", str(self.magpie), f"127.0.0.1:{node.http}", f"http://127.0.0.1:{self.push_port}/"]
-        output(command, 120, cwd=self.home, env={**os.environ, "MAGPIE_API_TOKEN": node.token})
+        output(["./generate-keys"], 30, cwd=self.home)
+        command = [str(self.magpie), "ctl", "--http", f"127.0.0.1:{node.http}", "apply", "cluster.toml"]
+        output(command, 120, cwd=self.home, env={**os.environ, "MAGPIE_API_TOKEN": node.token, "PUSH_SINK_URL": f"http://127.0.0.1:{self.push_port}/"})
         self.ctl("history", "set", "chat/+", "--for", "1d", "--bytes", f"{HISTORY_BYTES * PARTITIONS}B", "--yes")
         # The example permits no retained messages, and has no receiver that rejects a user's text.
         self.ctl("acl", "add", "allow", "publish", "status/%u/+")

@@ -74,6 +74,23 @@ def families(_magpie):
             check((spec.get("ipFamilies"), spec.get("ipFamilyPolicy")) == (given.get("ipFamilies"), policy), f"{given}: {name} is {spec}")
 
 
+def configure(kubelet, values):
+    """The Job of `apply` adds the key of the backups and a history rule."""
+    kubelet.secrets["magpie-backup"] = {"api-key": f"magpie_{'a' * 32}"}
+    kubelet.secrets["services"] = {"PERIOD": "1d"}
+    file = '[history."kept/#"]\nfor = { env = "PERIOD" }\n[api_keys.backup]\nkey = { env = "API_KEYS_BACKUP_KEY" }\nscope = "backup"'
+    values = values | {"apply": {"file": file, "secretName": "services", "prune": True}}
+    objects = rendered(json.dumps(values))
+    check(node_pod(objects) == node_pod(kubelet.objects), "apply.file restarts the nodes")
+    check(("Job", "magpie-apply") not in restoring(values), "the Job waits for nodes that are stopped")
+    hook = objects["Job", "magpie-apply"]
+    kubernetes_validate.validate(hook, RELEASES[0], strict=True)
+    kubelet.apply(objects)
+    for expected in ("2 changes are applied", "nothing was changed"):
+        log = kubelet.run(hook["spec"]["template"])
+        check(expected in log, log)
+
+
 def runbook(magpie):
     """A cluster without IPv4 is backed up and restored. A survivor of it is then restored into a dual-stack one."""
     with Kubelet(magpie, "IPv6") as kubelet, Kubelet(magpie, "IPv4", "IPv6") as dual:
@@ -85,8 +102,7 @@ def runbook(magpie):
         kubelet.start()
         # The preStop hook and `kubectl exec` find the node by its configuration.
         kubelet.execute("health", "--live")
-        kubelet.secrets["magpie-backup"] = {"api-key": kubelet.execute("ctl", "api-key", "add", "backup", "--scope", "backup").strip()}
-        kubelet.execute("ctl", "history", "set", "kept/#", "--for", "1d")
+        configure(kubelet, values)
         for topic in ("full", "incremental", "lost"):
             kubelet.client("pub", "-h", kubelet.address(1), "-q", "1", "-r", "-t", f"kept/{topic}", "-m", topic)
             if topic != "lost":

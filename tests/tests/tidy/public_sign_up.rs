@@ -8,19 +8,11 @@ const EXAMPLE: &str = "docs/examples/messenger";
 
 #[test]
 fn the_example_has_the_settings_of_the_guide() {
-    let example = settings(&read(&format!("{EXAMPLE}/magpie.toml")));
-    for setting in settings(&guide_block("toml")) {
-        assert!(example.contains(&setting), "the example lacks {setting:?}");
-    }
-}
-
-#[test]
-fn the_example_runs_the_commands_of_the_guide() {
-    let provision = read(&format!("{EXAMPLE}/provision"));
-    for line in guide_block("sh").lines() {
-        let command = line.replace("magpie ", "").replace("sink set", "sink add");
-        let is_run = [' ', '\n'].map(|end| provision.contains(&format!("{command}{end}")));
-        assert!(is_run.contains(&true), "provision lacks `{command}`");
+    for (block, file) in ["magpie.toml", "cluster.toml"].into_iter().enumerate() {
+        let example = settings(&read(&format!("{EXAMPLE}/{file}")));
+        for setting in settings(&guide_block(block)) {
+            assert!(example.contains(&setting), "{file} lacks {setting:?}");
+        }
     }
 }
 
@@ -29,33 +21,38 @@ fn compose_uses_the_files_of_the_example_and_overrides_no_limit() {
     let compose = read("deploy/compose/messenger.yml") + &read("deploy/compose/services.yml");
     for part in [
         &format!("{EXAMPLE}/magpie.toml:/etc/magpie/messenger.toml:ro"),
-        &format!("{EXAMPLE}/provision:/provision:ro"),
+        &format!("{EXAMPLE}/cluster.toml:/cluster.toml:ro"),
         "MAGPIE_CONFIG: ${MAGPIE_CONFIG:-/etc/magpie/messenger.toml}",
         "MAGPIE_ALLOW_ANONYMOUS: \"false\"",
         "MAGPIE_PROXY_PROTOCOL: \"true\"",
     ] {
         assert!(compose.contains(part), "Compose lacks `{part}`");
     }
-    for (key, _) in settings(&guide_block("toml")) {
+    for (key, _) in settings(&guide_block(0)) {
         let variable = format!("MAGPIE_{}", key.replace('.', "__").to_uppercase());
         assert!(!compose.contains(&variable), "Compose sets {variable}");
     }
 }
 
-/// The guide's first code block in this language.
-fn guide_block(language: &str) -> String {
+/// A TOML block of the guide, counted from 0.
+fn guide_block(index: usize) -> String {
     let guide = read("docs/guides/public-sign-up.md");
-    let start = guide.split_once(&format!("```{language}\n"));
-    let block = start.and_then(|(_, rest)| rest.split_once("```"));
-    block.expect("the guide has such a block").0.to_owned()
+    let mut blocks = guide
+        .split("```")
+        .filter_map(|it| it.strip_prefix("toml\n"));
+    blocks
+        .nth(index)
+        .expect("the guide has such a block")
+        .to_owned()
 }
 
 fn settings(text: &str) -> Vec<(String, Value)> {
+    let mut open = Vec::from_iter(text.parse::<Table>().expect("the settings are TOML"));
     let mut found = Vec::new();
-    for (name, value) in text.parse::<Table>().expect("the settings are TOML") {
+    while let Some((name, value)) = open.pop() {
         if let Value::Table(section) = value {
             let keys = section.into_iter();
-            found.extend(keys.map(|(key, value)| (format!("{name}.{key}"), value)));
+            open.extend(keys.map(|(key, value)| (format!("{name}.{key}"), value)));
         } else {
             found.push((name, value));
         }

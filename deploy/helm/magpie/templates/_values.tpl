@@ -33,6 +33,7 @@ replicas: 3
 clusterId: ""
 secret: {name: "", clusterSecretKey: cluster-secret, apiTokenKey: api-token}
 settings: {cluster: {message_hold_bytes: 1GiB}}
+apply: {file: "", secretName: "", prune: false, confirm: false}
 storage: {size: 20Gi, className: "", claimPrefix: data}
 resources: {requests: {cpu: 500m, memory: 1Gi}}
 separateHosts: required
