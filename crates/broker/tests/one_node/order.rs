@@ -266,7 +266,7 @@ async fn consecutive_subscribes_share_a_round_and_keep_their_order() {
             panic!("a message has overtaken SUBACK {number}");
         };
         assert_eq!(ack.reasons, [ReasonCode::granted(ALL_QOS[number % 3])]);
-        ids.push(ack.packet_id.get());
+        ids.push(ack.packet_id);
     }
     assert!(ids.is_sorted());
     assert_eq!(client.next_payloads(retained.len()).await, retained);
