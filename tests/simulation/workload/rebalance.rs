@@ -43,10 +43,10 @@ async fn spread(world: &World) -> anyhow::Result<()> {
         clients.push(connect(world, number).await?);
     }
     let preview = Request::new("GET", "rebalance").insist(world).await;
-    ensure!(
-        preview["excess"] == total - SHARE && preview["wills"] == total - SHARE,
-        "{preview}"
-    );
+    // The auditor is one more client, on any node, and has no will.
+    let is_expected =
+        |key: &str| preview[key] == total - SHARE - 1 || preview[key] == total - SHARE;
+    ensure!(is_expected("excess") && is_expected("wills"), "{preview}");
 
     let hold = Request::new("POST", "rebalance").with(json!({"rate": 0, "wait_s": 0}));
     hold.insist(world).await;
@@ -73,7 +73,7 @@ async fn spread(world: &World) -> anyhow::Result<()> {
     super::operator::await_redundancy(world).await;
     sleep(SECOND * 2).await;
 
-    let options = json!({"clients": total, "rate": 3, "wait_s": 1});
+    let options = json!({"clients": total + 1, "rate": 3, "wait_s": 1});
     let step = Request::new("POST", "rebalance").with(options);
     let mut moves = 0;
     while step.insist(world).await["done"] == false {
@@ -89,7 +89,10 @@ async fn spread(world: &World) -> anyhow::Result<()> {
     for node in 0..nodes {
         let status = Request::new("GET", "status").ask(node).await;
         let clients = &status.unwrap_or(Value::Null)["clients"];
-        ensure!(*clients == SHARE, "node {node} has {clients} clients");
+        ensure!(
+            *clients == SHARE || *clients == SHARE + 1,
+            "node {node} has {clients} clients"
+        );
     }
     ensure!(
         ready(world).await.len() == nodes,
