@@ -85,18 +85,23 @@ def sequences(magpie: Path) -> Iterator[Row]:
 
 def prepare(cluster: Cluster, partitions: int, users: list[str]) -> list[Client]:
     """Gives each user unread chats of its own. Returns devices that keep the covering routes."""
+
+    def is_settled() -> bool:
+        counts = [led_by(it) for it in cluster.nodes]
+        return max(counts) - min(counts) <= 1 and all(http(it.http, "/syncedz")[0] == 200 for it in cluster.nodes)
+
+    def is_backfilled() -> bool:
+        return sum(it.log.read_text().count("backfill complete") for it in cluster.nodes) >= partitions
+
     first = cluster.nodes[0]
+    wait_until("the replicas and leaders settle", 120, is_settled, every=0.5)
+    # The first membership starts the backfill. Until it ends, each join goes to all partitions.
+    join(first, [("first", "chat/first")])
+    wait_until("the backfill ends", 120, is_backfilled, every=0.5)
     memberships = [(user, f"chat/{user}-{number}") for user in [*users, "early", "late"] for number in range(CHATS)]
     join(first, memberships)
     backend = device(first, "backend")
     backend.publish_all((chat, b"hello") for _, chat in memberships)
-
-    def is_settled() -> bool:
-        backfilled = sum(it.log.read_text().count("backfill complete") for it in cluster.nodes)
-        counts = [led_by(it) for it in cluster.nodes]
-        return backfilled >= partitions and max(counts) - min(counts) <= 1 and all(http(it.http, "/syncedz")[0] == 200 for it in cluster.nodes)
-
-    wait_until("the replicas and leaders settle", 120, is_settled, every=0.5)
     devices = [connect(node, user) for node in cluster.nodes for user in ("early", "late")]
     return [backend, *devices]
 
