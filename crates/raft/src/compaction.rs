@@ -74,10 +74,10 @@ impl<M: StateMachine> Compaction<M> {
         let growth = self.store.growth();
         let (bytes, age) = *self.retained.get();
         let settled = growth.settled(bytes, age);
-        let settled = settled.map(|settled| {
-            let bound = log_hold::purge_bound(&self.store, &self.config, bytes).unwrap_or(u64::MAX);
-            magpie_failpoint::case!("the log is held for a member", bound < settled);
-            settled.min(bound)
+        let settled = settled.and_then(|settled| {
+            let held = log_hold::held_from(&self.store, &self.config, bytes).unwrap_or(u64::MAX);
+            magpie_failpoint::case!("the log is held for a member", held <= settled);
+            Some(settled.min(held.checked_sub(1)?))
         });
         let discarded = self.shared.discarded.load(Ordering::Relaxed);
         let wanted = settled.max((discarded > 0).then_some(discarded))?;

@@ -46,8 +46,8 @@ impl NeededFrom {
     }
 }
 
-/// The last index that the hold allows to be purged; `None` if nothing is held.
-pub(super) fn purge_bound(store: &LogStore, config: &Config, retain_bytes: u64) -> Option<u64> {
+/// The first index that must not be purged; `None` if nothing is held.
+pub(super) fn held_from(store: &LogStore, config: &Config, retain_bytes: u64) -> Option<u64> {
     let needed = store.needed_from().get();
     let share = config.log_hold_bytes_max / store.groups_on_disk().max(1) as u64;
     let bytes_max = retain_bytes.saturating_add(share);
@@ -56,5 +56,5 @@ pub(super) fn purge_bound(store: &LogStore, config: &Config, retain_bytes: u64) 
         && needed >= store.range().start
         && store.growth().settled(bytes_max, config.log_hold) < Some(needed)
         && store.free_bytes() >= config.log_hold_bytes_max;
-    is_held.then(|| needed.saturating_sub(1))
+    is_held.then_some(needed)
 }
