@@ -465,7 +465,7 @@ pub(crate) enum Fault {
     /// One user queues more than [`HOLD_BYTES`] in the only partition. No other may lose a message.
     Hoard,
     /// Kills a node for the duration, and counts snapshots, releases and empty tail chunks. It needs
-    /// four nodes, `cluster.log_hold`, a plan without other steps, and 40 s for a checkpoint.
+    /// four nodes, `cluster.log_hold`, and a plan without other steps.
     Costs,
     /// Changes the permissions of members of its own, kills their node for the duration, and checks
     /// the consequences. It needs [access](Plan::has_access), and occurs only once in a plan.

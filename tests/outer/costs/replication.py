@@ -19,18 +19,19 @@ ABSENCE_S = 36
 MISSED = 421
 COMMITS = 500
 CHATS = 64
-# Each of 8 partitions asks about 4 on another node, once per `log_retain`, in under a minute.
-QUERIES_MAX = 8 * 4 * 15
-# The number of `TailChunk.entries`.
+LOG_RETAIN_S = 4
+# The numbers of `TailChunk.entries` and `AppendRequest.entries`.
 ENTRIES = 2
+APPENDED = 4
 
 
 def absence(magpie: Path) -> Iterator[Row]:
-    cluster = Cluster(magpie, defaults={"MAGPIE_PARTITIONS": "8", "MAGPIE_CLUSTER__LOG_RETAIN": "4s"})
+    cluster = Cluster(magpie, defaults={"MAGPIE_PARTITIONS": "8", "MAGPIE_CLUSTER__LOG_RETAIN": f"{LOG_RETAIN_S}s"})
     with Tap(cluster) as tap, cluster:
         first, _, absent = cluster.nodes
         publisher = Client(first.mqtt, "publisher", 4, keep_alive_s=0)
         absent.kill()
+        began = time.monotonic()
         with tap.recording() as messages:
             for number in range(MISSED):
                 publisher.publish(f"chat/{number}", b"x")
@@ -39,7 +40,8 @@ def absence(magpie: Path) -> Iterator[Row]:
             synced(cluster)
         answered = Counter(it.method.rpartition("/")[2] for it in messages if not it.is_request)
         yield Row(f"snapshots for a node that was away for 9 times `log_retain`, and missed {MISSED} messages: 9 groups", answered["Snapshot"], at_most=0)
-        yield Row("queries to partitions without sessions meanwhile", answered["Needed"], at_most=QUERIES_MAX)
+        periods = (time.monotonic() - began) / LOG_RETAIN_S
+        yield Row("queries among these 8 partitions, which have no sessions, per `log_retain`", answered["Needed"] / periods, at_most=8 * 7)
 
 
 def tails(magpie: Path) -> Iterator[Row]:
@@ -56,20 +58,27 @@ def tails(magpie: Path) -> Iterator[Row]:
 
 
 def takeover(magpie: Path) -> Iterator[Row]:
-    settings = {"MAGPIE_PARTITIONS": "64", "MAGPIE_CLUSTER__DOWN_AFTER": "5m", "MAGPIE_CLUSTER__LOG_RETAIN": "1h"}
-    with Cluster(magpie, defaults=STEADY | settings) as cluster:
+    """Counts the entries that name the client, on their way to the only follower that is left."""
+    settings = {"MAGPIE_PARTITIONS": "64", "MAGPIE_CLUSTER__DOWN_AFTER": "5m", "MAGPIE_SESSION__PUBLISH_DEADLINE": "30s"}
+    cluster = Cluster(magpie, defaults=STEADY | settings)
+    with Tap(cluster) as tap, cluster:
         first, _, killed = cluster.nodes
         synced(cluster)
         old = Client(killed.mqtt, "phone", 4)
         bystander = Client(first.mqtt, "bystander", 4, keep_alive_s=0)
         killed.kill()
+        old.close()
         # Its SUBACK needs a leader in every partition.
         bystander.subscribe("#")
-        before = settled_entries(first)
-        new = Client(first.mqtt, "phone", 4, keep_alive_s=0)
-        yield Row("log entries for a clean session's takeover from a killed node, 64 partitions", settled_entries(first) - before, at_most=65)
-        old.close()
+        settle(first)
+        with tap.recording() as messages:
+            new = Client(first.mqtt, "phone", 4, keep_alive_s=0)
+            settle(first)
         new.close()
+        appends = [fields(it.body) for it in messages if it.is_request and it.method.endswith("/StreamAppend")]
+        entries = sum(b"phone" in entry for it in appends for entry in it[APPENDED])
+        check(entries > 64, f"only {entries} entries for an attach and 64 fences")
+        yield Row("log entries for a clean session's takeover from a killed node, 64 partitions", entries, at_most=65)
 
 
 def watches(magpie: Path) -> Iterator[Row]:
@@ -83,7 +92,7 @@ def watches(magpie: Path) -> Iterator[Row]:
             check("members" in ask(watcher, chat, watch=True), f"{chat} is not watched")
         user, chat = memberships[0]
         call(killed, "PUT", marker_path(user, chat), {"read": send(first, chat)})
-        settled_entries(first)
+        settle(first)
         before = total([first], "magpie_partition_reads_total")
 
         def reads() -> float:
@@ -93,7 +102,7 @@ def watches(magpie: Path) -> Iterator[Row]:
         wait_until("the marked chat is read again", 60, lambda: reads() >= 2, every=0.5)
         killed.start()
         synced(cluster)
-        settled_entries(first)
+        settle(first)
         yield Row(f"reads of a node that watches {CHATS} chats, when another node restarts that has marked one", reads(), at_most=8)
 
 
@@ -102,8 +111,8 @@ def synced(cluster: Cluster) -> None:
     wait_until("all replicas are current", 60, lambda: all(http(it.http, "/syncedz")[0] == 200 for it in cluster.nodes), every=0.2)
 
 
-def settled_entries(node: Node) -> float:
-    """The committed entries of all partitions, once two successive counts agree."""
+def settle(node: Node) -> None:
+    """Waits until no partition commits between two counts."""
     counts: list[float] = []
 
     def is_settled() -> bool:
@@ -111,4 +120,3 @@ def settled_entries(node: Node) -> float:
         return counts[-1] in counts[:-1]
 
     wait_until("the logs stop growing", 60, is_settled, every=2.5)
-    return counts[-1]

@@ -20,6 +20,7 @@ pub(super) async fn observe(world: &World, absence: Duration) -> Result<(), Viol
     publish(0).await.map_err(violation)?;
     at_most("empty tail chunks", empty(), COMMITS / 2).map_err(violation)?;
 
+    subscribe_offline().await.map_err(violation)?;
     let snapshots = increase_of("a snapshot is installed");
     let releases = increase_of("a takeover releases packet ids in every partition");
     let _client = connect(0).await.map_err(violation)?;
@@ -27,7 +28,7 @@ pub(super) async fn observe(world: &World, absence: Duration) -> Result<(), Viol
     let meanwhile = async {
         sleep(Duration::from_secs(2)).await;
         publish(1).await?;
-        sleep(absence * 3 / 4).await;
+        sleep(absence / 2).await;
         // Former followers must have held the log too.
         for machine in &world.machines[1..3] {
             machine.kill();
@@ -40,6 +41,14 @@ pub(super) async fn observe(world: &World, absence: Duration) -> Result<(), Viol
     sleep(Duration::from_secs(3)).await;
     at_most("releases for a clean session", releases(), 0).map_err(violation)?;
     at_most("snapshots", snapshots(), 0).map_err(violation)
+}
+
+/// Queued messages cause a checkpoint, without which no log is purged.
+async fn subscribe_offline() -> anyhow::Result<()> {
+    let mut client = Canary::resume(1, "offline", "offline").await?;
+    client.subscribe(&topic("#")).await?;
+    client.disconnect().await;
+    Ok(())
 }
 
 /// The client has a clean session, and the same id on every node.
