@@ -79,7 +79,8 @@ impl ApplyArgs {
             return Ok(());
         }
         let mut is_confirmed = self.care.yes;
-        if !is_confirmed && can_be_asked() {
+        let is_asked = !is_confirmed && can_be_asked();
+        if is_asked {
             let planned = submit(node, &preview, &file, self.wait)?;
             if changes(&planned) == 0 {
                 show(&planned, json);
@@ -92,7 +93,11 @@ impl ApplyArgs {
         }
         let path = format!("/configuration?prune={}&confirm={is_confirmed}", self.prune);
         let applied = submit(node, &path, &file, self.wait)?;
-        show(&applied, json);
+        if is_asked && !json {
+            warn(&applied);
+        } else {
+            show(&applied, json);
+        }
         if !json {
             match changes(&applied) {
                 0 => println!("nothing was changed"),

@@ -134,6 +134,7 @@ fn a_bad_file_changes_nothing_and_its_error_names_the_line() {
             "must not be in this file",
         ),
         ("publish_rate = 0", "max_packet_size = 5", "must be 1024"),
+        ("publish_rate = 0", "publish_rate = '0'", "whole number"),
         ("BACKEND_KEY", "ABSENT_KEY", "is not set"),
         ("BACKEND_KEY", "WORKER_PASSWORD", "openssl rand"),
         ("\"backend\"", "\"root\"", "`admin`"),

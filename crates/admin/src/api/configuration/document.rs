@@ -22,6 +22,9 @@ pub(super) fn parse<T: DeserializeOwned>(entry: &Value) -> Result<T, ApiError> {
     serde_path_to_error::deserialize(entry).map_err(|error| {
         let text = error.inner().to_string();
         let what = match text.rsplit_once(", expected ") {
+            Some((_, "u8" | "u32" | "u64")) => {
+                "expected a whole number in its range, without quotation marks".to_owned()
+            }
             Some((_, expected)) if !text.starts_with("unknown field") => {
                 format!("invalid value, expected {expected}")
             }
