@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 
 from chats.rig import ask, configured, device, join, keep_history, started
+from groups.scale import add
 from lockstep import round_trips
 from meters import cpu_s, series
 from mqtt_kit.blocking import Client
@@ -96,10 +97,10 @@ def prepare(cluster: Cluster, partitions: int, users: list[str]) -> list[Client]
     first = cluster.nodes[0]
     wait_until("the replicas and leaders settle", 120, is_settled, every=0.5)
     # The first membership starts the backfill. Until it ends, each join goes to all partitions.
-    join(first, [("first", "chat/first")])
+    add(first, [("first", "chat/first")])
     wait_until("the backfill ends", 120, is_backfilled, every=0.5)
     memberships = [(user, f"chat/{user}-{number}") for user in [*users, "early", "late"] for number in range(CHATS)]
-    join(first, memberships)
+    add(first, memberships)
     backend = device(first, "backend")
     backend.publish_all((chat, b"hello") for _, chat in memberships)
     devices = [connect(node, user) for node in cluster.nodes for user in ("early", "late")]
