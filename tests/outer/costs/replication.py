@@ -26,7 +26,7 @@ APPENDED = 4
 
 
 def absence(magpie: Path) -> Iterator[Row]:
-    cluster = Cluster(magpie, defaults={"MAGPIE_PARTITIONS": "8", "MAGPIE_CLUSTER__LOG_RETAIN": f"{LOG_RETAIN_S}s"})
+    cluster = Cluster(magpie, defaults=STEADY | {"MAGPIE_PARTITIONS": "8", "MAGPIE_CLUSTER__LOG_RETAIN": f"{LOG_RETAIN_S}s"})
     with Tap(cluster) as tap, cluster:
         first, _, absent = cluster.nodes
         publisher = Client(first.mqtt, "publisher", 4, keep_alive_s=0)
