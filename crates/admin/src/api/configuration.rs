@@ -139,7 +139,7 @@ pub struct Difference {
     pub name: String,
     /// The effect of applying the configuration.
     pub action: DifferenceAction,
-    /// The fields that are added or changed. That of a setting is `value`.
+    /// The fields that are added or changed. That of a setting is `value`, or else `source`.
     pub fields: Vec<FieldChange>,
     /// Why the change needs `confirm`; null if it does not.
     pub risk: Option<String>,

@@ -105,6 +105,21 @@ fn an_export_applied_to_an_empty_cluster_leaves_no_difference() {
 }
 
 #[test]
+fn a_setting_is_set_even_if_its_value_is_in_force() {
+    let name = "cluster.message_hold_bytes";
+    let node = Node::new(&[("partitions", "1"), (name, "8GiB")]).started();
+    node.write("cluster.toml", format!("[settings]\n{name} = '8GiB'"));
+    let (code, text) = ctl(&node, "diff cluster.toml", &[]);
+    assert!(code == 1 && text.contains("source = \"set\""), "{text}");
+    assert_eq!(apply(&node, "cluster.toml", &[]).len(), 1);
+    assert!(apply(&node, "cluster.toml", &[]).is_empty());
+    let listed = node.http.get("/settings");
+    let mut settings = listed["settings"].as_array().unwrap().iter();
+    let setting = settings.find(|it| it["name"] == name).unwrap();
+    assert_eq!(setting["source"], "set");
+}
+
+#[test]
 fn a_bad_file_changes_nothing_and_its_error_names_the_line() {
     let (node, file) = start();
     for (good, bad, expected) in [
@@ -162,7 +177,7 @@ fn secrets_rotate_and_nothing_is_removed_without_an_order() {
     let file = file.replace("filters =", "from = 'all'\nfilters =");
     node.write(
         "cluster.toml",
-        file + "[users.anna]\npassword.env = 'WORKER_PASSWORD'",
+        format!("{file}[users.anna]\npassword.env = 'WORKER_PASSWORD'"),
     );
     apply(&node, "cluster.toml", &[]);
     let key = format!("{KEY}2");
@@ -194,6 +209,8 @@ fn secrets_rotate_and_nothing_is_removed_without_an_order() {
         "history.'chat/+'.for = '1d'",
         &["lower limits", "--yes"],
     );
+    node.ctl("sink set archive --bytes 2GiB");
+    assert_refused(&node, &file, &["lower budget", "--yes"]);
     assert_refused(&node, "acl = []", &["at least one rule"]);
     let own = node.ctl("api-key add own --scope admin");
     let caller = node.http.with(own["key"].as_str().unwrap());

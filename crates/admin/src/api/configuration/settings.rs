@@ -1,4 +1,7 @@
-//! The section `settings`. Only the values in force are compared, whatever their source.
+//! The section `settings`. A value is set even if it is in force already, because it would
+//! otherwise change with the nodes' files.
+
+use serde_json::json;
 
 use super::document::within;
 use super::plan::{Plan, Step};
@@ -39,7 +42,6 @@ pub(super) async fn compare(plan: &mut Plan<'_>, wanted: &Section) -> Result<(),
     };
     for changed in tried.changes {
         let action = match wanted.get(&changed.name) {
-            Some(_) if changed.from == changed.to => continue,
             Some(value) => {
                 change.set.insert(changed.name.clone(), value.clone());
                 DifferenceAction::Change
@@ -49,11 +51,16 @@ pub(super) async fn compare(plan: &mut Plan<'_>, wanted: &Section) -> Result<(),
                 DifferenceAction::Remove
             }
         };
+        let (field, from, to) = if changed.from == changed.to {
+            ("source", json!(changed.from_source), json!(changed.source))
+        } else {
+            ("value", changed.from, changed.to)
+        };
         differences.push(Difference {
             fields: vec![FieldChange {
-                field: "value".to_owned(),
-                from: changed.from,
-                to: changed.to,
+                field: field.to_owned(),
+                from,
+                to,
             }],
             risk: changed.risk,
             ..Difference::new("settings", &changed.name, action)

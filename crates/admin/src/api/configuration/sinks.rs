@@ -83,16 +83,19 @@ fn compare_one(
     if has_new_destination && settings.probe.unwrap_or(is_bridge) {
         plan.probes.push(sink.clone());
     }
+    let bytes_max = sink.bytes_max.unwrap_or(SINK_BYTES_DEFAULT);
+    let is_lower = known.is_some_and(|it| bytes_max < it.bytes_max);
     let step = if known.is_some() {
         let update = SinkUpdate {
             destination: has_new_destination.then_some(sink.destination),
-            bytes_max: sink.bytes_max.or(Some(SINK_BYTES_DEFAULT)),
+            bytes_max: Some(bytes_max),
         };
         Step::UpdateSink(sink.name, Box::new(update))
     } else {
         Step::AddSink(Box::new(sink))
     };
-    plan.add(difference, step);
+    let risk = "the sink misses messages if its backlog exceeds the lower budget";
+    plan.add(difference.risky_if(is_lower, risk), step);
     Ok(())
 }
 
