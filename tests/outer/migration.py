@@ -2,6 +2,7 @@
 
 import re
 import signal
+import socket
 import subprocess
 import sys
 from contextlib import ExitStack, closing, contextmanager
@@ -63,8 +64,8 @@ def move(mosquitto, home, node):
     script = script.replace("relay:secret@magpie.example.com", f"127.0.0.1:{node.mqtt}").replace("python", f"exec {sys.executable}")
     check("example.com" not in script, f"the guide has other addresses now: {script}")
 
-    def relay():
-        return running(["sh", "-c", script], home / "relay.log", cwd=DOCS / "examples" / "python")
+    def relay(command=script):
+        return running(["sh", "-c", command], home / "relay.log", cwd=DOCS / "examples" / "python")
 
     with ExitStack() as stack:
         def start():
@@ -96,6 +97,14 @@ def move(mosquitto, home, node):
         values = retain_many(port, "status")
         old = connect(port)
         new = connect(node.mqtt)
+
+        # A cluster that does not accept the relay must not use up the only copy of a QoS 0 message.
+        values["status/once"] = b"QoS 0"
+        old.publish("status/once", values["status/once"], 0, retain=True)
+        with socket.create_server(("127.0.0.1", 0)) as silent, relay(script.replace(f":{node.mqtt}", f":{silent.getsockname()[1]}")):
+            await_line(home / "old.log", "as relay-1")
+            old.settle(0.5)
+
         with relay():
             for side in ("OLD", "NEW"):
                 await_line(home / "relay.log", f"{side}: subscribed")
@@ -123,3 +132,10 @@ def move(mosquitto, home, node):
             exchange(3)
             for side in (port, node.mqtt):
                 check_retained(side, "status/#", {topic: value for topic, value in values.items() if value})
+
+            # A message that is too large does not cause endless reconnects.
+            old.publish("chat/huge", bytes(9 << 20), 1)
+            await_line(home / "relay.log", "'chat/huge', which is dropped")
+            exchange(4)
+            old.publish("chat/large", bytes(2 << 20), 1)
+            await_line(home / "relay.log", "'chat/large', which stays queued")

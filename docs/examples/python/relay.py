@@ -7,6 +7,9 @@ It stores nothing: it acknowledges a message only when the other broker has. Unl
 bridge, it copies the old retained messages only once. See docs/guides/migration.md.
 """
 
+from __future__ import annotations
+
+import math
 import os
 import select
 import ssl
@@ -28,26 +31,36 @@ NEVER_EXPIRES = 0xFFFFFFFF
 RECEIVE_MAXIMUM = 50_000
 # No retry cures Topic Name invalid, or Payload format invalid.
 INVALID = (0x90, 0x99)
+# The cluster's packet size limit cannot be raised above this.
+PACKET_SIZE_MAX = 8 * 1024 * 1024
+
+
+def packet_size(message: mqtt.MQTTMessage) -> int:
+    properties: bytes = message.properties.pack() if message.properties else b"\0"  # type: ignore[no-untyped-call]
+    packet_id = 2 if message.qos > 0 else 0
+    remaining = 2 + len(message.topic.encode()) + packet_id + len(properties) + len(message.payload)
+    return 1 + math.ceil(remaining.bit_length() / 7) + remaining
 
 
 class Broker:
     """One end of the relay. Its session outlasts its connections."""
 
-    other: "Broker"
+    other: Broker
 
     def __init__(self, name: str, client_id: str, filters: list[str], retain_handling: int) -> None:
         self.name = name
         self.client_id = client_id
         self.filters = filters
         self.retain_handling = retain_handling
-        # Messages from this broker, each with its delivery to the other.
-        self.forwarded: deque[tuple[mqtt.MQTTMessage, mqtt.MQTTMessageInfo]] = deque()
+        self.packet_size_max = PACKET_SIZE_MAX
+        # Messages from this broker, each with its delivery to the other, unless it is dropped.
+        self.forwarded: deque[tuple[mqtt.MQTTMessage, mqtt.MQTTMessageInfo | None]] = deque()
 
-    def connect(self) -> "Broker":
+    def connect(self) -> Broker:
         url = urlsplit(os.environ[self.name])
         self.forwarded.clear()
         self.client = mqtt.Client(CallbackAPIVersion.VERSION2, self.client_id, protocol=mqtt.MQTTv5, manual_ack=True)
-        self.client.on_connect = lambda _client, _data, _flags, reason, _properties: self.connected(reason)
+        self.client.on_connect = lambda _client, _data, _flags, reason, properties: self.connected(reason, properties)
         self.client.on_subscribe = lambda _client, _data, _id, reasons, _properties: self.subscribed(reasons)
         self.client.on_message = lambda _client, _data, message: self.forward(message)
         self.client.on_publish = lambda _client, _data, _id, reason, _properties: self.published(reason)
@@ -74,9 +87,14 @@ class Broker:
         if socket := self.client.socket():
             socket.close()
 
-    def connected(self, reason: ReasonCode) -> None:
+    def connected(self, reason: ReasonCode, properties: Properties | None) -> None:
         if reason.is_failure:
             raise ConnectionError(f"{self.name}: {reason}")
+        self.packet_size_max = getattr(properties, "MaximumPacketSize", PACKET_SIZE_MAX)
+        if self.name == "NEW":
+            self.subscribe()
+
+    def subscribe(self) -> None:
         # No Local prevents a loop.
         options = SubscribeOptions(qos=1, noLocal=True, retainAsPublished=True, retainHandling=self.retain_handling)
         self.client.subscribe([(name, options) for name in self.filters])
@@ -88,12 +106,26 @@ class Broker:
         # Even if the broker loses the session, a second copy must not overwrite newer values.
         self.retain_handling = SubscribeOptions.RETAIN_DO_NOT_SEND
         print(f"{self.name}: subscribed", file=sys.stderr)
+        # Retained messages with QoS 0 are sent only once, so the cluster must accept the relay first.
+        if self.name == "NEW":
+            self.other.subscribe()
 
     def forward(self, message: mqtt.MQTTMessage) -> None:
-        delivery = self.other.client.publish(message.topic, message.payload, message.qos, message.retain, message.properties)
-        self.other.check(delivery.rc)
+        delivery = self.other.publish(message)
         if message.qos > 0:
             self.forwarded.append((message, delivery))
+
+    def publish(self, message: mqtt.MQTTMessage) -> mqtt.MQTTMessageInfo | None:
+        size = packet_size(message)
+        if size > self.packet_size_max:
+            problem = f"{self.name} does not accept a packet of {size} bytes to {message.topic!r}"
+            if message.qos > 0 and size <= PACKET_SIZE_MAX:
+                sys.exit(f"{problem}, which stays queued. Raise its max_packet_size")
+            print(f"{problem}, which is dropped", file=sys.stderr)
+            return None
+        delivery = self.client.publish(message.topic, message.payload, message.qos, message.retain, message.properties)
+        self.check(delivery.rc)
+        return delivery
 
     def published(self, reason: ReasonCode) -> None:
         if reason.value in INVALID:
@@ -112,8 +144,11 @@ class Broker:
     def work(self) -> None:
         if self.may_read():
             self.check(self.client.loop_read())
-        while self.other.forwarded and self.other.forwarded[0][1].is_published():
-            message, _ = self.other.forwarded.popleft()
+        while self.other.forwarded:
+            message, delivery = self.other.forwarded[0]
+            if delivery is not None and not delivery.is_published():
+                break
+            self.other.forwarded.popleft()
             self.other.check(self.other.client.ack(message.mid, message.qos))
         self.check(self.client.loop_write())
         self.check(self.client.loop_misc())
