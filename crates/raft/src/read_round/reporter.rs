@@ -6,7 +6,7 @@ use std::time::Duration;
 use magpie_state::NodeId;
 use openraft::{RaftState, ServerState};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::any_driver::Raft;
 use crate::entry::{self, Types, Vote};
@@ -56,11 +56,19 @@ impl Reporter {
         if let Some(report) = self.unchanged(&vote) {
             return Some(report);
         }
-        let report = tokio::time::timeout(CORE_WITHIN, self.raft.with_raft_state(of_leader));
-        let report = report.await.ok()?.ok()??;
+        let report = tokio::time::timeout(CORE_WITHIN, self.ask_core());
+        let report = report.await.ok()??;
         commit_notices::release(&self.highest, report.committed?);
         self.last.lock().clone_from(&report);
         Some(report)
+    }
+
+    /// `with_raft_state` would log an error whenever the caller has stopped waiting.
+    async fn ask_core(&self) -> Option<VoteReport> {
+        let (reply_to, reply) = oneshot::channel();
+        let request = move |state: &RaftState<Types>| drop(reply_to.send(of_leader(state)));
+        self.raft.external_request(request).await.ok()?;
+        reply.await.ok()?
     }
 
     /// Spares an idle group its wake-up: without a new vote or entry, nothing can have committed,
