@@ -64,7 +64,11 @@ pub(super) fn export(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
 impl DiffArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<ExitCode> {
         let file = File::read(&self.file)?;
-        let comparison = submit(node, "/configuration/preview", &file, Duration::ZERO)?;
+        let mut comparison = submit(node, "/configuration/preview", &file, Duration::ZERO)?;
+        // A cluster matches its own export, although `apply` would take over its files' values.
+        comparison.differences.retain(|it| {
+            it.section != "settings" || it.fields.iter().all(|it| it.field != "source")
+        });
         show(&comparison, json);
         Ok(ExitCode::from(u8::from(!comparison.differences.is_empty())))
     }
