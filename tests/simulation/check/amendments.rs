@@ -35,10 +35,20 @@ pub(super) fn are_answered_rightly(record: &Record, found: &mut Found) {
             || record.may_be_erased(amendment.original, at)
             || !record.keeps_all(since.sent, at)
             || record.may_be_undone(since);
+        // Without the original, the window of a delete counts from the sender's last edit.
+        let is_recent_edit = |it: &Message| {
+            let edit = it.amendment.as_ref().filter(|it| !it.deletes);
+            edit.is_some_and(|it| it.original == amendment.original)
+                && it.user == message.user
+                && it.span.sent <= original.settled().plus_s(EDIT_WITHIN_S + 1)
+                && sent <= it.settled().plus_s(EDIT_WITHIN_S + 1)
+        };
+        let deletes_recent_edit =
+            amendment.deletes && may_be_gone && record.messages.iter().any(is_recent_edit);
         let is_right = match answer {
             Amended::Published => {
                 is_permitted
-                    && !is_late
+                    && (!is_late || deletes_recent_edit)
                     && record
                         .erased(amendment.original)
                         .min(record.expired(original))
