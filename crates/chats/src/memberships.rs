@@ -14,6 +14,7 @@ mod confirm;
 mod erased_chats;
 mod marker_rounds;
 mod markers;
+mod serve;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,14 +27,11 @@ use magpie_control::{ControlGroup, ControlPlane, Health};
 use magpie_delivery::sessions::Sessions;
 use magpie_delivery::sessions::outbox::OutboxProgress;
 use magpie_failpoint::wall_ms;
-use magpie_partitions::groups::Groups;
-use magpie_partitions::query::{here_or_leader, partition_id, replica, unavailable};
-use magpie_partitions::replica_task::outbox_drained;
+use magpie_partitions::query::here_or_leader;
 use magpie_partitions::stream::Done;
 use magpie_partitions::{Error, Event, Exception, Partitions, proto};
 use magpie_rpc::Purpose;
 use magpie_state::control::{ControlCommand, Requirement};
-use magpie_state::partition::Backfill;
 use magpie_state::{
     ClientId, DirectoryRecord, Epoch, FilterHash, MembershipChange, MembershipStart, PartitionId,
     Position, Record, TopicMembership, TopicMembershipRecord, UserDigest, Version, partition_of,
@@ -41,10 +39,10 @@ use magpie_state::{
 };
 use magpie_task::Backoff;
 use tokio::sync::{mpsc, watch};
-use tonic::Status;
 
 use crate::notices::ChatNotices;
 use marker_rounds::MarkerRounds;
+use serve::serve;
 
 pub use markers::{Hurry, MarkedMembership};
 
@@ -606,68 +604,4 @@ fn decode(reply: proto::TopicMembershipsReply) -> Result<(Position, Vec<TopicMem
     let memberships =
         memberships.map_err(|_| Error::NotProposed("another node sent unreadable memberships"))?;
     Ok((Position(reply.revision), memberships))
-}
-
-magpie_partitions::query!(batched TopicMembershipsRequest -> TopicMembershipsReply: topic_memberships, serve);
-
-/// Serves a read from the local replica. The caller bounds the wait.
-async fn serve(
-    groups: &Groups,
-    request: proto::TopicMembershipsRequest,
-) -> Result<proto::TopicMembershipsReply, Status> {
-    let group = replica(groups, partition_id(request.partition)?)?;
-    group
-        .wait_applied(request.at_least)
-        .await
-        .map_err(unavailable)?;
-    let mut applied = group.watch_applied();
-    // The changes of one log entry are confirmed together.
-    let revision = group.with_state(|state| state.memberships().revision());
-    let revision = revision.min(Position::at(request.at_least, 0));
-    if request.skips_connections {
-        outbox_drained(&group).await;
-    }
-    while request.confirmed
-        && !request.skips_connections
-        && group.with_state(|state| state.memberships().confirmed_revision()) < revision
-    {
-        applied
-            .changed()
-            .await
-            .map_err(|_| Status::unavailable("the replica has stopped"))?;
-    }
-    let (after, limit) = (&request.after, request.limit as usize);
-    Ok(group.with_state(|state| {
-        let found = match (&request.user, &request.filter) {
-            (Some(user), Some(filter)) => Vec::from_iter(state.memberships().get(user, filter)),
-            (Some(user), None) => state.memberships().of_user(user, after, limit),
-            (None, Some(filter)) => state.memberships().of_filter(filter, after, limit),
-            (None, None) => Vec::new(),
-        };
-        let chat = request.filter.as_ref().filter(|_| request.user.is_none());
-        let partitions = chat.and_then(|it| state.memberships().member_partitions(it));
-        let erased = request
-            .user
-            .as_deref()
-            .filter(|_| request.wants_erased_chats);
-        let erased = erased.and_then(|it| Text::try_from(it).ok());
-        proto::TopicMembershipsReply {
-            changes_upto: if state.version() >= Version::LIVE_CHATS {
-                request.at_least
-            } else {
-                0
-            },
-            erased_chats: erased
-                .iter()
-                .flat_map(|it| state.memberships().erased_chats(it))
-                .map(ToString::to_string)
-                .collect(),
-            revision: state.memberships().revision().0,
-            memberships: TopicMembership::encode_list(&found),
-            member_partitions: partitions.map(|all| proto::MemberPartitions {
-                partitions: all.into_iter().map(|it| it.0.into()).collect(),
-            }),
-            has_sent_backfill: state.memberships().backfill() >= Backfill::Sent,
-        }
-    }))
 }

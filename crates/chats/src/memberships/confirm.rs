@@ -21,7 +21,8 @@ use magpie_task::Backoff;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::{ANSWER_WITHIN, TopicMemberships, serve};
+use super::serve::serve;
+use super::{ANSWER_WITHIN, TopicMemberships};
 
 /// The minimum interval between checks of a partition, so that a stream of messages wakes the task only so often.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
