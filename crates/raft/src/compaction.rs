@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use magpie_state::StateMachine;
 use magpie_task::Live;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -54,7 +55,9 @@ impl<M: StateMachine> Compaction<M> {
                 last_checkpoint = Instant::now();
                 let _ = self.raft.trigger().snapshot().await;
             }
-            self.store.needed_from().measure(&self.raft);
+            self.store
+                .needed_from()
+                .measure(&self.raft.metrics().borrow_watched());
             if let Some(upto) = self.purge_upto() {
                 let _ = self.raft.trigger().purge_log(upto).await;
             } else if !is_dirty {

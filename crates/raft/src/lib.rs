@@ -42,6 +42,7 @@ mod read_round;
 mod rollback;
 mod row;
 mod service;
+mod shard_access;
 mod shard_rewrites;
 mod snapshot;
 mod stored;

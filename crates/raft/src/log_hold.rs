@@ -6,11 +6,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::RaftMetrics;
 
-use super::any_driver::Raft;
 use super::config::Config;
-use super::entry::LogId;
+use super::entry::{LogId, Types};
 use super::log_store::LogStore;
 
 /// The lowest index that a member of one group may lack.
@@ -35,9 +34,7 @@ impl NeededFrom {
 
     /// Derives the index from the members' progress, if this replica leads. A member that has not
     /// replied in this term keeps the index where it is.
-    pub(super) fn measure(&self, raft: &Raft) {
-        let metrics = raft.metrics();
-        let metrics = metrics.borrow_watched();
+    pub(super) fn measure(&self, metrics: &RaftMetrics<Types>) {
         let members = metrics.replication.iter().flat_map(|it| it.values());
         let needed = members.map(|matched| matched.map_or_else(|| self.get(), |it| it.index + 1));
         if let Some(index) = needed.min() {
