@@ -18,7 +18,7 @@ def cluster(rig: Rig) -> None:
     rig.always("secrets", itemgetter("agree"), True)
     rig.always("GET /upgrade", itemgetter("to"), None)
     rig.refuses("upgrade", "no node knows a newer one")
-    equal(rig.ctl("upgrade --cancel")["prepared"], False)
+    rig.refuses("upgrade --cancel", "no data format upgrade is prepared")
     equal(rig.ctl("give-up-files --yes"), {"partitions": [], "missing": []})
 
 

@@ -36,8 +36,11 @@ def clients(rig: Rig) -> None:
         rig.api(f"{method} /clients/{client}", status=404, port=rig.nodes[0].http)
         rig.api(f"{method} /clients/device?nodes=all", status=404)
     rig.always("POST /acl/preview?nodes=all", itemgetter("connected"), len(IDS), body={})
-    denial = {"add": [{"effect": "deny", "action": "all", "who": f"client:{client}", "pattern": "#"}]}
-    rig.always("POST /acl/preview?node=node2", column("clients", "id"), [client], body=denial)
+    denial = {"add": [{"effect": "deny", "action": "all", "who": "client:reader", "pattern": "#"}]}
+    with contextlib.closing(Client(rig.shipped.port, "reader")) as reader:
+        reader.subscribe("news")
+        for node, ids in rig.clients().items():
+            rig.always(f"POST /acl/preview?node={node}", column("clients", "id"), [it for it in ids if it == "reader"], body=denial)
 
 
 def kick(rig: Rig) -> None:
@@ -57,13 +60,16 @@ def reload(rig: Rig) -> None:
 
     contains(rig.run("reload").stderr, "--all-nodes")
     equal(rig.run("reload", port=rig.nodes[0].http).stderr.count("--all-nodes"), 0)
-    for name in NAMES:
-        (rig.home / f"{name}.token").write_text("short" if name == "node3" else token)
+    for name in ("node1", "node2", "node4"):
+        (rig.home / f"{name}.token").write_text(token)
+    unreadable = rig.home / "node3.token"
+    unreadable.mkdir()
     rig.always("reload --node node2", itemgetter("failed"), [])
     accepted_by(["node2"])
     rig.refuses("reload --all-nodes", "node3: the reload failed")
     accepted_by(["node1", "node2", "node4"])
-    (rig.home / "node3.token").write_text(token)
+    unreadable.rmdir()
+    unreadable.write_text(token)
     equal(column("nodes", "node")(rig.ctl("reload --all-nodes")), NAMES)
     accepted_by(NAMES)
 
