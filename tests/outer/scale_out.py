@@ -4,6 +4,7 @@
     tests/outer/scale_out.py OLD NEW --rounds 3                             # the last binary generates the load
     tests/outer/scale_out.py NEW --nodes 5 --partitions 32 -- --users 4000 --durable
     tests/outer/scale_out.py NEW --faults -- --users 100000                 # also a killed node, an erasure batch, a backup and its restore
+    tests/outer/scale_out.py NEW --steady 20 -- --users 1000000             # also 20 minutes with deletes, a killed node and an erasure batch
 """
 
 import argparse
@@ -13,13 +14,17 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
+from chats.rig import call, send
 from nodes import Cluster, Node, http
-from report import say, wait_until
+from report import check, say, wait_until
 
 SETTINGS = {"CLUSTER__CHATS": "true", "CLUSTER__MEMBER_PUSH_FILTERS": "bench/chat/#", "CLUSTER__MEMBERSHIPS_MAX": "100000000"}
 SECRET = "a secret of more than thirty-two bytes"
@@ -78,23 +83,73 @@ def metric(node: Node, name: str) -> float:
     return sum(float(line.split()[-1]) for line in text.splitlines() if line.startswith((f"{name}{{", f"{name} ")))
 
 
-def kill_under_load(magpie: Path, cluster: Cluster, flags: list[str]) -> None:
-    """The last node is killed while messages are sent, and started again."""
+@contextlib.contextmanager
+def messages(magpie: Path, cluster: Cluster, flags: list[str], duration: str) -> Iterator[None]:
+    """The block begins when the devices send messages. Afterwards, they all disconnect at once."""
     node = cluster.nodes[-1]
     before = metric(node, 'magpie_messages_received_total{qos="1"}')
-    with bench(magpie, cluster, [*flags, "--skip-import", "--duration", "90s"]):
+    with bench(magpie, cluster, [*flags, "--skip-import", "--duration", duration]):
         wait_until("messages are sent", 600, lambda: metric(node, 'magpie_messages_received_total{qos="1"}') > before + 500, every=1)
-        node.kill()
-        time.sleep(20)
-        began = time.monotonic()
-        node.start()
-        wait_until(f"{node.name} is ready", 600, node.is_ready, every=0.5)
-        say(f"  {node.name} was killed, and ready {time.monotonic() - began:.0f} s after its start")
+        yield
 
 
-def erase(magpie: Path, cluster: Cluster) -> None:
+def kill_and_start(node: Node) -> None:
+    node.kill()
+    time.sleep(20)
+    began = time.monotonic()
+    node.start()
+    wait_until(f"{node.name} is ready", 600, node.is_ready, every=0.5)
+    say(f"  {node.name} was killed, and ready {time.monotonic() - began:.0f} s after its start")
+
+
+@contextlib.contextmanager
+def repeated(every_s: float, action: Callable[[], Any]) -> Iterator[list[Any]]:
+    """Runs the action beside the block, and collects its results."""
+    results: list[Any] = []
+    ended = threading.Event()
+
+    def repeat() -> None:
+        while not ended.wait(every_s):
+            results.append(action())
+
+    with ThreadPoolExecutor() as pool:
+        running = pool.submit(repeat)
+        try:
+            yield results
+        finally:
+            ended.set()
+        running.result()
+
+
+def steady(magpie: Path, cluster: Cluster, flags: list[str], minutes: int) -> None:
+    """Messages, markers and deletes. Meanwhile, the last node is killed and a user is erased."""
+    *others, victim = cluster.nodes
+
+    def delete() -> None:
+        topic = f"bench/chat/deletes/{int(time.monotonic()) % 64}"
+        call(others[0], "DELETE", f"/messages/{quote(topic, safe='')}/{send(others[0], topic)}")
+
+    with (repeated(0.5, lambda: [it.readiness() for it in others]) as readiness,
+          repeated(0.1, lambda: [(it.directory / "db.new").exists() for it in cluster.nodes]) as rewriting):
+        with messages(magpie, cluster, flags, f"{minutes}m"), repeated(1, delete) as deletes:
+            ends = time.monotonic() + 60 * minutes
+            time.sleep(10 * minutes)
+            kill_and_start(victim)
+            time.sleep(10 * minutes)
+            # This user has memberships, and the workload does not need it.
+            call(others[0], "POST", "/memberships", {"add": [{"user": "bench-erased", "filter": "bench/chat/g/0"}]})
+            erase(magpie, cluster, "bench-erased")
+            time.sleep(max(0, ends - time.monotonic()))
+        time.sleep(30)
+    failed = [it for answers in readiness for it in answers if it[0] != 200]
+    shares = ", ".join(f"{sum(node) / len(node):.2%}" for node in zip(*rewriting, strict=True))
+    say(f"  {len(deletes)} deletes; stores being rewritten for {shares} of the time; {len(failed)} failures in {len(readiness)} readiness rounds")
+    check(not failed, f"other nodes failed readiness checks: {set(failed)}")
+
+
+def erase(magpie: Path, cluster: Cluster, user: str) -> None:
     began, before = time.monotonic(), cpu_s(cluster)
-    ctl(magpie, cluster, "user", "erase", "bench-probe", "--messages", "--wait", "--yes")
+    ctl(magpie, cluster, "user", "erase", user, "--messages", "--wait", "--yes")
     say(f"  one erasure batch: {time.monotonic() - began:.0f} s, {cpu_s(cluster) - before:.0f} s of CPU")
 
 
@@ -127,6 +182,7 @@ def main() -> None:
     parser.add_argument("--partitions", type=int, default=8)
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--faults", action="store_true")
+    parser.add_argument("--steady", type=int, metavar="MINUTES")
     arguments = parser.parse_args(own)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     newest = arguments.binaries[-1]
@@ -140,9 +196,12 @@ def main() -> None:
                     pass
                 store = [[int(metric(it, f"magpie_store_{name}")) for it in cluster.nodes] for name in ("file_bytes", "live_bytes", "rewrites_total")]
                 say(f"  store: file MiB {[it >> 20 for it in store[0]]}, live MiB {[it >> 20 for it in store[1]]}, rewrites {store[2]}")
+                if arguments.steady:
+                    steady(newest, cluster, flags, arguments.steady)
                 if arguments.faults:
-                    kill_under_load(newest, cluster, flags)
-                    erase(newest, cluster)
+                    with messages(newest, cluster, flags, "90s"):
+                        kill_and_start(cluster.nodes[-1])
+                    erase(newest, cluster, "bench-probe")
                     back_up(newest, cluster, backup)
             if arguments.faults:
                 restore(magpie, backup, arguments.partitions, flags)
