@@ -34,6 +34,8 @@ const LEFT_BYTES: u64 = 96 << 20;
 /// Rows are copied in batches of at most about this size. sled holds up the readers of all databases for each.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_KEYS: usize = 512;
+/// A smaller copy is read in a moment, whereas each opening overwrites the rest of its segment.
+const SMALL_BYTES: u64 = 2 << 20;
 /// A row is looked up once for each so many of its bytes.
 const BYTES_PER_ACCESS: usize = 512;
 /// Changes that wait for the copy.
@@ -147,14 +149,16 @@ impl<'a> Rewrite<'a> {
         } = self.shared;
         // The copy is written and hardly read.
         let copy_cache_bytes = cache_bytes / 8;
-        let copy = Database::open(&directories.new, copy_cache_bytes)?;
+        let mut copy = Database::open(&directories.new, copy_cache_bytes)?;
         *self.hold_changes(&copy)? = Some(to_copy);
         let original = self.shared.database();
         for name in original.tree_names() {
             self.copy_tree(&original, &name, &copy)?;
         }
         // sled reads the whole file when it opens one for the first time. Reads continue during this opening, and not during the next.
-        let copy = Closed::new(copy)?.open(&directories.new, copy_cache_bytes)?;
+        if copy.live_bytes() > SMALL_BYTES {
+            copy = Closed::new(copy)?.open(&directories.new, copy_cache_bytes)?;
+        }
         let mut changing = self.hold_changes(&copy)?;
         *changing = None;
         // sled keeps the path that it was opened with.
