@@ -21,7 +21,7 @@ CHECKPOINT_S = 32
 
 
 def membership_bytes(magpie: Path) -> Iterator[Row]:
-    with started(magpie, 1) as cluster, ThreadPoolExecutor(16) as pool:
+    with started(magpie, 1) as cluster, ThreadPoolExecutor(4) as pool:
         node = cluster.nodes[0]
         list(pool.map(lambda first: add_users(node, range(first, first + 100)), range(0, USERS, 100)))
         readers = range(0, USERS, USERS // MARKERS)
@@ -60,9 +60,12 @@ def add_users(node: Node, users: range) -> None:
 
 
 def written(node: Node) -> tuple[int, int]:
-    """The bytes that the process has written to files so far: outside the log, and by its threads."""
+    """The bytes that the process has written so far: outside the log, and by its threads.
+
+    The first includes HTTP responses. `write_bytes` would not, but depends on the kernel's page sizes.
+    """
     def of(task: Path) -> int:
-        return int(re.findall(r"(?m)^write_bytes: (\d+)", (task / "io").read_text())[0])
+        return int(re.findall(r"(?m)^wchar: (\d+)", (task / "io").read_text())[0])
 
     process = Path(f"/proc/{node.process.pid}")
     log = 0
