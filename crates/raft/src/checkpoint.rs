@@ -25,6 +25,7 @@ mod payloads;
 mod redo;
 mod rows;
 mod shards;
+mod staging;
 mod upkeep;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -44,6 +45,7 @@ pub(super) use self::rows::Rows;
 use self::rows::{part_key, prefixed};
 pub use self::shards::Shards;
 pub(super) use self::shards::{Rewrite, Rewritten, ShardChanges};
+pub(super) use self::staging::Staging;
 use super::entry::SnapshotMeta;
 use super::lineage::Lineage;
 use super::row::StoredRow;
@@ -540,57 +542,6 @@ struct PendingBatch {
 
 /// A row's key and new value; `None` deletes the row.
 type Change = (Vec<u8>, Option<Bytes>);
-
-/// A snapshot that is being written to the staging slot.
-pub(super) struct Staging(Checkpoint);
-
-impl Staging {
-    /// Adds rows. Only the key of a record may occur more than once.
-    pub(super) fn put(&mut self, rows: Vec<StoredRow>) -> io::Result<()> {
-        self.0.exclusively(|staged| {
-            let row = |(key, value): StoredRow| Row {
-                key,
-                value: Some(value.to_vec().into()),
-            };
-            let (mut rows, read_back) = (rows.into_iter().map(row).collect(), &mut |_| Ok(None));
-            let mut update = staged.take_records(&mut rows, read_back)?;
-            rows.append(&mut update.rows);
-            staged.shards.stage(&mut rows, staged.format)?;
-            let mut pending = PendingBatch::default();
-            for row in staged.shorten_keys(rows, read_back)? {
-                staged.write_in_place(&mut pending, (row.key, value_of(row.value, read_back)?))?;
-            }
-            staged.apply_all(pending.batch)?;
-            staged.payloads.publish(update);
-            Ok(())
-        })
-    }
-
-    /// Stores the sender's lineage. It has terms only if the data format allows storing them.
-    pub(super) fn put_lineage(&mut self, lineage: &Lineage) -> io::Result<()> {
-        if lineage.starts.is_empty() {
-            return Ok(());
-        }
-        self.0.put_lineage(lineage)
-    }
-
-    /// Completes the snapshot with its applied index and membership, after the last row.
-    pub(super) fn finish(&mut self, meta: SnapshotMeta) -> io::Result<()> {
-        self.0.exclusively(|staged| {
-            staged.payloads.sync()?;
-            staged.payloads.remove_unused_files()?;
-            staged.shards.finish_staging()?;
-            let mut batch = Batch::default();
-            batch.put(vec![META], encode_meta(&meta));
-            staged.meta = meta;
-            staged.apply(batch)
-        })
-    }
-
-    pub(super) const fn checkpoint(&mut self) -> &mut Checkpoint {
-        &mut self.0
-    }
-}
 
 /// Deletes the checkpoint of a group that is not running. Blocks.
 pub(super) fn remove(stores: &Stores, group: GroupId) -> io::Result<()> {

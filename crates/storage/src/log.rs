@@ -34,12 +34,12 @@ mod segment;
 mod slots;
 mod space;
 mod spares;
+mod threads;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::task::{Poll, Waker};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -65,6 +65,7 @@ use queue::{Action, Done, Operation, Queue};
 use reserve::Reserve;
 use segment::Segments;
 use spares::Spares;
+use threads::{Threads, spawn};
 
 /// After this much idle time, the committer writes the watermark of its last sync and any queued commit indexes.
 const IDLE_AFTER: Duration = Duration::from_millis(10);
@@ -606,49 +607,6 @@ fn check_size(payload: &[u8], bytes_max: usize) -> Result<(), Error> {
         });
     }
     Ok(())
-}
-
-struct Threads {
-    committer: Mutex<Option<JoinHandle<()>>>,
-    keeper: Mutex<Option<JoinHandle<()>>>,
-    shared: Arc<OpenLog>,
-}
-
-impl Threads {
-    fn end(&self) {
-        self.shared.queue.close();
-        self.shared.spares.give_up_when_full();
-        for thread in [&self.committer, &self.keeper] {
-            let handle = thread.lock().take();
-            // A `done` callback may drop the last handle on the committer thread, which cannot join itself.
-            if let Some(handle) = handle
-                && handle.thread().id() != std::thread::current().id()
-                && handle.join().is_err()
-            {
-                tracing::error!("a write-ahead log thread panicked");
-            }
-            // Stop the keeper only after the committer, which may need another spare segment to drain the queue.
-            self.shared.spares.close();
-        }
-    }
-}
-
-impl Drop for Threads {
-    fn drop(&mut self) {
-        self.end();
-    }
-}
-
-fn spawn(
-    name: &str,
-    dir: &Path,
-    run: impl FnOnce() + Send + 'static,
-) -> Result<Mutex<Option<JoinHandle<()>>>, Error> {
-    std::thread::Builder::new()
-        .name(name.to_owned())
-        .spawn(run)
-        .map(|handle| Mutex::new(Some(handle)))
-        .map_err(Error::io("start a thread for", dir))
 }
 
 #[cfg(test)]

@@ -119,7 +119,7 @@ fn sled_waits_for_a_lock_that_is_given_back() {
         }
     });
     tried.recv().unwrap();
-    std::thread::sleep(std::time::Duration::from_millis(100));
+    std::thread::sleep(Duration::from_millis(100));
     drop(store);
     other.join().unwrap().unwrap();
 }

@@ -143,9 +143,10 @@ impl Shards {
             );
         }
         let old = update.catalog.get(&shard);
-        let number = old.map_or(shard.number(), |it| {
-            it.file.number.wrapping_add(Shard::COUNT)
-        });
+        let number = old.map_or_else(
+            || shard.number(),
+            |it| it.file.number.wrapping_add(Shard::COUNT),
+        );
         match self.files.create(number, &content) {
             Ok(file) => {
                 magpie_failpoint::case!("a shard is rewritten");
