@@ -7,16 +7,21 @@ mod wills;
 use std::time::Duration;
 
 use anyhow::ensure;
+use futures::future::join;
 use serde_json::json;
 
 use super::api::Request;
 use super::changes::acl_rule;
+use super::faults::isolate;
 use super::operator;
 use super::slowness::violates;
 use crate::machine::name_of;
 use crate::record::Violation;
 use crate::story::count;
 use crate::world::World;
+
+/// A node misses a change for this long, which causes no election.
+const LAG: Duration = Duration::from_millis(250);
 
 /// One node is dead for `downtime`.
 pub(super) async fn observe(world: &World, downtime: Duration) -> Result<(), Violation> {
@@ -49,8 +54,11 @@ async fn read_changes_everywhere(world: &World) -> anyhow::Result<()> {
     for node in world.nodes() {
         for (method, is_banned) in [("PUT", true), ("DELETE", false)] {
             let change = Request::new(method, "bans/user:listed").with(json!({}));
-            change.accepting(&[404]).insist(world).await;
-            let bans = Request::new("GET", "bans").text(node.index).await;
+            let listing = async {
+                change.accepting(&[404]).insist(world).await;
+                Request::new("GET", "bans").text(node.index).await
+            };
+            let ((), bans) = join(isolate(world, node.index, LAG), listing).await;
             ensure!(
                 bans.contains("\"bans\"") && bans.contains("user:listed") == is_banned,
                 "after a {method} of a ban, {} lists {bans}",
