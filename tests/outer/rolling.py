@@ -24,7 +24,7 @@ from durable import show, trial
 from durable_faults import hold, kill, kill_one
 from durable_rig import Rig
 from nodes import STEADY, Cluster
-from report import Suite, check, say, wait_until
+from report import Failure, Suite, check, say, wait_until
 from rolling_backlog import Backlog
 from rolling_features import Chat
 from rolling_memberships import Memberships
@@ -165,7 +165,13 @@ def switch_on(before, this, formats, backlog, memberships):
     """The cluster writes the data format of this version, and a node is killed. The release does not start on its data, and harms nothing."""
     def fault(rig):
         with memberships.converting():
-            formats.raise_to(formats.newest())
+            try:
+                formats.raise_to(formats.newest())
+            except Failure:
+                # The fail point can kill a node before `ctl upgrade` has its answer.
+                if all(it.process.poll() is None for it in rig.cluster.nodes):
+                    raise
+        check(formats.written() == {formats.newest()}, f"the nodes write the formats {formats.written()}")
         formats.check_refused("no node knows a newer one")
         backlog.add()
         node = rig.random.choice(rig.cluster.nodes)
