@@ -77,7 +77,7 @@ In all other settings, a quoted number or boolean loses its quotes.
 {{- $key := first . }}
 {{- $value := last . }}
 {{- $text := "issuer|audience|claim|filters?|origins|reference|information|file|jwks|audit_log" }}
-{{- $duration := "timeout|deadline|keepalive|(alive|expiry|pause|delay)_max|age|after|within|every|interval|delay|wait|linger|leeway|cache|memory|heartbeat|retain" }}
+{{- $duration := "timeout|deadline|keepalive|(alive|expiry|pause|delay)_max|age|after|within|every|interval|delay|wait|linger|leeway|cache|memory|heartbeat|retain|hold" }}
 {{- $parts := list }}
 {{- if kindIs "map" $value }}
   {{- range $key, $value := $value }}
