@@ -97,6 +97,8 @@ impl Machine {
             // A node that joins gets these from its cluster.
             settings
                 .retain(|key, _| !key.starts_with("cluster.") || NEEDED_IN_FILES.contains(&&**key));
+            // It is only valid together with `cluster.erase_within`.
+            settings.remove("history.erase_old_within");
         }
         Self {
             settings: settings.into(),
