@@ -159,6 +159,8 @@ impl Generator {
         self.plan
             .settings
             .extend(settings.map(|(key, value)| (key.into(), value.into())));
+        // The hoarder's messages are larger than a tiny segment.
+        self.plan.tiny.retain(|it| it != "log segment");
         self.plan.steps.insert(0, (0, Step::Fault(Fault::Hoard, 0)));
     }
 
