@@ -335,6 +335,7 @@ mod tests {
             last_log: 7,
             committed: 7,
             applied: 7,
+            log_held_bytes: 0,
             tail: Some(7),
             holds: None,
             compared: None,

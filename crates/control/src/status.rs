@@ -161,6 +161,7 @@ fn group_status<M: StateMachine>(
         last_log: metrics.last_log,
         committed: metrics.committed,
         applied: metrics.applied,
+        log_held_bytes: group.log_held_bytes(),
         tail: None,
         holds: None,
         compared: None,

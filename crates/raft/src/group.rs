@@ -440,6 +440,12 @@ impl<M: StateMachine> RaftGroup<M> {
         self.inner.store.range()
     }
 
+    /// About how many bytes of the log are held for a member that is absent or behind.
+    #[must_use]
+    pub fn log_held_bytes(&self) -> u64 {
+        crate::log_hold::held_bytes(&self.inner.store)
+    }
+
     /// A reader of this replica's log and checkpoint.
     #[must_use]
     pub fn stored(&self, _: RawAccess) -> Stored {

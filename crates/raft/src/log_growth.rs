@@ -94,6 +94,13 @@ impl LogGrowth {
             .map(|sample| sample.index)
     }
 
+    /// The bytes appended after the first sample that reaches `index`.
+    pub(super) fn bytes_from(&self, index: u64) -> u64 {
+        let state = self.state.lock();
+        let first = state.samples.iter().find(|sample| sample.index >= index);
+        first.map_or(0, |sample| state.bytes - sample.bytes)
+    }
+
     /// The index of the last sample that is older than `age`.
     fn index_before_age(&self, age: Duration) -> Option<u64> {
         let state = self.state.lock();

@@ -55,3 +55,12 @@ pub(super) fn held_from(store: &LogStore, config: &Config, retain_bytes: u64) ->
         && store.free_bytes() >= config.log_hold_bytes_max;
     is_held.then_some(needed)
 }
+
+/// About how many bytes a member lacks, if this log still has all of them.
+pub(super) fn held_bytes(store: &LogStore) -> u64 {
+    let needed = store.needed_from().get();
+    if needed < store.range().start {
+        return 0;
+    }
+    store.growth().bytes_from(needed)
+}

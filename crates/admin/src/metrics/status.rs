@@ -147,6 +147,7 @@ fn report(status: &Status) {
             gauge!(metric, "group" => Arc::clone(&name)).set(value as f64);
         };
         set("magpie_raft_term", group.term);
+        set("magpie_raft_log_held_bytes", group.log_held_bytes);
         set("magpie_raft_leading", u64::from(group.leading));
         set("magpie_raft_has_leader", u64::from(group.leader.is_some()));
         gauge!("magpie_raft_has_quorum", "group" => Arc::clone(&name))
@@ -376,6 +377,10 @@ fn describe_groups() {
     describe_gauge!(
         "magpie_raft_term",
         "Raft term of the group, as this node knows it."
+    );
+    describe_gauge!(
+        "magpie_raft_log_held_bytes",
+        "Approximate size of the log entries that are held for an absent or lagging replica; see `cluster.log_hold`."
     );
     describe_gauge!("magpie_raft_leading", "1 if this node leads the group.");
     describe_gauge!(

@@ -245,6 +245,9 @@ pub struct GroupStatus {
     pub committed: u64,
     /// The highest index applied on this node.
     pub applied: u64,
+    /// Bytes of the log that are held for a member that is absent or behind.
+    #[serde(skip)]
+    pub log_held_bytes: u64,
     /// The index up to which messages were delivered to this node's subscribers (partitions only).
     pub tail: Option<u64>,
     /// The contents of this replica (partitions only).

@@ -308,6 +308,7 @@ fn the_log_is_held_for_an_absent_member_within_its_limits() {
                 let is_purged = node.group.log_range().start > missed;
                 (node.group.checkpointed() >= last && is_purged == (snapshots > 0)).then_some(())
             });
+            assert_eq!(node.group.log_held_bytes() > 0, snapshots == 0, "{name}");
         }
         nodes.start_node(late);
         nodes.agree(1001);
