@@ -11,7 +11,7 @@ from pathlib import Path
 from commands import output, output_or_none
 from doors import Door
 from nodes import free_ports
-from report import check, wait_until
+from report import check, say, wait_until
 
 ROOT = Path(__file__).resolve().parents[3]
 NODES = ("node1", "node2", "node3")
@@ -45,9 +45,17 @@ class Compose:
         return self
 
     def __exit__(self, *_):
-        for kind, flags in (("container", ["--force", "--volumes"]), ("network", []), ("volume", [])):
-            if names := self.owned(kind):
-                output(["docker", kind, "rm", *flags, *names], 120)
+        # Docker can miscount a network's endpoints when containers join or leave it at once. It then refuses to remove the empty network,
+        # which is no fault of ours and hinders no later run.
+        for container in self.owned("container"):
+            output(["docker", "container", "rm", "--force", "--volumes", container], 120)
+        for network in self.owned("network"):
+            if output_or_none(["docker", "network", "rm", network]) is None:
+                attached = output(["docker", "container", "ls", "--all", "--quiet", f"--filter=network={network}"], 60).split()
+                check(not attached, f"containers remain on the network {network}: {attached}")
+                say(f"       Docker did not remove the empty network {network}")
+        if volumes := self.owned("volume"):
+            output(["docker", "volume", "rm", *volumes], 120)
         shutil.rmtree(self.home)
 
     def check_out(self, path):
