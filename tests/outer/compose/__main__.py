@@ -22,7 +22,7 @@ def main():
     binary.add_argument("--magpie", help="the binary")
     binary.add_argument("--only-build", metavar="BINARY", type=Path, help="build the image with the profile release, and copy its binary to this file")
     parser.add_argument("--seed", type=int)
-    parser.add_argument("--only", choices=("tutorial", "cluster"))
+    parser.add_argument("--only", choices=("tutorial", "cluster"), help="by default the tutorial, and both with --long")
     parser.add_argument("--long", action="store_true", help="the tutorial compiles its image, and has no .env; more faults; needs an optimized binary")
     arguments = parser.parse_args()
     if arguments.only_build:
@@ -30,8 +30,9 @@ def main():
     suite = Suite("compose", arguments.seed)
     if not suite.step("an image is made from the binary", make_images, arguments):
         return suite.end()
+    only = arguments.only or (None if arguments.long else "tutorial")
     for name, part, command in (("tutorial", tutorial, "docker compose"), ("cluster", broker_cluster, "docker-compose")):
-        if arguments.only in (None, name):
+        if only in (None, name):
             with Compose(name, command) as compose:
                 failed = suite.failed
                 part.run(suite, compose, arguments.long)
