@@ -40,7 +40,7 @@ def changes(cluster: Cluster) -> str:
     phone = device(second, "pat")
     whole = ask(phone)
     idle = ask(phone, since=whole["sync"])
-    same((idle["chats"], sorted(idle)), ([], ["chats", "next", "request_id", "sync"]))
+    same((idle["chats"], sorted(idle)), ([], ["chats", "next", "now_ms", "request_id", "sync", "user"]))
     size = len(json.dumps({"since": whole["sync"]}) + json.dumps(idle))
     check(size < 2000, f"an unchanged list takes {size} bytes")
 

@@ -55,6 +55,12 @@ pub struct ChatList {
     /// On the first page: the changes since `since` are not known, so all chats have a row.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reset: bool,
+    /// Over MQTT: the authenticated user, by which a device detects another user's token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// Over MQTT: the node's time in Unix milliseconds, by which a device corrects its clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub now_ms: Option<u64>,
     /// The cursors of the rows begin with this.
     #[serde(skip)]
     pub(super) cursor_prefix: String,

@@ -187,10 +187,10 @@ impl ChatRead {
                     windows.get(at.ok()?).cloned()
                 };
                 let bytes = bytes_preferred.max(CHATS_BYTES).min(bytes_max);
-                envelope.chats(
-                    chats.list_within(user, query, bytes, windows_of).await?,
-                    bytes,
-                )
+                let mut list = chats.list_within(user, query, bytes, windows_of).await?;
+                list.user = Some(user.to_string());
+                list.now_ms = Some(clock::wall_ms());
+                envelope.chats(list, bytes)
             }
             Wanted::Watch(chat) => {
                 let (members, later) = chats.watches.watch(chat).await?;
