@@ -56,4 +56,4 @@ pub use operator::subscription_change::Away;
 pub use packet_trace::{TraceEvent, TraceWanted, Traced};
 pub use publish::refusal::{Cause as RefusalCause, Refusal};
 pub use publish::scheduled::is_scheduled;
-pub use publish::{NewMessage, NotPublished};
+pub use publish::{Accepted, NewMessage, NotPublished};

@@ -10,7 +10,7 @@ use magpie_access::Policy;
 use magpie_audit::Audit;
 use magpie_auth::{AnonymousAccess, Authenticator, Login};
 use magpie_cluster::{Cluster, Events, OpaqueArc};
-use magpie_codec::{MessageId, TopicName};
+use magpie_codec::TopicName;
 use magpie_config::Problem;
 use magpie_session::{Eviction, SubscriptionChange};
 use magpie_state::{ClientId, PartitionId};
@@ -49,7 +49,7 @@ use crate::operator::subscription_change::{self, Away};
 use crate::operator::{clients, filters, receivers, sys_topics};
 use crate::packet_trace::{TraceWanted, Traced};
 use crate::publish::check::Checker;
-use crate::publish::{NewMessage, NotPublished, publish_by_api};
+use crate::publish::{Accepted, NewMessage, NotPublished, publish_by_api};
 use crate::registry::Registry;
 use crate::registry::last_seen::LastSeen;
 use crate::sessions::{Sessions, discards};
@@ -398,12 +398,8 @@ impl Node {
         registry.evict(client, Eviction::Kicked)
     }
 
-    /// Publishes messages for the HTTP API, in order, and waits until they are accepted as a client's would be. Returns each message's id, if it has
-    /// one, or its error.
-    pub async fn publish(
-        &self,
-        messages: Vec<NewMessage>,
-    ) -> Vec<Result<Option<MessageId>, NotPublished>> {
+    /// Publishes messages for the HTTP API, in order, and waits until they are accepted as a client's would be.
+    pub async fn publish(&self, messages: Vec<NewMessage>) -> Vec<Result<Accepted, NotPublished>> {
         publish_by_api(&self.0.shared.checker, &self.0.shared.clients, messages).await
     }
 

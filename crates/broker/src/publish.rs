@@ -46,7 +46,7 @@ use crate::mailbox::{Mailbox, MailboxEvent};
 use batch::PartitionBatch;
 use check::{Check, Subject};
 pub(crate) use http_api::publish as publish_by_api;
-pub use http_api::{NewMessage, NotPublished};
+pub use http_api::{Accepted, NewMessage, NotPublished};
 pub(crate) use packet_ids::InheritedIds;
 use refusal::{Cause, Refusal};
 use retained::DeferredRetained;

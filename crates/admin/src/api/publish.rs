@@ -13,10 +13,10 @@ use axum::{Extension, Json};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use magpie_access::Scope::{Backend, Publish};
-use magpie_broker::{Node, NotPublished, RefusalCause, is_scheduled};
+use magpie_broker::{Accepted, Node, NotPublished, RefusalCause, is_scheduled};
 use magpie_codec::{
-    AmendmentKind, Message, MessageId, MessageProperties, ProtocolVersion, PublishHeader, QoS,
-    Text, TopicName, publish_bytes,
+    AmendmentKind, Message, MessageProperties, ProtocolVersion, PublishHeader, QoS, Text,
+    TopicName, publish_bytes,
 };
 use serde::de::{IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -168,6 +168,10 @@ struct Published {
     /// The message id; later messages to a topic have higher ids. Null at QoS 0, for topics of the direct class, before data format 2,
     /// and for a delete of a message that is already gone. For a scheduled message, it is the id by which to cancel it.
     id: Option<String>,
+    /// Present and true if the idempotency key was known, so that this request stored and delivered
+    /// nothing. The id is that of the earlier message, which may have been erased or deleted since.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    duplicate: bool,
 }
 
 #[derive(Serialize)]
@@ -296,7 +300,7 @@ async fn publish_all(
     node: &Node,
     identity: &Identity,
     messages: Vec<Result<NewMessage, ApiError>>,
-) -> Vec<Result<Option<MessageId>, ApiError>> {
+) -> Vec<Result<Accepted, ApiError>> {
     let (mut new, mut checked) = (Vec::new(), Vec::new());
     for message in messages {
         let message = message.and_then(|message| message.check(node, identity));
@@ -472,18 +476,19 @@ impl From<NotPublished> for ApiError {
     }
 }
 
-impl From<Option<MessageId>> for Published {
-    fn from(id: Option<MessageId>) -> Self {
+impl From<Accepted> for Published {
+    fn from(accepted: Accepted) -> Self {
         Self {
-            id: id.map(|id| id.to_string()),
+            id: accepted.id.map(|id| id.to_string()),
+            duplicate: accepted.is_duplicate,
         }
     }
 }
 
-impl From<Result<Option<MessageId>, ApiError>> for MessageResult {
-    fn from(result: Result<Option<MessageId>, ApiError>) -> Self {
+impl From<Result<Accepted, ApiError>> for MessageResult {
+    fn from(result: Result<Accepted, ApiError>) -> Self {
         match result {
-            Ok(id) => Self::Published(id.into()),
+            Ok(accepted) => Self::Published(accepted.into()),
             Err(ApiError { status, body }) => Self::Failed {
                 body,
                 status: status.as_u16(),

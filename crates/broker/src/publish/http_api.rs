@@ -46,6 +46,15 @@ pub struct NewMessage {
     pub delay_s: Option<u64>,
 }
 
+/// A message that was accepted.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Accepted {
+    /// Its id, if it has one.
+    pub id: Option<MessageId>,
+    /// Its idempotency key was known, so nothing was stored. The id is the earlier message's.
+    pub is_duplicate: bool,
+}
+
 /// Why a message was not published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotPublished {
@@ -97,12 +106,26 @@ enum Prepared {
     Done(Option<MessageId>),
 }
 
-/// Publishes messages in order. Returns each message's id, if it has one, or its error.
+/// The facts about a result that an MQTT acknowledgement lacks.
+struct Detail {
+    /// The error to report if the answer is a failure.
+    why_not: NotPublished,
+    is_duplicate: bool,
+}
+
+impl Detail {
+    const UNKNOWN: Self = Self {
+        why_not: NotPublished::Unknown,
+        is_duplicate: false,
+    };
+}
+
+/// Publishes messages in order. Returns the result of each.
 pub(crate) async fn publish(
     checker: &Checker,
     clients: &Clients,
     messages: Vec<NewMessage>,
-) -> Vec<Result<Option<MessageId>, NotPublished>> {
+) -> Vec<Result<Accepted, NotPublished>> {
     let cluster = &checker.cluster;
     let allows_keys = cluster.allows(Version::IDEMPOTENCY_KEYS);
     let peer = Peer::tcp(([0, 0, 0, 0], 0).into());
@@ -122,11 +145,14 @@ pub(crate) async fn publish(
     let prepared: Vec<_> = stream::iter(preparing).buffered(VERIFYING).collect().await;
     let mut open = 0;
     let submit = |prepared: Result<_, NotPublished>| match prepared? {
-        Prepared::Done(id) => Ok(id),
+        Prepared::Done(id) => Ok(Accepted {
+            id,
+            is_duplicate: id.is_some(),
+        }),
         Prepared::Publish(outgoing) => {
             open += usize::from(outgoing.ticket.is_some());
             publisher.publish(cluster, outgoing);
-            Ok(None)
+            Ok(Accepted::default())
         }
     };
     let mut results = Vec::from_iter(prepared.into_iter().map(submit));
@@ -139,7 +165,15 @@ pub(crate) async fn publish(
     let mut taken = Taken::default();
     while open > 0 {
         poll_fn(|cx| handle.mailbox.poll_events(cx, &mut taken)).await;
-        for (ticket, answer, why_not) in taken.events.drain(..).flat_map(answers) {
+        for (
+            ticket,
+            answer,
+            Detail {
+                why_not,
+                is_duplicate,
+            },
+        ) in taken.events.drain(..).flat_map(answers)
+        {
             // A retained direct message gets two answers.
             let Some(answer) = publisher.final_answer(ticket, answer) else {
                 continue;
@@ -150,7 +184,7 @@ pub(crate) async fn publish(
                 continue;
             }
             open -= 1;
-            *result = match answer {
+            let id = match answer {
                 Answer::PublishedAt {
                     partition,
                     position,
@@ -158,6 +192,7 @@ pub(crate) async fn publish(
                 Answer::Published(Ok(_)) => Ok(None),
                 _ => Err(why_not),
             };
+            *result = id.map(|id| Accepted { id, is_duplicate });
         }
     }
     results
@@ -221,19 +256,19 @@ async fn prepare(
     }
 }
 
-/// Converts an event into an answer per ticket, each with the error to report if that answer is a failure.
-fn answers(event: MailboxEvent) -> Vec<(Ticket, Answer, NotPublished)> {
+/// Converts an event into an answer per ticket.
+fn answers(event: MailboxEvent) -> Vec<(Ticket, Answer, Detail)> {
     match event {
         MailboxEvent::Published {
             partition,
             tickets,
             submitted,
         } => {
-            let answer = |(ordinal, ticket)| with_error(&submitted, partition, ordinal, ticket);
+            let answer = |(ordinal, ticket)| with_detail(&submitted, partition, ordinal, ticket);
             (0..).zip(tickets).map(answer).collect()
         }
         MailboxEvent::Forwarded { tickets, outcome } => {
-            let answer = |ticket| (ticket, ack_for_forward(outcome), NotPublished::Unknown);
+            let answer = |ticket| (ticket, ack_for_forward(outcome), Detail::UNKNOWN);
             tickets.into_iter().map(answer).collect()
         }
         // No other event is posted to this mailbox.
@@ -241,12 +276,12 @@ fn answers(event: MailboxEvent) -> Vec<(Ticket, Answer, NotPublished)> {
     }
 }
 
-fn with_error(
+fn with_detail(
     submitted: &Submitted,
     partition: PartitionId,
     ordinal: u32,
     ticket: Ticket,
-) -> (Ticket, Answer, NotPublished) {
+) -> (Ticket, Answer, Detail) {
     let why_not = match submitted {
         Submitted::Committed(committed) => match committed.place(ordinal) {
             Err(Exception::Conflicting) => NotPublished::KeyInUse,
@@ -261,5 +296,13 @@ fn with_error(
     // `None` means a takeover, which cannot happen without a connection.
     let answer = ack_for_submission(submitted, partition, ordinal)
         .unwrap_or(Answer::Published(Err(ReasonCode::UnspecifiedError)));
-    (ticket, answer, why_not)
+    let is_duplicate = matches!(submitted, Submitted::Committed(it) if it.is_duplicate(ordinal));
+    (
+        ticket,
+        answer,
+        Detail {
+            why_not,
+            is_duplicate,
+        },
+    )
 }

@@ -70,6 +70,13 @@ impl Committed {
         }
     }
 
+    /// Whether a record repeats an earlier one.
+    #[must_use]
+    pub fn is_duplicate(&self, ordinal: u32) -> bool {
+        let exception = self.exceptions.iter().find(|(of, _)| *of == ordinal);
+        matches!(exception, Some((_, Exception::Repeated(_))))
+    }
+
     /// Whether the partition accepted all records, counting duplicates as accepted.
     #[must_use]
     pub fn is_whole(&self) -> bool {
