@@ -1,4 +1,5 @@
 """Receives the events of a sink, singly or in batches, and stores each message once in PostgreSQL.
+It removes deleted messages, and erased ones if their history rule has --announce-erasures.
 
     pip install -r requirements.txt
     DATABASE_URL=postgresql:///chat python receiver.py --secret-file sink.secret
@@ -6,8 +7,10 @@
 """
 
 import argparse
+import json
 import logging
 import os
+from collections.abc import Iterator
 from pathlib import Path
 
 import psycopg
@@ -29,17 +32,57 @@ CREATE TABLE IF NOT EXISTS messages (
     user_properties jsonb,
     data jsonb,  -- A JSON payload, or a text payload as a JSON string.
     data_binary bytea  -- Any other payload.
-)
+);
+ALTER TABLE messages ADD COLUMN IF NOT EXISTS edits text;  -- For an edit: the id of the original.
+CREATE INDEX IF NOT EXISTS messages_by_topic ON messages (topic);
+-- These are kept, because a late retry can bring a message after its removal.
+CREATE TABLE IF NOT EXISTS removals (
+    id text COLLATE "C" PRIMARY KEY,  -- The id of the delete, or of the notice of the erasure.
+    topic text NOT NULL,
+    target text COLLATE "C" NOT NULL,  -- message:ID, user:DIGEST or topic
+    upto text COLLATE "C" NOT NULL  -- It covers only lower ids.
+);
+CREATE INDEX IF NOT EXISTS removals_by_target ON removals (topic, target);
 """
 
 # PostgreSQL parses the events, so no number is rounded. A redelivered message has the same id and changes nothing.
 INSERT = """
-INSERT INTO messages (id, time, topic, sender, qos, user_properties, data, data_binary)
+INSERT INTO messages (id, time, topic, sender, qos, user_properties, data, data_binary, edits)
 SELECT event->>'id', (event->>'time')::timestamptz, event->>'subject', event->>'sender', (event->>'qos')::smallint,
-       (event->>'userproperties')::jsonb, event->'data', decode(event->>'data_base64', 'base64')
+       (event->>'userproperties')::jsonb, event->'data', decode(event->>'data_base64', 'base64'), event->>'edits'
 FROM jsonb_array_elements(%s::jsonb) AS event
+WHERE NOT EXISTS (SELECT FROM removals WHERE id = event->>'id')
 ON CONFLICT (id) DO NOTHING
+RETURNING id
 """
+
+REMOVE = """
+DELETE FROM messages m USING removals r
+WHERE r.topic = m.topic AND m.id < r.upto AND r.target IN (
+    'topic', 'message:' || m.id, 'message:' || m.edits, 'user:' || left(encode(sha256(convert_to(m.sender, 'UTF8')), 'hex'), 32))
+"""
+
+
+def removals_in(batch: str) -> Iterator[tuple[str, str, str, str]]:
+    """The rows for `removals`. Only the broker can set `deletes` and `magpie-erased`."""
+    for event in json.loads(batch, parse_int=str):  # Python refuses very long integers.
+        properties = dict(json.loads(event.get("userproperties", "[]")))
+        if "deletes" in event:
+            yield event["id"], event["subject"], f"message:{event['deletes']}", event["id"]
+        elif "magpie-erased" in properties:
+            yield event["id"], event["subject"], properties["magpie-erased"], properties["magpie-erased-upto"]
+
+
+def store(connection: psycopg.Connection, batch: str) -> None:
+    # Removals commit first, so they take effect even if the batch cannot be stored.
+    for removal in removals_in(batch):
+        connection.execute("INSERT INTO removals VALUES (%s, %s, %s, %s) ON CONFLICT DO NOTHING", removal)
+        connection.execute(REMOVE + "AND r.id = %s", [removal[0]])
+    connection.commit()
+    # Without the lock, a concurrent removal and these messages could miss each other.
+    connection.execute("LOCK TABLE removals IN SHARE MODE")
+    ids = [row[0] for row in connection.execute(INSERT, [batch])]
+    connection.execute(REMOVE + "AND m.id = ANY(%s)", [ids])
 
 
 def create_app(webhook: Webhook, pool: ConnectionPool) -> Flask:
@@ -55,7 +98,7 @@ def create_app(webhook: Webhook, pool: ConnectionPool) -> Flask:
         batch = body if request.mimetype == "application/cloudevents-batch+json" else b"[" + body + b"]"
         try:
             with pool.connection(timeout=5) as connection:  # Commits before the answer is sent.
-                connection.execute(INSERT, [batch.decode()])
+                store(connection, batch.decode())
         except psycopg.DataError as error:  # For example \u0000, which jsonb cannot hold.
             app.logger.warning("rejected %s: %s", request.headers["webhook-id"], error.diag.message_primary)
             return "cannot be stored", 422  # The sink finds the message and sends it to the dead-letter topic.

@@ -17,6 +17,7 @@ from operator_commands import Operator, new_secret
 from postgres import ExampleReceiver, Postgres
 from report import check, wait_until
 from standardwebhooks import Webhook, WebhookVerificationError
+from stored_features import api
 
 WITHIN_S = 30
 LOGIN = ("ann", "ann's password")
@@ -158,7 +159,41 @@ def example_receiver(site):
             (ids[3], "chat/'", "ann", None, None, b"\0\xff"),
         ]
         check(rows == expected, f"wrong rows: {rows}")
+        example_removals(site, postgres, receiver)
         site.sink("remove", "archive")
+
+
+def example_removals(site, postgres, receiver):
+    def ctl(*arguments):
+        done = site.run(*arguments)
+        check(done.returncode == 0, done.stderr)
+
+    def expect(*texts):
+        query = "SELECT data FROM messages WHERE topic = 'chat/r' ORDER BY id"
+        wait_until(f"the table has {texts}", WITHIN_S, lambda: postgres.query(query) == [(it,) for it in texts])
+
+    def publish(payload, sender="ben", **fields):
+        return api(site.node, "POST", "/publish", {"topic": "chat/r", "payload": payload, "sender": sender, **fields})["id"]
+
+    ctl("history", "set", "chat/r", "--for", "1h", "--edit-within", "1h", "--announce-erasures")
+    deleted, erased = publish("deleted"), publish("erased")
+    publish("edit", edits=deleted)
+    publish("by eve", "\u00e8ve")
+    kept = publish("kept")
+    expect("deleted", "erased", "edit", "by eve", "kept")
+    publish(r'{"a": "\u0000"}', deletes=deleted)
+    expect("erased", "by eve", "kept")
+    ctl("erasure", "message", "chat/r", erased)
+    expect("by eve", "kept")
+    ctl("user", "erase", "\u00e8ve", "--messages", "--yes")
+    publish("later", "\u00e8ve")
+    expect("kept", "later")
+    ctl("erasure", "topic", "chat/r", "--yes")
+    publish("last")
+    expect("last")
+    receiver.post({"id": kept, "time": "2026-01-01T00:00:00Z", "subject": "chat/r", "qos": 1, "data": "a late retry"})
+    expect("last")
+    ctl("history", "remove", "chat/r", "--yes")
 
 
 def kcat_produce(port, lines, *settings):
@@ -208,7 +243,7 @@ def kafka_security(site):
 CASES = {
     "format: signed CloudEvents over HTTPS": cloud_events,
     "format: two signatures during a rotation": rotation,
-    "format: the example receiver stores rows, and a rejected message becomes a dead letter": example_receiver,
+    "format: the example receiver stores and removes rows, and a rejected message becomes a dead letter": example_receiver,
     "format: Kafka keys, partitions and headers": kafka_records,
     "format: Kafka with TLS and SASL": kafka_security,
 }

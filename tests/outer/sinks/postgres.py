@@ -1,16 +1,20 @@
 """A temporary server of Debian's PostgreSQL, and the manual's receiver in front of it."""
 
+import json
 import os
 import shutil
 import signal
 import subprocess
 import sys
 import tempfile
+import urllib.request
+from datetime import UTC, datetime
 from pathlib import Path
 
 import psycopg
 from nodes import free_ports, http
 from report import check, wait_until
+from standardwebhooks import Webhook
 
 EXAMPLE = Path(__file__).resolve().parents[3] / "docs/examples/postgres-sink/receiver.py"
 
@@ -87,6 +91,14 @@ class ExampleReceiver:
         with self.log.open("a") as log:
             self.process = subprocess.Popen(command, env={**os.environ, "DATABASE_URL": self.postgres.url}, stderr=log, start_new_session=True)
         wait_until("the example receiver listens", 60, self._is_ready)
+
+    def post(self, event):
+        """Sends one event as a sink would."""
+        body = json.dumps(event)
+        now = datetime.now(UTC)
+        signature = Webhook(self.secret_file.read_text().strip()).sign("1", now, body)
+        headers = {"webhook-id": "1", "webhook-timestamp": str(int(now.timestamp())), "webhook-signature": signature}
+        urllib.request.urlopen(urllib.request.Request(f"http://127.0.0.1:{self.port}/events", body.encode(), headers), timeout=30).close()
 
     def kill(self):
         if self.process:
