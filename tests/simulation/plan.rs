@@ -375,6 +375,10 @@ pub(crate) enum Call {
     Resume {
         topic: String,
     },
+    Dump {
+        of: Dumped,
+        limit: u32,
+    },
     /// With the user.
     Mark(usize, Mark),
     EraseTopic {
@@ -387,6 +391,14 @@ pub(crate) enum Call {
     FlushErasures,
     /// Polls this node for the ACL rules until it lists them, for a few seconds. Only in stored plans.
     AwaitRules(usize),
+}
+
+/// The subject of a dump.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Dumped {
+    All,
+    Topic(String),
+    User(usize),
 }
 
 /// These run one at a time, and are repeated until they succeed.

@@ -218,6 +218,8 @@ pub(crate) struct HistoryRead {
     pub(crate) upto: Option<String>,
     /// The index of the read from whose `upto` it starts.
     pub(crate) resumes: Option<usize>,
+    /// Set for the dump of one user.
+    pub(crate) only_sender: Option<usize>,
 }
 
 /// A device that a push event has named.
@@ -332,6 +334,8 @@ pub(crate) struct MemberList {
     pub(crate) span: Span,
     pub(crate) group: usize,
     pub(crate) users: Vec<usize>,
+    /// Set for the dump of one user.
+    pub(crate) only_user: Option<usize>,
 }
 
 /// The rights that a user lacks without a membership.

@@ -12,6 +12,7 @@ mod configuration;
 mod costs;
 pub(crate) mod deletions;
 pub(crate) mod device;
+mod dumps;
 pub(crate) mod faults;
 mod greed;
 mod hoarder;

@@ -50,7 +50,7 @@ pub enum Scope {
     Publish,
     /// Publishing, reading history, and managing users' devices, subscriptions and memberships.
     Backend,
-    /// Taking backups, and exporting the record of erasures.
+    /// Taking backups and dumps, and exporting the record of erasures.
     Backup,
     /// Everything.
     Admin,

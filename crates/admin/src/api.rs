@@ -14,6 +14,7 @@ pub mod configuration;
 pub mod devices;
 pub mod disconnects;
 pub mod drain;
+pub mod dump;
 pub mod erase;
 pub mod erasure_record;
 pub mod erasures;
@@ -101,6 +102,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
             join(&[
                 publish::routes,
                 messages::routes,
+                dump::routes,
                 scheduled::routes,
                 retained::routes,
                 erasures::routes,

@@ -45,6 +45,8 @@ pub(crate) struct State {
     pub(crate) drain: Drain,
     /// Limits how many passwords are hashed at once.
     pub(crate) hashing: Semaphore,
+    /// When the next page of a dump may be read. It is locked while one is.
+    pub(crate) next_dump_page: tokio::sync::Mutex<tokio::time::Instant>,
     /// The last day of the cluster.
     pub(crate) traffic: Traffic,
     /// The last five minutes of the cluster, in more detail.
@@ -69,6 +71,7 @@ impl State {
             reloads: OnceLock::new(),
             drain: Drain::default(),
             hashing: Semaphore::new(HASHING_MAX),
+            next_dump_page: tokio::time::Instant::now().into(),
             traffic: Traffic::of_day(),
             recent: Traffic::recent(),
             resources: Mutex::default(),

@@ -570,6 +570,26 @@ impl TopicMemberships {
         })
     }
 
+    /// Lists up to `limit` memberships of a partition's users, after the one of this user and
+    /// filter. Empty names begin the list. It needs [`Version::DUMPS`].
+    ///
+    /// # Errors
+    /// As [`of_user`](Self::of_user).
+    pub fn of_partition(
+        &self,
+        partition: PartitionId,
+        (user, filter): (&str, &str),
+        limit: u32,
+    ) -> BoxFuture<'_, Result<Vec<TopicMembership>, Error>> {
+        let request = proto::TopicMembershipsRequest {
+            after_user: Some(user.to_owned()),
+            after: filter.to_owned(),
+            limit,
+            ..Default::default()
+        };
+        Box::pin(async move { Ok(self.read(partition, request).await?.1) })
+    }
+
     async fn read(
         &self,
         partition: PartitionId,

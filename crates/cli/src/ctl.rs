@@ -10,6 +10,7 @@ mod ban;
 mod clients;
 mod configuration;
 mod drain;
+mod dump;
 mod erasure;
 pub(crate) mod erasure_export;
 mod explain;
@@ -118,6 +119,11 @@ enum Command {
     Retained(retained::RetainedArgs),
     /// Set, list or remove history rules, or show the history of a topic
     History(history::HistoryArgs),
+    /// Print all chats, one chat, or one user's memberships and messages, for `magpie import`
+    ///
+    /// The output is JSON Lines, without erased, deleted and expired messages. Progress and gaps
+    /// are reported on standard error.
+    Dump(dump::DumpArgs),
     /// Erase a message or a topic, or follow and force the removal of erased messages from the disks
     Erasure(erasure::ErasureArgs),
     /// Add, change, list, pause, resume or remove sinks, which send messages to a webhook, to Kafka or to another MQTT broker
@@ -186,6 +192,7 @@ impl CtlArgs {
             Command::Sessions(args) => args.run(&node, self.json),
             Command::Retained(args) => args.run(&node, self.json),
             Command::History(args) => args.run(&node, self.json),
+            Command::Dump(args) => args.run(&node),
             Command::Erasure(args) => args.run(&node, self.json),
             Command::Sink(args) => args.run(&node, self.json),
             Command::User(args) => args.run(&node, self.json),

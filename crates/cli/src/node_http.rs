@@ -205,6 +205,24 @@ impl NodeHttp {
         Ok(self.accepted(response)?.into_body())
     }
 
+    /// Sends a `POST` that changes nothing. Its response can hold a message of any size.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get), with whether a retry may succeed.
+    pub(crate) fn query<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, (anyhow::Error, bool)> {
+        let response = self.post_if_supported(path, serde_json::json!(body).to_string().into());
+        let response = response.map_err(|error| (error, true))?;
+        let is_temporary = response.status().is_server_error() || response.status() == 429;
+        let response = self.accepted(response).map_err(|it| (it, is_temporary))?;
+        serde_json::from_reader(BufReader::new(response.into_body()))
+            .with_context(|| format!("cannot read the response of {}", self.address))
+            .map_err(|error| (error, true))
+    }
+
     /// Sends a `POST` with a binary body, and returns that of the response.
     ///
     /// # Errors

@@ -30,7 +30,9 @@ impl AmendmentKind {
         }
     }
 
-    fn of_property(name: &str) -> Option<Self> {
+    /// The kind that a user property of this name claims.
+    #[must_use]
+    pub fn of_property(name: &str) -> Option<Self> {
         [Self::Edit, Self::Delete]
             .into_iter()
             .find(|it| it.property() == name)

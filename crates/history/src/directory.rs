@@ -108,6 +108,7 @@ impl Directory {
                 ..selection.span
             },
             from_ms: 0,
+            runs_with_sender: None,
             after: after.max(Some(BEFORE_TOPICS)),
         };
         Cursor::of_run(&self.file, selection, &UNFILTERED)

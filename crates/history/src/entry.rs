@@ -128,6 +128,8 @@ pub struct Selection<'a> {
     pub from_ms: u64,
     /// The topic and position at which an earlier scan stopped. This one continues behind it.
     pub after: Option<(&'a [u8], u64)>,
+    /// Skips the runs without an entry of this sender. The others are visited with all senders.
+    pub runs_with_sender: Option<&'a [u8]>,
 }
 
 impl<'a> Selection<'a> {
@@ -139,6 +141,7 @@ impl<'a> Selection<'a> {
             span,
             from_ms: 0,
             after: None,
+            runs_with_sender: None,
         }
     }
 

@@ -167,7 +167,10 @@ pub(crate) fn may_have(run: &Run, selection: &Selection<'_>) -> Result<bool, Err
     match selection.topics {
         _ if run.summary.messages == 0 || run.summary.latest_ms < selection.from_ms => Ok(false),
         Topics::Exact(topic) => run.may_have_topic(TopicHash::of(topic)),
-        Topics::Prefix(_) => Ok(true),
+        Topics::Prefix(_) => match selection.runs_with_sender.map(crc32fast::hash) {
+            Some(hash) => Ok(run.senders()?.binary_search(&hash).is_ok()),
+            None => Ok(true),
+        },
     }
 }
 

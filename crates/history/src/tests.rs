@@ -267,7 +267,7 @@ proptest! {
             let of_topic: Vec<_> = in_span().filter(|it| it.topic == topic.as_bytes()).cloned().collect();
             prop_assert_eq!(&scanned(&views, Selection::of_topic(topic.as_bytes(), span)).unwrap(), &of_topic);
             prop_assert_eq!(backwards(&views, topic, span).unwrap(), Vec::from_iter(of_topic.into_iter().rev()));
-            let selection = Selection { topics: Topics::Prefix(topic.as_bytes()), span, from_ms, after: Some((&after.topic, after.position)) };
+            let selection = Selection { topics: Topics::Prefix(topic.as_bytes()), span, from_ms, after: Some((&after.topic, after.position)), runs_with_sender: None };
             let selected = in_span().filter(|it| it.topic.starts_with(topic.as_bytes()) && it.time_ms >= from_ms && **it > after);
             prop_assert_eq!(scanned(&views, selection).unwrap(), Vec::from_iter(selected.cloned()));
         }

@@ -1,6 +1,7 @@
 """The commands and routes that have the same result on every node, directly after a change."""
 
 import contextlib
+import json
 from concurrent.futures import ThreadPoolExecutor
 from operator import itemgetter
 
@@ -94,6 +95,16 @@ def messages(rig: Rig) -> None:
     rig.always("retained list 'chat/#'", itemgetter("messages"), [])
 
 
+def dumps(rig: Rig) -> None:
+    topics = [f"chat/dumped/{number}" for number in range(2 * PARTITIONS)]
+    rig.api("POST /publish", {"messages": [{"topic": topic, "sender": "eve"} for topic in topics]})
+    chat = ["chat/1"] * len(NAMES)
+    for flags, users, expected in (("", ["ann", "eve"], chat + topics), ("--user eve", ["eve"], topics), ("--topic chat/1", ["ann", "eve"], chat)):
+        lines = [json.loads(line) for line in rig.run(f"dump {flags}").stdout.splitlines()]
+        equal(sorted(line["user"] for line in lines if line["type"] == "membership"), users)
+        equal(sorted(line["topic"] for line in lines if line["type"] == "message"), expected)
+
+
 def configuration(rig: Rig) -> None:
     rig.ctl("settings set cluster.delayed true --yes")
     scheduled = rig.api("POST /publish", {"topic": "chat/1", "delay_s": 3600})["id"]
@@ -150,4 +161,4 @@ def erasures(rig: Rig) -> None:
     rig.always("GET /history-rules", itemgetter("rules"), [])
 
 
-STEPS = {f"all nodes agree: {step.__name__}": step for step in (cluster, access, sessions, messages, configuration, sinks, backups, erasures)}
+STEPS = {f"all nodes agree: {step.__name__}": step for step in (cluster, access, sessions, messages, dumps, configuration, sinks, backups, erasures)}

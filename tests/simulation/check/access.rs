@@ -195,6 +195,7 @@ pub(super) fn member_lists_are_current(record: &Record, found: &mut Found) {
         .member_lists
         .iter()
         .flat_map(|it| (0..USERS).map(move |user| (it, user)))
+        .filter(|(list, user)| list.only_user.is_none_or(|it| it == *user))
     {
         let (topic, is_listed) = (GROUPS[list.group].0, list.users.contains(&user));
         let agrees = |it: &Withheld| withholds(it, topic, Right::Subscribe) != is_listed;

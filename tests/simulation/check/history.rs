@@ -60,6 +60,7 @@ pub(super) fn is_complete(record: &Record, read: &HistoryRead, found: &mut Found
     }
     for (id, message) in record.accepted(&read.topic, answered) {
         let is_wanted = message.span.precedes(read.span)
+            && read.only_sender.is_none_or(|it| message.user == Some(it))
             && read.after.is_none_or(|it| follows(record, message, it));
         if !is_wanted || read.messages.contains(&id) {
             continue;
@@ -116,6 +117,7 @@ pub(super) fn has_nothing_else(record: &Record, read: &HistoryRead, found: &mut 
             && it.device.is_none()
             && it.after.is_none()
             && it.resumes.is_none()
+            && it.only_sender.is_none()
             && it.span.precedes(read.span)
     };
     let earlier: Vec<_> = record.reads.iter().filter(is_whole).collect();

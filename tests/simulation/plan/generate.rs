@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 
 use super::{
-    Action, Bridge, CHAT, CHATS, Call, Change, EXPIRE_WITHIN, GROUPS, LIVE, Leave, Mark,
+    Action, Bridge, CHAT, CHATS, Call, Change, Dumped, EXPIRE_WITHIN, GROUPS, LIVE, Leave, Mark,
     OPEN_CHATS, Outage, Plan, Profile, QUEUE_LIMIT, Right, Role, Rule, STATE, ShareGroup, Sink,
     Step, USERS,
 };
@@ -544,6 +544,14 @@ impl Generator {
         let (has_history, topic) = (self.has_history(topic), topic.to_owned());
         Some(match (kind, self.back()) {
             (Use::PublishByHttp, _) if topic != LIVE => Call::Publish { topic },
+            (Use::ReadHistory, _) if has_history && self.one_in(4) => Call::Dump {
+                of: match self.rng.usize(..3) {
+                    0 => Dumped::All,
+                    1 => Dumped::Topic(topic),
+                    _ => Dumped::User(self.rng.usize(..USERS)),
+                },
+                limit: self.pick(&[1, 5, 1000]),
+            },
             (Use::ReadHistory, back) if has_history => Call::ReadHistory {
                 topic,
                 limit: self.pick(&[2, 5, 1000]),

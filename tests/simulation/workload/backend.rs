@@ -48,6 +48,7 @@ pub(crate) async fn call(world: Rc<World>, call: Call) {
         }
         Call::ReadHistory { topic, limit, back } => read_history(&world, &topic, limit, back).await,
         Call::Resume { topic } => resume(&world, &topic).await,
+        Call::Dump { of, limit } => super::dumps::dump(&world, of, limit).await,
         Call::Mark(user, mark) => super::chats::mark_by_http(&world, user, mark).await,
         Call::EraseTopic { topic } => {
             let path = format!("messages/{}", in_path(&topic));
@@ -114,6 +115,9 @@ async fn publish(world: &World, id: MessageId) {
     let request = Request::new("POST", "publish").with(body).accepting(&[404]);
     let answer = request.insist_noting(world, retrying).await;
     let mut record = world.record.borrow_mut();
+    if answer["duplicate"] == true && record.message(id).attempts == 1 {
+        record.violate("only a retry is a duplicate", id);
+    }
     match answer["error"].as_str().map(Amended::of_reason) {
         None => record.acknowledge(id, answer["id"].as_str()),
         Some(Some(refusal)) => record.refuse_amendment(id, refusal),
@@ -274,6 +278,7 @@ pub(super) fn begin_read(topic: &str, after: Option<MessageId>) -> HistoryRead {
         complete_from_ms: 0,
         upto: None,
         resumes: None,
+        only_sender: None,
     }
 }
 

@@ -150,11 +150,12 @@ async fn list_members(world: &World, group: usize) {
     let users = (0..USERS)
         .filter(|user| rows.iter().any(|it| it["user"] == token::user_name(*user)))
         .collect();
-    world
-        .record
-        .borrow_mut()
-        .member_lists
-        .push(MemberList { span, group, users });
+    world.record.borrow_mut().member_lists.push(MemberList {
+        span,
+        group,
+        users,
+        only_user: None,
+    });
 }
 
 async fn change_access(

@@ -32,6 +32,8 @@ pub const HISTORY_SELECTIONS_MAX: usize = 1000;
 const REPLY_BYTES_MAX: usize = 2 << 20;
 /// A selection stops after this many entries, even if it hid or skipped them all.
 const VISITS_MAX: Size<u32> = Size::new(200_000, "history page", 5);
+/// In a search for one sender, an entry counts as one more visit for each so many bytes.
+const VISIT_BYTES: usize = 256;
 /// A selection for a chat list stops after this many entries beyond its limit, because a list has many selections.
 const CHAT_SKIPS_MAX: Size<u32> = Size::new(1000, "history page", 1);
 /// The error of a read that needs history which `magpie ctl restore-history` has not copied yet.
@@ -78,6 +80,8 @@ pub struct HistorySelection {
     pub edits_of: Option<Position>,
     /// Returns a page that [`is_awaited`](HistoryPage::is_awaited) even if it has no message. Otherwise that is an error.
     pub accepts_awaited: bool,
+    /// Only the messages of this user. It needs data format 7.
+    pub only_sender: Option<Text>,
 }
 
 /// The result of one selection.
@@ -131,6 +135,7 @@ impl HistorySelection {
             except_sender: None,
             edits_of: None,
             accepts_awaited: false,
+            only_sender: None,
         }
     }
 
@@ -155,6 +160,7 @@ impl HistorySelection {
             rules: self.rules.clone(),
             is_for_chats: self.is_for_chats,
             except_sender: self.except_sender.as_deref().map(str::to_owned),
+            only_sender: self.only_sender.as_deref().map(str::to_owned),
             edits_of: self.edits_of.map(|it| it.0),
         }
     }
@@ -393,11 +399,13 @@ impl Reader {
         };
         let (mut last, mut has_edits, mut quiet) = (wanted.after.clone(), false, (0, 0));
         let (mut latest, mut failure) = (0, None);
+        let only_sender = wanted.only_sender.as_deref().map(str::as_bytes);
         let visit = |found: &Found<'_>| {
-            visits += 1;
+            visits += 1 + only_sender.map_or(0, |_| found.bytes() / VISIT_BYTES) as u32;
             let topic = std::str::from_utf8(found.topic).ok();
             let topic = topic.filter(|topic| is_wanted(found, topic));
             let entry = topic.and_then(|_| found.entry());
+            let entry = entry.filter(|it| only_sender.is_none_or(|user| user == it.sender));
             let entry = entry.as_ref().filter(|it| !is_orphan(&views, it));
             let entry = entry.filter(|it| {
                 let may_read = archived_of(it)
@@ -478,6 +486,7 @@ impl Reader {
                     span,
                     from_ms,
                     after,
+                    runs_with_sender: only_sender,
                 },
                 visit,
             )

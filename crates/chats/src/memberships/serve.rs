@@ -43,7 +43,10 @@ pub(super) async fn serve(
             (Some(user), Some(filter)) => Vec::from_iter(state.memberships().get(user, filter)),
             (Some(user), None) => state.memberships().of_user(user, after, limit),
             (None, Some(filter)) => state.memberships().of_filter(filter, after, limit),
-            (None, None) => Vec::new(),
+            (None, None) => match &request.after_user {
+                Some(user) => state.memberships().all_after(user, after, limit),
+                None => Vec::new(),
+            },
         };
         let chat = request.filter.as_ref().filter(|_| request.user.is_none());
         let partitions = chat.and_then(|it| state.memberships().member_partitions(it));

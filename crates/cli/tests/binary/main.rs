@@ -11,6 +11,7 @@ mod configuration;
 mod ctl;
 mod damage;
 mod dev;
+mod dump;
 mod endless_input;
 mod escaping;
 mod imports;

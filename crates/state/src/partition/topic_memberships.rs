@@ -339,6 +339,17 @@ impl TopicMemberships {
             .collect()
     }
 
+    /// Lists up to `limit` of all memberships, after the one of this user and filter, which need
+    /// not exist. Empty names begin the list. Its order is the same on all replicas.
+    #[must_use]
+    pub fn all_after(&self, user: &str, filter: &str, limit: usize) -> Vec<TopicMembership> {
+        let found = self.users.ordered_from(user).flat_map(|it| {
+            let after = if *it.name == *user { filter } else { "" };
+            self.of_user(&it.name, after, limit)
+        });
+        found.take(limit).collect()
+    }
+
     /// The revision of the newest change of a topic membership.
     #[must_use]
     pub const fn revision(&self) -> Position {

@@ -188,6 +188,8 @@ impl Version {
     pub const CHAT_GAPS: Self = Self(7);
     /// ACL rules and API keys can be replaced, and a user records that `ctl apply` created it.
     pub const CONFIGURATION: Self = Self(7);
+    /// A replica lists all its memberships, and selects history by sender.
+    pub const DUMPS: Self = Self(7);
     /// The record of erasures keeps the deletes of heavy users apart.
     pub const ERASURE_OWNERS: Self = Self(7);
     /// History keeps an erased delete or edit without its sender and text.

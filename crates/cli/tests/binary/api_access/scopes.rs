@@ -26,7 +26,10 @@ const EXPECTED: [(&str, &[&str]); 8] = [
             "PUT /backup/last",
         ],
     ),
-    ("backend backup admin", &["GET /erasures/record"]),
+    (
+        "backend backup admin",
+        &["GET /erasures/record", "POST /dump"],
+    ),
     (
         "read admin",
         &[

@@ -241,6 +241,7 @@ fn history_pages(api: &mut Api) {
         200,
     );
     api.list("GET /messages/paged?limit=1", "messages");
+    api.call("POST /dump", &json!({ "topic": "paged" }), 200);
     api.call(
         &format!("GET /messages/paged/{}", id.as_str().unwrap()),
         &NO_BODY,

@@ -41,6 +41,7 @@ fn pages_and_replays_report_the_messages_that_restores_have_lost() {
     add(&node, "m1", &mut ids);
     node.prints("ctl backup first.backup");
     add(&node, "m2", &mut ids);
+    assert!(!node.run("ctl dump").2.contains("gap"));
     drop(node);
 
     let node = restore(home, "first.backup", "second");
@@ -53,6 +54,9 @@ fn pages_and_replays_report_the_messages_that_restores_have_lost() {
         "third",
     );
     add(&node, "m4", &mut ids);
+    let (code, dump, report) = node.run("ctl dump");
+    assert_eq!((code, dump.lines().count()), (0, 1 + 4 * ids.len()));
+    assert!(report.contains("history has a gap"), "{report}");
     let complete_from_ms = &node.http.get("/history-rules")["rules"][0]["complete_from_ms"];
     for (topic, ids) in &ids {
         let newest = node.http.get(&format!("/messages/chat%2F{topic}"));

@@ -29,6 +29,8 @@ impl Requirement {
     pub const SINK_RATE: Self = Self::new(Version::SINK_RATE, Some("rate"), "a sink's rate needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of a sink that pauses only for several senders.
     pub const SINK_PAUSE_SENDERS: Self = Self::new(Version::SINK_PAUSE_SENDERS, Some("pause_senders"), "a sink's pause_senders needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    /// The requirement of `ctl dump`.
+    pub const DUMPS: Self = Self::new(Version::DUMPS, None, "a dump needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of `ctl apply`.
     pub const CONFIGURATION: Self = Self::new(Version::CONFIGURATION, None, "applying a configuration needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of read markers, receipts and chat lists.

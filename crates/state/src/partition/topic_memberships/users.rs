@@ -3,7 +3,8 @@
 //! A user is stored as one row per [page](super::page) since data format 6, and as one row per membership before that. The
 //! [backfill](super::backfill) converts the users of an older format.
 
-use std::cmp::Ordering;
+use std::cmp::{Ordering, Reverse};
+use std::collections::BinaryHeap;
 use std::hash::BuildHasher as _;
 
 use bytes::{BufMut as _, Bytes};
@@ -71,6 +72,18 @@ impl Users {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &User> {
         self.iter_from(0).map(|(_, user)| user)
+    }
+
+    /// The users from a name on, in an order that all replicas share: by checksum, then by name.
+    /// The empty name is the first. This passes over all slots, so that dumps need no index.
+    pub(super) fn ordered_from(&self, name: &str) -> impl Iterator<Item = &User> {
+        let first = (crc32fast::hash(name.as_bytes()), name, 0);
+        let keys = self
+            .iter_from(0)
+            .map(|(number, it)| (it.checksum, &*it.name, number));
+        let mut heap = BinaryHeap::from_iter(keys.filter(|it| *it >= first).map(Reverse));
+        std::iter::from_fn(move || heap.pop())
+            .map(|Reverse((.., number))| &self.slots[number as usize])
     }
 
     /// The users that have a filter with this hash, ordered by name, after the name `after`.
