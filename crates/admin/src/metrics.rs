@@ -273,6 +273,10 @@ fn describe_push() {
         "magpie_push_notifications_total",
         "Clients named in those push events, counted once per event.",
     );
+    count(
+        "magpie_push_mentions_dropped_total",
+        "Mentions that push events ignore, because their chat has mentioned 10,000 other users in the same round.",
+    );
     describe_gauge!(
         "magpie_push_lag_seconds",
         "Age of the oldest message whose push events are being composed, in a partition that this node leads; 0 between rounds."

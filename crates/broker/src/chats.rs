@@ -3,7 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `list` | lists a user's chats, with their newest messages and unread counts |
-//! | `markers` | sets and reads markers |
+//! | `markers` | sets and reads markers, and clears chats |
 //! | `watches` | follows the members of open chats |
 //! | `request` | parses a request to `$chats/`, and encodes its answer and the notices |
 //!
@@ -57,7 +57,10 @@ impl Chats {
 
     /// Checks that the data format has `since`, `watch` and `typing`.
     pub(crate) fn require_live_chats(&self) -> Result<(), Failure> {
-        let needed = Requirement::LIVE_CHATS;
+        self.require(&Requirement::LIVE_CHATS)
+    }
+
+    fn require(&self, needed: &Requirement) -> Result<(), Failure> {
         let too_old = || Failure::new(Code::NotEnabled, needed.to_string());
         self.cluster
             .allows(needed.version)

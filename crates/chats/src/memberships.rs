@@ -10,6 +10,7 @@
 //! The partition's leader completes a committed change, so it does not depend on the node that took the request.
 
 mod backfill;
+mod clearing;
 mod confirm;
 mod erased_chats;
 mod marker_rounds;

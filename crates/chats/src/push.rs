@@ -222,6 +222,7 @@ impl Leader<'_> {
             self.push.config.settings.get().chats,
             self.push.member_filters().to_vec(),
         );
+        round.keeps_mentions = self.push.control.allows(Version::MENTIONS);
         let Some(upto) = self.read(&mut round, &index, after, upto).await else {
             // The age of the messages is unknown, but at least this.
             let since = *self.unreadable_since.get_or_insert_with(Instant::now);
@@ -310,6 +311,7 @@ impl Leader<'_> {
                 tokio::time::sleep(LOOK_EVERY).await;
                 continue;
             };
+            page.retain_notified(rest);
             let policy = Arc::clone(&self.push.access.policy().borrow());
             page.retain_permitted(&policy, wall_ms());
             let mark = self.push.control.mark();

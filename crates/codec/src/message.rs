@@ -99,6 +99,12 @@ pub const SENDER_PROPERTY: &str = "magpie-sender";
 /// Name of the user property that excludes a message, such as a reaction, from unread counts, chat order and push events.
 pub const QUIET_PROPERTY: &str = "magpie-quiet";
 
+/// Name of the user property that names a mentioned user. It may repeat.
+pub const MENTION_PROPERTY: &str = "magpie-mention";
+
+/// The most mentions of one message. Further ones are ordinary user properties.
+pub const MENTIONS_MAX: usize = 50;
+
 /// Name of the user property that says what an erasure has removed, in its notice. Only a broker may write it.
 pub const ERASED_PROPERTY: &str = "magpie-erased";
 
@@ -168,6 +174,15 @@ impl MessageProperties {
         self.user_properties
             .iter()
             .any(|(name, _)| name.as_str() == QUIET_PROPERTY)
+    }
+
+    /// The first [`MENTIONS_MAX`] values of [`MENTION_PROPERTY`].
+    pub fn mentions(&self) -> impl Iterator<Item = &Text> {
+        self.user_properties
+            .iter()
+            .filter(|(name, _)| name.as_str() == MENTION_PROPERTY)
+            .map(|(_, user)| user)
+            .take(MENTIONS_MAX)
     }
 
     /// The approximate memory use in bytes. Even an empty User Property takes memory.

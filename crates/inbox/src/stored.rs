@@ -180,6 +180,18 @@ pub struct Resends {
 }
 
 impl Resends {
+    /// Keeps the messages that `is_kept` accepts, and all that a share group has assigned.
+    pub fn retain_unshared(
+        &mut self,
+        stored: &StoredSession,
+        is_kept: impl Fn(&LogMessage) -> bool,
+    ) {
+        let shared = stored.inflight.iter().filter(|it| it.share.is_some());
+        let shared: HashSet<_> = shared.map(|it| (it.partition, it.position)).collect();
+        self.found
+            .retain(|place, item| shared.contains(place) || is_kept(item));
+    }
+
     /// The positions of the messages that were not found so far, ascending, if their origin `is_wanted`.
     #[must_use]
     pub fn missing(

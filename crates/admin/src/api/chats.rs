@@ -30,12 +30,12 @@ pub(super) fn routes() -> Vec<Route> {
             .response(409, NOT_ENABLED),
         Route::put("/users/{name}/chats/{topic}", mark)
             .scopes(&[Backend])
-            .doc("markChat", "Move a user's read marker in a chat forward, or mute the chat. The user's devices are notified.")
+            .doc("markChat", "Move a user's read marker in a chat forward, mute the chat, or clear it for this user. The user's devices are notified.")
             .parameter("name", NAME)
             .parameter("topic", "The topic of the chat.")
             .response_of::<schema::ChatMarker>(200, "The marker as it is now.")
             .response(404, "The user is no member of this chat.")
-            .response(409, NOT_ENABLED),
+            .response(409, "`cluster.chats` is not set, or the data format is below 5, or below 7 with `clear`."),
     ]
 }
 
@@ -63,6 +63,9 @@ struct MarkerChange {
     /// The end of the mute, as Unix time in milliseconds; 0 or null unmutes.
     #[serde(default, deserialize_with = "null_as_zero")]
     muted_until_ms: Option<u64>,
+    /// Hides the messages up to this id from the user, for as long as the membership lasts. A lower
+    /// id than an earlier one changes nothing.
+    clear: Option<String>,
 }
 
 fn null_as_zero<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
@@ -96,6 +99,7 @@ async fn mark(
     Body(MarkerChange {
         read,
         muted_until_ms,
+        clear,
     }): Body<MarkerChange>,
 ) -> Result<Response, ApiError> {
     let chat = TopicName::try_from(topic).map_err(|_| {
@@ -106,6 +110,7 @@ async fn mark(
         MarkRequest {
             read,
             muted_until_ms,
+            clear,
         },
     );
     match state
@@ -159,6 +164,9 @@ mod schema {
         read: String,
         /// The end of the mute, as Unix time in milliseconds; null if the chat is not muted.
         muted_until_ms: Option<u64>,
+        /// The id up to which the user has cleared the chat; absent if never.
+        #[cfg_attr(test, schemars(default, skip_serializing_if = "String::is_empty"))]
+        cleared: String,
         /// The id at which the membership began.
         joined: String,
         /// Changes with the part of the history that the user may read.
@@ -167,6 +175,8 @@ mod schema {
         latest: Option<String>,
         /// The messages of others after `read`, without quiet ones.
         unread: u32,
+        /// How many of those mention the user; 0 before data format 7.
+        mentions: u32,
         /// Whether there may be more than `unread`.
         more: bool,
         /// The newest message that is not quiet; null if history has none that the user may read.
@@ -193,5 +203,8 @@ mod schema {
         read: String,
         /// The end of the mute, as Unix time in milliseconds; null if the chat is not muted.
         muted_until_ms: Option<u64>,
+        /// The id up to which the user has cleared the chat; absent if never.
+        #[cfg_attr(test, schemars(default, skip_serializing_if = "String::is_empty"))]
+        cleared: String,
     }
 }

@@ -46,6 +46,9 @@ struct Params {
     after: Option<String>,
     /// Only messages published at or after this time, oldest first: Unix time in milliseconds, or RFC 3339.
     from: Option<String>,
+    /// Only notices of erasures, and the edits, deletes and quiet messages that name an id up to
+    /// this one in a user property.
+    amends_upto: Option<String>,
 }
 
 async fn list(
@@ -56,6 +59,7 @@ async fn list(
         before,
         after,
         from,
+        amends_upto,
     }): Query<Params>,
 ) -> Result<Response, ApiError> {
     // An unescaped `+` of a time's offset arrives as a space.
@@ -71,6 +75,7 @@ async fn list(
         before,
         after,
         from,
+        amends_upto,
     };
     let page = state
         .node()?

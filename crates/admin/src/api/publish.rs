@@ -27,7 +27,7 @@ use crate::error::{ApiError, ErrorBody};
 use crate::extract::{RawBody, invalid_field};
 use crate::route::Route;
 use crate::state::SharedState;
-use magpie_codec::{ERASED_PROPERTY, ID_PROPERTY, TIME_PROPERTY};
+use magpie_codec::{ERASED_PROPERTY, ID_PROPERTY, MENTION_PROPERTY, MENTIONS_MAX, TIME_PROPERTY};
 
 /// The most messages in one batch.
 const MESSAGES_MAX: usize = 1000;
@@ -136,6 +136,10 @@ struct NewMessage {
     edits: Option<String>,
     /// Likewise, the id of the message that this one deletes.
     deletes: Option<String>,
+    /// The mentioned users. Each becomes a user property `magpie-mention`.
+    #[serde(default)]
+    #[cfg_attr(test, schemars(length(max = MENTIONS_MAX)))]
+    mentions: Vec<String>,
     /// The Message Expiry Interval in seconds.
     expiry_s: Option<u32>,
     /// The Content Type.
@@ -411,7 +415,9 @@ impl NewMessage {
                     .field("response_topic")
             })?,
             correlation_data: self.correlation_data.map(Bytes::from),
-            user_properties: pairs.collect::<Result<_, ApiError>>()?,
+            user_properties: pairs
+                .chain(mention_properties(self.mentions)?)
+                .collect::<Result<_, ApiError>>()?,
             amendment: None,
             scheduled: None,
         };
@@ -445,6 +451,17 @@ impl NewMessage {
             delay_s: self.delay_s,
         })
     }
+}
+
+fn mention_properties(
+    users: Vec<String>,
+) -> Result<impl Iterator<Item = Result<(Text, Text), ApiError>>, ApiError> {
+    if users.len() > MENTIONS_MAX {
+        let error = format!("a message can mention at most {MENTIONS_MAX} users");
+        return Err(ApiError::bad_request(&error).field("mentions"));
+    }
+    let property = |user| Ok((Text::from_static(MENTION_PROPERTY), text(user, "mentions")?));
+    Ok(users.into_iter().map(property))
 }
 
 fn text(value: String, field: &str) -> Result<Text, ApiError> {

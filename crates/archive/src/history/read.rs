@@ -78,6 +78,10 @@ pub struct HistorySelection {
     pub except_sender: Option<Text>,
     /// Only the edits of the message at this position, or that scheduled message after its publication.
     pub edits_of: Option<Position>,
+    /// Also counts the [`mentions`](HistoryPage::mentions) of this user. It needs data format 7.
+    pub mentions_of: Option<Text>,
+    /// The replica may leave out messages that are neither quiet, nor edits or deletes.
+    pub skips_ordinary: bool,
     /// Returns a page that [`is_awaited`](HistoryPage::is_awaited) even if it has no message. Otherwise that is an error.
     pub accepts_awaited: bool,
     /// Only the messages of this user. It needs data format 7.
@@ -91,6 +95,8 @@ pub struct HistoryPage {
     pub messages: Vec<LogMessage>,
     /// The number of messages that were returned or counted.
     pub count: u32,
+    /// How many of those mention the selection's [user](HistorySelection::mentions_of).
+    pub mentions: u32,
     /// Where the page ended; `None` if no selected message follows.
     pub next: Option<(TopicName, Position)>,
     /// The page considered the log up to this position.
@@ -134,6 +140,8 @@ impl HistorySelection {
             is_for_chats: false,
             except_sender: None,
             edits_of: None,
+            mentions_of: None,
+            skips_ordinary: false,
             accepts_awaited: false,
             only_sender: None,
         }
@@ -162,6 +170,8 @@ impl HistorySelection {
             except_sender: self.except_sender.as_deref().map(str::to_owned),
             only_sender: self.only_sender.as_deref().map(str::to_owned),
             edits_of: self.edits_of.map(|it| it.0),
+            mentions_of: self.mentions_of.as_deref().map(str::to_owned),
+            skips_ordinary: self.skips_ordinary,
         }
     }
 }
@@ -186,6 +196,7 @@ fn decode(partition: PartitionId, page: proto::HistoryPage, upto: Position) -> O
             .map(message)
             .collect::<Option<_>>()?,
         count: page.count,
+        mentions: page.mentions,
         next,
         upto,
         floor: page.floor.map(|floor| (Position(floor), page.floor_ms)),
@@ -395,13 +406,18 @@ impl Reader {
         let (mut block, mut count, mut visits) = (BlockWriter::default(), 0, 0);
         let visits_max = match wanted.is_for_chats {
             true => wanted.limit.min(HISTORY_LIMIT_MAX) + CHAT_SKIPS_MAX.get(),
+            false if wanted.skips_ordinary => VISITS_MAX.get().min(HISTORY_LIMIT_MAX),
             false => VISITS_MAX.get(),
         };
         let (mut last, mut has_edits, mut quiet) = (wanted.after.clone(), false, (0, 0));
         let (mut latest, mut failure) = (0, None);
         let only_sender = wanted.only_sender.as_deref().map(str::as_bytes);
+        let mut mentions = 0;
         let visit = |found: &Found<'_>| {
-            visits += 1 + only_sender.map_or(0, |_| found.bytes() / VISIT_BYTES) as u32;
+            visits += 1;
+            if only_sender.is_some() || wanted.skips_ordinary {
+                visits += (found.bytes() / VISIT_BYTES) as u32;
+            }
             let topic = std::str::from_utf8(found.topic).ok();
             let topic = topic.filter(|topic| is_wanted(found, topic));
             let entry = topic.and_then(|_| found.entry());
@@ -422,6 +438,7 @@ impl Reader {
                 has_edits |= wanted.is_for_chats && archived.edits().is_some();
                 let is_left_out = match wanted.edits_of {
                     Some(original) => !archived.is_version_of(Position(original)),
+                    None if wanted.skips_ordinary => !archived.may_amend(),
                     None => wanted.is_for_chats && archived.is_quiet(),
                 };
                 let has_expired = archived.has_expired(self.now_ms);
@@ -449,6 +466,9 @@ impl Reader {
                     );
                 }
                 count += 1;
+                if let Some(user) = &wanted.mentions_of {
+                    mentions += u32::from(archived_of(entry).mentions(user));
+                }
                 last = Some(cursor_at(found));
                 if !wanted.only_count {
                     block.push(entry);
@@ -516,6 +536,7 @@ impl Reader {
         Ok(proto::HistoryPage {
             entries: block.finish().into(),
             count,
+            mentions,
             next,
             floor: Some(completeness.floor.0),
             floor_ms: completeness.floor_ms,

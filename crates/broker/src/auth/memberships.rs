@@ -2,7 +2,7 @@
 
 use magpie_access::{Action, Modes, Policy, Subject};
 use magpie_cluster::{Cluster, Error, HistoryWindow};
-use magpie_codec::{QoS, Text, TopicFilter};
+use magpie_codec::{Message, QoS, Text, TopicFilter};
 use magpie_state::{Basis, PartitionId, Position, VisibleHistory, any_covering};
 
 /// The topic memberships of one user at one moment. The user's connections on a node share it after a change.
@@ -13,6 +13,8 @@ pub(crate) struct UserMemberships {
     /// Ordered by filter.
     all: Box<[Grant]>,
     has_wildcards: bool,
+    /// The chats that the user has cleared, in order. Most users have none.
+    cleared: Box<[(TopicFilter, Position)]>,
 }
 
 /// The part of a membership that a connection needs.
@@ -44,6 +46,11 @@ impl UserMemberships {
             .of_user_at(user, "", u32::MAX, index)
             .await?;
         let has_wildcards = all.iter().any(|it| !it.filter.is_exact());
+        let cleared = all
+            .iter()
+            .filter(|it| it.marker.cleared > Position::START)
+            .map(|it| (it.filter.compact(), it.marker.cleared))
+            .collect();
         let all = all.into_iter().map(|it| Grant {
             filter: it.filter.compact(),
             qos: it.options.qos,
@@ -56,6 +63,7 @@ impl UserMemberships {
             revision,
             all: all.collect(),
             has_wildcards,
+            cleared,
         })
     }
 
@@ -96,9 +104,23 @@ impl UserMemberships {
         self.of_chat(chat).map(|it| it.receipts)
     }
 
-    /// The option `history` of the membership of a chat; `None` without the membership.
-    pub(crate) fn history_of(&self, chat: &str) -> Option<VisibleHistory> {
-        self.of_chat(chat).map(|it| it.history)
+    /// The option `history` and the cleared position of a chat; `None` without the membership.
+    pub(crate) fn history_of(&self, chat: &str) -> Option<(VisibleHistory, Position)> {
+        self.of_chat(chat)
+            .map(|it| (it.history, self.cleared(chat)))
+    }
+
+    /// The position up to which the user has cleared a chat.
+    pub(crate) fn cleared(&self, chat: &str) -> Position {
+        let at = self.cleared.binary_search_by(|it| it.0.as_str().cmp(chat));
+        at.map_or(Position::START, |at| self.cleared[at].1)
+    }
+
+    /// Whether the user has cleared the message at this position, or the one that it edits.
+    #[inline]
+    pub(crate) fn has_cleared(&self, message: &Message, position: Position) -> bool {
+        !self.cleared.is_empty()
+            && message.edits().map_or(position, Position) <= self.cleared(message.topic.as_str())
     }
 
     fn of_chat(&self, chat: &str) -> Option<&Grant> {
@@ -166,6 +188,17 @@ impl UserMemberships {
             false => Modes::NONE,
         }
     }
+}
+
+/// Takes the cleared part of a chat out of all windows, whichever permission they come from.
+pub(crate) fn without_cleared(
+    mut windows: Vec<HistoryWindow>,
+    cleared: Position,
+) -> Vec<HistoryWindow> {
+    for window in &mut windows {
+        window.above = window.above.max(cleared);
+    }
+    windows
 }
 
 /// Decides whether the subject may subscribe, by the ACL or by a membership. Returns the basis to store with the subscription, or `None` if

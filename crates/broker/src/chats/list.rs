@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use self::sync::{Cursor, Digests, SyncPoint};
 use super::{Chats, Marked};
+use crate::auth::memberships::without_cleared;
 use crate::delivery::history::request::{COUNT_DEFAULT, COUNT_MAX};
 use crate::delivery::history::{Failure, LIMIT_MAX, PageMessage, count_request, unavailable};
 
@@ -83,6 +84,9 @@ pub struct Chat {
     pub latest: Option<String>,
     /// The messages of others after the marker.
     pub unread: u32,
+    /// How many of those mention the user.
+    #[serde(default)]
+    pub mentions: u32,
     /// There may be further ones.
     pub more: bool,
     /// The newest message that is not quiet.
@@ -121,6 +125,8 @@ struct Row {
     early_count: Option<HistorySelection>,
     /// That count has given the final result.
     is_counted: bool,
+    /// Every replica can count mentions.
+    counts_mentions: bool,
     /// The read index of the partition, which all reads of a list share.
     index: u64,
     /// The selection of the newest message; `None` if the user may read no history.
@@ -135,6 +141,7 @@ impl Row {
             limit: count_max,
             only_count: true,
             except_sender: Some(user.clone()),
+            mentions_of: self.counts_mentions.then(|| user.clone()),
             ..self.selection.clone()?
         })
     }
@@ -340,6 +347,7 @@ impl Chats {
         scope: String,
     ) -> Row {
         let partition = self.cluster.partition_of(topic);
+        let windows = without_cleared(windows, membership.marker.cleared);
         let selection = self.history.select(topic, windows, 1).ok();
         Row {
             chat: Chat {
@@ -348,6 +356,7 @@ impl Chats {
                 scope,
                 latest: None,
                 unread: 0,
+                mentions: 0,
                 more: false,
                 newest: None,
                 newest_edit: None,
@@ -366,6 +375,7 @@ impl Chats {
             has_edits: false,
             early_count: None,
             is_counted: false,
+            counts_mentions: self.cluster.allows(Version::MENTIONS),
             index: 0,
             selection: selection.map(|it| HistorySelection {
                 is_newest_first: true,
@@ -454,6 +464,7 @@ impl Chats {
             row.is_counted = !page.is_awaited && (page.next.is_none() || page.count == limit);
             if row.is_counted {
                 row.chat.unread = page.count;
+                row.chat.mentions = page.mentions;
                 row.chat.more = page.next.is_some();
             }
         }
@@ -517,6 +528,7 @@ impl Chats {
             .await?;
         for (row, page) in rows.into_iter().zip(pages) {
             (row.chat.unread, row.chat.more) = (page.count, page.next.is_some() || page.is_awaited);
+            row.chat.mentions = page.mentions;
             row.chat.incomplete = page.is_awaited;
         }
         Ok(())

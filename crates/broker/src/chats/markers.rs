@@ -2,6 +2,7 @@
 
 use magpie_cluster::{Hurry, Mark};
 use magpie_codec::{Text, TopicFilter, TopicName};
+use magpie_state::control::Requirement;
 use magpie_state::{ClientId, PartitionId, Position, TopicMembership};
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,9 @@ pub struct Marked {
     pub read: String,
     /// The end of the mute, in Unix milliseconds; `None` if it is not muted.
     pub muted_until_ms: Option<u64>,
+    /// The id up to which the user has cleared the chat.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cleared: Option<String>,
     /// It includes the changes up to this index of the log of the user's partition.
     #[serde(skip)]
     pub(crate) index: Option<u64>,
@@ -34,6 +38,14 @@ pub struct MarkRequest {
     pub read: Option<String>,
     /// The end of the mute; 0 ends it.
     pub muted_until_ms: Option<u64>,
+    /// The id up to which to hide the messages from the user.
+    pub clear: Option<String>,
+}
+
+impl MarkRequest {
+    pub(crate) const fn only_reads(&self) -> bool {
+        self.muted_until_ms.is_none() && self.clear.is_none()
+    }
 }
 
 /// The members of a chat that show their markers.
@@ -64,45 +76,56 @@ impl Chats {
     ) -> Result<Marked, Failure> {
         self.require_chats()?;
         let partition = self.cluster.partition_of(&chat);
-        let read = request
-            .read
-            .map(|id| self.history.position(&id, partition, "read"))
-            .transpose()?;
-        // A marker never moves back, so a wrong one could not be corrected.
-        if let Some(read) = read
-            && !self
-                .cluster
-                .subscriptions
-                .has_committed(partition, read)
-                .await
-                .map_err(unavailable)?
-        {
-            return Err(Failure::invalid("read", "no message has this id yet"));
+        if request.clear.is_some() {
+            self.require(&Requirement::CLEARED_CHATS)?;
         }
+        let read = self.committed(request.read, partition, "read").await?;
+        let clear = self.committed(request.clear, partition, "clear").await?;
         let muted_until_ms = request.muted_until_ms;
-        if read.is_none() && muted_until_ms.is_none() {
-            let error = "the request needs read, muted_until_ms, or both";
+        let memberships = &self.cluster.memberships;
+        let mut marked = None;
+        if read.is_some() || muted_until_ms.is_some() {
+            let mark = Mark {
+                user: user.clone(),
+                chat: chat.clone(),
+                by,
+                read,
+                muted_until_ms,
+            };
+            marked = memberships.mark(mark, hurry).await.map_err(unavailable)?;
+        } else if clear.is_none() {
+            let error = "the request needs read, muted_until_ms or clear";
             return Err(Failure::new(Code::BadRequest, error));
         }
-        let marked = self
-            .cluster
-            .memberships
-            .mark(
-                Mark {
-                    user,
-                    chat,
-                    by,
-                    read,
-                    muted_until_ms,
-                },
-                hurry,
-            )
-            .await;
-        let (membership, index) = marked.map_err(unavailable)?.ok_or_else(no_member)?;
+        if let Some(upto) = clear {
+            let clearing = memberships.clear(&user, &chat, upto);
+            marked = clearing.await.map_err(unavailable)?;
+        }
+        let (membership, index) = marked.ok_or_else(no_member)?;
         Ok(Marked {
             index,
             ..self.marked(&membership, partition)
         })
+    }
+
+    /// The position of the id in `field`. A marker never moves back, so one beyond the end of the
+    /// log could not be corrected.
+    async fn committed(
+        &self,
+        id: Option<String>,
+        partition: PartitionId,
+        field: &'static str,
+    ) -> Result<Option<Position>, Failure> {
+        let Some(id) = id else {
+            return Ok(None);
+        };
+        let position = self.history.position(&id, partition, field)?;
+        let subscriptions = &self.cluster.subscriptions;
+        let is_committed = subscriptions.has_committed(partition, position).await;
+        if !is_committed.map_err(unavailable)? {
+            return Err(Failure::invalid(field, "no message has this id yet"));
+        }
+        Ok(Some(position))
     }
 
     /// Refuses a mark by a connection's copy of the memberships, so that it is not written to the
@@ -162,6 +185,10 @@ impl Chats {
             read: self.history.id(partition, membership.read()),
             muted_until_ms: Some(membership.marker.muted_until_ms)
                 .filter(|it| *it > clock::wall_ms()),
+            cleared: membership
+                .marker
+                .cleared_upto()
+                .map(|it| self.history.id(partition, it)),
             index: None,
         }
     }

@@ -128,10 +128,11 @@ impl ChatRequest {
                 read: take(fields, "read", "a message id")?,
                 muted_until_ms: take(fields, "muted_until_ms", "a time in Unix milliseconds")?
                     .or_else(|| unmutes.then_some(0)),
+                clear: take(fields, "clear", "a message id")?,
             };
             (
                 Self::Mark(topic_name(chat)?, mark),
-                "a request to $chats/TOPIC has read and muted_until_ms, or one of readers, watch and typing",
+                "a request to $chats/TOPIC has read, muted_until_ms and clear, or one of readers, watch and typing",
             )
         };
         refuse_unknown(fields, known)?;

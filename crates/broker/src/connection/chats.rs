@@ -73,7 +73,7 @@ impl Marks {
             metrics::counter!("magpie_chat_marks_throttled_total").increment(1);
         }
         // Marks are answered in order, so one that cannot wait hurries the earlier ones.
-        let can_wait = ticket.is_none() && mark.muted_until_ms.is_none() && !is_full;
+        let can_wait = ticket.is_none() && mark.only_reads() && !is_full;
         let hurry = can_wait.then(|| self.until_hurried());
         if !can_wait {
             self.hurry();

@@ -50,6 +50,13 @@ impl Driver {
             {
                 continue;
             }
+            if self.is_cleared(&delivery) {
+                magpie_failpoint::case!("a cleared message is not delivered");
+                if delivery.qos > QoS::AtMostOnce {
+                    self.finish_delivery(delivery.token);
+                }
+                continue;
+            }
             if !delivery.subscription_ids.is_empty() && self.can_record_copies() {
                 if self.splits(&delivery) {
                     self.deliver_copies(&delivery, now);
@@ -96,6 +103,19 @@ impl Driver {
             self.finish_delivery(edit.token);
         }
         is_hidden
+    }
+
+    /// A share group's message is for the group, whatever the user of this member has cleared.
+    #[inline]
+    fn is_cleared(&self, delivery: &Delivery) -> bool {
+        let Some(memberships) = self.permissions.as_ref().and_then(|it| it.memberships()) else {
+            return false;
+        };
+        let origin = Origin::from(delivery.token);
+        !matches!(origin, Origin::Shared(_))
+            && origin
+                .in_log()
+                .is_some_and(|(_, at)| memberships.has_cleared(&delivery.message, at))
     }
 
     fn can_record_copies(&self) -> bool {

@@ -81,7 +81,8 @@ impl Read {
     /// The client's current permission for each topic of the request.
     fn windows(&self, client: &mut Requester<'_>) -> Vec<Vec<HistoryWindow>> {
         match self {
-            Self::History(it) => it.topics().map(|it| client.windows(it)).collect(),
+            Self::History(it) => it.topics().map(|it| client.uncleared_windows(it)).collect(),
+            // A list reads the cleared positions together with the markers.
             Self::Chats(it) => it.topics().iter().map(|it| client.windows(it)).collect(),
         }
     }

@@ -11,6 +11,7 @@ use magpie_session::Connection;
 
 use super::Shared;
 use super::writer::Writer;
+use crate::auth::memberships::without_cleared;
 use crate::auth::permissions::Permissions;
 use crate::chats::markers::require_receipts;
 use crate::chats::request::ChatRequest;
@@ -80,6 +81,15 @@ impl Requester<'_> {
         let partition = self.node.cluster.partition_of(topic);
         self.permissions
             .history_windows(&self.node.access, topic.as_str(), partition)
+    }
+
+    /// The parts of those that the user has not cleared.
+    pub(super) fn uncleared_windows(&mut self, topic: &TopicName) -> Vec<HistoryWindow> {
+        let windows = self.windows(topic);
+        match self.permissions.memberships() {
+            Some(memberships) => without_cleared(windows, memberships.cleared(topic.as_str())),
+            None => windows,
+        }
     }
 
     /// The answer goes to the request's own topic. A Response Topic is ignored, because other clients could subscribe to it.

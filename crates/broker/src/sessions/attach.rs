@@ -201,6 +201,11 @@ async fn resume(
                 || granted.is_some_and(|it| it.contains(QoS::AtLeastOnce, false))
         })
     });
+    if let Some(memberships) = &memberships {
+        resends.retain_unshared(session, |it| {
+            !memberships.has_cleared(&it.message, it.position)
+        });
+    }
     Ok(ResumedSession {
         suspended,
         ended,

@@ -37,9 +37,6 @@ const GAUGES: [&str; 2] = ["magpie_memberships", "magpie_membership_users_unconf
 
 impl TopicMemberships {
     /// Waits until `changes`, which the log has up to `index`, are in effect everywhere.
-    ///
-    /// The leader confirms all users of a partition together, so one stuck connection delays them
-    /// all. If that takes long, the request updates the connections of its own users itself.
     pub(super) async fn confirmed(
         &self,
         partition: PartitionId,
@@ -51,6 +48,21 @@ impl TopicMemberships {
         // A removal waits for the commit of its confirmation, which drops the user's name from the
         // state. An erasure may follow.
         let has_removals = changes.iter().any(|it| it.options.is_none());
+        self.users_confirmed(partition, index, &users, has_removals)
+            .await;
+    }
+
+    /// Waits until the changes of `users` up to `index` are in effect everywhere.
+    ///
+    /// The leader confirms all users of a partition together, so one stuck connection delays them
+    /// all. If that takes long, the request updates the connections of its own users itself.
+    pub(super) async fn users_confirmed(
+        &self,
+        partition: PartitionId,
+        index: u64,
+        users: &[Text],
+        has_removals: bool,
+    ) {
         let by_leader = async {
             if has_removals || self.ask_in_effect(partition, index).await.is_none() {
                 self.ask_confirmed(partition, index, false).await;
@@ -60,7 +72,7 @@ impl TopicMemberships {
             tokio::time::sleep(self.partitions.config.election_timeout).await;
             self.ask_confirmed(partition, index, true).await;
             self.control
-                .on_every_node(|node| self.update_node(node, &users))
+                .on_every_node(|node| self.update_node(node, users))
                 .await;
             magpie_failpoint::case!("a membership change is confirmed for its own users");
         };

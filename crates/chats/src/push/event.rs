@@ -38,6 +38,9 @@ struct Event<'a> {
     preview: Option<Preview<'a>>,
     #[serde(flatten)]
     named: Named<'a>,
+    /// Maps the named users who have an unread mention to its id.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    mentions: BTreeMap<&'a str, String>,
 }
 
 #[derive(Serialize)]
@@ -75,12 +78,15 @@ pub(super) fn compose(
         next: page.next,
     };
     let (mut rest, mut bytes) = (&page.recipients[..], 0);
+    let id_of = |it: &Summary| MessageId::new(partition.0, it.newest.position.0, mark).to_string();
+    let mention_id = |it: &Recipient| summaries[it.message as usize].mention_of(it).map(id_of);
     while let Some(first) = rest.first() {
-        let summary_for = |it: &Recipient| summaries[it.message as usize].seen_by(&it.client);
+        let summary_for = |it: &Recipient| summaries[it.message as usize].seen_by(it);
         let (summary, mut listed) = (summary_for(first), 0);
         let fitting = rest.iter().take_while(|it| {
             let fits = std::ptr::eq(summary_for(it), summary) && listed < CLIENTS_BYTES;
             listed += json(&(&it.client, &it.user)).len();
+            listed += mention_id(it).map_or(0, |id| json(&id).len());
             fits
         });
         let (named, others) = rest.split_at(fitting.count());
@@ -88,7 +94,7 @@ pub(super) fn compose(
         let preview = summary.preview.as_deref();
         let payload = json(&Event {
             topic: summary.newest.topic.as_str(),
-            id: MessageId::new(partition.0, summary.newest.position.0, mark).to_string(),
+            id: id_of(summary),
             time_ms: summary.published_ms,
             sender: summary.sender.as_deref(),
             count: summary.count,
@@ -98,6 +104,10 @@ pub(super) fn compose(
                 true => Named::Users(clients.map(|it| it.0).collect()),
                 false => Named::Clients(clients.collect()),
             },
+            mentions: named
+                .iter()
+                .filter_map(|it| Some((&*it.client, mention_id(it)?)))
+                .collect(),
         });
         bytes += payload.len();
         events.payloads.push(payload.into());

@@ -73,6 +73,12 @@ impl Page {
         Some(Self { recipients, next })
     }
 
+    /// Removes the members who have muted their chat, unless they have an unread mention.
+    pub(super) fn retain_notified(&mut self, summaries: &[Summary]) {
+        self.recipients
+            .retain(|it| !it.is_muted || summaries[it.message as usize].mention_of(it).is_some());
+    }
+
     /// Removes the clients that would not receive the message if they connected now.
     pub(super) fn retain_permitted(&mut self, policy: &Policy, now_ms: u64) {
         self.recipients.retain(|it| may_read(policy, it, now_ms));
@@ -120,6 +126,7 @@ pub(super) async fn ask(
         by_membership,
         sender,
         for_sender,
+        mentions,
         ..
     } in summaries.iter().take(MESSAGES_MAX.get())
     {
@@ -131,6 +138,7 @@ pub(super) async fn ask(
                 false => newest.publisher.to_string(),
             },
             by_membership: *by_membership,
+            wants_markers: !mentions.is_empty(),
             by_others: newest.by_others.0,
             by_other_senders: for_sender.as_ref().map_or(0, |it| it.newest.position.0),
         });
@@ -199,13 +207,15 @@ async fn serve(
     let mut after = request.after.as_str();
     for (message, newest) in (0..).zip(request.messages) {
         let by_membership = newest.by_membership;
+        let wants_markers = newest.wants_markers;
         let newest = decode(newest).ok_or_else(|| Status::invalid_argument("invalid name"))?;
         // This many recipients always fill the reply.
         let limit = bytes_left / RECIPIENT_BYTES + 1;
         // Releases the state lock between topics, because a topic with many sessions is slow to check.
         let found = group.with_state(|state: &PartitionState| {
             if by_membership {
-                return Some(members(state, message, (partition, &newest), after, limit));
+                let newest = (partition, &newest);
+                return Some(members(state, message, newest, after, limit, wants_markers));
             }
             let is_pending = request.may_wait
                 && state
@@ -250,7 +260,7 @@ fn sessions(found: Vec<Recipient>, message: u32) -> Vec<proto::Recipient> {
             user: recipient.user.as_deref().map(str::to_owned),
             filters: filters(true),
             membership_filters: filters(false),
-            is_member: false,
+            ..Default::default()
         }
     };
     found.into_iter().map(encode).collect()
@@ -262,17 +272,27 @@ fn members(
     (partition, newest): (PartitionId, &NewestMessage),
     after: &str,
     limit: usize,
+    wants_markers: bool,
 ) -> Vec<proto::Recipient> {
-    let unread = state
-        .memberships()
-        .unread_members((partition, newest), wall_ms(), after, limit);
-    let encode = |user: &str| proto::Recipient {
-        message,
-        client: user.to_owned(),
-        user: Some(user.to_owned()),
-        filters: Vec::new(),
-        membership_filters: vec![newest.topic.to_string()],
-        is_member: true,
+    let memberships = state.memberships();
+    let now_ms = wall_ms();
+    // At the end of time, no chat is muted.
+    let mutes_at_ms = if wants_markers { u64::MAX } else { now_ms };
+    let unread = memberships.unread_members((partition, newest), mutes_at_ms, after, limit);
+    let encode = |user: &str| {
+        let mut member = proto::Recipient {
+            message,
+            client: user.to_owned(),
+            user: Some(user.to_owned()),
+            membership_filters: vec![newest.topic.to_string()],
+            is_member: true,
+            ..Default::default()
+        };
+        if wants_markers && let Some(membership) = memberships.get(user, newest.topic.as_str()) {
+            member.read = membership.read().0;
+            member.is_muted = membership.marker.muted_until_ms > now_ms;
+        }
+        member
     };
     unread.into_iter().map(encode).collect()
 }

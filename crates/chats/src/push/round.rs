@@ -1,20 +1,27 @@
 //! Summarizes a range of a partition's messages by topic, for one round of push events.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use magpie_archive::history::History;
 use magpie_archive::history::read::{HISTORY_LIMIT_MAX, HistorySelection};
-use magpie_codec::{Text, TopicFilter, TopicName};
+use magpie_codec::{Message, Text, TopicFilter, TopicName};
 use magpie_failpoint::{Size, wall_ms};
 use magpie_partitions::index::PartitionIndex;
+use magpie_partitions::proto::Recipient;
 use magpie_state::partition::{NewestMessage, OpenRound};
-use magpie_state::{ClientId, PartitionId, Position, Publish, Record};
+use magpie_state::{ClientId, PartitionId, Position, Publish, Record, UserDigest};
 
 /// The size of one read from the topic index.
 const READ_BYTES: Size<usize> = Size::new(1 << 20, "push step", 300);
 /// A round ends early when its summaries take this much memory. The next round continues from there.
 const ROUND_BYTES_MAX: usize = 32 << 20;
+/// The most mentioned users of one chat in a round. A round cannot tell members from invented names,
+/// which would otherwise fill it and delay other chats.
+pub(super) const MENTIONED_MAX: usize = 10_000;
+/// The memory of one mentioned user.
+const MENTION_BYTES: usize = 64;
 
 /// The new messages of one topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,9 +39,12 @@ pub(super) struct Summary {
     pub(super) preview: Option<Bytes>,
     /// In a chat: the summary up to the newest message of another sender. It counts for the sender of the newest one.
     pub(super) for_sender: Option<Box<Self>>,
+    /// In a chat: for each mentioned user, the summary up to the newest mention.
+    pub(super) mentions: BTreeMap<UserDigest, Arc<Self>>,
 }
 
 impl Summary {
+    /// Leaves out the summaries of the mentions, which users share.
     fn memory(&self) -> usize {
         let NewestMessage {
             topic, publisher, ..
@@ -48,11 +58,27 @@ impl Summary {
             + sender
             + preview
             + earlier
+            + self.mentions.len() * MENTION_BYTES
+    }
+
+    /// The newest message that mentions this member, unless the member has read it.
+    pub(super) fn mention_of(&self, member: &Recipient) -> Option<&Self> {
+        if self.mentions.is_empty() {
+            return None;
+        }
+        let mention: &Self = self.mentions.get(&UserDigest::of(&member.client))?;
+        (mention.newest.position.0 > member.read).then_some(mention)
     }
 
     /// The summary that an event for this client or user describes.
-    pub(super) fn seen_by(&self, recipient: &str) -> &Self {
-        let is_sender = self.sender.as_deref() == Some(recipient);
+    pub(super) fn seen_by(&self, recipient: &Recipient) -> &Self {
+        if recipient.is_muted
+            && let Some(mention) = self.mention_of(recipient)
+        {
+            magpie_failpoint::case!("a mention pushes through a mute");
+            return mention;
+        }
+        let is_sender = self.sender.as_deref() == Some(recipient.client.as_str());
         self.for_sender
             .as_deref()
             .filter(|_| is_sender)
@@ -63,6 +89,8 @@ impl Summary {
 pub(super) struct Round {
     /// Whether quiet messages cause no events.
     pub(super) skips_quiet: bool,
+    /// Whether the data format has mentions.
+    pub(super) keeps_mentions: bool,
     /// The topics whose recipients are members.
     pub(super) member_filters: Vec<TopicFilter>,
     /// The messages of those topics were read from history up to here.
@@ -79,6 +107,7 @@ impl Round {
     pub(super) const fn new(preview_bytes: usize, is_resumed: bool) -> Self {
         Self {
             skips_quiet: false,
+            keeps_mentions: false,
             member_filters: Vec::new(),
             history_upto: Position::START,
             topics: BTreeMap::new(),
@@ -194,10 +223,12 @@ impl Round {
             return;
         }
         let (topic, payload) = (&publish.message.topic, &publish.message.payload);
+        let mut mentions = BTreeMap::new();
         let (topic, count, by_others, for_sender) = match self.topics.remove(topic) {
             None => (topic.compact(), 0, Position::START, None),
             Some(mut before) => {
                 self.memory -= before.memory();
+                mentions = std::mem::take(&mut before.mentions);
                 let by_others = match before.newest.publisher == publish.client {
                     true => before.newest.by_others,
                     false => before.newest.position,
@@ -216,7 +247,7 @@ impl Round {
             }
         };
         let start = &payload[..payload.len().min(self.preview_bytes)];
-        let summary = Summary {
+        let mut summary = Summary {
             newest: NewestMessage {
                 topic: topic.clone(),
                 position,
@@ -229,11 +260,43 @@ impl Round {
             sender: publish.message.sender.as_ref().map(Text::compact),
             payload_bytes: payload.len(),
             preview: (self.preview_bytes > 0).then(|| Bytes::copy_from_slice(start)),
-            for_sender,
+            for_sender: None,
+            mentions: BTreeMap::new(),
         };
+        if self.keeps_mentions && summary.by_membership {
+            self.add_mentions(&mut mentions, &summary, &publish.message);
+        }
+        summary.mentions = mentions;
+        summary.for_sender = for_sender;
         self.memory += summary.memory();
         self.oldest_ms = self.oldest_ms.min(publish.published_ms);
         self.topics.insert(topic, summary);
+    }
+
+    /// Makes `summary` the newest mention of the users that its message names.
+    fn add_mentions(
+        &mut self,
+        mentions: &mut BTreeMap<UserDigest, Arc<Summary>>,
+        summary: &Summary,
+        message: &Message,
+    ) {
+        let mut shared = None;
+        let users = message.properties.iter().flat_map(|it| it.mentions());
+        for user in users.filter(|it| message.sender.as_ref() != Some(*it)) {
+            let user = UserDigest::of(user);
+            if mentions.len() >= MENTIONED_MAX && !mentions.contains_key(&user) {
+                metrics::counter!("magpie_push_mentions_dropped_total").increment(1);
+                continue;
+            }
+            let shared = shared.get_or_insert_with(|| {
+                self.memory += summary.memory();
+                Arc::new(summary.clone())
+            });
+            let replaced = mentions.insert(user, Arc::clone(shared));
+            self.memory -= replaced
+                .and_then(Arc::into_inner)
+                .map_or(0, |it| it.memory());
+        }
     }
 
     pub(super) const fn is_full(&self) -> bool {

@@ -1,4 +1,7 @@
-use magpie_codec::{ClusterMark, Message, MessageId, MessageProperties, QoS, TopicName};
+use magpie_codec::{
+    ClusterMark, MENTION_PROPERTY, MENTIONS_MAX, Message, MessageId, MessageProperties, QoS,
+    TopicName,
+};
 use magpie_partitions::proto;
 use magpie_state::{Epoch, Publish};
 use serde_json::{Value, json};
@@ -215,4 +218,64 @@ fn the_sender_of_the_newest_message_is_told_of_the_one_before() {
         Vec::from_iter(events),
         [json!([["ann"], "ben", 4]), json!([["ben"], "ann", 2])]
     );
+}
+
+/// A round in which ann sends one message to a chat for each list of mentioned users.
+fn round_of_mentions(lists: impl IntoIterator<Item = Vec<String>>) -> Round {
+    let mut round = Round::new(4096, false);
+    round.member_filters = vec!["chat/#".try_into().expect("a filter")];
+    round.keeps_mentions = true;
+    for (position, users) in (1..).zip(lists) {
+        let mut message = publish("chat/1", "", &[0; 4096], None);
+        let properties = Arc::make_mut(&mut message.message)
+            .properties
+            .get_or_insert_default();
+        for user in users {
+            let name = Text::from_static(MENTION_PROPERTY);
+            properties
+                .user_properties
+                .push((name, Text::try_from(user).expect("a name")));
+        }
+        round.add(Position(position), &message, 3000);
+    }
+    round
+}
+
+#[test]
+fn only_an_unread_mention_by_another_user_pushes_through_a_mute() {
+    let lists = ["ann ben cy dan", "ben stranger", ""];
+    let lists = lists.map(|it| Vec::from_iter(it.split_whitespace().map(str::to_owned)));
+    let (summaries, _) = round_of_mentions(lists).remaining(None);
+    let mut members = reply(
+        &["ann", "ben", "cy", "dan", "eve", "fay"].map(|it| (0, it)),
+        false,
+    );
+    for member in &mut members.recipients {
+        member.is_muted = !matches!(&*member.client, "dan" | "fay");
+        member.read = u64::from(member.client == "cy");
+    }
+    let mut page = Page::merge(vec![members], 1).expect("complete");
+    page.retain_notified(&summaries);
+    let events = event::compose(HERE, MARK, &summaries, page, usize::MAX);
+    let events = events.payloads.iter().map(|it| {
+        let event: Value = serde_json::from_slice(it).expect("JSON");
+        json!([event["users"], event["id"], event["mentions"]])
+    });
+    let id = |position| MessageId::new(HERE.0, position, MARK).to_string();
+    let expected = [
+        json!([["ben"], id(2), {"ben": id(2)}]),
+        json!([["dan", "fay"], id(3), {"dan": id(1)}]),
+    ];
+    assert_eq!(Vec::from_iter(events), expected);
+}
+
+#[test]
+fn the_mentions_of_a_message_and_of_a_round_are_limited() {
+    let kept = |messages: usize| {
+        let names = |at| Vec::from_iter((0..60).map(|it| format!("{at}-{it}")));
+        let (summaries, _) = round_of_mentions((0..messages).map(names)).remaining(None);
+        summaries[0].mentions.len()
+    };
+    assert_eq!([1, 201].map(kept), [MENTIONS_MAX, round::MENTIONED_MAX]);
+    assert!(!round_of_mentions(vec![vec!["ben".to_owned()]; 10_000]).is_full());
 }

@@ -100,7 +100,7 @@ pub struct ClusterSettings {
     /// that have not acknowledged a topic's newest message. This does not need `events`.
     #[serde(deserialize_with = "magpie_config::list")]
     pub push_filters: Vec<String>,
-    /// Topic filters whose push events name users instead: the members of the chat who have not read its newest message and have not muted it,
+    /// Topic filters whose push events name users instead: the members of the chat who have not read its newest message and have not muted it or are mentioned,
     /// with or without a session. It takes precedence over `push_filters`, and needs data format 5.
     #[serde(deserialize_with = "magpie_config::list")]
     pub member_push_filters: Vec<String>,

@@ -4,6 +4,7 @@
 //! the leader has seen those batches committed and every node has updated its connections. A *revision* is the position of a change.
 
 mod backfill;
+mod clearing;
 mod directory;
 mod erased_chats;
 mod markers;
@@ -46,12 +47,21 @@ pub struct TopicMemberships {
     users: Users,
     directory: Directory,
     erased_chats: ErasedChats,
-    /// The revision of each unconfirmed user's newest change.
-    unconfirmed: BTreeMap<Text, Position>,
+    unconfirmed: BTreeMap<Text, Unconfirmed>,
     /// The revision of the newest change.
     revision: Position,
     /// All changes up to this revision are in effect everywhere.
     confirmed: Position,
+}
+
+/// A user whose connections may lack a change.
+#[derive(Debug, Clone, Copy)]
+struct Unconfirmed {
+    /// The revision of the user's newest change.
+    revision: Position,
+    /// Any change above this revision has only cleared a chat. That overtakes no other request, or
+    /// a user could hold off their own removal.
+    overtaking: Position,
 }
 
 /// Why a change was not applied.
@@ -135,6 +145,9 @@ impl MembershipHandler<'_> {
                 Some(false) => outcome.duplicates.push(ordinal),
                 None => outcome.refused.push(ordinal),
             },
+            TopicMembershipRecord::Clear { user, chat, upto } => {
+                self.clear(position, &user, chat.as_str(), upto, outcome);
+            }
             TopicMembershipRecord::ErasedChats {
                 user,
                 chats,
@@ -185,9 +198,9 @@ impl MembershipHandler<'_> {
         let table = &self.table;
         // This record may be left from a request that timed out, and must not undo a later change, confirmed or not. If its caller is still
         // waiting, it proposes the change again. The records of one entry come from one node, in order.
-        let unconfirmed = table.unconfirmed.get(&change.user);
+        let unconfirmed = table.unconfirmed.get(&change.user).map(|it| it.overtaking);
         let earlier = unconfirmed.filter(|it| it.index() < revision.index());
-        let newest = earlier.copied().unwrap_or(table.confirmed);
+        let newest = earlier.unwrap_or(table.confirmed);
         let is_overtaken = newest > Position::end_of(based_on);
         // Half of the outbox is reserved for wills and session ends.
         let is_busy = table.unconfirmed.len() >= UNCONFIRMED_MAX
@@ -211,22 +224,33 @@ impl MembershipHandler<'_> {
             }
         }
         if needs_confirmation {
-            let table = &mut self.table;
-            table.revision = revision;
-            match table.unconfirmed.get_mut(user) {
-                // An import has many records of one user in an entry, and no checkpoint comes between them.
-                Some(last) if last.index() == revision.index() => *last = revision,
-                _ => {
-                    table.unconfirmed.insert(change.user.compact(), revision);
-                    self.changed
-                        .extend([unconfirmed_key(user), unconfirmed_key("")]);
-                }
-            }
+            let overtaking = revision;
+            self.await_confirmation(
+                &change.user,
+                Unconfirmed {
+                    revision,
+                    overtaking,
+                },
+            );
         }
         if result.is_ok() {
             self.send_to_sessions(change, start, revision);
         }
         result
+    }
+
+    fn await_confirmation(&mut self, user: &Text, new: Unconfirmed) {
+        let table = &mut self.table;
+        table.revision = new.revision;
+        match table.unconfirmed.get_mut(user.as_str()) {
+            // An import has many records of one user in an entry, and no checkpoint comes between them.
+            Some(last) if last.revision.index() == new.revision.index() => *last = new,
+            _ => {
+                table.unconfirmed.insert(user.compact(), new);
+                self.changed
+                    .extend([unconfirmed_key(user), unconfirmed_key("")]);
+            }
+        }
     }
 
     fn set_membership(
@@ -395,9 +419,9 @@ impl TopicMemberships {
             }
         }
         erased_chats.split(children);
-        for (user, revision) in unconfirmed {
+        for (user, revisions) in unconfirmed {
             let child = &mut children.of(user).topic_memberships;
-            child.unconfirmed.insert(user.clone(), *revision);
+            child.unconfirmed.insert(user.clone(), *revisions);
         }
         for (_, child) in children.iter_mut() {
             let child = &mut child.topic_memberships;
@@ -422,12 +446,13 @@ impl TopicMemberships {
         if self.directory.confirm(before, self.confirmed, index) {
             changed.insert(vec![table::DIRECTORY]);
         }
-        self.unconfirmed.retain(|user, revision| {
-            if *revision <= upto {
-                changed.insert(unconfirmed_key(user));
-            }
-            *revision > upto
-        });
+        self.unconfirmed
+            .retain(|user, Unconfirmed { revision, .. }| {
+                if *revision <= upto {
+                    changed.insert(unconfirmed_key(user));
+                }
+                *revision > upto
+            });
     }
 
     /// The keys of the rows that each belong to a user, for the users for whose checksum `is_wanted` is true.
@@ -489,7 +514,10 @@ impl TopicMemberships {
     fn unconfirmed_value(&self, key: &[u8]) -> Option<Vec<u8>> {
         let revisions = match std::str::from_utf8(key).ok()? {
             "" if self.revision > Position::START => vec![self.revision, self.confirmed],
-            user => vec![*self.unconfirmed.get(user)?],
+            user => match self.unconfirmed.get(user)? {
+                it if it.overtaking == it.revision => vec![it.revision],
+                it => vec![it.revision, it.overtaking],
+            },
         };
         Some(revisions.iter().flat_map(|it| it.0.to_le_bytes()).collect())
     }
@@ -501,7 +529,16 @@ impl TopicMemberships {
         } else {
             let user = Text::try_from(key)
                 .map_err(|_| DecodeError::new("user name", "not an MQTT string"))?;
-            self.unconfirmed.insert(user.compact(), revision);
+            let overtaking = if value.is_empty() {
+                revision
+            } else {
+                read_position(&mut value)?
+            };
+            let revisions = Unconfirmed {
+                revision,
+                overtaking,
+            };
+            self.unconfirmed.insert(user.compact(), revisions);
         }
         finish(&value, "membership revision")
     }

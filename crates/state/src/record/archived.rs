@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use magpie_codec::{Message, QUIET_PROPERTY, QoS, Stamp, Text, TopicName};
+use magpie_codec::{
+    AmendmentKind, MENTION_PROPERTY, Message, MessageProperties, QUIET_PROPERTY, QoS, Stamp, Text,
+    TopicName,
+};
 
 use super::publish::{
     DEDUP, DELETES, EDITS, EXPIRY, KEY, MORE, ORIGINAL, OWNER, PERMITTED, PROPERTIES,
@@ -144,14 +147,41 @@ impl<'a> Archived<'a> {
         if matches!(self.property_flags() & WAS_SCHEDULED, EDITS | DELETES) {
             return true;
         }
-        // The name is in the body if the property is, and the search costs less than decoding.
+        self.properties_with(QUIET_PROPERTY)
+            .is_some_and(|it| it.is_quiet())
+    }
+
+    /// Whether it mentions this user.
+    #[must_use]
+    pub fn mentions(&self, user: &str) -> bool {
+        self.properties_with(MENTION_PROPERTY)
+            .is_some_and(|it| it.mentions().any(|name| name.as_str() == user))
+    }
+
+    /// False if it is certainly neither quiet, nor an edit or a delete, even an unverified one.
+    #[must_use]
+    pub fn may_amend(&self) -> bool {
+        self.may_have(QUIET_PROPERTY)
+            || self.may_have(AmendmentKind::Edit.property())
+            || self.may_have(AmendmentKind::Delete.property())
+    }
+
+    /// Decodes the properties only if this user property may be among them.
+    fn properties_with(&self, name: &str) -> Option<MessageProperties> {
+        if !self.may_have(name) {
+            return None;
+        }
+        decode_properties(&mut Bytes::copy_from_slice(self.body)).ok()
+    }
+
+    /// The name is in the body if the user property is, and the search costs less than decoding.
+    #[inline]
+    fn may_have(&self, name: &str) -> bool {
         self.flags & PROPERTIES != 0
             && self
                 .body
-                .windows(QUIET_PROPERTY.len())
-                .any(|it| it == QUIET_PROPERTY.as_bytes())
-            && decode_properties(&mut Bytes::copy_from_slice(self.body))
-                .is_ok_and(|it| it.is_quiet())
+                .windows(name.len())
+                .any(|it| it == name.as_bytes())
     }
 
     /// The message, in allocations of its own. The publisher's client id is empty, unless it was [kept](Self::with_client).

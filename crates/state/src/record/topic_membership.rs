@@ -41,6 +41,9 @@ pub struct Marker {
     /// The [receipt](TopicMembership::receipt), if it is not the one that the option `receipts`
     /// implies. It takes space only after that option has changed. Since data format 7.
     pub(crate) stored_receipt: Option<Position>,
+    /// The user has cleared the chat up to this position, or it is [`Position::START`]. Since data
+    /// format 7.
+    pub cleared: Position,
 }
 
 /// The options of a topic membership.
@@ -176,6 +179,17 @@ pub enum TopicMembershipRecord {
         /// Whether to add them, or else to remove them.
         is_pending: bool,
     },
+    /// Raises [`Marker::cleared`], in the partition of the user name. The record is `refused`
+    /// without the membership, among the `duplicates` if it changes nothing, and `conflicting` if
+    /// the proposer must try again. Since data format 7.
+    Clear {
+        /// The user name.
+        user: Text,
+        /// The membership's filter.
+        chat: TopicFilter,
+        /// The last position to hide.
+        upto: Position,
+    },
 }
 
 layout! { struct MembershipChange { user, filter, options } }
@@ -189,6 +203,7 @@ layout! {
         5 => Mark { user, chat, read, muted_until_ms },
         7 => Directory(record),
         8 => ErasedChats { user, chats, is_pending },
+        9 => Clear { user, chat, upto },
     }
     except { Change }
 }
@@ -205,6 +220,8 @@ const HAS_MARKER: u8 = 4;
 const HAS_CHANGE: u8 = 8;
 /// The receipt follows.
 const HAS_RECEIPT: u8 = 16;
+/// The cleared position follows.
+const HAS_CLEARED: u8 = 32;
 
 impl Wire for TopicMembershipRecord {
     fn put(&self, out: &mut impl BufMut) {
@@ -324,12 +341,24 @@ impl Marker {
         }
     }
 
+    /// The position up to which the user has cleared the chat, if ever.
+    #[must_use]
+    pub fn cleared_upto(self) -> Option<Position> {
+        (self.cleared > Position::START).then_some(self.cleared)
+    }
+
+    /// Cleared messages count as read. They stay out of `read`, which other members may see.
+    pub(crate) fn read_or_cleared(self) -> Position {
+        self.read.max(self.cleared)
+    }
+
     /// A marker starts at the join.
     pub(crate) fn read_since(self, start: &MembershipStart) -> Position {
+        let read = self.read_or_cleared();
         start
             .since
             .first()
-            .map_or(self.read, |(_, joined)| self.read.max(*joined))
+            .map_or(read, |(_, joined)| read.max(*joined))
     }
 }
 
@@ -345,7 +374,8 @@ pub(crate) fn put_terms(
     options.encode(
         (u8::from(has_marker) * HAS_MARKER)
             | (u8::from(has_change) * HAS_CHANGE)
-            | (u8::from(marker.stored_receipt.is_some()) * HAS_RECEIPT),
+            | (u8::from(marker.stored_receipt.is_some()) * HAS_RECEIPT)
+            | (u8::from(marker.cleared_upto().is_some()) * HAS_CLEARED),
         out,
     );
     start.put(out);
@@ -357,12 +387,14 @@ pub(crate) fn put_terms(
         out.put_u64_le(marker.changed_at);
     }
     put_some(out, marker.stored_receipt.as_ref());
+    put_some(out, marker.cleared_upto().as_ref());
 }
 
 pub(crate) fn read_terms(
     buf: &mut Bytes,
 ) -> Result<(MembershipOptions, MembershipStart, Marker), DecodeError> {
-    let (options, flags) = MembershipOptions::decode(buf, HAS_MARKER | HAS_CHANGE | HAS_RECEIPT)?;
+    let (options, flags) =
+        MembershipOptions::decode(buf, HAS_MARKER | HAS_CHANGE | HAS_RECEIPT | HAS_CLEARED)?;
     let (start, mut marker) = (read(buf, "membership start")?, Marker::default());
     if flags & HAS_MARKER != 0 {
         (marker.read, marker.muted_until_ms) = (read_position(buf)?, read_u64(buf, "mute")?);
@@ -371,6 +403,9 @@ pub(crate) fn read_terms(
         marker.changed_at = read_u64(buf, "index")?;
     }
     marker.stored_receipt = read_if(flags & HAS_RECEIPT != 0, buf, "receipt")?;
+    if flags & HAS_CLEARED != 0 {
+        marker.cleared = read_position(buf)?;
+    }
     Ok((options, start, marker))
 }
 

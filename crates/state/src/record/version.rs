@@ -68,6 +68,7 @@ impl Record {
                 }
                 Membership::ErasedChats { user: _, chats: _, is_pending: _ } => Version::ERASURE_NOTICES,
                 Membership::Mark { user: _, chat: _, read: _, muted_until_ms: _ } => Version::CHATS,
+                Membership::Clear { user: _, chat: _, upto: _ } => Version::CLEARED_CHATS,
                 Membership::Synchronize { client: _, epoch: _, revision: _, memberships: _, covered: _, since: _ } => Version::MEMBERSHIPS,
                 Membership::Started { client: _, epoch: _, revision: _, subscriptions } => Version::newest_of(subscriptions, of_subscription).max(Version::MEMBERSHIPS),
             },

@@ -186,6 +186,8 @@ impl Version {
     pub const CLEAN_TAKEOVERS: Self = Self(7);
     /// A chat list reports a gap in its row, and not by a reset.
     pub const CHAT_GAPS: Self = Self(7);
+    /// A user can clear a chat.
+    pub const CLEARED_CHATS: Self = Self(7);
     /// ACL rules and API keys can be replaced, and a user records that `ctl apply` created it.
     pub const CONFIGURATION: Self = Self(7);
     /// A replica lists all its memberships, and selects history by sender.
@@ -202,6 +204,8 @@ impl Version {
     pub const LINEAGE: Self = Self(7);
     /// Checkpoints write memberships to files, which the erasure of a topic clears everywhere.
     pub const MEMBERSHIP_FILES: Self = Self(7);
+    /// Chat lists count mentions, and push events report them.
+    pub const MENTIONS: Self = Self(7);
     /// A node that is slow or drained can be taken out of service.
     pub const SERVICE_STATES: Self = Self(7);
     /// The control group holds the cluster-wide settings.

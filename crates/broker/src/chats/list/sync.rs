@@ -77,7 +77,9 @@ impl Digests {
             .then(|| digest([windows.is_some().into(), has_own.into()], further));
         self.differences.push((crc32fast::hash(name), difference));
         let oldest_rule = self.rules.iter().find(|it| it.filter.matches(topic));
-        format!("{:08x}", digest([oldest_rule.map_or(0, |it| it.id)], all))
+        let rule = oldest_rule.map_or(0, |it| it.id);
+        let cleared = membership.marker.cleared_upto().map(|it| it.0);
+        format!("{:08x}", digest([rule].into_iter().chain(cleared), all))
     }
 
     pub(super) fn into_point(

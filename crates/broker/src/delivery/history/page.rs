@@ -1,8 +1,8 @@
 //! One page of a topic's history: backwards from the newest message or an id, or forwards from an id or a time.
 
 use magpie_cluster::{HistoryPage, HistorySelection, HistoryWindow};
-use magpie_codec::TopicName;
-use magpie_state::Position;
+use magpie_codec::{ERASED_PROPERTY, Message, TopicName};
+use magpie_state::{PartitionId, Position};
 use serde::{Deserialize, Serialize};
 
 use super::{Failure, PageMessage, Reader, count_request, parse_time_ms};
@@ -23,6 +23,8 @@ pub struct PageQuery {
     pub after: Option<String>,
     /// Only messages published at or after this [time](parse_time_ms), oldest first.
     pub from: Option<String>,
+    /// Only the edits, deletes and quiet messages that may affect a message up to this id.
+    pub amends_upto: Option<String>,
 }
 
 /// A page of a topic's history.
@@ -121,6 +123,12 @@ impl Reader {
             selection.from_ms =
                 parse_time_ms(time).ok_or_else(|| Failure::invalid("from", error))?;
         }
+        let amended = query
+            .amends_upto
+            .as_ref()
+            .map(|id| self.position(id, partition, "amends_upto"))
+            .transpose()?;
+        selection.skips_ordinary = amended.is_some();
         selection.is_newest_first = query.after.is_none() && query.from.is_none();
         let pages = self.read(partition, std::slice::from_ref(&selection)).await;
         let page = pages?.pop().unwrap_or_default();
@@ -138,6 +146,7 @@ impl Reader {
         let messages = page
             .messages
             .iter()
+            .filter(|it| amended.is_none_or(|upto| self.amends(&it.message, partition, upto)))
             .map(|it| PageMessage::new(self.id(partition, it.position), it));
         Ok(Page {
             messages: messages.collect(),
@@ -147,5 +156,20 @@ impl Reader {
             upto: reaches_end.then(|| self.id(partition, page.upto)),
             is_forward: !selection.is_newest_first,
         })
+    }
+
+    /// Apps name the targets of their quiet messages in properties of their own, so any counts.
+    fn amends(&self, message: &Message, partition: PartitionId, upto: Position) -> bool {
+        let Some(properties) = &message.properties else {
+            return false;
+        };
+        let is_target = |text: &str| {
+            let id = text.parse().ok();
+            let place = id.and_then(|id| self.cluster.position_of(id, Some(partition)).ok());
+            place.is_some_and(|(_, position)| position <= upto)
+        };
+        let mut pairs = properties.user_properties.iter();
+        (properties.is_quiet() || properties.claimed_amendments().next().is_some())
+            && pairs.any(|(name, value)| name.as_str() == ERASED_PROPERTY || is_target(value))
     }
 }

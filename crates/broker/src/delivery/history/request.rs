@@ -86,7 +86,7 @@ impl Request {
             ),
             _ => (
                 page(topic, &mut fields)?,
-                "a request to $history/TOPIC has limit, before, after and from",
+                "a request to $history/TOPIC has limit, before, after, from and amends_upto",
             ),
         };
         refuse_unknown(&fields, known)?;
@@ -218,6 +218,7 @@ fn page(topic: &str, fields: &mut Map<String, Value>) -> Result<Wanted, Failure>
         before: take(fields, "before", "a message id")?,
         after: take(fields, "after", "a message id")?,
         from: from.map(|it| it.as_str().map_or_else(|| it.to_string(), str::to_owned)),
+        amends_upto: take(fields, "amends_upto", "a message id")?,
     };
     Ok(Wanted::Page(topic_name(topic)?, query))
 }

@@ -97,6 +97,16 @@ impl World {
         self.deliver(usize::MAX);
     }
 
+    fn clear(&mut self, user: &'static str, chat: &'static str, upto: u64) -> Outcome {
+        self.commit(Record::TopicMembership(Box::new(
+            TopicMembershipRecord::Clear {
+                user: Text::from_static(user),
+                chat: filter(chat),
+                upto: Position(upto),
+            },
+        )))
+    }
+
     fn confirm(&mut self) {
         let upto = self.users.state.memberships().revision();
         self.users
@@ -474,4 +484,35 @@ fn a_receipt_is_the_highest_position_marked_with_receipts() {
             assert_eq!(TopicMembership::decode_list(sent).unwrap(), stored);
         }
     }
+}
+
+#[test]
+fn a_cleared_position_rises_and_lasts_as_long_as_its_membership() {
+    let mut world = World::new();
+    world.users = Replica::of_version(Version::CLEARED_CHATS);
+    let stored = |world: &World| world.users.state.memberships().get("ann", "a").unwrap();
+    assert_eq!(world.clear("ann", "a", 500).refused.len(), 1);
+    world.set("a", Some(QOS1));
+    assert!(world.clear("ann", "a", 500).is_empty());
+    assert_eq!(world.clear("ann", "a", 400).duplicates.len(), 1);
+    world.set("a", Some(QoS::ExactlyOnce));
+    assert_eq!(stored(&world).marker.cleared, Position(500));
+    assert_eq!(stored(&world).read(), Position(500));
+    world.set("a", None);
+    world.set("a", Some(QOS1));
+    assert_eq!(stored(&world).marker.cleared_upto(), None);
+}
+
+#[test]
+fn clearing_neither_overtakes_a_request_nor_lets_an_overtaken_one_pass() {
+    let mut world = World::new();
+    world.users = Replica::of_version(Version::CLEARED_CHATS);
+    let overtaken = world.request("ann", "a", None);
+    world.set("a", Some(QOS1));
+    world.confirm();
+    let removal = world.request("ann", "a", None);
+    world.clear("ann", "a", 500);
+    assert_eq!(world.users.state.memberships().unconfirmed_users().len(), 1);
+    assert_eq!(world.commit(overtaken).conflicting.len(), 1);
+    assert!(world.commit(removal).is_empty());
 }

@@ -36,7 +36,8 @@ impl TopicMemberships {
             };
             let Terms { start, marker, .. } = entry.terms();
             let joined = start.since.iter().find(|it| it.0 == partition);
-            let is_behind = marker.read.max(joined.map_or(Position::START, |it| it.1)) < position;
+            let read = marker.read_or_cleared();
+            let is_behind = read.max(joined.map_or(Position::START, |it| it.1)) < position;
             let is_muted = marker.muted_until_ms > now_ms;
             magpie_failpoint::case!("a mute prevents a push", is_behind && is_muted);
             is_behind && !is_muted

@@ -3,7 +3,7 @@
 //! ```text
 //! page  = (length filter length terms)+
 //! terms = flags at_ms count (partition position)* read [muted_until_ms] [changed_at] [more]
-//! more  = more_flags [receipt]
+//! more  = more_flags [receipt] [cleared]
 //! ```
 //!
 //! All numbers but `flags` are in LEB128.
@@ -29,6 +29,7 @@ const HAS_CHANGE: u8 = 1 << 7;
 
 // The further flags, which are left out if none is set. Since data format 7.
 const HAS_RECEIPT: u64 = 1;
+const HAS_CLEARED: u64 = 2;
 
 type Start = (PartitionId, Position);
 
@@ -205,9 +206,14 @@ impl Terms {
         if marker.changed_at > 0 {
             put_number(&mut out, marker.changed_at);
         }
-        if let Some(receipt) = marker.stored_receipt {
-            put_number(&mut out, HAS_RECEIPT);
-            put_number(&mut out, receipt.0);
+        let cleared = marker.cleared_upto();
+        let more_flags =
+            marker.stored_receipt.map_or(0, |_| HAS_RECEIPT) | cleared.map_or(0, |_| HAS_CLEARED);
+        if more_flags != 0 {
+            put_number(&mut out, more_flags);
+        }
+        for position in marker.stored_receipt.into_iter().chain(cleared) {
+            put_number(&mut out, position.0);
         }
         out
     }
@@ -240,11 +246,17 @@ impl Terms {
             read,
             muted_until_ms: optional(HAS_MUTE)?,
             changed_at: optional(HAS_CHANGE)?,
-            stored_receipt: None,
+            ..Marker::default()
         };
         if !rest.is_empty() {
-            take_number(rest).filter(|more_flags| *more_flags == HAS_RECEIPT)?;
-            marker.stored_receipt = Some(Position(take_number(rest)?));
+            let known = 1..=(HAS_RECEIPT | HAS_CLEARED);
+            let more_flags = take_number(rest).filter(|it| known.contains(it))?;
+            if more_flags & HAS_RECEIPT != 0 {
+                marker.stored_receipt = Some(Position(take_number(rest)?));
+            }
+            if more_flags & HAS_CLEARED != 0 {
+                marker.cleared = Position(take_number(rest)?);
+            }
         }
         let start = MembershipStart {
             at_ms,
