@@ -82,6 +82,7 @@ pub(crate) fn liveness_while_offline(record: &Record) -> Vec<Violation> {
     amendments::scheduled_ones_are_published(record, &mut found);
     chats::markers_reach_other_devices(record, &mut found);
     chats::push_names_unread_members(record, &mut found);
+    chats::push_reports_mentions(record, &mut found);
     wills::due_ones_are_published(record, &mut found);
     found.0
 }

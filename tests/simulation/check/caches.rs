@@ -45,6 +45,7 @@ pub(super) fn equal_a_fresh_read(record: &Record, report: &CacheReport, found: &
         "muted_until_ms",
         "latest",
         "unread",
+        "mentions",
         "newest",
         "newest_edit",
     ];

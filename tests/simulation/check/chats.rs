@@ -48,6 +48,24 @@ impl Record {
             || (!is_muted && certain.next().is_none())
     }
 
+    fn mentions(&self, id: MessageId, user: usize) -> bool {
+        let message = self.message(id);
+        self.mentioned(id) == Some(user) && message.user != Some(user) && !message.is_quiet
+    }
+
+    /// Whether a message stays unread by a user who certainly may read it.
+    fn stays_unread(&self, user: usize, message: &Message) -> bool {
+        let is_denied = self
+            .access
+            .keys()
+            .any(|it| matches!(it, Source::Rule(of, _, Right::Subscribe) if *of == user));
+        self.member_since(user, At::NEVER) < message.span.sent
+            && !is_denied
+            && self
+                .possible_marks(user, At::NEVER)
+                .all(|it| it.read < position(message))
+    }
+
     /// The chat's messages that may be stored, and are not quiet.
     fn loud(&self) -> impl Iterator<Item = (MessageId, &Message)> + Clone {
         self.all_messages()
@@ -128,11 +146,20 @@ fn broken_history(record: &Record, view: &ChatView, row: &ChatRow) -> Option<&'s
             && record.keeps_all(it.span.sent, span.answered)
             && position(it) > Some(row.read)
     });
-    let stored: Vec<_> = stored.map(|it| it.1).collect();
+    let stored = Vec::from_iter(stored);
+    let is_mention = |id| user.is_some_and(|user| record.mentions(id, user));
+    let mentions_min = stored.iter().filter(|it| is_mention(it.0)).count();
+    let possible = may_be_unread.clone().filter(|it| is_mention(it.0));
+    let mentions_max: usize = possible.map(|it| it.1.copies_max).sum();
+    let stored: Vec<_> = stored.into_iter().map(|it| it.1).collect();
     if row.unread > may_be_unread.map(|it| it.1.copies_max).sum() {
         Some("only the loud messages of others after the marker are unread")
     } else if !row.more && row.unread < stored.iter().filter(|it| it.user != user).count() {
         Some("the unread count has all messages after the marker")
+    } else if row.mentions > mentions_max.min(row.unread)
+        || (!row.more && row.mentions < mentions_min)
+    {
+        Some("the list counts the unread messages that mention its user")
     } else if row.newest.is_some()
         && record.withheld_since(device, CHAT, Right::History, span.answered) < span.sent
     {
@@ -213,12 +240,21 @@ pub(super) fn push_spares_the_others(record: &Record, found: &mut Found) {
             answered,
         };
         let is_calm = !record.is_disturbed(sent, answered);
+        let may_be_mention = |at| {
+            let mut mentions = record.loud().filter(|it| record.mentions(it.0, user));
+            mentions.any(|it| position(it.1).is_none_or(|it| it == at))
+        };
         let broken = if message.is_quiet || message.user == Some(user) {
             "a quiet or own message causes no push event"
         } else if is_calm && membership.possible_until(answered, is_member) < Some(sent) {
             "a push event names only members"
-        } else if is_calm && !record.may_be_muted(user, lookup, false) {
-            "a push event names nobody who has muted the chat"
+        } else if !push.mention.is_none_or(may_be_mention) {
+            "a push event reports only real mentions"
+        } else if is_calm
+            && !record.may_be_muted(user, lookup, false)
+            && push.mention != Some(push.position)
+        {
+            "only a mention pushes through a mute"
         } else if is_calm
             && record
                 .certain_marks(user, lookup)
@@ -260,16 +296,8 @@ pub(super) fn push_names_unread_members(record: &Record, found: &mut Found) {
         return;
     }
     for user in (0..USERS).filter(|it| message.user != Some(*it)) {
-        let is_denied = record
-            .access
-            .keys()
-            .any(|it| matches!(it, Source::Rule(of, _, Right::Subscribe) if *of == user));
-        if record.member_since(user, At::NEVER) < since.sent
-            && !is_denied
+        if record.stays_unread(user, message)
             && !record.may_be_muted(user, since, true)
-            && record
-                .possible_marks(user, At::NEVER)
-                .all(|it| it.read < position(message))
             && !record
                 .member_pushes
                 .iter()
@@ -277,6 +305,34 @@ pub(super) fn push_names_unread_members(record: &Record, found: &mut Found) {
         {
             found.add(
                 "a push event names a member who has not read the message",
+                format_args!("user{user} for {id}"),
+            );
+        }
+    }
+}
+
+/// An event may report a later mention in place of an earlier one.
+pub(super) fn push_reports_mentions(record: &Record, found: &mut Found) {
+    if !record.plan.pushes_to_members(CHAT) || record.has_audit_gap() {
+        return;
+    }
+    for (id, message) in record.promised(CHAT, At::NEVER) {
+        let user = record.mentioned(id).filter(|it| record.mentions(id, *it));
+        let (Some(user), Some(at)) = (user, position(message)) else {
+            continue;
+        };
+        let since = Span {
+            answered: At::NEVER,
+            ..message.span
+        };
+        let mut pushes = record.member_pushes.iter();
+        if record.stays_unread(user, message)
+            && record.keeps_all(since.sent, At::NEVER)
+            && !record.may_be_undone(since)
+            && !pushes.any(|it| it.user == user && it.mention >= Some(at))
+        {
+            found.add(
+                "a push event reports an unread mention, whatever the mute",
                 format_args!("user{user} for {id}"),
             );
         }

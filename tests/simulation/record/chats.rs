@@ -4,7 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::{At, MessageId, Span};
+use super::{At, MessageId, Record, Span};
+use crate::plan::{CHAT, USERS};
+
+impl Record {
+    /// The user whom a message mentions. Every third one of the chat does, if it can have
+    /// properties.
+    pub(crate) fn mentioned(&self, id: MessageId) -> Option<usize> {
+        let message = self.message(id);
+        let is_v5 = |(device, _): (usize, usize)| self.plan.profile(device).is_v5;
+        let can_mention = self.plan.has_chats()
+            && message.topic == CHAT
+            && (message.is_by_backend || message.publisher.is_some_and(is_v5));
+        (can_mention && id.0 % 3 == 1).then_some(id.0 / 3 % USERS)
+    }
+}
 
 /// A change of a marker, unless it was refused.
 pub(crate) struct MarkRequest {
@@ -29,6 +43,7 @@ pub(crate) struct ChatRow {
     pub(crate) read: u64,
     pub(crate) is_muted: bool,
     pub(crate) unread: usize,
+    pub(crate) mentions: usize,
     pub(crate) more: bool,
     pub(crate) newest: Option<MessageId>,
     pub(crate) newest_edit: Option<MessageId>,
@@ -46,6 +61,8 @@ pub(crate) struct MemberPush {
     pub(crate) user: usize,
     pub(crate) newest: MessageId,
     pub(crate) position: u64,
+    /// The position of the user's mention.
+    pub(crate) mention: Option<u64>,
     pub(crate) at: At,
 }
 

@@ -96,6 +96,7 @@ async fn publish(world: &World, id: MessageId) {
         let mut body = json!({"topic": message.topic, "payload": id.payload(world.plan.padding), "qos": 1, "key": id.0.to_string()});
         body["sender"] = json!(message.user.map(token::user_name));
         body["delay_s"] = json!(message.schedule.as_ref().map(|it| it.delay_s));
+        body["mentions"] = Value::from_iter(record.mentioned(id).map(token::user_name));
         if let Some(it) = &message.amendment {
             body[if it.deletes { "deletes" } else { "edits" }] = json!(it.id);
         }

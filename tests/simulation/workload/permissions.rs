@@ -2,6 +2,7 @@
 //! topics of its own, so every outcome is certain.
 
 mod chats;
+mod clearing;
 mod wills;
 
 use std::time::Duration;
@@ -40,6 +41,9 @@ pub(super) async fn observe(world: &World, downtime: Duration) -> Result<(), Vio
         chats::deny_rows(world)
             .await
             .map_err(violates("the list over HTTP follows deny rules"))?;
+        Box::pin(clearing::clear(world)).await.map_err(violates(
+            "a chat is cleared for all devices of its user, and nobody else",
+        ))?;
         count("permissions: chats are checked");
     }
     wills::revoke(world, downtime)

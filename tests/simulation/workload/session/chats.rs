@@ -73,6 +73,10 @@ impl ClientSession {
         } else {
             "chats: all read"
         });
+        let mentions = row["mentions"].as_u64().expect("a count") as usize;
+        if mentions > 0 {
+            count("chats: an unread mention");
+        }
         let identify = |field: &str| {
             self.record()
                 .identify(row[field]["payload"].as_str()?.as_bytes())
@@ -84,6 +88,7 @@ impl ClientSession {
             read: position(&row["read"]),
             is_muted: !row["muted_until_ms"].is_null(),
             unread,
+            mentions,
             more: row["more"] == true,
             newest: identify("newest"),
             newest_edit: identify("newest_edit"),
@@ -101,6 +106,10 @@ impl ClientSession {
                 user: user.expect("a user"),
                 newest,
                 position: position(&event["id"]),
+                mention: name
+                    .as_str()
+                    .and_then(|it| event["mentions"].get(it))
+                    .map(position),
                 at: At::now(),
             });
         }

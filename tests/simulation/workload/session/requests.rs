@@ -10,6 +10,7 @@ use crate::os::random;
 use crate::plan::{Action, CHAT, CHATS, STATE, ShareGroup};
 use crate::record::{At, EXPIRY_S, Kind, Message, MessageId, Schedule, Span, Subscription};
 use crate::story::tell;
+use crate::workload::token;
 
 impl ClientSession {
     pub(crate) fn act(&mut self, action: Action) -> Vec<Packet> {
@@ -163,7 +164,7 @@ impl ClientSession {
     ) -> Packet {
         let record = self.record();
         let message = record.message(id);
-        let properties = MessageProperties {
+        let mut properties = MessageProperties {
             // An edit inherits the expiry of its original.
             expiry_interval_s: (message.expires && message.amendment.is_none()).then_some(EXPIRY_S),
             user_properties: Vec::from_iter(match &message.amendment {
@@ -179,6 +180,10 @@ impl ClientSession {
             }),
             ..MessageProperties::default()
         };
+        if let Some(user) = record.mentioned(id) {
+            let mention = (text("magpie-mention"), text(&token::user_name(user)));
+            properties.user_properties.push(mention);
+        }
         let prefix = message
             .schedule
             .as_ref()
@@ -188,7 +193,7 @@ impl ClientSession {
             qos: level(message.qos),
             retain: message.retain,
             packet_id,
-            properties: (message.expires || message.is_quiet).then(|| Box::new(properties)),
+            properties: (properties != MessageProperties::default()).then(|| Box::new(properties)),
             ..packet(
                 &(prefix.unwrap_or_default() + &message.topic),
                 id.payload(record.plan.padding),
