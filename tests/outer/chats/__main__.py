@@ -14,6 +14,7 @@ import amendments
 import checks
 import devices
 import lists
+import mentions
 import truth
 from nodes import CALM
 from report import Suite
@@ -32,7 +33,7 @@ def main() -> int:
         check = {"URL": f"http://127.0.0.1:{service.server_port}/", "FILTERS": "chat/checked/#", "TOKEN_FILE": token.name, "TIMEOUT": f"{checks.TIMEOUT_S}s"}
         settings = amendments.SETTINGS | truth.SETTINGS | devices.SETTINGS | {f"PUBLISH_CHECK__{name}": value for name, value in check.items()}
         with started(arguments.magpie.resolve(), 3, {} if arguments.long else CALM, **settings) as cluster:
-            for name, case in (lists.CASES | amendments.CASES | truth.CASES | devices.CASES).items():
+            for name, case in (lists.CASES | amendments.CASES | truth.CASES | devices.CASES | mentions.CASES).items():
                 if arguments.long or case is not truth.popular_post:
                     suite.step(name, case, cluster)
             for name, checked in checks.CASES.items():
