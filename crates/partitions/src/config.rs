@@ -88,9 +88,6 @@ pub struct Config {
     pub queue_bytes: usize,
 }
 
-/// All memberships of a user must fit into one log entry.
-const USER_MEMBERSHIPS_MAX: u64 = 25_000;
-
 /// A smaller outbox could block Will Messages and session ends forever.
 const OUTBOX_BYTES_MIN: u64 = 64 << 10;
 
@@ -267,7 +264,7 @@ impl Config {
             problem(error.key, &error.problem);
         }
         push::check(self, &mut problem);
-        if !(1..=USER_MEMBERSHIPS_MAX).contains(&settings.user_memberships_max) {
+        if !(1..=MembershipLimits::USER_MAX).contains(&settings.user_memberships_max) {
             problem("user_memberships_max", "must be 1 to 25000");
         }
         for (key, time) in [

@@ -1,6 +1,8 @@
 //! History rules: which topics have history, and how much. The control group owns them, and each partition's leader copies them into its
 //! log. Since data format 4.
 
+use std::ops::RangeInclusive;
+
 use bytes::{BufMut, Bytes};
 use magpie_codec::{TopicFilter, TopicName};
 use serde::{Deserialize, Serialize};
@@ -9,6 +11,7 @@ use crate::wire::{Decoded, Wire, layout, read, read_compact, read_if, read_u64};
 
 /// The most rules in a cluster. Each has its own files in every partition.
 pub const HISTORY_RULES_MAX: usize = 32;
+const FILTER_BYTES_MAX: usize = 1024;
 
 /// Set in a stored retention period if an edit window follows it.
 const HAS_EDITS: u64 = 1 << 63;
@@ -49,6 +52,46 @@ pub struct HistoryRule {
 }
 
 impl HistoryRule {
+    /// The budget of a new rule that names none.
+    pub const BUDGET_DEFAULT: u64 = 10 << 30;
+    /// The valid budgets. A smaller one is a number whose unit was forgotten.
+    pub const BUDGETS: RangeInclusive<u64> = 4 << 10..=1 << 50;
+    /// The valid quotas, apart from 0.
+    pub const QUOTAS: RangeInclusive<u64> = 1 << 10..=1 << 50;
+    /// The longest retention period and edit window.
+    pub const PERIOD_S_MAX: u64 = 36_500 * 86_400;
+
+    /// Parses a filter of messages to store.
+    ///
+    /// # Errors
+    /// The reason why no rule can have it.
+    pub fn parse_filter(text: &str) -> Result<TopicFilter, String> {
+        if text.len() > FILTER_BYTES_MAX {
+            return Err("it is longer than 1,024 bytes".into());
+        }
+        let filter = TopicFilter::try_from(text).map_err(|error| error.to_string())?;
+        match text.split_once('/') {
+            Some((prefix @ ("$share" | "$history" | "$from"), _)) => Err(format!(
+                "{prefix}/ is a way to read messages; name the topics that they are published to"
+            )),
+            _ => Ok(filter),
+        }
+    }
+
+    /// The change that sets this rule's limits.
+    #[must_use]
+    pub fn to_change(&self, now_ms: u64) -> HistoryChange {
+        HistoryChange::Set {
+            filter: self.filter.as_str().to_owned(),
+            retention_s: self.retention_s,
+            bytes_max: self.bytes_max,
+            edit_within_s: self.edit_within_s,
+            announces_erasures: self.announces_erasures,
+            user_bytes_per_day: self.user_bytes_per_day,
+            now_ms,
+        }
+    }
+
     /// The longest edit window of a topic, in seconds; `None` if none of the rules enables edits there.
     pub fn edit_window_s<'a>(
         rules: impl IntoIterator<Item = &'a Self>,

@@ -17,15 +17,8 @@ use crate::extract::{Body, Path};
 use crate::route::Route;
 use crate::state::SharedState;
 
-const BYTES_DEFAULT: u64 = 10 << 30;
-/// A smaller budget is a number whose unit was forgotten.
-const BYTES_MIN: u64 = 4 << 10;
-const QUOTA_MIN: u64 = 1 << 10;
-const BYTES_MAX: u64 = 1 << 50;
 /// History is dropped in whole files, so a smaller share of a partition may be dropped all at once.
 const SHARE_BYTES_MIN: u64 = 8 << 20;
-const FOR_S_MAX: u64 = 36_500 * 86_400;
-const FILTER_BYTES_MAX: usize = 1024;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -170,7 +163,7 @@ impl HistoryLimits {
             id: 0,
             filter,
             retention_s: 0,
-            bytes_max: BYTES_DEFAULT,
+            bytes_max: magpie_state::HistoryRule::BUDGET_DEFAULT,
             created_ms: 0,
             edit_within_s: 0,
             announces_erasures: false,
@@ -187,25 +180,25 @@ impl HistoryLimits {
     }
 
     pub(super) fn check(&self) -> Result<(), ApiError> {
-        if !(1..=FOR_S_MAX).contains(&self.for_s) {
+        if !(1..=magpie_state::HistoryRule::PERIOD_S_MAX).contains(&self.for_s) {
             let what = "the retention period must be between 1 second and 100 years";
             return Err(ApiError::bad_request(&what).field("for_s"));
         }
-        if self.edit_within_s > Some(FOR_S_MAX) {
+        if self.edit_within_s > Some(magpie_state::HistoryRule::PERIOD_S_MAX) {
             return Err(
                 ApiError::bad_request(&"the edit window must be at most 100 years")
                     .field("edit_within_s"),
             );
         }
         if let Some(bytes @ 1..) = self.user_bytes_per_day
-            && !(QUOTA_MIN..=BYTES_MAX).contains(&bytes)
+            && !magpie_state::HistoryRule::QUOTAS.contains(&bytes)
         {
             let what =
                 format!("the quota must be 0, or between 1 KiB and 1 PiB, not {bytes} bytes");
             return Err(ApiError::bad_request(&what).field("user_bytes_per_day"));
         }
         match self.bytes_max {
-            Some(bytes) if !(BYTES_MIN..=BYTES_MAX).contains(&bytes) => {
+            Some(bytes) if !magpie_state::HistoryRule::BUDGETS.contains(&bytes) => {
                 let what = format!("the budget must be between 4 KiB and 1 PiB, not {bytes} bytes");
                 Err(ApiError::bad_request(&what).field("bytes_max"))
             }
@@ -226,15 +219,7 @@ pub(super) fn limits_of(rule: &magpie_state::HistoryRule) -> Value {
 }
 
 pub(super) fn change_to(rule: &magpie_state::HistoryRule) -> HistoryChange {
-    HistoryChange::Set {
-        filter: rule.filter.as_str().to_owned(),
-        retention_s: rule.retention_s,
-        bytes_max: rule.bytes_max,
-        edit_within_s: rule.edit_within_s,
-        announces_erasures: rule.announces_erasures,
-        user_bytes_per_day: rule.user_bytes_per_day,
-        now_ms: wall_ms(),
-    }
+    rule.to_change(wall_ms())
 }
 
 pub(super) fn find(cluster: &Cluster, filter: &str) -> Option<magpie_state::HistoryRule> {
@@ -295,7 +280,7 @@ fn quota_warning(rule: &magpie_state::HistoryRule, partitions: u16) -> Option<St
     if (1..=safe).contains(&rule.user_bytes_per_day) {
         return None;
     }
-    let remedy = if safe < QUOTA_MIN {
+    let remedy = if safe < *magpie_state::HistoryRule::QUOTAS.start() {
         "raise the budget, and set --user-bytes-per-day".to_owned()
     } else {
         format!(
@@ -358,17 +343,8 @@ fn expired_ms(rule: &magpie_state::HistoryRule) -> u64 {
 
 /// Parses a filter that selects messages from the logs, for history or for a sink.
 pub(super) fn stored_filter(text: &str) -> Result<TopicFilter, ApiError> {
-    let invalid = |what: &str| ApiError::bad_request(&format!("invalid topic filter: {what}"));
-    if text.len() > FILTER_BYTES_MAX {
-        return Err(invalid("it is longer than 1,024 bytes"));
-    }
-    let filter = TopicFilter::try_from(text).map_err(|error| invalid(&error.to_string()))?;
-    match text.split_once('/') {
-        Some((prefix @ ("$share" | "$history" | "$from"), _)) => Err(invalid(&format!(
-            "{prefix}/ is a way to read messages; name the topics that they are published to"
-        ))),
-        _ => Ok(filter),
-    }
+    magpie_state::HistoryRule::parse_filter(text)
+        .map_err(|what| ApiError::bad_request(&format!("invalid topic filter: {what}")))
 }
 
 /// Names the QoS 1 and 2 messages of a filter that never reach a log.

@@ -23,8 +23,6 @@ use crate::state::{self, SharedState};
 
 /// The most changes in one request, and the most memberships on one page.
 pub const MEMBERSHIPS_MAX: usize = 1000;
-/// The longest filter. All memberships of a user must fit into one log entry.
-const FILTER_BYTES_MAX: usize = 512;
 /// The response has to come before the request times out.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(8);
 
@@ -390,16 +388,8 @@ fn user_name(field: &str, name: &str) -> Result<Text, ApiError> {
 }
 
 fn group_filter(filter: &str) -> Result<TopicFilter, ApiError> {
-    let parsed = match filter {
-        _ if filter.len() > FILTER_BYTES_MAX => Err(format!(
-            "a group's filter must have at most {FILTER_BYTES_MAX} bytes"
-        )),
-        _ if filter.starts_with('$') => Err(String::from(
-            "a group's filter must not begin with $: shared subscriptions and system topics need an ACL rule",
-        )),
-        _ => TopicFilter::try_from(filter).map_err(|error| error.to_string()),
-    };
-    parsed.map_err(|what| ApiError::bad_request(&what).field("filter"))
+    TopicMembership::parse_filter(filter)
+        .map_err(|what| ApiError::bad_request(&what).field("filter"))
 }
 
 impl Options {

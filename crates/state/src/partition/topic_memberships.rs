@@ -32,14 +32,11 @@ use super::{Changed, Outbox, PartitionLimits, PartitionState, Sessions, table};
 use crate::wire::{finish, read_position};
 use crate::{
     DecodeError, Marker, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart,
-    NodeIncarnation, Position, Record, TopicMembership, TopicMembershipRecord, Version,
+    NodeIncarnation, Position, Record, Row, TopicMembership, TopicMembershipRecord, Version,
 };
 
 /// The most unconfirmed users. Further changes must be retried. All replicas must use the same value.
 const UNCONFIRMED_MAX: usize = 8192;
-/// The most start positions that a user's memberships add to a session, whose row must fit into a message between nodes. A filter with a
-/// wildcard has one per partition. All replicas must use the same value.
-const POSITIONS_MAX: u64 = 1_000_000;
 
 /// A partition's topic memberships, and its part of the directory that locates the others.
 #[derive(Debug, Default)]
@@ -275,7 +272,7 @@ impl MembershipHandler<'_> {
                 Terms { options, ..terms }
             }
             None if count >= limits.user_max
-                || count * start.since.len() as u64 >= POSITIONS_MAX =>
+                || count * start.since.len() as u64 >= MembershipLimits::POSITIONS_MAX =>
             {
                 return Err(Rejection::UserLimit);
             }
@@ -328,6 +325,12 @@ impl TopicMemberships {
     #[must_use]
     pub const fn count(&self) -> usize {
         self.users.count()
+    }
+
+    /// The rows of a user who has these memberships. A restore derives the directory from them.
+    #[must_use]
+    pub fn rows_of(user: &str, memberships: Vec<TopicMembership>) -> Vec<Row> {
+        User::with(user, memberships).page_rows().collect()
     }
 
     /// The number of memberships of each user.

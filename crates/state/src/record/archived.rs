@@ -11,9 +11,9 @@ use magpie_codec::{
 use super::publish::{
     DEDUP, DELETES, EDITS, EXPIRY, KEY, MORE, ORIGINAL, OWNER, PERMITTED, PROPERTIES,
     PUBLISHED_MS_AT, QOS_MASK, RETAIN, SCHEDULED, SENDER, VERIFIED, WAS_SCHEDULED,
-    decode_properties, published_ms,
+    decode_properties, encode_properties, published_ms,
 };
-use crate::wire::{finish, read_bytes, read_client};
+use crate::wire::{finish, put_bytes, read_bytes, read_client};
 use crate::{ClientId, DecodeError, LogMessage, PartitionId, Position};
 
 /// A flag that only archived messages have: the body ends with the publisher's client id. Since data format 5.
@@ -90,6 +90,24 @@ impl<'a> Archived<'a> {
             body: buffer,
             ..archived
         })
+    }
+
+    /// The `flags` and the `body` of a message that has never been in a log.
+    #[must_use]
+    pub fn encode(
+        qos: QoS,
+        retain: bool,
+        properties: &MessageProperties,
+        payload: &[u8],
+    ) -> (u8, Vec<u8>) {
+        let mut flags = qos as u8 | (u8::from(retain) * RETAIN);
+        let mut body = Vec::with_capacity(size_of::<u32>() + payload.len());
+        if *properties != MessageProperties::default() {
+            flags |= PROPERTIES;
+            encode_properties(properties, &mut body);
+        }
+        put_bytes(&mut body, payload);
+        (flags, body)
     }
 
     /// Whether its Message Expiry Interval has passed [MQTT-3.3.2-5].

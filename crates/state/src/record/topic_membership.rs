@@ -14,6 +14,9 @@ use crate::{
     ClientId, DecodeError, DirectoryRecord, Epoch, PartitionId, Position, StoredSubscription,
 };
 
+/// The longest filter. All memberships of a user must fit into one log entry.
+const FILTER_BYTES_MAX: usize = 512;
+
 /// One user's membership of one Topic Filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicMembership {
@@ -98,6 +101,16 @@ pub struct MembershipLimits {
     pub user_max: u64,
     /// The most memberships in the partition.
     pub partition_max: u64,
+}
+
+impl MembershipLimits {
+    /// The highest `user_max`.
+    /// All memberships of a user must fit into one log entry.
+    pub const USER_MAX: u64 = 25_000;
+    /// The most start positions that a user's memberships add to a session, whose row must fit into
+    /// a message between nodes. A filter with a wildcard has one per partition. All replicas must
+    /// use the same value.
+    pub const POSITIONS_MAX: u64 = 1_000_000;
 }
 
 /// The records about topic memberships.
@@ -298,6 +311,25 @@ impl TopicMembership {
         Marker::default().read_since(&self.start)
     }
 
+    /// Parses the filter of a membership.
+    ///
+    /// # Errors
+    /// The reason why no membership can have it.
+    pub fn parse_filter(filter: &str) -> Result<TopicFilter, String> {
+        if filter.len() > FILTER_BYTES_MAX {
+            return Err(format!(
+                "a group's filter must have at most {FILTER_BYTES_MAX} bytes"
+            ));
+        }
+        if filter.starts_with('$') {
+            return Err(String::from(
+                "a group's filter must not begin with $: shared subscriptions and system topics \
+                 need an ACL rule",
+            ));
+        }
+        TopicFilter::try_from(filter).map_err(|error| error.to_string())
+    }
+
     /// Encodes a list for another node.
     #[must_use]
     pub fn encode_list(list: &[Self]) -> Bytes {
@@ -316,7 +348,9 @@ impl TopicMembership {
 }
 
 impl VisibleHistory {
-    pub(crate) fn from_u8(number: u8) -> Option<Self> {
+    /// The reverse of `as u8`.
+    #[must_use]
+    pub fn from_u8(number: u8) -> Option<Self> {
         [Self::None, Self::Joined, Self::All]
             .get(usize::from(number))
             .copied()
@@ -329,7 +363,8 @@ impl Marker {
             .unwrap_or_else(|| self.implied_receipt(options))
     }
 
-    pub(crate) fn set_receipt(&mut self, receipt: Position, options: MembershipOptions) {
+    /// Sets the [receipt](TopicMembership::receipt). Call it after `read` or the options change.
+    pub fn set_receipt(&mut self, receipt: Position, options: MembershipOptions) {
         self.stored_receipt = (receipt != self.implied_receipt(options)).then_some(receipt);
     }
 

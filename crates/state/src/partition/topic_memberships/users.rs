@@ -17,7 +17,7 @@ use crate::partition::sorted::Sorted;
 use crate::partition::{Changed, table};
 use crate::record::{put_terms, read_terms};
 use crate::wire::{finish, put_text, read_filter, read_text, read_u32};
-use crate::{DecodeError, FilterHash, Row, RowEdit, RowEdits};
+use crate::{DecodeError, FilterHash, Row, RowEdit, RowEdits, TopicMembership};
 
 /// User numbers differ between replicas. No answer or row depends on them.
 #[derive(Debug, Default)]
@@ -305,6 +305,23 @@ impl Member {
 }
 
 impl User {
+    /// A user that is in no table, and has only its name and its pages.
+    pub(super) fn with(name: &str, memberships: Vec<TopicMembership>) -> Self {
+        let mut user = Self {
+            name: name.into(),
+            ..Self::default()
+        };
+        for it in memberships {
+            let terms = Terms {
+                options: it.options,
+                start: it.start,
+                marker: it.marker,
+            };
+            user.put(it.filter.as_str(), Some(&terms), None);
+        }
+        user
+    }
+
     pub(super) fn text(&self) -> Text {
         Text::try_from(&*self.name).expect("it was a user name")
     }
