@@ -107,7 +107,7 @@ impl Machine {
             index,
             metrics,
             running: RefCell::default(),
-            held_down: Cell::default(),
+            held_down: Cell::new(plan.is_imported.into()),
             has_short_log: Cell::default(),
             is_in_use: Cell::new(index < plan.nodes),
             is_mounted: Cell::new(true),

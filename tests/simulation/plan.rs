@@ -24,6 +24,7 @@ pub(crate) const WILLS: &str = "state/wills";
 pub(crate) const CANARIES: &str = "canary";
 /// The filter of the history rule, the sink, push events and the share group.
 pub(crate) const CHATS: &str = "chat/#";
+pub(crate) const IMPORTED: &str = "old/chat";
 pub(crate) const USERS: usize = 2;
 /// A user without devices and memberships, in whose name a backend edits and deletes.
 pub(crate) const MODERATOR: usize = 99;
@@ -82,6 +83,9 @@ pub(crate) struct Plan {
     /// Whether most backups are taken by partition.
     #[serde(default)]
     pub(crate) has_backup_parts: bool,
+    /// Whether the cluster begins as the restore of an import, which has the chat [`IMPORTED`].
+    #[serde(default)]
+    pub(crate) is_imported: bool,
     /// The history rule at the start.
     pub(crate) rule: Option<Rule>,
     pub(crate) sink: Option<Sink>,

@@ -17,7 +17,7 @@ use crate::workload::api::Request;
 use crate::workload::backups;
 use crate::workload::device::Device;
 use crate::workload::{
-    backend, cached_device, changes, deletions, faults, moderator, other_broker, receiver,
+    backend, cached_device, changes, deletions, faults, import, moderator, other_broker, receiver,
     rollback, settings, teardown,
 };
 use crate::world::World;
@@ -54,6 +54,11 @@ pub(crate) async fn play(world: &Rc<World>) -> Result<(), Violation> {
     world
         .within("a read of metrics", deletions::check_alarms(world))
         .await??;
+    if world.plan.is_imported {
+        world
+            .within("a read of the import", import::check(world))
+            .await??;
+    }
     settings::check(world, |_| true).await;
     rollback::none_is_imagined(world)?;
     count_metrics(world).await;
@@ -76,6 +81,9 @@ async fn set_up(world: &Rc<World>) -> Result<Vec<Device>, Violation> {
     spawn_local(receiver::serve(Rc::clone(world)));
     spawn_local(moderator::serve(Rc::clone(world)));
     spawn_local(other_broker::serve(Rc::clone(world)));
+    if world.plan.is_imported {
+        world.within("the import", import::begin(world)).await??;
+    }
     world.all_ready().await?;
     world.within("the set-up", changes::set_up(world)).await?;
     let auditor = world.plan.auditor();

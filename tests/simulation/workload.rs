@@ -16,6 +16,7 @@ mod dumps;
 pub(crate) mod faults;
 mod greed;
 mod hoarder;
+pub(crate) mod import;
 mod membership_files;
 pub(crate) mod moderator;
 pub(crate) mod operator;

@@ -33,6 +33,9 @@ pub struct Header {
     /// Set in such a part. It has one section, without rows, and the pieces of this partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<PartitionId>,
+    /// Whether `magpie import` wrote it. Its cluster has never run, so no later write is missing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_import: bool,
 }
 
 impl Header {

@@ -27,6 +27,7 @@ fn header(partitions: u16) -> Header {
         started_ms: 1_790_000_000_000,
         omits_history: false,
         per_partition: false,
+        is_import: false,
         part: None,
         base: None,
     }

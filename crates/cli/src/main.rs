@@ -13,6 +13,7 @@ mod completions;
 mod ctl;
 mod dev;
 mod health;
+mod import;
 mod inspect;
 mod interrupt;
 mod node_http;
@@ -71,6 +72,8 @@ enum Command {
     Ctl(Box<ctl::CtlArgs>),
     /// Make the first node of a new cluster from a backup, or from the data directories of stopped nodes.
     Restore(restore::RestoreArgs),
+    /// Turn messages and memberships from another system into a backup, for `magpie restore`.
+    Import(import::ImportArgs),
     /// List or remove the backups in a directory or an S3 prefix.
     #[command(subcommand)]
     Backups(backups::BackupsCommand),
@@ -104,6 +107,7 @@ fn main() -> ExitCode {
         Command::Dev(args) => args.run(),
         Command::Ctl(args) => args.run(),
         Command::Restore(args) => args.run(),
+        Command::Import(args) => args.run(),
         Command::Backups(command) => command.run(),
         Command::Health(args) => args.run(),
         Command::Inspect(args) => args.run(),

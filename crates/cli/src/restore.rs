@@ -266,6 +266,10 @@ fn print_plan(plan: &Plan, has_directories: bool) {
     if has_directories {
         println!("A copy or volume snapshot counts as a node that stopped when it was made.");
     }
+    if plan.is_import {
+        println!("The backup is an import, so it has no accounts, ACL rules or API keys.");
+        return;
+    }
     println!(
         "Bans, and revocations of permissions, memberships and API keys, that are newer than a source are undone: repeat them. So are erasures that no source has."
     );

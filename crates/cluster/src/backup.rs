@@ -184,6 +184,7 @@ impl Backups {
             omits_history,
             base: None,
             per_partition: false,
+            is_import: false,
             part: None,
         })
     }

@@ -71,6 +71,7 @@ impl Directory {
         );
         let header = Header {
             per_partition: false,
+            is_import: false,
             part: None,
             release: String::new(),
             data_format: Version(5),

@@ -21,6 +21,8 @@ pub struct Plan {
     pub partitions: u16,
     /// Whether the only source is a backup without message history.
     pub omits_history: bool,
+    /// Whether the source is the result of `magpie import`.
+    pub is_import: bool,
     /// The directories whose nodes stopped at a fork. They are preferred to newer sources.
     pub forked: Vec<PathBuf>,
     /// The other directories on which no node may start again, each with the reason. They still count as sources.

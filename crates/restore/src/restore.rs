@@ -239,6 +239,7 @@ impl Loader {
                 partitions: split.partitions(),
                 omits_history: directories.is_empty()
                     && backup.as_ref().is_some_and(|it| it.header.omits_history),
+                is_import: backup.as_ref().is_some_and(|it| it.header.is_import),
                 forked: forked.map(|it| it.path.clone()).collect(),
                 fenced: fenced.collect(),
                 backup_files: backup.as_ref().map_or(0, BackupFile::files),
@@ -281,7 +282,8 @@ impl Loader {
         let index = by_clock.unwrap_or(highest + INDEX_JUMP);
         let restore = partition::Restore {
             index,
-            resume_sessions,
+            // No client was served after an import, so its history ends without a gap.
+            resume_sessions: resume_sessions || self.plan.is_import,
         };
         restore.apply(&mut states);
         if states.iter().any(|it| it.memberships().count() > 0) {

@@ -183,6 +183,7 @@ impl Plan {
         it.maybe_add_clean_start();
         it.maybe_change_settings();
         it.maybe_apply_configurations();
+        it.maybe_begin_with_import();
         it.plan
     }
 }
@@ -259,6 +260,7 @@ impl Generator {
             has_caches: has_chats,
             has_lasting_watches: false,
             has_backup_parts: rng.bool(),
+            is_imported: false,
             rule: (has_history && (has_edits || rng.u8(..5) > 0)).then(|| pick(&mut rng, &RULES)),
             sink: pick(
                 &mut rng,

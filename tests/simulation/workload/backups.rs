@@ -1,8 +1,9 @@
 //! The operator's backups: single ones, and chains that span the run.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::io::{self, Cursor, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -29,6 +30,19 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
+    pub(super) fn read(directory: &Path) -> io::Result<Self> {
+        let mut backups = Self::default();
+        for entry in fs::read_dir(directory)? {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            let content = fs::read(directory.join(&name))?;
+            match Name::parse(&name) {
+                Some(name) => backups.files.insert(name, content),
+                None => backups.parts.insert(name, content),
+            };
+        }
+        Ok(backups)
+    }
+
     /// The newest backup with its chain.
     pub(super) fn into_source(self) -> BackupSource {
         let newest = self.newest();

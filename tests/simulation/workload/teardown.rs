@@ -2,6 +2,7 @@
 
 use super::api::{Request, in_path};
 use super::changes::{UNUSED, membership, rule_request};
+use super::import;
 use crate::plan::{CHATS, GROUPS, USERS};
 use crate::world::World;
 
@@ -20,6 +21,9 @@ pub(crate) async fn delete_all(world: &World) {
                 .has_access
                 .then(|| membership("DELETE", user, group)),
         );
+    }
+    if world.plan.is_imported {
+        requests.extend(import::removals());
     }
     // With the two observers.
     requests

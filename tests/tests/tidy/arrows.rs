@@ -135,6 +135,18 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "import",
+        &[
+            "access",
+            "backup",
+            "codec",
+            "failpoint",
+            "history",
+            "platform",
+            "state",
+        ],
+    ),
+    (
         "restore",
         &[
             "backup",
@@ -211,10 +223,12 @@ const ARROWS: &[(&str, &[&str])] = &[
             "codec",
             "config",
             "failpoint",
+            "import",
             "node",
             "platform",
             "repository",
             "restore",
+            "session",
             "state",
             "task",
             "tls",

@@ -405,6 +405,7 @@ mod tests {
         let header = Header {
             per_partition: false,
             part: None,
+            is_import: false,
             release: String::new(),
             data_format: magpie_state::Version::INCREMENTAL_BACKUPS,
             cluster: ClusterId(1),

@@ -1,6 +1,7 @@
 //! `magpie restore` with history and sinks, from backups and directories, also to more partitions. Each cluster has one node.
 
 mod gaps;
+mod import;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

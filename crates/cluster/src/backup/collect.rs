@@ -126,6 +126,7 @@ impl Attempt<'_> {
         let header = Header {
             base: base.clone(),
             per_partition: self.is_per_partition,
+            is_import: false,
             ..backups.header(self.started_ms, self.omits_history)
         };
         let mut writer = Spool::create(backups, header).await?;

@@ -173,6 +173,13 @@ impl Generator {
         }
     }
 
+    /// An import goes through later backups, restores and splits like any other history.
+    pub(super) fn maybe_begin_with_import(&mut self) {
+        let mut steps = self.plan.steps.iter();
+        let has_restore = steps.any(|it| matches!(it.1, Step::Fault(Fault::Restore { .. }, _)));
+        self.plan.is_imported = has_restore && self.plan.has_history && self.one_in(2);
+    }
+
     /// The size of a discarded queue is exact only without faults.
     pub(super) fn maybe_add_clean_start(&mut self) {
         if !self.is_disturbed() {

@@ -9,7 +9,7 @@ use magpie_tests::{Node, scratch_dir, sh, within};
 use super::{Ids, TOPICS, add, files_with, offline, start, wait_flushed};
 
 /// The payloads of a page, and then `gap` if it reports one.
-fn page(node: &Node, topic: usize, query: &str) -> String {
+pub(super) fn page(node: &Node, topic: usize, query: &str) -> String {
     let page = node.http.get(&format!("/messages/chat%2F{topic}?{query}"));
     let messages = page["messages"].as_array().unwrap().iter();
     let words = messages.map(|it| it["payload"].as_str().unwrap());

@@ -1,0 +1,201 @@
+//! An external merge sort of byte strings.
+//!
+//! A full batch is sorted and written on another thread, while the caller fills the next. The
+//! files have no names, so they vanish however the process ends.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, BufWriter, Read, Seek as _, Write as _};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+
+const BATCH_BYTES: usize = if cfg!(test) { 2 << 10 } else { 16 << 20 };
+/// The runs of a merge share this much for their read buffers, down to a page each.
+const MERGE_BYTES: usize = 16 << 20;
+const BUFFER_BYTES: usize = 128 << 10;
+
+/// The start of a record. It decides most comparisons without a cache miss.
+type Prefix = (u64, u64, u64);
+
+pub(crate) struct Sorter {
+    directory: PathBuf,
+    batch: Batch,
+    writing: Option<JoinHandle<io::Result<(Run, Batch)>>>,
+    runs: Vec<Run>,
+}
+
+#[derive(Default)]
+struct Batch {
+    bytes: Vec<u8>,
+    records: Vec<(Prefix, Range<u32>)>,
+}
+
+/// A range of a file with sorted records, each behind its length.
+struct Run {
+    file: Arc<File>,
+    range: Range<u64>,
+}
+
+/// The records of a [`Sorter`] in ascending order.
+pub(crate) struct Sorted {
+    runs: Vec<BufReader<Run>>,
+    /// The next record of each unfinished run, and the number of that run.
+    heads: BinaryHeap<Reverse<(Prefix, Vec<u8>, usize)>>,
+}
+
+impl Sorter {
+    pub(crate) fn new(directory: &Path) -> Self {
+        Self {
+            directory: directory.to_owned(),
+            batch: Batch::default(),
+            writing: None,
+            runs: Vec::new(),
+        }
+    }
+
+    /// Adds the record that `encode` appends to its argument.
+    pub(crate) fn push(&mut self, encode: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
+        let Batch { bytes, records } = &mut self.batch;
+        let start = bytes.len();
+        encode(bytes);
+        records.push((prefix_of(&bytes[start..]), start as u32..bytes.len() as u32));
+        if bytes.len() + size_of_val(&records[..]) >= BATCH_BYTES {
+            self.spill()?;
+        }
+        Ok(())
+    }
+
+    /// Takes over the records of another sorter.
+    pub(crate) fn absorb(&mut self, other: Self) -> io::Result<()> {
+        self.runs.extend(other.into_runs()?);
+        Ok(())
+    }
+
+    pub(crate) fn finish(self) -> io::Result<Sorted> {
+        let runs = self.into_runs()?;
+        let capacity = (MERGE_BYTES / runs.len().max(1)).clamp(4096, BUFFER_BYTES);
+        let buffered = |run| BufReader::with_capacity(capacity, run);
+        let mut runs = Vec::from_iter(runs.into_iter().map(buffered));
+        let mut heads = BinaryHeap::new();
+        for (number, run) in runs.iter_mut().enumerate() {
+            let mut record = Vec::new();
+            heads.push(Reverse((read_record(run, &mut record)?, record, number)));
+        }
+        Ok(Sorted { runs, heads })
+    }
+
+    fn into_runs(mut self) -> io::Result<Vec<Run>> {
+        if !self.batch.records.is_empty() {
+            self.spill()?;
+        }
+        self.await_writer()?;
+        Ok(self.runs)
+    }
+
+    fn spill(&mut self) -> io::Result<()> {
+        let empty = self.await_writer()?;
+        let mut batch = std::mem::replace(&mut self.batch, empty);
+        let file = match self.runs.last() {
+            Some(run) => Arc::clone(&run.file),
+            None => {
+                Arc::new(tempfile::tempfile_in(&self.directory).map_err(|it| self.failed(&it))?)
+            }
+        };
+        let write = move || Ok((batch.drain_to(file)?, batch));
+        self.writing = Some(thread::Builder::new().spawn(write)?);
+        Ok(())
+    }
+
+    /// Returns an empty batch.
+    fn await_writer(&mut self) -> io::Result<Batch> {
+        let Some(writing) = self.writing.take() else {
+            return Ok(Batch::default());
+        };
+        let written = writing.join().expect("sorting does not panic");
+        let (run, batch) = written.map_err(|it| self.failed(&it))?;
+        self.runs.push(run);
+        Ok(batch)
+    }
+
+    fn failed(&self, error: &io::Error) -> io::Error {
+        io::Error::other(format!(
+            "cannot write a temporary file in {}: {error}. --temp-dir selects another place",
+            self.directory.display()
+        ))
+    }
+}
+
+impl Batch {
+    fn drain_to(&mut self, file: Arc<File>) -> io::Result<Run> {
+        let Self { bytes, records } = self;
+        let record = |range: &Range<u32>| &bytes[range.start as usize..range.end as usize];
+        records.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| record(&a.1).cmp(record(&b.1))));
+        let mut output = BufWriter::with_capacity(BUFFER_BYTES, Arc::clone(&file));
+        let start = output.stream_position()?;
+        for (_, range) in records.drain(..) {
+            output.write_all(&(range.end - range.start).to_le_bytes())?;
+            output.write_all(record(&range))?;
+        }
+        output.flush()?;
+        bytes.clear();
+        let range = start..output.stream_position()?;
+        Ok(Run { file, range })
+    }
+}
+
+impl Read for Run {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let wanted = buffer
+            .len()
+            .min((self.range.end - self.range.start) as usize);
+        let read = self.file.read_at(&mut buffer[..wanted], self.range.start)?;
+        self.range.start += read as u64;
+        Ok(read)
+    }
+}
+
+impl Sorted {
+    pub(crate) fn peek(&self) -> Option<&[u8]> {
+        self.heads.peek().map(|Reverse(head)| &head.1[..])
+    }
+
+    /// The rest of the next record, if it begins with `key`.
+    pub(crate) fn peek_in(&self, key: &[u8]) -> Option<&[u8]> {
+        self.peek()?.strip_prefix(key)
+    }
+
+    pub(crate) fn advance(&mut self) -> io::Result<()> {
+        if let Some(mut head) = self.heads.peek_mut() {
+            let Reverse((prefix, record, number)) = &mut *head;
+            let run = &mut self.runs[*number];
+            if run.fill_buf()?.is_empty() {
+                PeekMut::pop(head);
+            } else {
+                *prefix = read_record(run, record)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn read_record(run: &mut impl Read, record: &mut Vec<u8>) -> io::Result<Prefix> {
+    let mut length = [0; 4];
+    run.read_exact(&mut length)?;
+    record.resize(u32::from_le_bytes(length) as usize, 0);
+    // Otherwise each run would keep the space of its largest record.
+    record.shrink_to(4096);
+    run.read_exact(record)?;
+    Ok(prefix_of(record))
+}
+
+fn prefix_of(record: &[u8]) -> Prefix {
+    let mut words = [[0; 8]; 3];
+    let length = record.len().min(size_of::<Prefix>());
+    words.as_flattened_mut()[..length].copy_from_slice(&record[..length]);
+    words.map(u64::from_be_bytes).into()
+}

@@ -1,0 +1,100 @@
+//! The spellings that are accepted, and the messages for the others.
+
+use std::io::Write as _;
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+
+use super::{RULE, import, import_bytes, membership, message, problems};
+use crate::Error;
+
+#[test]
+fn times_are_read_as_databases_write_them() {
+    let times = [
+        r#""time":"2019-05-01T09:30:00.123Z","time_ms":null"#,
+        r#""time":"2019-05-01 11:30:00.123999+02""#,
+        r#""time":"2019-05-01T15:00:00.123+05:30""#,
+        r#""time":"2019-05-01 09:30:00.123 UTC""#,
+        r#""time":"2019-05-01 04:30:00.123 -0500""#,
+        r#""time_ms":"1556703000123""#,
+        r#""time_ms":1556703000123.456000"#,
+    ];
+    let messages = import(&times.map(message)).unwrap().messages;
+    let found = Vec::from_iter(messages.iter().map(|it| it.published_ms));
+    assert_eq!(found, times.map(|_| 1_556_703_000_123));
+}
+
+#[test]
+fn payloads_and_properties_are_kept() {
+    let lines = [
+        r#""time_ms":1,"payload":"\u00e4\"","user_properties":[["a","1"],["a",2]],"mentions":[5]"#,
+        r#""time_ms":1,"payload":{"a": 1.50},"user_properties":{"b":true,"c":null},"mentions":[null]"#,
+        r#""time_ms":1,"payload_base64":"YW\nI=""#,
+    ];
+    let imported = import(&lines.map(message)).unwrap();
+    assert_eq!(imported.payloads(), r#"ä" {"a": 1.50} ab"#);
+    let properties = imported
+        .messages
+        .iter()
+        .flat_map(|it| &it.message.properties);
+    let pairs = properties.flat_map(|it| &it.user_properties);
+    let pairs = Vec::from_iter(pairs.map(|(name, value)| format!("{name}={value}")));
+    assert_eq!(pairs, ["a=1", "a=2", "magpie-mention=5", "b=true"]);
+}
+
+#[test]
+fn concatenated_gzip_files_from_windows_are_read_unless_truncated() {
+    let line = message(r#""time_ms":1,"payload":"x""#);
+    let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
+    write!(gzip, "\u{feff}{RULE}\r\n\r\n{line}\r\n").unwrap();
+    let mut bytes = gzip.finish().unwrap().repeat(2);
+    assert_eq!(import_bytes(bytes.clone()).unwrap().payloads(), "x x");
+    bytes.pop();
+    assert!(matches!(import_bytes(bytes), Err(Error::Input(..))));
+    assert!(matches!(import_bytes(Vec::new()), Err(Error::Empty)));
+}
+
+#[test]
+fn each_bad_line_is_listed_with_its_cause() {
+    let cases = [
+        (message(r#""time":"2019-05-01 09:30:00""#), "no time zone"),
+        (message(r#""time":1556703000"#), "add _ms"),
+        (message(r#""time_ms":1556703000123456"#), "in the future"),
+        (message(r#""id":1"#), r#""time_ms" is missing"#),
+        (message(r#""time_ms":1,"text":"x""#), r#""text" is unknown"#),
+        (message(r#""time_ms":1,"time_ms":2"#), "repeated"),
+        (message(r#""id":1.5"#), "a string or an integer"),
+        (message(r#""sender":"a\u0000""#), "without U+0000"),
+        (message(r#""qos":0"#), "from 1 to 2"),
+        (message(r#""edits":1,"deletes":1"#), "only one of"),
+        (message(r#""payload":"","payload_base64":"""#), "not both"),
+        (message(r#""payload":"\\"x\\"""#), "doubles backslashes"),
+        (
+            message(r#""user_properties":{"magpie-edits":1}"#),
+            "reserved",
+        ),
+        (
+            membership(r#""read":1"#).replace(r#""a""#, r#""+""#),
+            "wildcard",
+        ),
+        ("{".into(), "on one line"),
+        ("[]".into(), "one JSON object"),
+    ];
+    let found = problems(&cases.clone().map(|it| it.0));
+    assert_eq!(found.len(), cases.len(), "{found:#?}");
+    for ((line, found), (_, cause)) in (1..).zip(found).zip(cases) {
+        assert!(
+            found.starts_with(&format!("in:{line}: ")) && found.contains(cause),
+            "{found}"
+        );
+    }
+}
+
+#[test]
+fn a_bad_rule_is_listed_before_its_consequences() {
+    let mut lines = vec![r#"{"type":"message","topic":"b/c","time_ms":1}"#.to_owned(); 200];
+    lines.push(r#"{"type":"rule","filter":"b/+"}"#.into());
+    let found = problems(&lines);
+    assert_eq!(found.len(), 100);
+    assert_eq!(found[0], r#"in:201: "for_s" is missing"#);
+}
