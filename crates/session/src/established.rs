@@ -358,7 +358,7 @@ impl Established {
             && self.greeting.is_none()
             && self.publishes.len() < publishes_max
             && self.releases.len() < receive_maximum
-            && self.subscribes_bytes < self.limits.subscribes_pending_bytes_max.max(1)
+            && (self.subscribes_bytes == 0 || self.can_pipeline_subscribe())
     }
 
     fn receive_maximum(&self) -> u16 {

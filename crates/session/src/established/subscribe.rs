@@ -194,9 +194,7 @@ impl Established {
         let exists = self.session.subscriptions.contains_key(&filter);
         let replaces = asked.map_or(exists, |asked| asked.subscribed);
         if !exists && !asked.is_some_and(|asked| asked.wanted) {
-            let subscriptions = self.session.subscriptions.len() + self.asked_new;
-            let subscriptions = subscriptions.saturating_sub(self.exempt_subscriptions as usize);
-            let reach = |max| subscriptions >= usize::try_from(max).unwrap_or(usize::MAX);
+            let reach = |max| self.subscriptions_reach(max);
             if reach(limits.subscriptions_max)
                 || reach(limits.wildcards_max) && self.has_too_many_wildcards(&filter)
                 || self.has_too_long_filters(&filter)
@@ -226,6 +224,19 @@ impl Established {
             replaces,
             from: None,
         })
+    }
+
+    /// Whether another request may follow the pending ones. At the limit of subscriptions it waits,
+    /// because a refusal or an UNSUBSCRIBE among them makes room.
+    pub(super) fn can_pipeline_subscribe(&self) -> bool {
+        self.subscribes_bytes < self.limits.subscribes_pending_bytes_max
+            && !self.subscriptions_reach(self.limits.subscriptions_max)
+    }
+
+    /// Whether the session has or has requested `max` subscriptions.
+    fn subscriptions_reach(&self, max: u32) -> bool {
+        let subscriptions = self.session.subscriptions.len() + self.asked_new;
+        subscriptions.saturating_sub(self.exempt_subscriptions as usize) >= max as usize
     }
 
     /// The session's filters, including the requested ones that it does not have yet.

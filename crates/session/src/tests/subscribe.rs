@@ -312,15 +312,12 @@ fn the_limit_of_subscriptions_counts_what_is_under_way() {
     };
     let mut driver = Driver::connected_with(limits, connect(ProtocolVersion::V5));
     let first = ticket_of(&driver.packet(plain(1, &["a", "b"])));
-    assert_eq!(driver.packet(plain(2, &["c"])), []);
+    assert!(!driver.connection.wants_packets());
     let granted = [ReasonCode::GrantedQoS2, ReasonCode::UnspecifiedError];
     let outputs = driver.answer(first, Answer::Subscribed(granted.to_vec()));
-    assert_eq!(
-        outputs,
-        sent([suback(1, &granted), suback(2, &[ReasonCode::QuotaExceeded])])
-    );
+    assert_eq!(outputs, sent([suback(1, &granted)]));
     // One was refused, so there is room; and what exists may always be replaced.
-    let outputs = driver.packet(plain(3, &["a", "c"]));
+    let outputs = driver.packet(plain(3, &["a", "c", "d"]));
     assert_eq!(
         asked(&outputs),
         [("a".to_owned(), true), ("c".to_owned(), false)]
@@ -455,20 +452,26 @@ fn the_limit_holds_whatever_the_node_answers() {
     };
     let mut driver = Driver::connected_with(limits, connect(ProtocolVersion::V5));
     let granted = |count| Answer::Subscribed(vec![ReasonCode::GrantedQoS2; count]);
-    let ticket = ticket_of(&driver.packet(plain(1, &["a", "b"])));
-    driver.answer(ticket, granted(2));
+    let ticket = ticket_of(&driver.packet(plain(1, &["a"])));
+    driver.answer(ticket, granted(1));
     // A filter that is only unsubscribed from is no subscription under way.
     let ended = ticket_of(&driver.packet(unsubscribe(2, &["a", "c"])));
-    assert_eq!(driver.packet(plain(3, &["c"])), []);
-    let again = ticket_of(&driver.packet(plain(4, &["a"])));
+    let again = driver.packet(plain(3, &["b", "c", "a"]));
+    assert_eq!(
+        asked(&again),
+        [("b".to_owned(), false), ("a".to_owned(), false)]
+    );
     driver.answer(ended, Answer::Unsubscribed(vec![ReasonCode::Success; 2]));
     // `a` is asked for again, so that there is no room for another.
-    assert_eq!(driver.packet(plain(5, &["d"])), []);
-    driver.answer(again, granted(1));
+    assert!(!driver.connection.wants_packets());
+    driver.answer(ticket_of(&again), granted(2));
     assert_eq!(
         driver.connection.session().unwrap().subscriptions().len(),
         2
     );
+    // A SUBSCRIBE waits for the room that an UNSUBSCRIBE makes.
+    driver.packet(unsubscribe(4, &["a"]));
+    assert!(!driver.connection.wants_packets());
 }
 
 /// [MQTT-3.9.3-2], [MQTT-3.11.3-2]
