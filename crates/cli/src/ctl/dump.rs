@@ -75,6 +75,7 @@ impl DumpArgs {
             eprintln!("dumped {lines} lines; history is complete from {time}");
         }
         if has_gap {
+            println!(r#"{{"type":"gap","complete_from_ms":{complete_from_ms}}}"#);
             eprintln!(
                 "magpie: warning: history has a gap: a restore or a damaged file may have lost \
                  messages before that time"

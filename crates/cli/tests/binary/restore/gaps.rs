@@ -55,7 +55,8 @@ fn pages_and_replays_report_the_messages_that_restores_have_lost() {
     );
     add(&node, "m4", &mut ids);
     let (code, dump, report) = node.run("ctl dump");
-    assert_eq!((code, dump.lines().count()), (0, 1 + 4 * ids.len()));
+    assert_eq!((code, dump.lines().count()), (0, 2 + 4 * ids.len()));
+    assert!(dump.contains(r#"{"type":"gap","#));
     assert!(report.contains("history has a gap"), "{report}");
     let complete_from_ms = &node.http.get("/history-rules")["rules"][0]["complete_from_ms"];
     for (topic, ids) in &ids {
