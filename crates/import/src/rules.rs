@@ -156,7 +156,7 @@ impl Rule {
         }
     }
 
-    /// The command that creates it. History counts as complete only since then, so it is backdated.
+    /// The command that creates it. It is backdated, or readers of old messages would get a gap.
     pub(crate) fn creation(&self) -> HistoryChange {
         let created_ms = self.now_ms.saturating_sub(self.limits.retention_s * 1000);
         self.limits.to_change(created_ms.max(1))

@@ -46,7 +46,7 @@ fn expand(bytes: &[u8]) -> Vec<u8> {
         words.nth(number.into()).expect("it has no end")
     };
     let mut input = Vec::from(format!("{}}}\n{}", STARTS[2], STARTS[0]));
-    for &[kind, value] in bytes.as_chunks().0 {
+    for &[kind, value] in bytes.as_chunks::<2>().0 {
         match kind {
             ..64 => input.extend(format!("}}\n{}", STARTS[usize::from(value) % 3]).bytes()),
             64..80 => input.insert(input.len() - 1, value),
