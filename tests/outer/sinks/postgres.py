@@ -22,7 +22,8 @@ EXAMPLE = Path(__file__).resolve().parents[3] / "docs/examples/postgres-sink/rec
 class Postgres:
     """Listens only on a Unix socket in its own directory."""
 
-    def __init__(self):
+    def __init__(self, flags=("--fsync=off",)):
+        self.flags = flags
         self.programs = max(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: int(path.parent.name))
         # The server refuses to run as root.
         self.user = "postgres" if os.geteuid() == 0 else None
@@ -47,7 +48,7 @@ class Postgres:
         shutil.rmtree(self.home)
 
     def start(self):
-        command = [self.programs / "postgres", "-D", "data", "-k", self.home, "-h", "", "-F"]
+        command = [self.programs / "postgres", "-D", "data", "-k", self.home, "-h", "", *self.flags]
         self.process = subprocess.Popen(command, user=self.user, cwd=self.home, stderr=subprocess.DEVNULL, start_new_session=True)
         wait_until("PostgreSQL accepts connections", 60, self._is_ready)
 

@@ -1,0 +1,91 @@
+"""Runs every block of docs/guides/database.md as it is printed, with PostgreSQL and three nodes."""
+
+import contextlib
+import os
+import re
+from pathlib import Path
+
+import library
+import psycopg
+from chats.rig import call, configured
+from commands import output
+from nodes import CALM, READY_WITHIN_S, Cluster
+from recovery.operating import wait_replicated
+from report import check, wait_until
+from rig import check_equal, ctl_variables
+from source import Source, guide_blocks
+
+PARTITIONS = 2
+# User 0 gets an empty chat, and one of several pages whose messages share one time, are stored
+# backwards, and have ids that a double cannot hold. The server's zone has an offset with minutes.
+AWKWARD_ROWS = r"""
+    ALTER DATABASE postgres SET timezone = 'Asia/Kathmandu';
+    INSERT INTO members (chat_id, user_id, joined_at) VALUES (1000, 0, now() - interval '2 days'), (1001, 0, now() - interval '1 day');
+    INSERT INTO messages (id, chat_id, sender_id, body, created_at)
+      SELECT 9007199254740993 + n, 1001, nullif(n % 7, 6),
+             (ARRAY[E'two\r\nlines\t"quoted"', 'C:\new\u0041', '점심 🍜', '', NULL, '{"a": 1}', E'\x01\u2028', '\.'])[1 + n % 8], now()
+      FROM generate_series(150, 0, -1) n;
+    UPDATE messages SET deleted_at = now(), edited_at = now() WHERE id = 9007199254740993;
+    UPDATE messages SET reply_to = id - 1, edited_at = now() WHERE chat_id = 1001 AND id % 10 = 4;
+    INSERT INTO reactions SELECT id, 1, '👍', now() FROM messages WHERE chat_id = 1001 AND id % 10 = 3;
+"""
+
+
+class Shell:
+    """Root's shell on the first node, in which the guide's variables name the test's files."""
+
+    def __init__(self, magpie: Path, cluster: Cluster, source: Source, definitions: str) -> None:
+        first = cluster.nodes[0]
+        variables = {"DATABASE": source.url, "DATA": str(first.directory), "OWNER": str(os.getuid()), "PARTITIONS": str(PARTITIONS)}
+        check_equal("the guide's variables", re.findall(r"^(\w+)=", definitions, re.MULTILINE), list(variables))
+        self.environment = os.environ | variables | ctl_variables(first) | {"BINARY": str(magpie)}
+        self.directory = cluster.home
+
+    def run(self, block: str) -> str:
+        return output(["bash", "-euc", f'magpie() {{ "$BINARY" "$@"; }}\n{block}'], 300, env=self.environment, cwd=self.directory)
+
+
+def run(magpie: Path, seed: int) -> str:
+    _, export_sql, stop_writes, load_ids, roll_back = guide_blocks("sql")
+    definitions, export, restore, start, configure, clean_up = guide_blocks("sh")
+    cluster = configured(magpie, 3, CALM, PARTITIONS=str(PARTITIONS))
+    with cluster.keeping_home(), Source() as source:
+        source.copy_and_index(source.generate(1000, seed))
+        source.psql(f"{AWKWARD_ROWS} CREATE ROLE backend LOGIN; GRANT ALL ON messages, reactions, members TO backend;")
+        source.psql(stop_writes)
+        check(not backend_can_write(source), "the old backend can still write")
+
+        shell = Shell(magpie, cluster, source, definitions)
+        (cluster.home / "export.sql").write_text(export_sql)
+        shell.run(export)
+        (cluster_id,) = set(re.findall(r"--cluster-id (\w+)", shell.run(restore)))
+        for node in cluster.nodes:
+            node.environment["MAGPIE_CLUSTER_ID"] = cluster_id
+            del node.environment["MAGPIE_CLUSTER__CHATS"]
+        commands, last = start.rstrip().rsplit("\n", 1)
+        check_equal("the command that starts the node", last, "systemctl start magpie")
+        shell.run(commands)
+        with contextlib.ExitStack() as running:
+            running.push(cluster)
+            for node in cluster.nodes:
+                node.start()
+                wait_until(f"{node.name} is ready", READY_WITHIN_S, node.is_ready)
+            wait_replicated(cluster.nodes, PARTITIONS)
+            shell.run(configure)
+            stranger = call(cluster.nodes[0], "GET", "/explain?action=history&user=1&topic=chat%2F1001")
+            check(not stranger["allowed"], f"a user can read another's chat: {stranger}")
+            source.psql(load_ids, directory=cluster.home)
+            shell.run(clean_up)
+            remark = library.compare(cluster.nodes[2], source, [0, 1 + seed % 24], lambda _: dict(source.query("SELECT new_id, id FROM magpie_ids")))
+        source.psql(roll_back)
+        check(backend_can_write(source), "the old backend cannot write after the rollback")
+        return remark
+
+
+def backend_can_write(source: Source) -> bool:
+    try:
+        with psycopg.connect(source.url, user="backend") as connection:
+            connection.execute("INSERT INTO messages (id) VALUES (-1)")
+    except psycopg.errors.InsufficientPrivilege:
+        return False
+    return True

@@ -1,0 +1,113 @@
+"""Measures `magpie import` beside PostgreSQL's COPY and indexes, at a tenth and at the full size.
+
+The tables are those of docs/guides/database.md, with a chat for every ten messages. Sampled users
+must see in the restored node what SQL gives. A million messages take up to 2 GB in $TMPDIR.
+
+    python tests/outer/database/scale.py --magpie target/release/magpie --messages 10000000
+"""
+
+import argparse
+import contextlib
+import json
+import os
+import random
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parent.parent))
+
+import library
+from commands import output
+from report import Suite, check, say
+from rig import check_equal, parse_lines, restored
+from rows import Rows
+from source import Source
+
+MEMORY_MAX_MIB = 1024
+PARTITIONS = "8"
+POSTGRES = "PostgreSQL's COPY and indexes"
+IMPORT = "magpie import"
+COUNTS = """
+    SELECT count(*) + count(edited_at) + (SELECT count(*) FROM reactions JOIN messages ON id = message_id WHERE deleted_at IS NULL),
+           (SELECT count(*) FROM members WHERE left_at IS NULL)
+    FROM messages WHERE deleted_at IS NULL
+"""
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--magpie", type=Path, required=True)
+    parser.add_argument("--messages", type=int, default=10_000_000, help="at least 10,000")
+    parser.add_argument("--users", type=int, default=10, help="the size of the sample")
+    parser.add_argument("--seed", type=int)
+    arguments = parser.parse_args()
+    if arguments.messages < 10_000:
+        parser.error("--messages must be at least 10000")
+    suite = Suite("database scale", arguments.seed)
+    tenth, full = (Trial(arguments.magpie.resolve(), size) for size in (arguments.messages // 10, arguments.messages))
+    if all(suite.step(f"{trial.messages:,} messages", trial.run, suite.seed, arguments.users) for trial in (tenth, full)):
+        say(f"       a tenth of the import takes {tenth.seconds[IMPORT] / full.seconds[IMPORT]:.3f} of its time")
+    return suite.end()
+
+
+class Trial:
+    def __init__(self, magpie: Path, messages: int) -> None:
+        self.magpie = magpie
+        self.messages = messages
+        self.seconds: dict[str, float] = {}
+
+    def run(self, seed: int, users: int) -> str:
+        # Like the import, PostgreSQL syncs its files. Its background work would disturb both.
+        with Source(flags=["--max_wal_size=16GB", "--autovacuum=off"]) as source, contextlib.ExitStack() as nodes:
+            home = Path(source.home)
+            rows = self.load(source, seed)
+            peak_mib = self.measure_import(source, rows.files("lines"), home / "imported")
+            with self.timed("magpie restore, and the start of one node"):
+                node = nodes.enter_context(restored(self.magpie, home / "imported", PARTITIONS=PARTITIONS))
+            # User 0 is usually a member of the busiest chat.
+            sample = {0, *random.Random(seed).choices(range(rows.users), k=users - 1)}
+            remark = library.compare(node, source, sample, lambda topics: read_ids(home / "imported/ids.jsonl", topics))
+        check(peak_mib < MEMORY_MAX_MIB, f"{remark}, but the import took {peak_mib} MiB")
+        return remark
+
+    def load(self, source: Source, seed: int) -> Rows:
+        """Leaves no unwritten pages that would slow down the next measurement."""
+        with self.timed("generating the rows"):
+            rows = source.generate(self.messages, seed)
+            os.sync()
+        with self.timed(POSTGRES):
+            source.copy_and_index(rows)
+        source.psql("ANALYZE; CHECKPOINT;")
+        return rows
+
+    def measure_import(self, source: Source, files: list[Path], backup: Path) -> int:
+        """Returns the peak of resident memory in MiB."""
+        usage = backup.with_name("usage")
+        command = [str(self.magpie), "import", *map(str, files), "--to", str(backup), "--partitions", PARTITIONS, "--json"]
+        with self.timed(IMPORT):
+            report = json.loads(output(["time", "--format=%M", f"--output={usage}", *command], 1800))
+        peak_mib = int(usage.read_text()) // 1024
+        input_mib = sum(file.stat().st_size for file in files) >> 20
+        say(f"       {self.seconds[IMPORT] / self.seconds[POSTGRES]:.2f} times PostgreSQL's time, with a peak of {peak_mib} MiB")
+        say(f"       {report['messages']:,} messages with edits and reactions, {report['memberships']:,} memberships, {input_mib:,} MiB of input")
+        check_equal("the counts", [(report["messages"], report["memberships"])], source.query(COUNTS))
+        return peak_mib
+
+    @contextlib.contextmanager
+    def timed(self, name: str) -> Iterator[None]:
+        started = time.monotonic()
+        yield
+        self.seconds[name] = time.monotonic() - started
+        say(f"       {name}: {self.seconds[name]:.1f} s")
+
+
+def read_ids(file: Path, topics: set[str]) -> dict[str, int]:
+    """Parses only the lines of these topics, among millions."""
+    lines = output(["grep", "--fixed-strings", "\n".join(map(json.dumps, topics)), str(file)], 600)
+    return {line["new_id"]: int(line["id"]) for line in parse_lines(lines)}
+
+
+if __name__ == "__main__":
+    sys.exit(main())
