@@ -50,7 +50,8 @@ def run(magpie: Path, seed: int) -> str:
     definitions, export, restore, start, configure, clean_up = guide_blocks("sh")
     cluster = configured(magpie, 3, CALM, PARTITIONS=str(PARTITIONS))
     with cluster.keeping_home(), Source() as source:
-        source.copy_and_index(source.generate(1000, seed))
+        source.generate(messages=1000, users=25, seed=seed)
+        source.copy_and_index()
         source.psql(f"{AWKWARD_ROWS} CREATE ROLE backend LOGIN; GRANT ALL ON messages, reactions, members TO backend;")
         source.psql(stop_writes)
         check(not backend_can_write(source), "the old backend can still write")

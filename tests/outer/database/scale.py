@@ -22,7 +22,6 @@ import library
 from commands import output
 from report import Suite, check, say
 from rig import check_equal, parse_lines, restored
-from rows import Rows
 from source import Source
 
 MEMORY_MAX_MIB = 1024
@@ -56,34 +55,35 @@ class Trial:
     def __init__(self, magpie: Path, messages: int) -> None:
         self.magpie = magpie
         self.messages = messages
+        self.users = messages // 50
         self.seconds: dict[str, float] = {}
 
-    def run(self, seed: int, users: int) -> str:
+    def run(self, seed: int, sample_size: int) -> str:
         # Like the import, PostgreSQL syncs its files. Its background work would disturb both.
         with Source(flags=["--max_wal_size=16GB", "--autovacuum=off"]) as source, contextlib.ExitStack() as nodes:
             home = Path(source.home)
-            rows = self.load(source, seed)
-            peak_mib = self.measure_import(source, rows.files("lines"), home / "imported")
+            self.load(source, seed)
+            peak_mib = self.measure_import(source, home / "imported")
             with self.timed("magpie restore, and the start of one node"):
                 node = nodes.enter_context(restored(self.magpie, home / "imported", PARTITIONS=PARTITIONS))
             # User 0 is usually a member of the busiest chat.
-            sample = {0, *random.Random(seed).choices(range(rows.users), k=users - 1)}
+            sample = {0, *random.Random(seed).choices(range(self.users), k=sample_size - 1)}
             remark = library.compare(node, source, sample, lambda topics: read_ids(home / "imported/ids.jsonl", topics))
         check(peak_mib < MEMORY_MAX_MIB, f"{remark}, but the import took {peak_mib} MiB")
         return remark
 
-    def load(self, source: Source, seed: int) -> Rows:
+    def load(self, source: Source, seed: int) -> None:
         """Leaves no unwritten pages that would slow down the next measurement."""
         with self.timed("generating the rows"):
-            rows = source.generate(self.messages, seed)
+            source.generate(self.messages, self.users, seed)
             os.sync()
         with self.timed(POSTGRES):
-            source.copy_and_index(rows)
+            source.copy_and_index()
         source.psql("ANALYZE; CHECKPOINT;")
-        return rows
 
-    def measure_import(self, source: Source, files: list[Path], backup: Path) -> int:
+    def measure_import(self, source: Source, backup: Path) -> int:
         """Returns the peak of resident memory in MiB."""
+        files = source.files("lines")
         usage = backup.with_name("usage")
         command = [str(self.magpie), "import", *map(str, files), "--to", str(backup), "--partitions", PARTITIONS, "--json"]
         with self.timed(IMPORT):

@@ -1,18 +1,22 @@
 """The messenger in PostgreSQL: the guide's tables, their rows, and what its users see."""
 
+import json
 import re
 import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
+from commands import output
 from psycopg.rows import dict_row
 from report import check
 from rig import Json
-from rows import NULL, TABLES, Rows
 from sinks.postgres import Postgres
 
 HERE = Path(__file__).resolve().parent
 CHECKOUT = HERE.parents[2]
+SHARDS = 2
 
 INDEXES = """
     ALTER TABLE messages ADD PRIMARY KEY (id);
@@ -50,15 +54,20 @@ class Source(Postgres):
         done = subprocess.run(command, input=script, cwd=directory, capture_output=True, text=True, timeout=1800, check=False)
         check(done.returncode == 0, f"psql: {done.stderr}")
 
-    def generate(self, messages: int, seed: int) -> Rows:
+    def generate(self, messages: int, users: int, seed: int) -> None:
         """Creates the guide's tables, and the files of their rows."""
         self.psql(guide_blocks("sql")[0])
-        rows = Rows(Path(self.home), messages, seed)
-        rows.write()
-        return rows
+        options = {"messages": messages, "users": users, "seed": seed, "shards": SHARDS, "nowMs": time.time() * 1000}
+        commands = [["node", str(HERE / "rows.mjs"), json.dumps(options | {"shard": shard})] for shard in range(SHARDS)]
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda command: output(command, 1800, cwd=self.home), commands))
 
-    def copy_and_index(self, rows: Rows) -> None:
-        copies = "".join(f"COPY {table} FROM '{file}' (NULL '{NULL}');" for table in TABLES for file in rows.files(table))
+    def files(self, name: str) -> list[Path]:
+        """Takes the name of a table, or "lines" for the input of an import."""
+        return [Path(self.home) / f"{name}.{shard}" for shard in range(SHARDS)]
+
+    def copy_and_index(self) -> None:
+        copies = "".join(f"COPY {table} FROM '{file}' (NULL 'null');" for table in ("messages", "reactions", "members") for file in self.files(table))
         self.psql(f"SET maintenance_work_mem = '1GB'; {copies} {INDEXES}")
 
     def view(self, user: int) -> list[Json]:
