@@ -9,6 +9,7 @@ import re
 import tempfile
 import threading
 import time
+import urllib.error
 import urllib.parse
 import urllib.request
 from http.client import HTTPException
@@ -104,6 +105,7 @@ class Chat:
         self._verify_changes()
         self._verify_watches()
         self._verify_erasure_notice()
+        self._verify_mentions_and_clearing()
         with tempfile.TemporaryDirectory(prefix="magpie-outer-") as backups:
             ctl(self.magpie, self.nodes[0], "backup", backups, "--per-partition")
         self._check_arrival("the online device", lambda: texts_of(self.stays.got), self.texts)
@@ -149,6 +151,20 @@ class Chat:
         for node in self.nodes:
             *_, previous, notice = history(node, node.token, WATCHED)
             check(previous["id"] != erased and f"message:{erased}" in json.dumps(notice), f"after an erasure, {node.name} has {previous} and {notice}")
+
+    def _verify_mentions_and_clearing(self):
+        """Both have no effect before data format 7, on a node of either release."""
+        for node in self.nodes:
+            is_enabled = int((node.directory / "FORMAT").read_text()) >= 7
+            mention = api(node, "POST", "/publish", {"topic": WATCHED, "user_properties": {"magpie-mention": "eve"}})["id"]
+            [before] = api(node, "GET", "/users/eve/chats")["chats"]
+            try:
+                api(node, "PUT", f"/users/eve/chats/{urllib.parse.quote(WATCHED, safe='')}", {"clear": mention})
+            except urllib.error.HTTPError as error:
+                check(not is_enabled and error.code in (400, 409), f"{node.name} answers a clear with {error}")
+            [after] = api(node, "GET", "/users/eve/chats")["chats"]
+            found = before.get("mentions", 0), after["newest"] is None
+            check(found == (int(is_enabled), is_enabled), f"around a clear, {node.name} lists {before} and {after}")
 
     def _verify_amendments(self, node):
         wait_until("the scheduled messages are published or cancelled", WITHIN_S, lambda: not api(node, "GET", "/delayed")["messages"], every=0.2)
