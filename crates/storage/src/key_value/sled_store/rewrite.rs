@@ -34,8 +34,9 @@ const LEFT_BYTES: u64 = 96 << 20;
 /// Rows are copied in batches of at most about this size. sled holds up the readers of all databases for each.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_KEYS: usize = 512;
-/// A smaller copy is read in a moment, whereas each opening overwrites the rest of its segment.
-const SMALL_BYTES: u64 = 2 << 20;
+/// A copy of these live bytes fits into about one segment. It is read in a moment, whereas each
+/// opening overwrites the rest of that segment.
+const SMALL_BYTES: u64 = 4 << 20;
 /// A row is looked up once for each so many of its bytes.
 const BYTES_PER_ACCESS: usize = 512;
 /// Changes that wait for the copy.
