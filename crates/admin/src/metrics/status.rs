@@ -147,7 +147,8 @@ fn report(status: &Status) {
             gauge!(metric, "group" => Arc::clone(&name)).set(value as f64);
         };
         set("magpie_raft_term", group.term);
-        set("magpie_raft_log_held_bytes", group.log_held_bytes);
+        gauge!("magpie_raft_log_held_bytes", "group" => Arc::clone(&name))
+            .set(group.log_held_bytes as f64);
         set("magpie_raft_leading", u64::from(group.leading));
         set("magpie_raft_has_leader", u64::from(group.leader.is_some()));
         gauge!("magpie_raft_has_quorum", "group" => Arc::clone(&name))
