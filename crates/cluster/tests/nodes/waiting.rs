@@ -18,8 +18,8 @@ use crate::node::{Node, PATIENCE, calm, nodes_without_tails as nodes, restart};
 /// Publishes messages to one topic each, in batches, and waits until they are committed.
 async fn publish(node: &Node, messages: &[(String, String)]) {
     let client = ClientId(Text::from_static("publisher"));
-    let mut waiting = Vec::new();
     for batch in messages.chunks(200) {
+        let mut waiting = Vec::new();
         let mut by_partition = std::collections::BTreeMap::<PartitionId, EncodedRecords>::new();
         for (topic, payload) in batch {
             let message = Message {
@@ -57,10 +57,10 @@ async fn publish(node: &Node, messages: &[(String, String)]) {
             node.cluster.submit(partition, submission).await.unwrap();
             waiting.push(outcome);
         }
-    }
-    for outcome in waiting {
-        let outcome = timeout(PATIENCE, outcome).await.expect("in time").unwrap();
-        assert!(matches!(outcome, Submitted::Committed(_)), "{outcome:?}");
+        for outcome in waiting {
+            let outcome = timeout(PATIENCE, outcome).await.expect("in time").unwrap();
+            assert!(matches!(outcome, Submitted::Committed(_)), "{outcome:?}");
+        }
     }
 }
 
