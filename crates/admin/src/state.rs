@@ -45,7 +45,7 @@ pub(crate) struct State {
     pub(crate) drain: Drain,
     /// Limits how many passwords are hashed at once.
     pub(crate) hashing: Semaphore,
-    /// When the next page of a dump may be read. It is locked while one is.
+    /// When the next page of a dump may be read. It is locked during a page's turn.
     pub(crate) next_dump_page: tokio::sync::Mutex<tokio::time::Instant>,
     /// The last day of the cluster.
     pub(crate) traffic: Traffic,

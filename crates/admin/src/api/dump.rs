@@ -5,6 +5,7 @@
 
 mod cursor;
 mod line;
+mod pace;
 mod read;
 mod subject;
 
@@ -17,7 +18,7 @@ use magpie_cluster::{Cluster, Error};
 use magpie_state::control::Requirement;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::Instant;
 
 use self::cursor::Cursor;
 use self::line::Line;
@@ -33,10 +34,6 @@ use crate::state::SharedState;
 pub const DUMP_LINES_MAX: usize = 1000;
 /// A page that has found nothing in this time is returned empty.
 const SEARCH_FOR: Duration = Duration::from_millis(200);
-/// The longest pause after a page. A page that took longer has mostly waited for another node.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The longest wait for the pages of other dumps.
-const TURN_WITHIN: Duration = Duration::from_secs(4);
 const BUSY: &str = "this node is busy with other dumps: retry later";
 
 // A POST, because a cursor holds a topic name, which can be too long for a URL. Every page is
@@ -114,15 +111,9 @@ async fn dump(
     };
     let limit = page::limit(request.limit, DUMP_LINES_MAX);
 
-    // All dumps together take at most half of the time of one thread.
-    let turn = timeout(TURN_WITHIN, state.next_dump_page.lock()).await;
-    let mut next_page = turn.map_err(|_| ApiError::unavailable(&BUSY))?;
-    sleep_until(*next_page).await;
-    let began = Instant::now();
-    let page = read_page(cluster, &subject, cursor, limit).await;
-    *next_page = Instant::now() + began.elapsed().min(PAUSE_MAX);
-
-    let page = page?;
+    let read = read_page(cluster, &subject, cursor, limit);
+    let page = pace::in_turn(&state.next_dump_page, read).await;
+    let page = page.ok_or_else(|| ApiError::unavailable(&BUSY))??;
     let details = json!({
         "user": request.user,
         "topic": request.topic,
