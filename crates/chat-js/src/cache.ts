@@ -3,12 +3,17 @@
 import { type ChatSummary, Copy } from './copy.js';
 import type { ListPage } from './protocol.js';
 
+/** The clocks of the nodes may differ by this much. */
+const SKEW_MAX_MS = 5000;
+
 export class Cache {
   readonly copies = new Map<string, Copy>();
   /** The `since` of the next list. */
   sync: string | undefined;
   /** When the oldest part was fetched, in Unix milliseconds. */
   created = Infinity;
+  /** The broker's clock minus the device's, as of the last list. */
+  skew = 0;
 
   constructor(readonly user: string) {}
 
@@ -16,6 +21,11 @@ export class Cache {
   get summaries(): ChatSummary[] {
     const timeOf = ({ data }: Copy): number => data.newest[0]?.time ?? data.time;
     return [...this.copies.values()].sort((a, b) => timeOf(b) - timeOf(a)).map((copy) => copy.summary);
+  }
+
+  /** Whether a fast clock has removed messages that have not expired at the broker's time. */
+  hasExpiredEarly(now = Infinity): boolean {
+    return [...this.copies.values()].some(({ data }) => (data.expired ?? 0) > now + SKEW_MAX_MS);
   }
 
   /** Takes all pages of a list that was requested with `sync`. Returns the topics that have changed. */
@@ -43,10 +53,14 @@ export class Cache {
       }
       // A new object tells that the pages on their way belong to the old one.
       const copy = Copy.of(this.user, row, time);
-      if (isSame) copy.mark(known.data.unsent);
+      if (isSame) {
+        copy.mark(known.unsent);
+        if (known.wanted > 0) copy.outdated = known.entries;
+      }
       this.copies.set(row.topic, copy);
     }
     this.sync = pages.at(-1)?.sync ?? undefined;
+    this.skew = (pages.at(-1)?.now_ms ?? now) - now;
     return changed;
   }
 }

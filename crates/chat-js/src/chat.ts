@@ -1,10 +1,12 @@
 // One chat as the application sees it. It requests the pages that its copy needs, sends its markers, and watches its members.
 
+import { toBase64 } from './bytes.js';
+import type { Cache } from './cache.js';
 import { type Copy, PAGE } from './copy.js';
 import { ChatError } from './errors.js';
-import { byteLength, type Link } from './link.js';
+import { byteLength, type Link, type Publication } from './link.js';
 import type { Outbox, Outgoing, Sending } from './outbox.js';
-import { DELETES, EDITS, type Page, type PageRequest, type Properties, QUIET, REACTS_OFF, REACTS_TO, REPLIES_TO } from './protocol.js';
+import { DELETES, EDITS, later, type Marks, MENTIONS_MAX, type Page, type PageRequest, type Properties, QUIET, REACTS_OFF, REACTS_TO, REPLIES_TO } from './protocol.js';
 import type { Member } from './roster.js';
 import { Derived, type State } from './state.js';
 import { Alarm } from './time.js';
@@ -15,9 +17,13 @@ const TYPING_EVERY_MS = 3000;
 /** The broker closes the connection beyond 256 user properties. */
 const PROPERTIES_MAX = 200;
 
+export type Payload = string | Uint8Array;
+
 export interface SendOptions {
   /** The id of the message that this one answers. */
   readonly replyTo?: string;
+  /** Up to 50 user names. A mention counts in that member's chat list, and causes a push despite a mute. */
+  readonly mentions?: readonly string[];
   /** User properties, for example of an attachment. */
   readonly properties?: Properties;
   /** The message disappears this many seconds after its publication. */
@@ -47,8 +53,8 @@ export interface Chat {
   /** The members that have `receipts`. The client watches the chat while this has a subscriber, which the broker allows for 16 chats. */
   readonly members: State<readonly Member[]>;
   readonly status: State<ChatStatus>;
-  send(text: string, options?: SendOptions): Promise<Sending>;
-  edit(id: string, text: string): Promise<Sending>;
+  send(payload: Payload, options?: SendOptions): Promise<Sending>;
+  edit(id: string, payload: Payload): Promise<Sending>;
   delete(id: string): Promise<Sending>;
   /** Adds the user's reaction, or with `false` takes it back. */
   react(id: string, emoji: string, isOn?: boolean): Promise<Sending>;
@@ -58,6 +64,8 @@ export interface Chat {
   markRead(id?: string): void;
   /** Mutes push notifications until a time in Unix milliseconds, or with null unmutes. */
   mute(until: number | null): void;
+  /** Hides the messages that this device knows of, and all before them, on every device of this user. It cannot be undone. */
+  clear(): void;
   /** Tells the other members that the user is typing. Call it at every key. */
   typing(): void;
 }
@@ -65,6 +73,9 @@ export interface Chat {
 /** What a chat needs of its client. */
 export interface Host {
   readonly outbox: Outbox;
+  readonly cache: Cache;
+  /** Called after each `update` of a chat. The optional modules build on this. */
+  readonly observers: Set<(chat: ChatHandle) => void>;
   /** Aborted when the client closes. */
   readonly signal: AbortSignal;
   /** The connection, once it has the chat list. */
@@ -76,29 +87,31 @@ export interface Host {
 }
 
 export class ChatHandle implements Chat {
+  /** Vue wraps no object with a tag in a proxy, which would break the private fields. */
+  readonly [Symbol.toStringTag] = 'Chat';
   readonly messages: Derived<readonly Message[]>;
   readonly outbox: Derived<readonly Outgoing[]>;
   readonly members: State<readonly Member[]>;
   readonly status: Derived<ChatStatus>;
   readonly watch: Watch;
-  readonly #host: Host;
   readonly #expiry: Alarm;
   /** After a long time offline, hundreds of closed chats may catch up. */
   readonly #priority = { canWait: (): boolean => this.#wanted === 0 };
   #wanted = 0;
   #loading?: Promise<void>;
-  #isMarking = false;
   /** A refused page is not requested again for the same connection and copy, except by `loadOlder`. */
   #refusal?: { link: Link; copy: Copy; error: ChatError };
-  #refusedMark?: { copy: Copy; error: ChatError };
+  #refusedMark?: { copy?: Copy; error: ChatError };
   #typedAt = -Infinity;
 
   constructor(
     readonly topic: string,
-    host: Host,
+    readonly host: Host,
   ) {
-    this.#host = host;
-    this.#expiry = new Alarm(host.signal, () => this.#change((copy) => copy.expire(Date.now())));
+    this.#expiry = new Alarm(host.signal, () => {
+      this.#copy?.expire(Date.now() + host.cache.skew);
+      host.changed(topic);
+    });
     this.watch = new Watch(topic, host, () => this.status.invalidate());
     this.members = this.watch.members;
     this.outbox = new Derived<readonly Outgoing[]>(() => host.outbox.list(topic));
@@ -115,8 +128,8 @@ export class ChatHandle implements Chat {
     }));
   }
 
-  async send(text: string, options?: SendOptions): Promise<Sending> {
-    const { replyTo, properties = {}, expiresIn } = options ?? {};
+  async send(payload: Payload, options?: SendOptions): Promise<Sending> {
+    const { replyTo, properties = {}, mentions = [], expiresIn } = options ?? {};
     const pairs = Object.entries(properties ?? {});
     const isValid = ([name, value]: [string, unknown]): boolean => isMqttString(name) && isMqttString(value) && !isReserved(name);
     if (typeof properties !== 'object' || pairs.length > PROPERTIES_MAX || !pairs.every(isValid)) {
@@ -125,24 +138,27 @@ export class ChatHandle implements Chat {
     if (expiresIn !== undefined && !(Number.isInteger(expiresIn) && expiresIn > 0 && expiresIn < 2 ** 32)) {
       throw new ChatError('bad_request', 'expiresIn must be a positive whole number of seconds');
     }
-    return this.#enqueue(text, { ...properties, ...(replyTo && { [REPLIES_TO]: checked(replyTo) }) }, expiresIn);
+    if (!Array.isArray(mentions) || mentions.length > MENTIONS_MAX || !mentions.every(isMqttString)) {
+      throw new ChatError('bad_request', `mentions takes up to ${MENTIONS_MAX} strings`);
+    }
+    return this.enqueue(payload, { ...properties, ...(replyTo && { [REPLIES_TO]: checked(replyTo) }) }, { expiresIn, mentions: [...mentions] });
   }
 
-  async edit(id: string, text: string): Promise<Sending> {
-    return this.#enqueue(text, { [EDITS]: checked(id) });
+  async edit(id: string, payload: Payload): Promise<Sending> {
+    return this.enqueue(payload, { [EDITS]: checked(id) });
   }
 
   async delete(id: string): Promise<Sending> {
-    return this.#enqueue('', { [DELETES]: checked(id) });
+    return this.enqueue('', { [DELETES]: checked(id) });
   }
 
   async react(id: string, emoji: string, isOn = true): Promise<Sending> {
-    return this.#enqueue(emoji, { [REACTS_TO]: checked(id), [QUIET]: '1', ...(!isOn && { [REACTS_OFF]: '1' }) });
+    return this.enqueue(emoji, { [REACTS_TO]: checked(id), [QUIET]: '1', ...(!isOn && { [REACTS_OFF]: '1' }) });
   }
 
   async loadOlder(): Promise<void> {
-    const link = this.#host.link();
-    if (!link) throw new ChatError(this.#host.signal.aborted ? 'closed' : 'offline', 'older messages need a connection');
+    const link = this.host.link();
+    if (!link) throw new ChatError(this.host.signal.aborted ? 'closed' : 'offline', 'older messages need a connection');
     if (!this.#copy) throw new ChatError('not_authorized', `the user is no member of ${this.topic}`);
     this.#refusal = undefined;
     this.#want(this.#copy.entries.filter(isVisible).length + PAGE);
@@ -152,41 +168,61 @@ export class ChatHandle implements Chat {
   }
 
   markRead(id = this.#copy?.entries.findLast(isVisible)?.id): void {
-    const copy = this.#copy;
-    if (!copy || id === undefined || checked(id) <= copy.data.read) return;
-    if (id > copy.position) throw new ChatError('bad_request', `${id} is not the id of a message in ${this.topic}`);
-    this.#change(() => copy.mark({ read: id }));
+    const known = later(this.#copy?.data.read ?? '', this.host.outbox.marks(this.topic).read);
+    if (id !== undefined && checked(id) > known) this.host.outbox.mark(this.topic, { read: id });
+  }
+
+  clear(): void {
+    const clear = this.#copy?.data.latest;
+    if (clear) this.host.outbox.mark(this.topic, { clear });
   }
 
   mute(until: number | null): void {
     if (until !== null && !(Number.isSafeInteger(until) && until >= 0)) throw new ChatError('bad_request', 'mute takes a time in Unix milliseconds, or null');
-    this.#change((copy) => copy.mark({ muted_until_ms: until }));
+    this.host.outbox.mark(this.topic, { muted_until_ms: until });
   }
 
   typing(): void {
     if (Math.abs(Date.now() - this.#typedAt) < TYPING_EVERY_MS) return;
     this.#typedAt = Date.now();
-    this.#host.link()?.notify(`$chats/${this.topic}`, { typing: true });
+    this.host.link()?.notify(`$chats/${this.topic}`, { typing: true });
   }
 
   /** The client calls this after every change of the copy, the outbox or the connection. */
   update(): void {
-    const [link, copy] = [this.#host.link(), this.#copy];
+    const [link, copy] = [this.host.link(), this.#copy];
     if (this.#refusal && (this.#refusal.copy !== copy || this.#refusal.link !== link)) this.#refusal = undefined;
     if (this.#refusedMark?.copy !== copy) this.#refusedMark = undefined;
-    if (copy) copy.wanted = this.#wanted;
-    if (link && copy) {
-      const request = this.#loading || this.#refusal ? undefined : copy.nextRequest;
-      if (request) this.#loading = this.#load(link, copy, request);
-      if (!this.#isMarking && Object.keys(copy.data.unsent).length > 0) void this.#sendMarks(link, copy);
+    if (copy) {
+      copy.wanted = this.#wanted;
+      copy.mark(this.host.outbox.marks(this.topic));
+      const request = copy.nextRequest;
+      if (link && request && !this.#refusal) this.#loading ??= this.#load(link, copy, request);
     }
-    this.#expiry.set(copy?.nextExpiry ?? Infinity);
+    this.#expiry.set((copy?.nextExpiry ?? Infinity) - this.host.cache.skew);
     this.watch.update();
     for (const state of [this.messages, this.outbox, this.status]) state.invalidate();
+    for (const observe of this.host.observers) observe(this);
+  }
+
+  /** Rejects only if the connection ends. */
+  async sendMarks(link: Link, marks: Marks): Promise<void> {
+    const copy = this.#copy;
+    try {
+      const { read } = await link.request<Marks>(`$chats/${this.topic}`, marks, { ...this.#priority, isMarker: !!marks.read });
+      copy?.takeMarks({ read });
+      this.#refusedMark = undefined;
+      // A list that was on its way may have the earlier mute.
+      if (!marks.read) this.host.refresh();
+    } catch (error) {
+      if (!link.isRefusal(error)) throw error;
+      this.#refusedMark = { copy, error: error as ChatError };
+      if (marks.clear) delete copy?.data.cleared;
+    }
   }
 
   get #copy(): Copy | undefined {
-    return this.#host.copy(this.topic);
+    return this.host.copy(this.topic);
   }
 
   #throwRefusal(): void {
@@ -198,16 +234,12 @@ export class ChatHandle implements Chat {
     this.update();
   }
 
-  #change(apply: (copy: Copy) => void): void {
-    if (this.#copy) apply(this.#copy);
-    this.#host.changed(this.topic);
-  }
-
-  #enqueue(text: string, properties: Properties, expiresIn?: number): Promise<Sending> {
-    if (typeof text !== 'string') throw new ChatError('bad_request', 'a text must be a string');
+  enqueue(payload: Payload, properties: Properties, options?: Partial<Publication>): Promise<Sending> {
+    if (typeof payload !== 'string' && !(payload instanceof Uint8Array)) throw new ChatError('bad_request', 'a text must be a string or a Uint8Array');
+    const content = typeof payload === 'string' ? { text: payload } : { text: '', base64: toBase64(payload) };
     // The message ends the typing at its receivers, so the next key must tell them again.
     this.#typedAt = -Infinity;
-    return this.#host.outbox.add({ topic: this.topic, text, properties, expiresIn });
+    return this.host.outbox.add({ topic: this.topic, properties, ...content, ...options });
   }
 
   async #load(link: Link, copy: Copy, request: PageRequest): Promise<void> {
@@ -221,30 +253,11 @@ export class ChatHandle implements Chat {
       }
     }
     this.#loading = undefined;
-    this.#host.changed(this.topic);
-  }
-
-  /** One request is on its way at a time, and the next has the latest of all marks since. */
-  async #sendMarks(link: Link, copy: Copy): Promise<void> {
-    const marks = copy.data.unsent;
-    const isMute = 'muted_until_ms' in marks;
-    this.#isMarking = true;
-    try {
-      await link.request(`$chats/${this.topic}`, marks, { ...this.#priority, isMarker: !isMute });
-      this.#refusedMark = undefined;
-      // A list that was on its way may have the earlier mute.
-      if (isMute) this.#host.refresh();
-    } catch (error) {
-      if (!(error instanceof ChatError)) throw error;
-      if (link.isRefusal(error)) this.#refusedMark = { copy, error };
-    }
-    this.#isMarking = false;
-    if (link.isOpen && copy.data.unsent === marks) copy.data.unsent = {};
-    this.#host.changed(this.topic);
+    this.host.changed(this.topic);
   }
 }
 
-function checked(id: unknown): string {
+export function checked(id: unknown): string {
   if (typeof id === 'string' && /^\w{20}$/.test(id)) return id;
   throw new ChatError('bad_request', `${String(id).slice(0, 40)} is not a message id`);
 }

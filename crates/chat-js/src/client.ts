@@ -12,13 +12,18 @@ import type { Entry, Notice } from './protocol.js';
 import { Session } from './session.js';
 import { Derived, type State } from './state.js';
 import { memoryStore, type Store } from './store.js';
-import { Alarm } from './time.js';
+import { Alarm, sleep } from './time.js';
 import { isVisible } from './timeline.js';
 
 const MAX_AGE_MS = 30 * 24 * 3600_000;
 /** The first part of every key in the store. It changes with the form of the records. */
 const FORMAT = 1;
 const STRANGERS_MAX = 1000;
+const TICK_MS = 2000;
+/** A tick that is this early or late means that the device has slept, or that its clock was set. */
+const JUMP_MS = 5000;
+/** How long `pause` and `close` wait for the broker to confirm the outbox. */
+const DRAIN_WITHIN_MS = 2000;
 
 export interface Options extends Access {
   /** By default in memory. */
@@ -28,8 +33,8 @@ export interface Options extends Access {
 }
 
 export interface Status {
-  /** `online` begins when the chat list is current. The client reconnects until it is closed. */
-  readonly state: 'connecting' | 'online' | 'offline' | 'closed';
+  /** `online` begins when the chat list is current. The client reconnects until it is paused or closed. */
+  readonly state: 'connecting' | 'online' | 'offline' | 'paused' | 'closed';
   /** Why it is offline, or else why the store has failed. */
   readonly error: ChatError | undefined;
 }
@@ -49,9 +54,11 @@ export interface Client {
   retry(key: string): void;
   /** Removes a message from the outbox. One that has not failed may be published nevertheless. */
   discard(key: string): void;
-  /** Tries to connect now if the client is offline, for example when the application returns to the foreground. */
+  /** Ends a pause, connects now, or checks that the open connection works. Call it when the application returns to the foreground. */
   reconnect(): void;
-  /** The outbox stays in the store, for the next client. */
+  /** Disconnects until `reconnect`, so that push notifications begin at once. The outbox first gets up to two seconds. */
+  pause(): Promise<void>;
+  /** Like `pause`, but final. The rest of the outbox stays in the store, for the next client. */
   close(): Promise<void>;
 }
 
@@ -66,6 +73,8 @@ export async function connect(options: Options): Promise<Client> {
   if (typeof getToken !== 'function') throw new ChatError('bad_request', 'getToken must be a function that returns a token or a password');
   if (!store?.onClear) throw new ChatError('bad_request', 'store must be a Store, such as memoryStore()');
   if (!(maxAge >= 1000)) throw new ChatError('bad_request', 'maxAge must be at least 1,000 milliseconds');
+  const missing = ['TextEncoder', 'AbortController', 'atob'].filter((name) => !(name in globalThis));
+  if (missing.length > 0) throw new ChatError('bad_request', `the client needs a polyfill for ${missing.join()}`);
   const client = new ChatClient({ ...options, maxAge, store });
   try {
     await client.start();
@@ -76,7 +85,9 @@ export async function connect(options: Options): Promise<Client> {
   return client;
 }
 
-class ChatClient implements Client {
+export class ChatClient implements Client {
+  /** For Vue, as in `ChatHandle`. */
+  readonly [Symbol.toStringTag] = 'Client';
   readonly user: string;
   readonly status = new Derived<Status>(() => ({ state: this.#state, error: this.#offlineError ?? this.#storeError }));
   readonly chats = new Derived<readonly ChatSummary[]>(() => this.#cache.summaries);
@@ -86,7 +97,7 @@ class ChatClient implements Client {
   readonly #mirror: Mirror;
   readonly #outbox: Outbox;
   readonly #dialer: Dialer;
-  readonly #host: Host;
+  readonly host: Host;
   readonly #handles = new Map<string, ChatHandle>();
   /** Topics that have sent this connection a message, and have caused a list already. A membership with a wildcard has no row. */
   readonly #strangers = new Set<string>();
@@ -99,6 +110,10 @@ class ChatClient implements Client {
   #storeError?: ChatError;
   #session?: Session;
   #link?: Link;
+  /** Aborted at a pause. */
+  #running?: AbortController;
+  /** Set while a pause waits for the outbox. */
+  #draining?: AbortController;
 
   constructor(options: Options & { store: Store; maxAge: number }) {
     const { user, store } = options;
@@ -109,6 +124,8 @@ class ChatClient implements Client {
     };
     const stop = (): void => {
       void this.close();
+      this.#running?.abort();
+      this.#draining?.abort();
       this.#locks.abort();
     };
     store.onClear(stop, this.#locks.signal);
@@ -119,14 +136,17 @@ class ChatClient implements Client {
     this.#outbox = new Outbox({
       user,
       store,
-      prefix: `${prefix}outbox/`,
+      prefix: `${prefix}outbox`,
       signal: this.#locks.signal,
       position: (topic) => this.#cache.copies.get(topic)?.position,
-      changed: (topic) => this.#show(topic),
+      changed: (topic) => this.#changed([topic]),
+      sendMarks: (link, topic, marks) => this.chat(topic).sendMarks(link, marks),
       report,
     });
-    this.#host = {
+    this.host = {
       outbox: this.#outbox,
+      cache: this.#cache,
+      observers: new Set(),
       signal: this.#connection.signal,
       link: () => (this.#link?.isOpen ? this.#link : undefined),
       copy: (topic) => this.#cache.copies.get(topic),
@@ -148,6 +168,7 @@ class ChatClient implements Client {
 
   async start(): Promise<void> {
     await Promise.all([this.#mirror.start(), this.#outbox.start()]);
+    for (const [topic, copy] of this.#cache.copies) this.#outbox.mark(topic, copy.data.unsent);
     const now = Date.now();
     if (now - this.#cache.created >= this.#maxAge) this.#dropCache();
     for (const [topic, copy] of this.#cache.copies) {
@@ -158,7 +179,7 @@ class ChatClient implements Client {
       this.#show(topic);
     }
     this.#aging.set(this.#cache.created + this.#maxAge);
-    void this.#dialer.run(this.#connection.signal);
+    this.reconnect();
   }
 
   chat(topic: string): ChatHandle {
@@ -168,7 +189,7 @@ class ChatClient implements Client {
     if (!isMqttString(topic) || !/^[^$#+][^#+]*$/.test(topic)) {
       throw new ChatError('bad_request', `${JSON.stringify(topic)} is not the topic of a chat: it must not be empty, begin with $, or contain + or #`);
     }
-    this.#handles.set(topic, (handle = new ChatHandle(topic, this.#host)));
+    this.#handles.set(topic, (handle = new ChatHandle(topic, this.host)));
     return handle;
   }
 
@@ -185,14 +206,44 @@ class ChatClient implements Client {
   }
 
   reconnect(): void {
-    this.#dialer.wake();
+    if (this.#state === 'closed') return;
+    this.#draining?.abort();
+    this.#draining = undefined;
+    if (this.#running) return this.#dialer.wake();
+    const { signal } = (this.#running = new AbortController());
+    this.#setState('connecting');
+    void this.#dialer.run(signal);
+    void this.#tick(signal);
+  }
+
+  async pause(): Promise<void> {
+    const draining = (this.#draining ??= new AbortController());
+    if (this.host.link() && !this.#outbox.isDrained) await sleep(DRAIN_WITHIN_MS, draining.signal);
+    if (this.#draining !== draining) return;
+    this.#running?.abort();
+    this.#running = undefined;
+    this.#setState('paused');
+    await Promise.all([this.#mirror.flush(), this.#outbox.saved]);
   }
 
   async close(): Promise<void> {
-    this.#connection.abort();
     this.#setState('closed');
-    await this.#mirror.flush();
+    this.#connection.abort();
+    await this.pause();
     this.#locks.abort();
+  }
+
+  async #tick(signal: AbortSignal): Promise<void> {
+    while (!signal.aborted) {
+      // A store does not announce the records of other tabs.
+      this.#outbox.claimOthers();
+      const due = Date.now() + TICK_MS;
+      await sleep(TICK_MS, signal);
+      if (Math.abs(Date.now() - due) < JUMP_MS) continue;
+      this.#dialer.wake();
+      // The list has the broker's time.
+      if (this.host.link()) this.#session?.refresh();
+    }
   }
 
   #takeLink(link: Link): void {
@@ -201,9 +252,8 @@ class ChatClient implements Client {
       this.#link = link;
       this.#aging.set(this.#cache.created + this.#maxAge);
       this.#changed(changed);
-      if (!isFirst) return;
-      this.#setState('online');
-      this.#outbox.connect(link);
+      if (link.isOpen) this.#setState('online');
+      if (isFirst) this.#outbox.connect(link);
     });
     this.#session = session;
     this.#strangers.clear();
@@ -215,7 +265,7 @@ class ChatClient implements Client {
     const copy = this.#cache.copies.get(topic);
     if (copy) {
       this.#strangers.delete(topic);
-      copy.takeLive(entry);
+      copy.takeLive({ ...entry, expires: entry.expires && entry.expires + this.#cache.skew });
       if (entry.sender && isVisible(entry)) this.#handles.get(topic)?.watch.takeMessage(entry.sender);
       this.#changed([topic]);
     } else if (!this.#strangers.has(topic) && this.#strangers.size < STRANGERS_MAX) {
@@ -244,7 +294,7 @@ class ChatClient implements Client {
   #dropCache(): void {
     this.#cache.sync = undefined;
     // Online, the list replaces the chats without a moment in which there are none.
-    if (this.#host.link()) return this.#session?.refresh();
+    if (this.host.link()) return this.#session?.refresh();
     const topics = [...this.#cache.copies.keys()];
     this.#cache.copies.clear();
     this.#cache.created = Infinity;
@@ -252,6 +302,7 @@ class ChatClient implements Client {
   }
 
   #setState(state: Status['state'], error?: ChatError): void {
+    if (this.#state === 'closed') return;
     const wasOnline = this.#state === 'online';
     this.#state = state;
     this.#offlineError = error;
@@ -261,6 +312,7 @@ class ChatClient implements Client {
 
   /** The copies of these chats have changed. */
   #changed(topics: Iterable<string>): void {
+    if (this.#draining && this.#outbox.isDrained) this.#draining.abort();
     if (this.#state === 'closed') return;
     this.#mirror.write(topics);
     for (const topic of topics) this.#show(topic);
@@ -268,7 +320,6 @@ class ChatClient implements Client {
   }
 
   #show(topic: string): void {
-    if (this.#state === 'closed') return;
     const copy = this.#cache.copies.get(topic);
     this.#outbox.confirm(topic, copy?.entries ?? [], copy && (copy.data.range?.cursor ?? copy.data.latest));
     this.chat(topic).update();

@@ -1,7 +1,7 @@
 // A device's copy of one chat: its row of the list, and one unbroken range of its history. It says which page it needs next, and has no I/O and no clock.
 
-import { type Entry, later, type Marks, type Page, type PageRequest, type Row, toEntry } from './protocol.js';
-import { isRemoval, isVisible, merge, type Message, newestOf, toMessages } from './timeline.js';
+import { type Entry, hasPayload, later, type Marks, type Page, type PageRequest, type Row, toEntry } from './protocol.js';
+import { isRemoval, isVisible, merge, type Message, newestOf, nextExpiry, toMessages, unexpired } from './timeline.js';
 
 /** Unread counts stop here. */
 export const COUNT_MAX = 99;
@@ -13,7 +13,7 @@ const KEPT = 100;
 const KEPT_OPEN = 1000;
 /** Bounds the edits, deletes and reactions of a range. */
 const ENTRIES_PER_MESSAGE = 20;
-/** A device that has missed more than this begins again with the newest page. */
+/** A closed chat that has missed more than this begins again with the newest page. An open one continues until its range is full. */
 const CATCH_UP = 200;
 
 /** A row of the chat list. */
@@ -23,6 +23,8 @@ export interface ChatSummary {
   readonly newest: Message | undefined;
   /** The messages of others after the marker, up to 99. */
   readonly unread: number;
+  /** How many of those mention the user. */
+  readonly mentions: number;
   /** Whether there may be more than `unread`. */
   readonly more: boolean;
   /** The marker: the user has read all messages up to this id. */
@@ -48,6 +50,7 @@ export interface CopyData {
   latest: string;
   read: string;
   unread: number;
+  mentions?: number;
   more: boolean;
   mutedUntil: number | undefined;
   /** The newest message and its edits. */
@@ -56,14 +59,22 @@ export interface CopyData {
   time: number;
   /** Whether `unread` or `newest` may be wrong until the range is long enough to correct them. */
   isUncertain: boolean;
-  /** The marker and the mute that the broker has not confirmed. */
-  unsent: Marks;
+  /** The user has cleared the chat up to this id, and the list has not replaced the copy yet. */
+  cleared?: string;
+  /** The latest time at which messages were removed for their expiry. */
+  expired?: number;
+  /** Only in the records of 0.5.0. The outbox now has these. */
+  unsent?: Marks;
   range?: Range;
 }
 
 export class Copy {
   /** The number of messages that the user wants to see, and 0 while the chat is closed. */
   wanted = 0;
+  /** The marks that the broker has not confirmed. */
+  unsent: Marks = {};
+  /** What an open chat shows while its range is fetched again, so that the screen changes only once. */
+  outdated?: readonly Entry[];
 
   constructor(
     readonly user: string,
@@ -72,8 +83,8 @@ export class Copy {
 
   static of(user: string, row: Row, time: number): Copy {
     const { topic, joined, scope } = row;
-    const empty = { latest: '', read: '', unread: 0, more: false, mutedUntil: undefined, newest: [], isUncertain: false, unsent: {} };
-    const copy = new Copy(user, { topic, joined, scope, time, ...empty });
+    // `takeRow` sets the other fields.
+    const copy = new Copy(user, { topic, joined, scope, time } as CopyData);
     copy.takeRow(row);
     return copy;
   }
@@ -81,7 +92,7 @@ export class Copy {
   /** The entries to show. A chat that was never opened has at least its newest message. */
   get entries(): readonly Entry[] {
     const { range, newest } = this.data;
-    return range?.entries.some(isVisible) ? range.entries : newest;
+    return this.uncleared(this.outdated ?? (range?.entries.some(isVisible) ? range.entries : newest));
   }
 
   get hasOlder(): boolean {
@@ -94,51 +105,55 @@ export class Copy {
   }
 
   get summary(): ChatSummary {
-    const { topic, newest, unread, more, read, mutedUntil } = this.data;
-    return { topic, newest: toMessages(newest)[0], unread, more, read, mutedUntil };
+    const { topic, newest, unread, mentions = 0, more, read, mutedUntil } = this.data;
+    return { topic, newest: toMessages(this.uncleared(newest))[0], unread, mentions, more, read, mutedUntil };
   }
 
   /** The time at which `expire` has something to do. */
   get nextExpiry(): number {
-    return [...this.data.newest, ...(this.data.range?.entries ?? [])].reduce((first, entry) => Math.min(first, entry.expires ?? Infinity), Infinity);
+    return nextExpiry([this.data.newest, this.data.range?.entries ?? [], this.outdated ?? []].flat());
   }
 
+  /** A tab of 0.5.0 needs `unsent`. */
   get stored(): CopyData {
-    return { ...this.data, range: this.data.range && trimmed(this.data.range, KEPT) };
+    return { ...this.data, unsent: {}, range: this.data.range && trimmed(this.data.range, KEPT) };
   }
 
   /** Takes a row with the same `joined` and `scope`. */
   takeRow(row: Row): void {
     const { data } = this;
     const newest = [row.newest, row.newest_edit].filter((message) => message !== null).map(toEntry);
-    const { read, unread, more } = row;
+    const { read, unread, mentions, more } = row;
     const known = data.read;
-    Object.assign(data, { latest: row.latest ?? '', read, unread, more, mutedUntil: row.muted_until_ms ?? undefined, newest, isUncertain: false });
+    Object.assign(data, { latest: row.latest ?? '', read, unread, mentions, more, mutedUntil: row.muted_until_ms ?? undefined, newest, isUncertain: false });
     // Without history, nothing tells what the device has missed.
     if (row.upto === null && !row.incomplete) data.range = undefined;
     // A range that costs no request keeps the messages that follow, so the chat can be opened offline.
-    if (!data.range && row.upto !== null && row.upto >= data.latest && !row.incomplete && newest.every((entry) => entry.text !== undefined)) {
+    if (!data.range && row.upto !== null && row.upto >= data.latest && !row.incomplete && newest.every(hasPayload)) {
       data.range = { entries: newest, cursor: row.upto, older: row.newest?.id ?? null };
     }
     // The answer to a later marker can overtake the list.
     this.takeMarks({ read: known });
   }
 
-  /** Takes the user's own marker or mute. */
-  mark(marks: Marks): void {
-    this.data.unsent = { ...this.data.unsent, ...marks };
+  /** Takes all of the user's own marks that the broker has not confirmed. */
+  mark(unsent: Marks): void {
+    this.unsent = unsent;
+    if (unsent.clear) this.data.cleared = unsent.clear;
     this.takeMarks({});
   }
 
   /** Takes a notice. The marks that are not confirmed yet take precedence. */
   takeMarks(marks: Marks): void {
-    const { data } = this;
-    const { muted_until_ms: mutedUntil } = { ...marks, ...data.unsent };
+    const { data, unsent } = this;
+    const { muted_until_ms: mutedUntil } = { ...marks, ...unsent };
     if (mutedUntil !== undefined) data.mutedUntil = mutedUntil || undefined;
-    const read = later(later(data.read, marks.read), data.unsent.read);
+    // An id that the device does not know yet may be a mistake, and the marker never moves back.
+    const own = later(unsent.read ?? '', unsent.clear);
+    const read = later(later(data.read, marks.read), own <= this.position ? own : '');
     if (read > data.read) {
       data.read = read;
-      if (read >= (data.newest[0]?.id ?? data.latest)) Object.assign(data, { unread: 0, more: false });
+      if (read >= (data.newest[0]?.id ?? data.latest)) Object.assign(data, { unread: 0, mentions: 0, more: false });
       else data.isUncertain = true;
     }
     this.#settle();
@@ -156,7 +171,12 @@ export class Copy {
     data.latest = entry.id;
     this.#replaceNewest(merge(data.newest, [entry]));
     data.isUncertain ||= isRemoval(entry) && data.unread > 0;
-    if (this.#isUnread(entry)) Object.assign(data, { unread: Math.min(data.unread + 1, COUNT_MAX), more: data.more || data.unread === COUNT_MAX });
+    if (this.#isUnread(entry)) {
+      const more = data.more || data.unread === COUNT_MAX;
+      // The oldest of the counted messages drops out, and may have been a mention.
+      data.isUncertain ||= more && !!data.mentions;
+      Object.assign(data, { unread: Math.min(data.unread + 1, COUNT_MAX), mentions: (data.mentions ?? 0) + this.#countMentions([entry]), more });
+    }
     this.#settle();
   }
 
@@ -183,7 +203,9 @@ export class Copy {
     } else if (request.before === range.older) {
       data.range = { ...range, entries, older: page.next };
     } else if (request.after === range.cursor) {
-      const isLost = page.gap || (page.next !== null && page.messages.length >= request.limit);
+      const isShown = this.wanted > 0 && range.entries.some(isVisible);
+      const isLost = page.gap || (page.next !== null && page.messages.length >= request.limit && (!isShown || this.#isFull({ ...range, entries })));
+      if (isLost && isShown) this.outdated ??= merge(range.entries, added.filter(isRemoval));
       data.range = isLost ? undefined : { ...range, entries, cursor: later(range.cursor, page.next ?? page.upto) };
       data.isUncertain ||= isLost;
     }
@@ -192,14 +214,16 @@ export class Copy {
 
   /** The broker has refused a page for good. */
   takeRefusal(request: PageRequest): void {
+    this.outdated = undefined;
     if (request.after) this.data.range = undefined;
   }
 
   expire(now: number): void {
     const { data } = this;
-    const kept = (entries: Entry[]): Entry[] => entries.filter((entry) => (entry.expires ?? Infinity) > now);
-    this.#replaceNewest(kept(data.newest));
-    data.range &&= { ...data.range, entries: kept(data.range.entries) };
+    this.#replaceNewest(unexpired(data.newest, now));
+    this.outdated &&= unexpired(this.outdated, now);
+    data.range &&= { ...data.range, entries: unexpired(data.range.entries, now) };
+    data.expired = Math.max(data.expired ?? 0, now);
     data.isUncertain ||= data.unread > 0;
     this.#settle();
   }
@@ -224,24 +248,34 @@ export class Copy {
     return isVisible(entry) && entry.id > this.data.read && entry.sender !== this.user;
   }
 
+  #countMentions(entries: readonly Entry[]): number {
+    return entries.filter((entry) => entry.mentions?.includes(this.user)).length;
+  }
+
+  uncleared(entries: readonly Entry[]): Entry[] {
+    return entries.filter((entry) => entry.id > (this.data.cleared ?? ''));
+  }
+
   /** Corrects the row from the range where that is possible, and bounds the range. */
   #settle(): void {
     const { data } = this;
     const { range } = data;
     if (!range) return;
     if (data.isUncertain && range.cursor >= data.latest) {
-      const unread = range.entries.filter((entry) => this.#isUnread(entry)).length;
+      const counted = range.entries.filter((entry) => this.#isUnread(entry));
+      const [unread, mentions] = [counted.length, this.#countMentions(counted.slice(-COUNT_MAX))];
       const reachesMarker = range.older === null || range.older <= data.read;
       const newest = newestOf(range.entries);
       const isComplete = range.older === null || (newest.length > 0 && (reachesMarker || unread > COUNT_MAX));
       if (isComplete || this.#isFull(range)) {
         // A page can be ahead of the live messages, which must not count again.
         data.latest = later(data.latest, range.entries.at(-1)?.id);
-        Object.assign(data, { unread: Math.min(unread, COUNT_MAX), more: !reachesMarker || unread > COUNT_MAX, isUncertain: false });
+        Object.assign(data, { unread: Math.min(unread, COUNT_MAX), mentions, more: !reachesMarker || unread > COUNT_MAX, isUncertain: false });
         if (isComplete || newest.length > 0) data.newest = newest;
       }
     }
     data.range = trimmed(range, this.#limit);
+    if (!this.nextRequest) this.outdated = undefined;
   }
 }
 

@@ -4,7 +4,7 @@ import type { IClientOptions } from 'mqtt';
 import { ChatError, toChatError } from './errors.js';
 import { Link, type Receiver } from './link.js';
 import { randomName } from './random.js';
-import { backoff, sleep } from './time.js';
+import { backoff, listenersOf, sleep, throwIfAborted } from './time.js';
 
 const TOKEN_WITHIN_MS = 30_000;
 /** A connection that has lasted this long resets the backoff. */
@@ -43,53 +43,58 @@ export class Dialer {
     this.#clientId = `${access.user}-${randomName()}`;
   }
 
+  /** Connects until the signal is aborted. It can then be called again. */
   async run(signal: AbortSignal): Promise<void> {
     const { urls } = this.#access;
     // Browsers report a change of the network long before a socket fails.
     globalThis.addEventListener?.('online', () => this.wake(), { signal });
     globalThis.addEventListener?.('offline', () => this.#link?.close(new ChatError('offline', 'the device is offline')), { signal });
-    signal.addEventListener('abort', () => {
+    listenersOf(signal).add(() => {
       this.#link?.close(new ChatError('closed', 'the client is closed'));
       this.wake();
     });
     let failures = 0;
     for (let turn = Math.floor(Math.random() * urls.length); !signal.aborted; turn++) {
       this.#pause = new AbortController();
+      const hadToken = this.#token !== undefined;
       const { reason, lasted } = await this.#dial(urls[turn % urls.length] ?? '', signal);
       if (signal.aborted) return;
-      if (reason.code === 'not_authorized') this.#token = undefined;
-      this.#events.lost(reason);
+      if (reason.code === 'not_authorized' || reason.code === 'token') this.#token = undefined;
+      // An old token has probably expired. If the cause is a ban, the next attempt reports it.
+      this.#events.lost(reason.code === 'not_authorized' && (hadToken || lasted >= 0) ? new ChatError('offline', reason.message) : reason);
       failures = lasted > STABLE_MS ? 0 : failures + 1;
       await sleep(backoff(Math.floor(failures / urls.length)), this.#pause.signal);
     }
   }
 
-  /** Ends the wait before the next attempt. */
+  /** Ends the wait before the next attempt, or checks the open connection. */
   wake(): void {
     this.#pause.abort();
+    void this.#link?.probe();
   }
 
-  /** Resolves when the connection has ended, with the milliseconds that it was open. */
+  /** Resolves when the connection has ended, with the milliseconds that it was open, or -1. */
   async #dial(url: string, signal: AbortSignal): Promise<{ reason: ChatError; lasted: number }> {
     const clientId = this.#events.clientId() ?? this.#clientId;
     if (clientId !== this.#clientId) this.#token = undefined;
     this.#clientId = clientId;
     try {
       const password = (this.#token ??= await this.#getToken(clientId, signal));
-      signal.throwIfAborted();
+      throwIfAborted(signal);
       const link = (this.#link = new Link(url, { ...this.#access.mqtt, clientId, username: this.#access.user, password }, this.#events));
       this.#events.dialing(link);
       await link.opened;
       const opened = Date.now();
       return { reason: await link.closed, lasted: Date.now() - opened };
     } catch (error) {
-      return { reason: toChatError(error, 'offline', url), lasted: 0 };
+      return { reason: toChatError(error, 'offline', url), lasted: -1 };
     }
   }
 
   async #getToken(clientId: string, signal: AbortSignal): Promise<string> {
     const done = new AbortController();
-    signal.addEventListener('abort', () => done.abort(), { signal: done.signal });
+    const end = (): void => done.abort();
+    listenersOf(signal).add(end);
     try {
       const timeout = sleep(TOKEN_WITHIN_MS, done.signal).then(() => Promise.reject(new Error('no result within 30 s')));
       timeout.catch(() => undefined);
@@ -99,7 +104,8 @@ export class Dialer {
     } catch (error) {
       throw toChatError(error, 'token', 'getToken has failed');
     } finally {
-      done.abort();
+      listenersOf(signal).delete(end);
+      end();
     }
   }
 }

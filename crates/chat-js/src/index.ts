@@ -1,6 +1,7 @@
-// The public interface. `timeline`, `copy`, `cache` and `roster` have the rules and no I/O; the other modules connect them to the broker and the store.
+// The main entry point. `timeline`, `copy`, `cache`, `roster` and `excerpt` have the rules and no I/O; the other modules connect them to the broker and the store.
 
-export type { Chat, ChatStatus, SendOptions } from './chat.js';
+export { bytesOf } from './bytes.js';
+export type { Chat, ChatStatus, Payload, SendOptions } from './chat.js';
 export { type Client, connect, type Options, type Status } from './client.js';
 export type { ChatSummary } from './copy.js';
 export { ChatError, type ErrorCode } from './errors.js';

@@ -1,7 +1,8 @@
 // The store of browsers: IndexedDB for the records, and Web Locks between tabs.
 
 import { ChatError } from './errors.js';
-import type { Store } from './store.js';
+import { memoryStore, type Store } from './store.js';
+import { listenersOf, throwIfAborted } from './time.js';
 
 const RECORDS = 'records';
 
@@ -10,7 +11,7 @@ export function indexedDbStore(name = 'magpiemq-chat'): Store {
   if (typeof indexedDB === 'undefined' || !navigator.locks) {
     throw new ChatError('storage', 'IndexedDB or Web Locks are missing: serve the page over HTTPS or from localhost, or use memoryStore()');
   }
-  const events = new EventTarget();
+  const { clear: announceClear, onClear } = memoryStore();
   let opened: Promise<IDBDatabase> | undefined;
   let clears = 0;
 
@@ -21,7 +22,7 @@ export function indexedDbStore(name = 'magpiemq-chat'): Store {
     // The deletion in `clear` waits until every tab has handled this.
     database.onversionchange = () => {
       clears++;
-      events.dispatchEvent(new Event('clear'));
+      void announceClear();
       opened = undefined;
       database.close();
     };
@@ -57,16 +58,16 @@ export function indexedDbStore(name = 'magpiemq-chat'): Store {
     lock: (lock, signal) =>
       new Promise((resolve, reject) => {
         const hold = (): Promise<unknown> => {
-          signal.throwIfAborted();
+          throwIfAborted(signal);
           resolve();
-          return new Promise((release) => signal.addEventListener('abort', release));
+          return new Promise<void>((release) => listenersOf(signal).add(release));
         };
         navigator.locks.request(`${name}/${lock}`, { signal }, hold).catch(reject);
       }),
     async clear() {
       await resultOf(indexedDB.deleteDatabase(name));
     },
-    onClear: (listener, signal) => events.addEventListener('clear', listener, { signal }),
+    onClear,
   };
 }
 

@@ -1,13 +1,15 @@
 // One MQTT connection. It never reconnects or resends, and it hides the peculiarities of MQTT.js.
 
 import mqtt, { type IClientOptions, type IConnackPacket, type IDisconnectPacket, type IPublishPacket, type MqttClient, type Packet } from 'mqtt';
+import { fromBase64, toUtf8 } from './bytes.js';
 import { ChatError, type ErrorCode, isTemporary } from './errors.js';
-import type { Entry, Notice, Properties } from './protocol.js';
+import { type Entry, MENTION, MENTIONS_MAX, type Notice, type Properties } from './protocol.js';
 import { backoff, sleep } from './time.js';
 
 const CONNECT_WITHIN_MS = 10_000;
 /** Answers come at QoS 0. Without one, the device cannot know what else it has missed, so it reconnects. */
 const ANSWER_WITHIN_MS = 60_000;
+const PONG_WITHIN_MS = 3000;
 /** Below the broker's default of 32 unanswered requests. */
 const IN_FLIGHT_MAX = 16;
 const WANTED = ['id', 'sender'];
@@ -20,12 +22,16 @@ const BAD_PACKET: Record<number, ErrorCode> = { 0x81: 'bad_request', 0x82: 'bad_
 export interface Publication {
   readonly topic: string;
   readonly text: string;
+  /** A binary payload, in place of the text. */
+  readonly base64?: string;
+  readonly mentions?: readonly string[];
   readonly properties: Properties;
   /** In seconds. */
   readonly expiresIn?: number;
 }
 
 export interface Receiver {
+  /** The entry's `expires` is by the device's clock. */
   message(topic: string, entry: Entry): void;
   notice(notice: Notice): void;
 }
@@ -65,6 +71,8 @@ export class Link {
   #packetMax = Infinity;
   #requests = 0;
   #blame?: ChatError;
+  #reason?: ChatError;
+  #packets = 0;
 
   constructor(url: string, options: IClientOptions & { clientId: string }, receiver: Receiver) {
     this.clientId = options.clientId;
@@ -72,6 +80,8 @@ export class Link {
     this.#client = mqtt.connect(url, {
       keepalive: 30,
       connectTimeout: CONNECT_WITHIN_MS,
+      // The default needs a `blob:` worker, which a Content Security Policy may forbid.
+      timerVariant: 'native',
       ...options,
       protocolVersion: 5,
       clean: true,
@@ -82,6 +92,7 @@ export class Link {
     });
     this.opened = this.#until((resolve) => this.#client.once('connect', () => resolve()));
     this.#client.on('packetreceive', (packet) => {
+      this.#packets++;
       if (packet.cmd === 'connack') this.#takeConnack(url, packet);
       // MQTT.js passes a successful PUBACK to no callback.
       if (packet.cmd === 'puback') this.#acks.set(packet.messageId, packet);
@@ -93,15 +104,25 @@ export class Link {
   }
 
   get isOpen(): boolean {
-    return !this.#end.signal.aborted;
+    return !this.#reason;
   }
 
   /** Rejects all that waits with this reason. */
   close(reason: ChatError): void {
     if (!this.isOpen) return;
-    this.#end.abort(reason);
+    this.#reason = reason;
+    this.#end.abort();
     for (const reject of this.#waiting) reject(reason);
     this.#client.end(true);
+  }
+
+  /** Closes the connection unless the broker responds soon. A socket can die unnoticed while the device sleeps. */
+  async probe(): Promise<void> {
+    const packets = this.#packets;
+    if (!this.isOpen || packets === 0) return;
+    this.#client.sendPing();
+    await sleep(PONG_WITHIN_MS, this.#end.signal);
+    if (this.#packets === packets) this.close(new ChatError('offline', 'no answer to a ping'));
   }
 
   /** Repeats the task while it fails for a temporary reason. */
@@ -113,13 +134,13 @@ export class Link {
         if (!isTemporary(error)) throw error;
       }
       await sleep(backoff(failures), this.#end.signal);
-      this.#end.signal.throwIfAborted();
+      if (!this.isOpen) throw this.#reason;
     }
   }
 
   /** Whether an error of `publish` concerns the message, and not merely the connection. */
   isRefusal(error: unknown): boolean {
-    return error !== this.#end.signal.reason;
+    return error !== this.#reason;
   }
 
   /** Publishes at QoS 1, and resolves with the id. A delete that finds nothing has none. */
@@ -170,16 +191,18 @@ export class Link {
   }
 
   async #publish(publication: Publication): Promise<string | undefined> {
-    const { topic, text, properties, expiresIn } = publication;
+    const { topic, text, base64, mentions = [], expiresIn } = publication;
+    const payload = base64 ? fromBase64(base64) : text;
+    const properties = { ...publication.properties, ...(mentions.length > 0 && { [MENTION]: [...mentions] }) };
     // The broker would close the connection.
-    const size = packetSize(publication);
+    const size = packetSize(topic, payload, properties, expiresIn);
     if (size > this.#packetMax) throw new ChatError('too_large', `the message has ${size} bytes, and the broker accepts ${this.#packetMax}`);
     const options = {
       ...(Object.keys(properties).length > 0 && { userProperties: properties }),
       ...(expiresIn !== undefined && { messageExpiryInterval: expiresIn }),
     };
     const { reasonCode = 0, properties: told } = await this.#until<Puback>((resolve) =>
-      this.#client.publish(topic, text, { qos: 1, properties: options }, (_error, packet) => {
+      this.#client.publish(topic, payload as Buffer, { qos: 1, properties: options }, (_error, packet) => {
         const ack = this.#acks.get(packet?.messageId);
         this.#acks.delete(packet?.messageId);
         if (ack) resolve(ack);
@@ -209,7 +232,7 @@ export class Link {
   /** A promise that the end of the connection rejects. */
   #until<T = void>(start: (resolve: (value: T) => void) => unknown): Promise<T> {
     return new Promise((resolve, reject) => {
-      if (!this.isOpen) throw this.#end.signal.reason;
+      if (!this.isOpen) throw this.#reason;
       this.#waiting.add(reject);
       start((value) => {
         this.#waiting.delete(reject);
@@ -241,7 +264,7 @@ export class Link {
   }
 
   #takePublish({ topic, payload, properties }: IPublishPacket, receiver: Receiver): void {
-    const text = decode(payload);
+    const text = decode(payload as Buffer);
     if (/^\$(chats|history)\//.test(topic)) {
       const body = parse(text);
       if (body?.event) receiver.notice(body as Notice);
@@ -251,26 +274,26 @@ export class Link {
     const { 'magpie-id': id, 'magpie-time': time, 'magpie-sender': sender, ...rest } = firstValues(properties?.userProperties);
     const remaining = properties?.messageExpiryInterval;
     const expires = remaining === undefined ? undefined : Date.now() + remaining * 1000;
+    const base64 = text === undefined ? payload.toString('base64') : undefined;
+    const mentions = [properties?.userProperties?.[MENTION] ?? []].flat().slice(0, MENTIONS_MAX);
     // A message without an id was published at QoS 0, and is not part of the chat's history.
-    if (id) receiver.message(topic, { id, time: Number(time), sender, text, properties: rest, expires });
+    if (id) receiver.message(topic, { id, time: Number(time), sender, text, base64, mentions, properties: rest, expires });
   }
 }
 
 const hex = (code: number): string => `0x${code.toString(16).toUpperCase()}`;
 
-export const byteLength = (text: string): number => new TextEncoder().encode(text).length;
+export const byteLength = (text: string): number => toUtf8(text).length;
 
 /** MQTT.js turns a repeated property into an array. */
 function firstValues(properties: Record<string, string | string[]> = {}): Properties {
   return Object.fromEntries(Object.entries(properties).map(([name, value]) => [name, [value].flat()[0] ?? '']));
 }
 
-function decode(payload: Uint8Array | string): string | undefined {
-  try {
-    return typeof payload === 'string' ? payload : new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(payload);
-  } catch {
-    return undefined;
-  }
+/** Undefined unless it is UTF-8. React Native has no `TextDecoder`. */
+function decode(payload: Buffer): string | undefined {
+  const text = payload.toString();
+  return text.includes('\ufffd') && toUtf8(text).some((byte, index) => byte !== payload[index]) ? undefined : text;
 }
 
 function parse(text = ''): Answer | null | undefined {
@@ -282,8 +305,9 @@ function parse(text = ''): Answer | null | undefined {
 }
 
 /** The size of a PUBLISH at QoS 1 (MQTT 5, section 3.3). */
-function packetSize({ topic, text, properties, expiresIn }: Publication): number {
+function packetSize(topic: string, payload: string | Uint8Array, properties: Record<string, string | string[]>, expiresIn?: number): number {
   const withLength = (size: number): number => size + [0, 2 ** 7, 2 ** 14, 2 ** 21].filter((bound) => size >= bound).length;
-  const propertyBytes = Object.entries(properties).reduce((sum, [name, value]) => sum + 5 + byteLength(name + value), expiresIn === undefined ? 0 : 5);
-  return 1 + withLength(2 + byteLength(topic) + 2 + withLength(propertyBytes) + byteLength(text));
+  const pairs = Object.entries(properties).flatMap(([name, values]) => [values].flat().map((value) => name + value));
+  const propertyBytes = pairs.reduce((sum, pair) => sum + 5 + byteLength(pair), expiresIn === undefined ? 0 : 5);
+  return 1 + withLength(2 + byteLength(topic) + 2 + withLength(propertyBytes) + (typeof payload === 'string' ? byteLength(payload) : payload.length));
 }

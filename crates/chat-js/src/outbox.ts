@@ -1,13 +1,14 @@
-// The messages, edits, deletes and reactions that the broker has not confirmed. Each is stored before it is sent, and published once.
+// The messages and marks that the broker has not confirmed. Each message is stored before it is sent, and published once.
 //
-// Each chat has a queue. A client owns its records under a lock, and adopts those of another client when that one's lock is free.
+// Each chat has a queue for messages, and one for marks. A client owns its records under a lock, and adopts those of another client when that one's lock is free.
 
 import { ChatError, type ErrorCode, toChatError } from './errors.js';
 import type { Link, Publication } from './link.js';
-import { DELETES, EDITS, type Entry, KEY, type Properties, REACTS_TO, REPLIES_TO } from './protocol.js';
+import { DELETES, EDITS, type Entry, KEY, type Marks, type Properties, QUIET, REACTS_TO, REPLIES_TO } from './protocol.js';
 import { randomName } from './random.js';
 import { type Attempt, findPublished } from './search.js';
 import type { Store } from './store.js';
+import { listenersOf, throwIfAborted } from './time.js';
 import { ownProperties } from './timeline.js';
 
 const OUTBOX_MAX = 1000;
@@ -15,10 +16,12 @@ const OUTBOX_MAX = 1000;
 export interface Outgoing {
   readonly key: string;
   readonly topic: string;
-  readonly kind: 'message' | 'edit' | 'delete' | 'reaction';
+  readonly kind: 'message' | 'edit' | 'delete' | 'reaction' | 'event';
   /** The id of the message that it edits, deletes, reacts to or answers. */
   readonly target: string | undefined;
   readonly text: string;
+  /** The payload of a binary message, whose text is empty. */
+  readonly base64?: string;
   readonly properties: Properties;
   /** When it was written, in Unix milliseconds. */
   readonly time: number;
@@ -37,6 +40,8 @@ interface Item extends Publication {
   readonly key: string;
   /** Increases within an outbox. */
   readonly time: number;
+  /** Set if the item is a request to `$chats/`. It has one mark, so that a refusal loses no other. */
+  readonly marks?: Marks;
   /** Set before the first PUBLISH. From then on, the message may have been published. */
   attempt?: Attempt;
   error?: { code: ErrorCode; message: string };
@@ -50,13 +55,18 @@ export interface Environment {
   /** An id of the chat that precedes all future messages. */
   position(topic: string): string | undefined;
   changed(topic: string): void;
+  /** Resolves when the broker has accepted or refused them, and rejects if the connection ends. */
+  sendMarks(link: Link, topic: string, marks: Marks): Promise<void>;
   /** Called after each write in the background, with its error if it has failed. */
   report(error?: unknown): void;
 }
 
 export class Outbox {
   readonly #environment: Environment;
-  readonly #owner = randomName();
+  /** The prefix of this outbox's records, and the name of its lock. */
+  readonly #owner: string;
+  /** Resolves when the writes so far have ended. */
+  saved?: Promise<unknown>;
   #items: Item[] = [];
   /** The ids of the items that are published, by key. They are no longer stored, and are shown until the chat has them. */
   readonly #published = new Map<string, string>();
@@ -68,25 +78,46 @@ export class Outbox {
 
   constructor(environment: Environment) {
     this.#environment = environment;
-    environment.signal.addEventListener('abort', () => {
+    // 0.5.0 reads only `outbox/`. It would publish marks and binary messages as empty texts.
+    this.#owner = `${environment.prefix}2/${randomName()}/`;
+    listenersOf(environment.signal).add(() => {
       for (const claim of this.#claims.values()) claim.abort();
       for (const { reject } of this.#promises.values()) reject(new ChatError('closed', 'the client is closed; the message stays in the store'));
     });
   }
 
   async start(): Promise<void> {
-    await this.#environment.store.lock(this.#prefixOf(this.#owner), this.#environment.signal);
+    await this.#environment.store.lock(this.#owner, this.#environment.signal);
   }
 
   /** Oldest first. */
   list(topic?: string): Outgoing[] {
-    return this.#items.filter((item) => (topic ?? item.topic) === item.topic).map(toOutgoing);
+    return this.#items.filter((item) => !item.marks && (topic ?? item.topic) === item.topic).map(toOutgoing);
   }
 
   /** The chat's edits, deletes and reactions as entries that follow all others, so that they show at once. */
   amendments(topic: string): Entry[] {
     const items = this.#items.filter((item) => item.topic === topic && !item.error && toOutgoing(item).kind !== 'message');
-    return items.map(({ time, text, properties }) => ({ id: `~${time}`, time, sender: this.#environment.user, text, properties, expires: undefined }));
+    return items.map((item) => ({ ...item, id: `~${item.time}`, sender: this.#environment.user, text: item.base64 ? undefined : item.text, expires: undefined }));
+  }
+
+  marks(topic: string): Marks {
+    return Object.assign({}, ...this.#items.filter((item) => item.topic === topic).map((item) => item.marks)) as Marks;
+  }
+
+  get isDrained(): boolean {
+    return this.#firsts.length === 0;
+  }
+
+  /** Replaces the chat's unsent marks of the same kind. */
+  mark(topic: string, marks: Marks = {}): void {
+    for (const [name, value] of Object.entries(marks)) {
+      const replaced = this.#items.filter((item) => item.topic === topic && item.marks && name in item.marks);
+      const item = this.#append({ topic, text: '', properties: {}, marks: { [name]: value } });
+      this.#saveLater(item);
+      for (const old of replaced) this.#remove(old, undefined);
+      this.#changed(item);
+    }
   }
 
   /** Idempotency keys belong to a client id, so a message whose outcome is unknown is resent under the id of its first attempt. */
@@ -96,15 +127,14 @@ export class Outbox {
   }
 
   async add(publication: Publication): Promise<Sending> {
-    if (this.#environment.signal.aborted) throw new ChatError('closed', 'the client is closed');
-    if (this.#items.length >= OUTBOX_MAX) throw new ChatError('outbox_full', `the outbox has ${OUTBOX_MAX} messages: wait, or discard the failed ones`);
+    throwIfAborted(this.#environment.signal);
+    if (this.#items.filter((item) => !item.marks).length >= OUTBOX_MAX) throw new ChatError('outbox_full', `the outbox has ${OUTBOX_MAX} messages: wait, or discard the failed ones`);
     // A tab that has closed may have left earlier messages.
     if (this.#items.length === 0) this.claimOthers();
-    const item: Item = { ...publication, key: randomName(), time: (this.#lastTime = Math.max(Date.now(), this.#lastTime + 1)) };
+    const item = this.#append(publication);
     const published = new Promise<string | undefined>((resolve, reject) => this.#promises.set(item.key, { resolve, reject }));
     // Most callers watch the outbox instead.
     published.catch(() => undefined);
-    this.#items.push(item);
     try {
       await this.#save(item);
     } catch (error) {
@@ -152,16 +182,22 @@ export class Outbox {
 
   async countStored(): Promise<number> {
     try {
-      return (await this.#environment.store.load(this.#environment.prefix)).size;
+      return [...(await this.#environment.store.load(this.#environment.prefix)).values()].filter((item) => !(item as Item).marks).length;
     } catch (error) {
       throw toChatError(error, 'storage', 'cannot read the store');
     }
   }
 
-  /** The next item of each chat. */
+  #append(content: Omit<Item, 'key' | 'time'>): Item {
+    const item = { ...content, key: randomName(), time: (this.#lastTime = Math.max(Date.now(), this.#lastTime + 1)) };
+    this.#items.push(item);
+    return item;
+  }
+
+  /** The next item of each queue. */
   get #firsts(): Item[] {
     const waiting = this.#items.filter((item) => !item.error && !this.#published.has(item.key));
-    return [...new Map(waiting.toReversed().map((item) => [item.topic, item])).values()].reverse();
+    return [...new Map(waiting.reverse().map((item) => [queueOf(item), item])).values()].reverse();
   }
 
   #sendAll(): void {
@@ -172,15 +208,19 @@ export class Outbox {
     // While a message waits for another client id, no new one starts, or it might wait for ever.
     const isDraining = this.#firsts.some((item) => item.attempt && item.attempt.clientId !== link.clientId);
     for (const item of this.#firsts) {
-      if (busy.has(item.topic) || (item.attempt ? item.attempt.clientId !== link.clientId : isDraining)) continue;
-      busy.add(item.topic);
-      void this.#send(link, item).then(() => busy.delete(item.topic) && this.#changed(item));
+      if (busy.has(queueOf(item)) || (item.attempt ? item.attempt.clientId !== link.clientId : isDraining)) continue;
+      busy.add(queueOf(item));
+      void this.#send(link, item).then(() => busy.delete(queueOf(item)) && this.#changed(item));
     }
   }
 
   async #send(link: Link, item: Item): Promise<void> {
     const { topic, key, attempt: earlier } = item;
     try {
+      if (item.marks) {
+        await this.#environment.sendMarks(link, topic, item.marks);
+        return this.#remove(item, undefined);
+      }
       let id = earlier && (await findPublished(link, this.#environment.user, item, earlier));
       if (!earlier) {
         item.attempt = { clientId: link.clientId, time: Date.now(), after: this.#environment.position(topic) };
@@ -218,25 +258,21 @@ export class Outbox {
     this.#sendAll();
   }
 
-  #prefixOf(owner: string): string {
-    return `${this.#environment.prefix}${owner}/`;
-  }
-
   /** Writes the item's record, or deletes it if the item is done. After the close, the records belong to the next client. */
   async #save(item: Item): Promise<void> {
     const isKept = this.#items.includes(item) && !this.#published.has(item.key);
-    if (!this.#environment.signal.aborted) await this.#environment.store.save(new Map([[this.#prefixOf(this.#owner) + item.key, isKept ? item : undefined]]));
+    if (!this.#environment.signal.aborted) await this.#environment.store.save(new Map([[this.#owner + item.key, isKept ? item : undefined]]));
   }
 
   /** A record that is out of date costs a search, but never a duplicate. */
   #saveLater(item: Item): void {
-    this.#save(item).catch(this.#environment.report);
+    this.saved = this.#save(item).catch(this.#environment.report);
   }
 
   async #claimOthers(): Promise<void> {
     const { store, prefix, signal, report } = this.#environment;
     for (const key of (await store.load(prefix)).keys()) {
-      const owner = key.slice(prefix.length).split('/')[0] ?? '';
+      const owner = key.replace(/\w+$/, '');
       if (owner === this.#owner || this.#claims.has(owner) || signal.aborted) continue;
       const claim = new AbortController();
       this.#claims.set(owner, claim);
@@ -248,12 +284,12 @@ export class Outbox {
 
   async #adopt(owner: string, signal: AbortSignal): Promise<void> {
     const { store } = this.#environment;
-    await store.lock(this.#prefixOf(owner), signal);
-    const records = await store.load(this.#prefixOf(owner));
+    await store.lock(owner, signal);
+    const records = await store.load(owner);
     const items = [...records.values()] as Item[];
     const moves = new Map<string, unknown>([...records.keys()].map((key) => [key, undefined]));
-    for (const item of items) moves.set(this.#prefixOf(this.#owner) + item.key, item);
-    signal.throwIfAborted();
+    for (const item of items) moves.set(this.#owner + item.key, item);
+    throwIfAborted(signal);
     await store.save(moves);
     this.#items = [...items, ...this.#items].sort((a, b) => a.time - b.time);
     this.#lastTime = Math.max(this.#lastTime, this.#items.at(-1)?.time ?? 0);
@@ -264,8 +300,10 @@ export class Outbox {
   }
 }
 
-function toOutgoing({ key, topic, text, properties, time, error }: Item): Outgoing {
-  const kind = EDITS in properties ? 'edit' : DELETES in properties ? 'delete' : REACTS_TO in properties ? 'reaction' : 'message';
+const queueOf = ({ topic, marks }: Item): string => (marks ? `$chats/${topic}` : topic);
+
+function toOutgoing({ key, topic, text, base64, properties, time, error }: Item): Outgoing {
+  const kind = EDITS in properties ? 'edit' : DELETES in properties ? 'delete' : REACTS_TO in properties ? 'reaction' : QUIET in properties ? 'event' : 'message';
   const target = properties[EDITS] ?? properties[DELETES] ?? properties[REACTS_TO] ?? properties[REPLIES_TO];
-  return { key, topic, kind, target, text, properties: ownProperties(properties), time, error: error && new ChatError(error.code, error.message) };
+  return { key, topic, kind, target, text, base64, properties: ownProperties(properties), time, error: error && new ChatError(error.code, error.message) };
 }

@@ -6,10 +6,16 @@ export const EDITS = 'magpie-edits';
 export const DELETES = 'magpie-deletes';
 export const ERASED = 'magpie-erased';
 export const ERASED_UPTO = 'magpie-erased-upto';
-// The broker does not know the next three. They are conventions between clients.
+export const MENTION = 'magpie-mention';
+// The broker does not know the following ones. They are conventions between clients.
 export const REACTS_TO = 'reacts-to';
 export const REACTS_OFF = 'reacts-off';
 export const REPLIES_TO = 'replies-to';
+export const EVENT_TYPE = 'event-type';
+export const EVENT_TARGET = 'event-target';
+
+/** The broker ignores further mentions. */
+export const MENTIONS_MAX = 50;
 
 export type Properties = Readonly<Record<string, string>>;
 
@@ -18,6 +24,7 @@ export interface HistoryMessage {
   published_ms: number;
   sender: string | null;
   payload?: string;
+  payload_base64?: string;
   expiry_s?: number;
   edits?: string;
   deletes?: string;
@@ -44,6 +51,7 @@ export interface Row {
   latest: string | null;
   read: string;
   unread: number;
+  mentions?: number;
   more: boolean;
   newest: HistoryMessage | null;
   newest_edit: HistoryMessage | null;
@@ -59,10 +67,13 @@ export interface ListPage {
   sync: string | null;
   unchanged?: string[];
   reset?: boolean;
+  user?: string;
+  now_ms?: number;
 }
 
 export interface Marks {
   read?: string;
+  clear?: string;
   muted_until_ms?: number | null;
 }
 
@@ -87,14 +98,18 @@ export interface Entry {
   readonly time: number;
   readonly sender: string | undefined;
   readonly text: string | undefined;
+  /** The payload if it is not UTF-8. */
+  readonly base64?: string;
+  readonly mentions?: readonly string[];
   readonly properties: Properties;
-  /** In Unix milliseconds. */
+  /** By the broker's clock, in Unix milliseconds. */
   readonly expires: number | undefined;
 }
 
 export function toEntry(message: HistoryMessage): Entry {
+  const pairs = message.user_properties ?? [];
   // The first of repeated properties counts. A message that is too large for a page has none, but still has `edits` or `deletes`.
-  const properties = Object.fromEntries((message.user_properties ?? []).toReversed());
+  const properties = Object.fromEntries([...pairs].reverse());
   if (message.edits) properties[EDITS] = message.edits;
   if (message.deletes) properties[DELETES] = message.deletes;
   return {
@@ -102,10 +117,15 @@ export function toEntry(message: HistoryMessage): Entry {
     time: message.published_ms,
     sender: message.sender ?? undefined,
     text: message.payload,
+    base64: message.payload_base64,
+    mentions: pairs.flatMap(([name, value]) => (name === MENTION ? value : [])).slice(0, MENTIONS_MAX),
     properties,
     expires: message.expiry_s === undefined ? undefined : message.published_ms + message.expiry_s * 1000,
   };
 }
+
+/** False if the payload was too large for a list or a page. */
+export const hasPayload = ({ text, base64 }: Entry): boolean => (text ?? base64) !== undefined;
 
 /** The higher of two ids of one chat. The empty string precedes every id. */
 export const later = (a: string, b: string | null | undefined): string => (b && b > a ? b : a);

@@ -1,4 +1,9 @@
-import { bytesToHex } from '@noble/hashes/utils';
+import { sha256 } from './sha256.js';
 
-/** 16 hexadecimal digits, for keys and client ids. `crypto.randomUUID` is missing on pages without HTTPS. */
-export const randomName = (): string => bytesToHex(crypto.getRandomValues(new Uint8Array(8)));
+let pool = '';
+
+/** 16 hexadecimal digits, for keys and client ids. React Native has no `crypto`: the digest then hides the state of `Math.random`. */
+export function randomName(): string {
+  pool = sha256([pool, Date.now(), Math.random(), globalThis.crypto?.getRandomValues?.(new Uint8Array(8))].join());
+  return pool.slice(0, 16);
+}

@@ -2,7 +2,7 @@
 
 import { ChatError } from './errors.js';
 import type { Link, Publication } from './link.js';
-import { DELETES, ERASED, ERASED_UPTO, type Entry, KEY, type Page, toEntry } from './protocol.js';
+import { DELETES, ERASED, ERASED_UPTO, type Entry, hasPayload, KEY, type Page, toEntry } from './protocol.js';
 
 /** The broker remembers an idempotency key for at least ten minutes. */
 const KEY_LASTS_MS = 9 * 60_000;
@@ -29,7 +29,7 @@ export async function findPublished(link: Link, user: string, message: Publicati
       const found = entries.find((entry) => entry.sender === user && entry.properties[KEY] === message.key);
       if (found) return found.id;
       // A message that is too large for a page comes without its key.
-      mayBeGone ||= page.gap || entries.some((entry) => removesAfter(entry, attempt.after ?? '') || (entry.sender === user && entry.text === undefined));
+      mayBeGone ||= page.gap || entries.some((entry) => removesAfter(entry, attempt.after ?? '') || (entry.sender === user && !hasPayload(entry)));
       if (!page.next) break;
       after = page.next;
     }

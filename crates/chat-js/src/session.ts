@@ -44,8 +44,8 @@ export class Session {
       const held = (this.#held ??= []);
       const since = this.#cache.sync;
       const pages = await this.#pages(since);
-      // The cache has reached its maximum age meanwhile, or the broker has refused its `sync`.
-      if (!pages || since !== this.#cache.sync) {
+      // The cache has reached its maximum age meanwhile, the broker has refused its `sync`, or it lacks messages.
+      if (!pages || since !== this.#cache.sync || (since && this.#cache.hasExpiredEarly(pages.at(-1)?.now_ms))) {
         this.#cache.sync = undefined;
         this.#isStale = true;
         continue;
@@ -68,6 +68,8 @@ export class Session {
       throw error;
     }
     if (!pages[0]?.sync) throw new ChatError('not_enabled', 'the chat list has no sync: the cluster needs data format 6');
+    const { user = this.#cache.user } = pages[0];
+    if (user !== this.#cache.user) throw new ChatError('token', `the token is of the user ${user}`);
     return pages;
   }
 }

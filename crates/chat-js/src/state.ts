@@ -2,7 +2,7 @@
 
 /** An immutable snapshot that changes over time. It is a Svelte store, and fits React's `useSyncExternalStore(state.subscribe, state.get)`. */
 export interface State<T> {
-  /** Returns the same object until the content changes. */
+  /** Returns the same object until the content changes. So do the elements of a list. */
   readonly get: () => T;
   /** Calls the listener now and after each change. Returns the function that unsubscribes. */
   readonly subscribe: (listener: (value: T) => void) => () => void;
@@ -13,7 +13,9 @@ export class Derived<T> implements State<T> {
   readonly #compute: () => T;
   readonly #onUse: () => void;
   readonly #subscribers = new Set<{ listener: (value: T) => void; seen: T }>();
-  #snapshot?: { value: T; json: string };
+  #snapshot!: T;
+  /** The snapshot and its elements, by their JSON. */
+  #parts = new Map<string, unknown>();
   #isCurrent = false;
 
   /** `onUse` is called whenever a subscriber has come or gone. */
@@ -27,13 +29,17 @@ export class Derived<T> implements State<T> {
   }
 
   readonly get = (): T => {
-    if (!this.#snapshot || !this.#isCurrent) {
-      const value = this.#compute();
-      const json = JSON.stringify(value);
-      if (!this.#snapshot || json !== this.#snapshot.json) this.#snapshot = { value, json };
+    if (!this.#isCurrent) {
+      const [value, before] = [this.#compute(), this.#parts];
+      const reuse = (part: unknown): unknown => {
+        const json = JSON.stringify(part);
+        return this.#parts.set(json, before.get(json) ?? part).get(json);
+      };
+      this.#parts = new Map();
+      this.#snapshot = reuse(Array.isArray(value) ? value.map(reuse) : value) as T;
       this.#isCurrent = true;
     }
-    return this.#snapshot.value;
+    return this.#snapshot;
   };
 
   readonly subscribe = (listener: (value: T) => void): (() => void) => {

@@ -1,5 +1,7 @@
 // Where a client keeps its cache and its outbox.
 
+import { listenersOf, throwIfAborted } from './time.js';
+
 /** A key-value store with locks. Several clients, such as the tabs of a browser, may share one. Values are plain data that JSON can hold. */
 export interface Store {
   /** Returns the records whose keys begin with the prefix. */
@@ -19,7 +21,7 @@ export function memoryStore(): Store {
   const records = new Map<string, string>();
   /** For each lock, the promise that its last claimant has released it. */
   const released = new Map<string, Promise<unknown>>();
-  const events = new EventTarget();
+  const listeners = new Set<() => void>();
   return {
     async load(prefix) {
       return new Map([...records].filter(([key]) => key.startsWith(prefix)).map(([key, json]) => [key, JSON.parse(json)]));
@@ -31,18 +33,21 @@ export function memoryStore(): Store {
       }
     },
     async lock(name, signal) {
-      signal.throwIfAborted();
+      throwIfAborted(signal);
       const previous = released.get(name);
-      const aborted = new Promise((resolve) => signal.addEventListener('abort', resolve));
+      const aborted = new Promise<void>((resolve) => listenersOf(signal).add(resolve));
       const own: Promise<unknown> = Promise.all([previous, aborted]).then(() => released.get(name) === own && released.delete(name));
       released.set(name, own);
       await Promise.race([previous, aborted]);
-      signal.throwIfAborted();
+      throwIfAborted(signal);
     },
     async clear() {
-      events.dispatchEvent(new Event('clear'));
+      listeners.forEach((listener) => listener());
       records.clear();
     },
-    onClear: (listener, signal) => events.addEventListener('clear', listener, { signal }),
+    onClear(listener, signal) {
+      listeners.add(listener);
+      listenersOf(signal).add(() => listeners.delete(listener));
+    },
   };
 }

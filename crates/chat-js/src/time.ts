@@ -1,5 +1,7 @@
 // Timers that end with a signal, so that a closed client keeps no process alive.
 
+import { ChatError } from './errors.js';
+
 const RETRY_FIRST_MS = 250;
 const RETRY_LAST_MS = 15_000;
 /** Timers stop while a device sleeps, so a distant deadline is checked against the clock again. */
@@ -8,13 +10,18 @@ const RECHECK_MS = 60_000;
 /** The listeners of each signal. Node warns when more than ten are added to the signal itself. */
 const listeners = new WeakMap<AbortSignal, Set<() => void>>();
 
-function listenersOf(signal: AbortSignal): Set<() => void> {
+export function listenersOf(signal: AbortSignal): Set<() => void> {
   const known = listeners.get(signal);
   if (known) return known;
   const added = new Set<() => void>();
   signal.addEventListener('abort', () => added.forEach((listener) => listener()));
   listeners.set(signal, added);
   return added;
+}
+
+/** React Native's signals lack `throwIfAborted`. */
+export function throwIfAborted(signal: AbortSignal): void {
+  if (signal.aborted) throw new ChatError('closed', 'the client is closed');
 }
 
 /** Resolves after the time, or as soon as the signal is aborted. */

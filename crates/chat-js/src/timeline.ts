@@ -1,8 +1,7 @@
 // What a list of entries shows, with edits, deletes, erasures and reactions applied. Each list is ordered by id. There is no I/O and no clock.
 
-import { sha256 } from '@noble/hashes/sha2';
-import { bytesToHex, utf8ToBytes } from '@noble/hashes/utils';
-import { DELETES, EDITS, type Entry, ERASED, ERASED_UPTO, KEY, type Properties, QUIET, REACTS_OFF, REACTS_TO, REPLIES_TO } from './protocol.js';
+import { DELETES, EDITS, type Entry, ERASED, ERASED_UPTO, EVENT_TARGET, EVENT_TYPE, KEY, type Properties, QUIET, REACTS_OFF, REACTS_TO, REPLIES_TO } from './protocol.js';
+import { sha256 } from './sha256.js';
 
 export interface Message {
   /** Later messages of a chat have higher ids, compared as text. */
@@ -15,6 +14,10 @@ export interface Message {
   readonly time: number;
   /** The text of the latest edit. It is undefined if the payload is not UTF-8, or too large for the list or a page. */
   readonly text: string | undefined;
+  /** The payload if it is not UTF-8. Read binary messages with `bytesOf`, since some are UTF-8 by chance. */
+  readonly base64?: string;
+  /** The users whom the sender has mentioned. */
+  readonly mentions: readonly string[];
   readonly edited: boolean;
   /** The id of the message that this one answers. */
   readonly replyTo: string | undefined;
@@ -28,6 +31,13 @@ export interface Reaction {
   readonly emoji: string;
   /** By name. */
   readonly users: readonly string[];
+}
+
+/** A quiet message of the application, such as a pin or a vote. Any member can send any event, so check its `sender`. */
+export interface ChatEvent extends Pick<Message, 'id' | 'key' | 'sender' | 'time' | 'text' | 'base64'> {
+  readonly type: string;
+  /** The id of the message that it concerns. */
+  readonly target: string | undefined;
 }
 
 /** Whether the entry is a message of its own, which counts as unread. */
@@ -49,7 +59,7 @@ export function merge(entries: readonly Entry[], added: readonly Entry[]): Entry
   const names = new Map<string, string>();
   const hasErasedSender = ({ id, sender }: Entry): boolean => {
     if (sender === undefined || erasedUpto.size === 0) return false;
-    const name = names.get(sender) ?? `user:${bytesToHex(sha256(utf8ToBytes(sender))).slice(0, 32)}`;
+    const name = names.get(sender) ?? `user:${sha256(sender).slice(0, 32)}`;
     names.set(sender, name);
     return id < (erasedUpto.get(name) ?? '');
   };
@@ -65,7 +75,7 @@ export function merge(entries: readonly Entry[], added: readonly Entry[]): Entry
 function remainsOf(entry: Entry, property: string): Entry[] {
   const original = entry.properties[property];
   if (!original) return [];
-  return [{ ...entry, sender: undefined, text: '', properties: { [property]: original } }];
+  return [{ id: entry.id, time: entry.time, expires: entry.expires, sender: undefined, text: '', properties: { [property]: original } }];
 }
 
 /** Takes entries that `merge` has returned. Edits and reactions whose original is missing show nothing. */
@@ -85,12 +95,14 @@ export function toMessages(entries: readonly Entry[]): Message[] {
       reactions.set(target, ofTarget.set(text, users));
     }
   }
-  return entries.filter(isVisible).map(({ id, sender, time, text, properties }) => ({
+  return entries.filter(isVisible).map(({ id, sender, time, text, base64, mentions = [], properties }) => ({
     id,
     key: properties[KEY],
     sender,
     time,
     text: edits.has(id) ? edits.get(id)?.text : text,
+    base64: edits.has(id) ? edits.get(id)?.base64 : base64,
+    mentions,
     edited: edits.has(id),
     replyTo: properties[REPLIES_TO],
     reactions: [...(reactions.get(id) ?? [])].filter(([, users]) => users.size > 0).map(([emoji, users]) => ({ emoji, users: [...users].sort() })),
@@ -98,9 +110,20 @@ export function toMessages(entries: readonly Entry[]): Message[] {
   }));
 }
 
+export function toEvents(entries: readonly Entry[]): ChatEvent[] {
+  return entries.flatMap(({ id, sender, time, text, base64, properties }) => {
+    const type = properties[EVENT_TYPE];
+    return type && QUIET in properties ? { id, key: properties[KEY], sender, time, text, base64, type, target: properties[EVENT_TARGET] } : [];
+  });
+}
+
 export const isReserved = (name: string): boolean => name.startsWith('magpie-') || [REACTS_TO, REACTS_OFF, REPLIES_TO].includes(name);
 
 export const ownProperties = (properties: Properties): Properties => Object.fromEntries(Object.entries(properties).filter(([name]) => !isReserved(name)));
+
+export const unexpired = (entries: readonly Entry[], now: number): Entry[] => entries.filter((entry) => (entry.expires ?? Infinity) > now);
+
+export const nextExpiry = (entries: readonly Entry[]): number => entries.reduce((first, entry) => Math.min(first, entry.expires ?? Infinity), Infinity);
 
 /** The newest visible entry and its edits. */
 export function newestOf(entries: readonly Entry[]): Entry[] {

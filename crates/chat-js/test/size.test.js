@@ -4,10 +4,20 @@ import { fileURLToPath } from 'node:url';
 import { gzipSync } from 'node:zlib';
 import { build } from 'esbuild';
 
+async function sizeOf(...modules) {
+  const stdin = { contents: modules.map((name) => `export * from './${name}.js';`).join(''), resolveDir: fileURLToPath(new URL('../dist', import.meta.url)) };
+  const { outputFiles } = await build({ stdin, bundle: true, minify: true, format: 'esm', external: ['mqtt'], write: false });
+  return gzipSync(outputFiles[0].contents).length;
+}
+
 test('a bundle has at most 15 kB gzipped beside MQTT.js', async (context) => {
-  const entryPoints = [fileURLToPath(new URL('../dist/index.js', import.meta.url))];
-  const { outputFiles } = await build({ entryPoints, bundle: true, minify: true, format: 'esm', external: ['mqtt'], write: false });
-  const size = gzipSync(outputFiles[0].contents).length;
+  const size = await sizeOf('index');
   context.diagnostic(`${size} bytes`);
   assert.ok(size <= 15_000, `${size} bytes`);
+});
+
+test('windows and events add at most 4 kB', async (context) => {
+  const size = (await sizeOf('index', 'window', 'events')) - (await sizeOf('index'));
+  context.diagnostic(`${size} bytes`);
+  assert.ok(size <= 4000, `${size} bytes`);
 });

@@ -1,0 +1,46 @@
+// An unbroken part of a chat's history, with the later entries that amend it. It is immutable, and has no I/O and no clock.
+
+import { DELETES, EDITS, type Entry, ERASED, EVENT_TARGET, REACTS_TO } from './protocol.js';
+import { isVisible, merge } from './timeline.js';
+
+/** Loading more at one end drops as many at the other. */
+const MESSAGES_MAX = 1000;
+const AMENDMENTS_MAX = 20_000;
+
+export interface Excerpt {
+  readonly entries: readonly Entry[];
+  /** History continues before this id. It is null if the excerpt has the oldest message. */
+  readonly older: string | null;
+  /** History continues after this id. It is null if the excerpt reaches its cursor, and takes new messages. */
+  readonly newer: string | null;
+  /** No amendment is missing up to this id. */
+  readonly cursor: string;
+}
+
+/** Takes the entries that follow the cursor, up to a new one. A full excerpt stops taking new messages, because the user may be reading its oldest. */
+export function follow(excerpt: Excerpt, added: readonly Entry[], cursor: string, max = MESSAGES_MAX): Excerpt {
+  const { newer } = excerpt;
+  const entries = merge(excerpt.entries, added.filter((entry) => newer === null || !isVisible(entry)));
+  return keepOldest({ ...excerpt, entries, cursor }, max);
+}
+
+export function keepOldest(excerpt: Excerpt, max = MESSAGES_MAX): Excerpt {
+  const shown = excerpt.entries.filter(isVisible);
+  const last = shown.length > max ? shown[max - 1] : undefined;
+  return { ...excerpt, entries: withAmendments(shown.slice(0, max), excerpt.entries), newer: last?.id ?? excerpt.newer };
+}
+
+export function keepNewest(excerpt: Excerpt, max = MESSAGES_MAX): Excerpt {
+  const shown = excerpt.entries.filter(isVisible);
+  const first = shown.length > max ? shown.at(-max) : undefined;
+  return { ...excerpt, entries: withAmendments(shown.slice(-max), excerpt.entries), older: first?.id ?? excerpt.older };
+}
+
+/** Keeps each message's latest edit whatever the flood of reactions. Removals have been applied, and no page is on its way. */
+function withAmendments(shown: readonly Entry[], entries: readonly Entry[]): Entry[] {
+  const ids = new Set<string | undefined>(shown.map((entry) => entry.id));
+  const isAmendment = ({ properties: of }: Entry): boolean => !(DELETES in of || ERASED in of) && ids.has(of[EDITS] ?? of[REACTS_TO] ?? of[EVENT_TARGET]);
+  const amendments = entries.filter((entry) => !isVisible(entry) && isAmendment(entry));
+  const latestEdits = new Map(amendments.map((entry) => [entry.properties[EDITS], entry]));
+  return merge(shown, [...latestEdits.values(), ...amendments.slice(-AMENDMENTS_MAX)]);
+}

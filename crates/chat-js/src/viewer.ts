@@ -1,0 +1,164 @@
+// Loads an excerpt around a message, and keeps it current. Its reads run one at a time, and a result is shown only with its later edits.
+
+import type { ChatHandle } from './chat.js';
+import { type Copy, PAGE } from './copy.js';
+import { ChatError } from './errors.js';
+import { type Excerpt, follow, keepNewest, keepOldest } from './excerpt.js';
+import type { Link } from './link.js';
+import { type Entry, later } from './protocol.js';
+import { readCopy, readPage } from './reader.js';
+import { Alarm } from './time.js';
+import { isVisible, merge, nextExpiry, unexpired } from './timeline.js';
+
+/** With the messages of earlier pages, it must fit into an excerpt. */
+const LIMIT_MAX = 500;
+
+export class Viewer {
+  excerpt?: Excerpt;
+  error?: ChatError;
+  /** The id around which it opens. By default it is the marker, once that is known. */
+  anchor: string | undefined;
+  readonly #chat: ChatHandle;
+  /** 1 for a quote, which needs no neighbours. */
+  readonly #max: number | undefined;
+  readonly #changed: () => void;
+  readonly #expiry: Alarm;
+  /** The copy for which the excerpt was read. A new one means that it may be outdated in any way. */
+  #copy?: Copy;
+  /** A failed read is not repeated for the same connection and copy. */
+  #failed?: { link: Link | undefined; copy: Copy };
+  #reading?: Promise<void>;
+
+  constructor(chat: ChatHandle, anchor: string | undefined, changed: () => void, max?: number) {
+    this.#chat = chat;
+    this.anchor = anchor;
+    this.#changed = changed;
+    this.#max = max;
+    this.#expiry = new Alarm(chat.host.signal, () => this.#update(chat));
+  }
+
+  get isLoading(): boolean {
+    return this.#reading !== undefined;
+  }
+
+  /** Without those that have expired or were cleared. */
+  get entries(): Entry[] {
+    const { host, topic } = this.#chat;
+    return host.copy(topic)?.uncleared(unexpired(this.excerpt?.entries ?? [], Date.now() + host.cache.skew)) ?? [];
+  }
+
+  /** An inactive viewer keeps nothing, since it would miss deletes. */
+  setActive(isActive: boolean): void {
+    const { observers } = this.#chat.host;
+    if (isActive) observers.add(this.#update);
+    else observers.delete(this.#update);
+    this.#update(this.#chat);
+  }
+
+  async load(side: 'older' | 'newer'): Promise<void> {
+    while (this.#reading) await this.#reading;
+    const [excerpt, copy] = [this.excerpt, this.#copy];
+    if (excerpt && copy) await this.#read(copy, async () => this.#amend(copy, await (side === 'older' ? this.#prepend(copy, excerpt, PAGE) : this.#append(excerpt, PAGE))));
+    if (this.error) throw this.error;
+  }
+
+  get #isActive(): boolean {
+    return this.#chat.host.observers.has(this.#update);
+  }
+
+  readonly #update = (chat: ChatHandle): void => {
+    if (chat !== this.#chat) return;
+    const { host, topic } = chat;
+    const copy = this.#isActive ? host.copy(topic) : undefined;
+    const known = this.#copy?.data;
+    if (!copy || copy.data.joined !== known?.joined || copy.data.scope !== known.scope) this.excerpt = this.#copy = undefined;
+    if (this.#failed?.copy !== copy || this.#failed?.link !== host.link()) this.error = this.#failed = undefined;
+    if (!copy && this.#isActive && host.link()) this.error = new ChatError('not_authorized', `the user is no member of ${topic}`);
+    if (copy && !this.#reading) this.#advance(copy);
+    this.#expiry.set(nextExpiry(this.entries) - host.cache.skew);
+    this.#changed();
+  };
+
+  #advance(copy: Copy): void {
+    const anchor = (this.anchor ??= copy.data.read);
+    const { range, latest } = copy.data;
+    const excerpt = this.#copy === copy ? this.excerpt : undefined;
+    const part = readCopy(copy, excerpt?.cursor ?? anchor);
+    if (excerpt && part) {
+      this.excerpt = follow(excerpt, part.entries, part.cursor, this.#max);
+    } else if (!this.excerpt && part && range && anchor <= later(range.cursor, copy.data.read) && (anchor <= range.cursor || range.cursor >= latest)) {
+      // The copy has it, so it also opens offline.
+      const start = range.entries.filter((entry) => entry.id <= anchor && isVisible(entry)).at(-(this.#max ?? PAGE))?.id;
+      const entries = range.entries.filter((entry) => entry.id >= (start ?? ''));
+      this.excerpt = keepOldest({ entries, older: start ?? range.older, newer: null, cursor: range.cursor }, this.#max);
+      this.#copy = copy;
+    } else if (!this.#failed && (!excerpt || excerpt.cursor < latest)) {
+      void this.#read(copy, async () => this.#amend(copy, excerpt ?? (await this.#open(copy, anchor))));
+    }
+  }
+
+  #read(copy: Copy, read: () => Promise<Excerpt>): Promise<void> {
+    const link = this.#chat.host.link();
+    const run = async (): Promise<void> => {
+      try {
+        this.excerpt = await read();
+        this.#copy = copy;
+        this.error = this.#failed = undefined;
+      } catch (error) {
+        if (!(error instanceof ChatError)) throw error;
+        this.error = error;
+        this.#failed = { link: link?.isOpen ? link : undefined, copy };
+      }
+      this.#reading = undefined;
+      this.#update(this.#chat);
+    };
+    this.#changed();
+    return (this.#reading = run());
+  }
+
+  /** Reads the messages around the anchor, or again those that are shown. */
+  async #open(copy: Copy, anchor: string): Promise<Excerpt> {
+    const shown = this.excerpt?.entries.filter(isVisible) ?? [];
+    const start = shown[0]?.id ?? anchor;
+    // `after` excludes its id, so the page must begin at the preceding entry.
+    const { entries, next } = await readPage(this.#chat, { before: start, limit: 1 });
+    const newer = entries[0]?.id ?? next ?? '';
+    const excerpt = await this.#append({ entries: [], older: newer ? start : null, newer, cursor: newer }, this.#max ?? Math.max(shown.length, PAGE));
+    return this.#max || shown.length > 0 ? excerpt : this.#prepend(copy, excerpt, PAGE / 2);
+  }
+
+  async #prepend(copy: Copy, excerpt: Excerpt, count: number): Promise<Excerpt> {
+    let added: Entry[] = [];
+    let { older } = excerpt;
+    for (let limit = count; older !== null && added.length < count && this.#isActive; limit = Math.min(limit * 2, LIMIT_MAX)) {
+      const page = await readPage(this.#chat, { before: older, limit });
+      added = [...page.entries.filter(isVisible), ...added];
+      older = page.next;
+    }
+    const [first, last] = [added[0], added.at(-1)];
+    const amended = first && last && (await this.#amend(copy, { entries: added, older, newer: last.id, cursor: first.id }));
+    return keepOldest({ ...excerpt, entries: merge(excerpt.entries, amended?.entries ?? []), older });
+  }
+
+  async #append(excerpt: Excerpt, count: number): Promise<Excerpt> {
+    let result = excerpt;
+    // Pages grow while they are full of reactions.
+    for (let limit = count, added = 0; result.newer !== null && added < count && this.#isActive; limit = Math.min(limit * 2, LIMIT_MAX)) {
+      const { entries, next, cursor } = await readPage(this.#chat, result.newer ? { after: result.newer, limit } : { from: 0, limit });
+      added += entries.filter(isVisible).length;
+      result = keepNewest({ ...result, entries: merge(result.entries, entries), newer: next, cursor });
+    }
+    return keepOldest(result, this.#max);
+  }
+
+  /** Reads what follows the cursor, until the copy has the rest. */
+  async #amend(copy: Copy, excerpt: Excerpt): Promise<Excerpt> {
+    for (let result = excerpt; ; ) {
+      const { latest, range } = copy.data;
+      const cached = range && range.cursor >= latest ? readCopy(copy, result.cursor) : undefined;
+      const part = cached ?? (await readPage(this.#chat, { after: result.cursor, amends_upto: result.newer ?? undefined, limit: LIMIT_MAX }));
+      result = follow(result, part.entries, part.next ?? later(part.cursor, latest), this.#max);
+      if (!part.next || !this.#isActive) return result;
+    }
+  }
+}
