@@ -73,7 +73,7 @@ export async function connect(options: Options): Promise<Client> {
   if (typeof getToken !== 'function') throw new ChatError('bad_request', 'getToken must be a function that returns a token or a password');
   if (!store?.onClear) throw new ChatError('bad_request', 'store must be a Store, such as memoryStore()');
   if (!(maxAge >= 1000)) throw new ChatError('bad_request', 'maxAge must be at least 1,000 milliseconds');
-  const missing = ['TextEncoder', 'AbortController', 'atob'].filter((name) => !(name in globalThis));
+  const missing = ['TextEncoder', 'AbortController', 'atob', 'btoa', 'queueMicrotask'].filter((name) => !(name in globalThis));
   if (missing.length > 0) throw new ChatError('bad_request', `the client needs a polyfill for ${missing.join()}`);
   const client = new ChatClient({ ...options, maxAge, store });
   try {

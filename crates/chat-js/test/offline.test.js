@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as turn } from 'node:timers/promises';
+import { ref } from '@vue/reactivity';
 import { Copy } from '../dist/copy.js';
 import { connect, indexedDbStore, memoryStore } from '../dist/index.js';
 
@@ -35,6 +36,7 @@ test('what would close the connection is refused', async (context) => {
   for (const topic of ['', 'chat/#', 'chat/+/x', '$chats/', 'a\0', undefined]) assert.throws(() => client.chat(topic), { code: 'bad_request' });
   const chat = client.chat('chat/1');
   const wrong = [{ properties: { 'magpie-id': '1' } }, { properties: { a: 'x'.repeat(70_000) } }, { properties: { a: 1 } }, { properties: 'ab' }, { expiresIn: 0.5 }];
+  wrong.push({ mentions: 'ben' }, { mentions: ['a\0'] }, { mentions: Array(51).fill('ben') });
   for (const options of wrong) await assert.rejects(chat.send('hi', options), { code: 'bad_request' });
   for (const sent of [chat.delete(undefined), chat.react('👍', '0'.repeat(20))]) await assert.rejects(sent, { code: 'bad_request', message: /not a message id/ });
   assert.deepEqual(texts(client), []);
@@ -91,6 +93,12 @@ test('a snapshot keeps its identity until it changes, and a listener gets each c
   await one.send('unseen');
   await turn();
   assert.deepEqual(seen, [0, 1]);
+});
+
+test("a client and its chats work inside Vue's ref", async (context) => {
+  const client = ref(await open(context));
+  await ref(client.value.chat('chat/1')).value.send('hi');
+  assert.deepEqual(texts(client.value), ['hi']);
 });
 
 test('a copy is bounded, and reactions do not displace its messages before that bound', () => {

@@ -16,8 +16,8 @@ test('a bundle has at most 15 kB gzipped beside MQTT.js', async (context) => {
   assert.ok(size <= 15_000, `${size} bytes`);
 });
 
-test('windows and events add at most 4 kB', async (context) => {
+test('windows and events add at most 3 kB', async (context) => {
   const size = (await sizeOf('index', 'window', 'events')) - (await sizeOf('index'));
   context.diagnostic(`${size} bytes`);
-  assert.ok(size <= 4000, `${size} bytes`);
+  assert.ok(size <= 3000, `${size} bytes`);
 });
