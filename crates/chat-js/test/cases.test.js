@@ -6,10 +6,11 @@ import { test } from 'node:test';
 import { Cache } from '../dist/cache.js';
 import { PAGE } from '../dist/copy.js';
 import { ChatError } from '../dist/errors.js';
+import { follow } from '../dist/excerpt.js';
 import { toEntry } from '../dist/protocol.js';
 import { Roster } from '../dist/roster.js';
 import { findPublished } from '../dist/search.js';
-import { toMessages } from '../dist/timeline.js';
+import { toEvents, toMessages } from '../dist/timeline.js';
 
 const DIRECTORY = new URL('../cases/', import.meta.url);
 
@@ -23,7 +24,7 @@ function project(value, pattern) {
 function device() {
   const [cache, roster] = [new Cache('ann'), new Roster()];
   const copy = () => cache.copies.get('chat/1');
-  let [now, request, outcome] = [0];
+  let [now, request, outcome, excerpt] = [0];
   return {
     list: (pages) => cache.takeList(pages, now),
     live(message) {
@@ -33,7 +34,7 @@ function device() {
     notice: (notice) => (notice.user ? roster.takeNotice(notice, now) : notice.event === 'stale' ? roster.takeEnd() : copy().takeMarks(notice)),
     watch: (answer) => roster.takeAnswer(answer),
     open: () => (copy().wanted = PAGE),
-    mark: (marks) => copy().mark(marks),
+    mark: (marks) => copy().mark({ ...copy().unsent, ...marks }),
     request({ before, after }) {
       request = copy().nextRequest;
       assert.deepEqual(request && [request.before, request.after], [before, after]);
@@ -51,10 +52,15 @@ function device() {
       outcome = await found.then((id) => id ?? 'send', (error) => error.code);
       assert.deepEqual(pages, []);
     },
+    window: ({ messages, older, newer, cursor }) => (excerpt = { entries: messages.map(toEntry), older, newer, cursor }),
+    later: ({ messages, upto }) => (excerpt = follow(excerpt, messages.map(toEntry), upto)),
+    broker_time: (time) => (outcome = cache.hasExpiredEarly(time) ? 'start_over' : 'keep'),
     expect(expected) {
       const { newest = [], range } = copy()?.stored ?? {};
       const state = {
         messages: toMessages(copy()?.entries ?? []),
+        events: toEvents(copy()?.entries ?? []),
+        window: toMessages(excerpt?.entries ?? []),
         chats: cache.summaries,
         members: roster.members(now),
         stored: [...new Set([...newest, ...(range?.entries ?? [])].map((entry) => entry.id))].sort(),

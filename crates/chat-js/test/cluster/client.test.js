@@ -4,42 +4,23 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { createServer } from 'node:http';
 import { json } from 'node:stream/consumers';
-import { after, before, test } from 'node:test';
+import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Cluster, eventually, hasMessageId } from './rig.js';
+import { becomes, cluster, member, numbers, payloads, publish, texts, useNode } from './node.js';
+import { hasMessageId } from './rig.js';
 
-let cluster;
 let isCheckDown = false;
 const checker = createServer(async (request, response) => {
   const { payload } = await json(request);
   response.writeHead(isCheckDown ? 503 : 200).end(JSON.stringify(payload === 'darn' ? { result: 'deny', reason: 'be polite' } : { result: 'allow' }));
 });
 
-before(async () => {
+after(() => checker.close());
+useNode(async () => {
   await once(checker.listen(0, '127.0.0.1'), 'listening');
   const check = `[publish_check]\nurl = "http://127.0.0.1:${checker.address().port}/"\nfilters = ["chat/checked"]\n`;
-  cluster = await Cluster.start(1, `[session]\nmax_packet_size = "64KiB"\nreceive_maximum = 5\nenforce_receive_maximum = true\n${check}`);
+  return `[session]\nmax_packet_size = "64KiB"\nreceive_maximum = 5\nenforce_receive_maximum = true\n${check}`;
 });
-
-after(async () => {
-  checker.close();
-  await cluster?.stop();
-  assert.deepEqual(cluster.violations, []);
-});
-
-/** A new user who is online, and a member of the chat that is returned. */
-async function member(user, topic = `chat/${user}`, options = {}) {
-  await cluster.join(topic, [user]);
-  const device = await cluster.device(user, options);
-  await device.online();
-  return [device, device.client.chat(topic)];
-}
-
-const publish = (topic, payloads, fields) => cluster.call('POST', '/publish', { messages: payloads.map((payload) => ({ topic, payload, sender: 'zoe', ...fields })) });
-const texts = (state) => state.get().map((message) => message.text);
-const becomes = (read, expected) => eventually(async () => assert.deepEqual(await read(), expected), 20);
-const numbers = (count) => Array.from({ length: count }, (_, index) => String(index));
-const payloads = async (topic) => (await cluster.history(topic)).map((message) => message.payload);
 
 test('a message that is too large or denied keeps its text across a reload, and delays no other', async () => {
   const [device, chat] = await member('refused', 'chat/checked');

@@ -13,6 +13,7 @@ import { fileURLToPath } from 'node:url';
 import Ajv from 'ajv/dist/2020.js';
 import mqttPacket from 'mqtt-packet';
 import { connect, memoryStore } from '../../dist/index.js';
+import { Tab } from './tab.js';
 
 export const MAGPIE = process.env.MAGPIE ?? fileURLToPath(new URL('../../../../target/debug/magpie', import.meta.url));
 const SCHEMAS = JSON.parse(readFileSync(new URL('../../schemas/chat.schema.json', import.meta.url)));
@@ -165,6 +166,8 @@ export class Cluster {
 
 class Device {
   sockets = new Set();
+  /** The sockets that lose all bytes, and stay open. */
+  silenced = new WeakSet();
   /** The packets of both directions. */
   packets = [];
   isOffline = false;
@@ -186,12 +189,40 @@ class Device {
   }
 
   async reload() {
+    this.wake();
     await this.client?.close();
-    this.client = await connect({ urls: this.servers.map((server) => `mqtt://127.0.0.1:${server.address().port}`), ...this.options });
+    const { connect: open = connect, ...options } = this.options;
+    const urls = this.servers.map((server) => `mqtt://127.0.0.1:${server.address().port}`);
+    this.tab = new Tab(this.store);
+    this.client = await this.tab.run(() => open({ urls, ...options, store: this.tab.store }));
+  }
+
+  /** Ends the client without its cooperation. */
+  kill() {
+    this.tab.kill();
+    this.cut();
+    // This only ends its timers.
+    void this.client.close();
+    this.client = undefined;
+  }
+
+  freeze() {
+    this.tab.freeze();
+    for (const socket of this.sockets) socket.pause();
+  }
+
+  wake() {
+    this.tab?.wake();
+    for (const socket of this.sockets) socket.resume();
+  }
+
+  silence() {
+    for (const socket of this.sockets) this.silenced.add(socket);
   }
 
   online() {
     this.isOffline = false;
+    this.wake();
     return eventually(() => {
       this.client.reconnect();
       const { state, error } = this.client.status.get();
@@ -210,6 +241,7 @@ class Device {
   }
 
   async stop() {
+    this.wake();
     await this.client?.close();
     this.cut();
     this.servers.forEach((server) => server.close());
@@ -229,13 +261,14 @@ class Device {
         this.cut();
       });
       from.on('data', (bytes) => {
+        if (this.silenced.has(from)) return;
         parser.parse(bytes);
         if (!to.destroyed) to.write(bytes);
       });
       from.on('error', () => {});
       from.on('close', () => {
         this.sockets.delete(from);
-        to.end();
+        if (!this.silenced.has(from)) to.end();
       });
     }
   }

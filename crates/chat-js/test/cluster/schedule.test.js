@@ -4,11 +4,14 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { onMessage } from '../../dist/events.js';
+import { windowAt } from '../../dist/window.js';
+import { STORES } from '../stores.js';
 import { Cluster, eventually, hasMessageId } from './rig.js';
 
 const SEED = Number(process.env.SEED ?? 1);
 const ROUNDS = Number(process.env.ROUNDS ?? 3);
-const STEPS = 120;
+const STEPS = 160;
 const USERS = ['ann', 'ben', '지민'];
 const TOPICS = ['chat/1', 'chat/2', 'chat/가족'];
 
@@ -32,11 +35,20 @@ class Schedule {
   /** The messages that users have written: their key, topic, user and text. */
   written = [];
   removedIds = new Set();
+  /** The open window of each chat object. */
+  windows = new WeakMap();
+  /** The ids that each chat object's listener has got. */
+  heard = new WeakMap();
   counts = {};
   texts = 0;
 
   constructor(cluster, devices) {
     Object.assign(this, { cluster, devices });
+    devices.forEach((device) => this.listen(device));
+  }
+
+  listen({ client }) {
+    onMessage(client, ({ id }, chat) => this.heard.set(chat, [...(this.heard.get(chat) ?? []), id]));
   }
 
   below(bound) {
@@ -56,7 +68,14 @@ class Schedule {
     const recent = chat.messages.get().slice(-8);
     const [any, own] = [this.pick(recent), this.pick(recent.filter((message) => message.sender === user))];
     const [path, text] = [`/messages/${encodeURIComponent(topic)}`, `text ${++this.texts};`];
-    const send = async (content) => this.written.push({ key: (await chat.send(content)).key, topic, user, text: content });
+    const mentions = USERS.filter(() => this.below(4) === 0);
+    const restart = () => device.reload().then(() => this.listen(device));
+    const jump = async () => {
+      this.windows.get(chat)?.close();
+      const window = windowAt(chat, this.pick(['unread', this.pick(await cluster.history(topic))?.id ?? 'unread']));
+      this.windows.set(chat, { ...window, close: window.messages.subscribe(() => {}) });
+    };
+    const send = async (content) => this.written.push({ key: (await chat.send(content, { mentions })).key, topic, user, text: content });
     const erase = async (request, isCovered) => {
       await cluster.call('DELETE', request);
       for (const message of this.written.filter(isCovered)) message.mayBeErased = true;
@@ -75,7 +94,14 @@ class Schedule {
       eraseTopic: [1, () => erase(path, (message) => message.topic === topic)],
       eraseUser: [1, () => erase(`/users/${encodeURIComponent(user)}/data?messages=true`, (message) => message.user === user).then(() => cluster.join(TOPICS, [user]))],
       rejoin: [1, () => cluster.leave(topic, user).then(() => cluster.join(topic, [user]))],
-      reload: [4, () => device.reload()],
+      jump: [6, jump],
+      scroll: [3, () => void this.windows.get(chat)?.[this.pick(['loadOlder', 'loadNewer'])]().catch(() => {})],
+      clear: [1, () => chat.clear()],
+      reload: [2, restart],
+      kill: [3, () => send(text).then(() => sleep(this.below(10))).then(() => device.kill()).then(restart)],
+      freeze: [4, () => send(text).then(() => device.freeze())],
+      silence: [2, () => device.silence()],
+      pause: [2, () => void device.client.pause()],
       cut: [3, () => device.cut()],
       loseAck: [6, () => Object.assign(device, { cutAt: hasMessageId }) && send(text)],
       offline: [2, () => device.offline()],
@@ -84,7 +110,9 @@ class Schedule {
   }
 
   async step() {
-    const operations = Object.entries(this.operations(this.pick(this.devices), this.pick(TOPICS)));
+    const device = this.pick(this.devices);
+    if (device.tab.frozen) return this.below(2) === 0 && device.wake();
+    const operations = Object.entries(this.operations(device, this.pick(TOPICS)));
     const [name, [, run]] = this.pick(operations.flatMap((operation) => Array(operation[1][0]).fill(operation)));
     this.counts[name] = (this.counts[name] ?? 0) + 1;
     await run();
@@ -106,9 +134,10 @@ class Schedule {
 
   async check() {
     const histories = new Map(await Promise.all(TOPICS.map(async (topic) => [topic, await this.cluster.history(topic)])));
-    const failed = new Map(this.devices.flatMap((device) => device.client.outbox.get().map((item) => [item.key, item.error?.code])));
+    const unsent = this.devices.flatMap(({ client }) => client.outbox.get().map((item) => ({ ...item, ...client.status.get(), error: item.error })));
+    const failed = new Set(unsent.map((item) => item.key));
     // A user who is no member for a moment is refused, and so is an edit of a message that is gone.
-    assert.deepEqual([...failed].filter(([, code]) => code !== 'not_authorized'), []);
+    assert.deepEqual(unsent.filter((item) => item.error?.code !== 'not_authorized'), []);
     for (const device of this.devices) await this.checkDevice(device, histories);
 
     const stored = [...histories.values()].flat();
@@ -126,11 +155,14 @@ class Schedule {
     const { chats } = await this.cluster.call('GET', `/users/${encodeURIComponent(user)}/chats?count_max=99`);
     const byTopic = (rows) => Object.fromEntries(rows.map(([topic, ...rest]) => [topic, rest]));
     assert.deepEqual(
-      byTopic(client.chats.get().map((row) => [row.topic, row.newest?.id, row.newest?.text, row.unread, row.read, row.mutedUntil])),
-      byTopic(chats.map((row) => [row.topic, row.newest?.id, (row.newest_edit ?? row.newest)?.payload, row.unread, row.read, row.muted_until_ms ?? undefined])),
+      byTopic(client.chats.get().map((row) => [row.topic, row.newest?.id, row.newest?.text, row.unread, row.mentions, row.read, row.mutedUntil])),
+      byTopic(chats.map((row) => [row.topic, row.newest?.id, (row.newest_edit ?? row.newest)?.payload, row.unread, row.mentions, row.read, row.muted_until_ms ?? undefined])),
     );
     for (const [topic, history] of histories) {
-      const [chat, expected] = [client.chat(topic), expectedMessages(history)];
+      const { cleared = '', joined } = chats.find((row) => row.topic === topic);
+      const [chat, expected] = [client.chat(topic), expectedMessages(history).filter(({ id }) => id > cleared)];
+      this.checkWindow(this.windows.get(chat), expected);
+      this.checkHeard(this.heard.get(chat) ?? [], expected.filter(({ id, sender }) => id > joined && sender !== user));
       const shown = shownMessages(chat);
       assert.equal(chat.status.get().error, undefined);
       assert.ok(shown.length >= Math.min(expected.length, 1), `${user} sees nothing in ${topic}`);
@@ -141,6 +173,22 @@ class Schedule {
     const existing = new Set([...histories.values()].flat().map((message) => message.payload));
     const cached = JSON.stringify([...(await store.load(''))].filter(([key]) => key.includes('/cache/')));
     assert.deepEqual((cached.match(/text \d+;( \d+;)?/g) ?? []).filter((text) => !existing.has(text)), [], `the store of ${user} has removed texts`);
+    const unsent = [...(await store.load(''))].filter(([key, item]) => key.includes('/outbox') && !item.error);
+    assert.deepEqual(unsent, [], `the store of ${user} has stranded entries`);
+  }
+
+  checkWindow(window, expected) {
+    if (!window) return;
+    const [shown, { isReady, hasOlder, hasNewer, error }] = [shownMessages(window), window.status.get()];
+    assert.deepEqual([isReady, error], [true, undefined]);
+    const isInside = ({ id }) => (!hasOlder || id >= shown[0]?.id) && (!hasNewer || id <= shown.at(-1)?.id);
+    assert.deepEqual(shown, expected.filter(isInside), 'a window');
+  }
+
+  /** From its first message on, a listener misses none, and gets them once and in order. */
+  checkHeard(ids, expected) {
+    assert.deepEqual(ids, [...new Set(ids)].sort());
+    assert.deepEqual(expected.filter(({ id }) => id > ids[0] && !ids.includes(id)), []);
   }
 }
 
@@ -148,9 +196,10 @@ test(`seed ${SEED}: every device ends equal to a fresh read, and each message is
   const cluster = await Cluster.start(3);
   context.after(() => cluster.stop());
   await cluster.join(TOPICS, USERS);
-  const devices = await Promise.all([...USERS, 'ann'].map((user) => cluster.device(user)));
-  // A second tab shares the store of the first.
-  devices.push(await cluster.device('ben', { store: devices[1].store }));
+  // Each kind of store has two tabs of one user. Ann also has a second device.
+  const stores = Object.values(STORES).map((create) => create(cluster.home));
+  const tabs = stores.flatMap((store, index) => [0, 1].map(() => cluster.device(USERS[(index + SEED) % USERS.length], { store })));
+  const devices = await Promise.all([...tabs, cluster.device('ann')]);
   const schedule = new Schedule(cluster, devices);
   for (let round = 0; round < ROUNDS; round++) await schedule.round();
   assert.deepEqual(cluster.violations, []);

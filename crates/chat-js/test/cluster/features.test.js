@@ -1,0 +1,128 @@
+// Windows, quotes, listeners, binary payloads and clearing, against one node.
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { eventsOf, onEvent, onMessage, sendEvent } from '../../dist/events.js';
+import { bytesOf } from '../../dist/index.js';
+import { quote, windowAt } from '../../dist/window.js';
+import { becomes, cluster, member, numbers, publish, texts, useNode } from './node.js';
+
+useNode();
+
+const idsOf = async (topic) => (await cluster.history(topic)).map(({ id }) => id);
+
+test('a window opens at the first unread message, never shows a replaced text, and reaches both ends', async () => {
+  await publish('chat/behind', numbers(100));
+  await cluster.join('chat/behind', ['behind']);
+  await publish('chat/behind', numbers(400).slice(100));
+  const [ids, expected, seen] = [await idsOf('chat/behind'), numbers(400), new Set()];
+  const edit = (index) => publish('chat/behind', [(expected[index] = `edit ${index}`)], { edits: ids[index] });
+  for (const index of [3, 99, 101, 250]) await edit(index);
+  const [device, chat] = await member('behind');
+  const window = windowAt(chat, 'unread');
+  window.messages.subscribe((messages) => messages.forEach(({ text }) => seen.add(text)));
+  await becomes(() => window.status.get(), { isReady: true, isLoading: false, hasOlder: true, hasNewer: true, target: ids[100], error: undefined });
+  await edit(102);
+  await becomes(() => texts(window.messages), expected.slice(75, 150));
+
+  await device.offline();
+  await assert.rejects(window.loadNewer(), { code: 'offline' });
+  await edit(103);
+  await publish(chat.topic, numbers(300));
+  await device.online();
+  await becomes(() => texts(window.messages), expected.slice(75, 150));
+  while (window.status.get().hasOlder) await window.loadOlder();
+  while (window.status.get().hasNewer) await window.loadNewer();
+  await publish(chat.topic, ['live']);
+  await becomes(() => texts(window.messages), [...expected, ...numbers(300), 'live']);
+  assert.deepEqual([...seen].slice(0, 400).filter((text) => ['3', '99', '101', '250'].includes(text)), []);
+  await cluster.leave(chat.topic, 'behind');
+  await becomes(() => [texts(window.messages), window.status.get().error?.code], [[], 'not_authorized']);
+});
+
+test('a window keeps 1,000 messages without a hole', async () => {
+  for (const from of [0, 600]) await publish('chat/long', numbers(from + 600).slice(from));
+  const [, chat] = await member('long');
+  const window = windowAt(chat, (await idsOf(chat.topic))[0]);
+  window.messages.subscribe(() => {});
+  do await window.loadNewer();
+  while (window.status.get().hasNewer);
+  assert.deepEqual(texts(window.messages), numbers(1200).slice(200));
+  while (window.status.get().hasOlder) await window.loadOlder();
+  assert.deepEqual([texts(window.messages), window.status.get().hasNewer], [numbers(1000), true]);
+});
+
+test('a quote follows its edit and its delete, and an invented one is null', async () => {
+  await publish('chat/quoting', numbers(5));
+  const [ids, [, chat]] = [await idsOf('chat/quoting'), await member('quoting')];
+  const quotes = [ids[0], ids[2], ids[4], 'z'.repeat(20), '<b>'].map((id) => quote(chat, id));
+  for (const state of quotes) state.subscribe(() => {});
+  const shown = () => quotes.map((state) => state.get() && state.get().text);
+  await becomes(shown, ['0', '2', '4', null, null]);
+  await publish(chat.topic, ['zero'], { edits: ids[0] });
+  await publish(chat.topic, [''], { deletes: ids[2] });
+  await becomes(shown, ['zero', null, '4', null, null]);
+});
+
+test('a listener gets each new message once, also after an absence and in a new chat', async () => {
+  await cluster.join('chat/bot', ['bot']);
+  await publish('chat/bot', ['before the first start']);
+  const device = await cluster.device('bot');
+  const received = { 'chat/bot': [], 'chat/joined': [], 'no-history': [] };
+  const stop = onMessage(device.client, ({ text }, { topic }) => received[topic].push(text));
+  await device.online();
+  await (await device.client.chat('chat/bot').send('own')).published;
+  await publish('chat/bot', ['live']);
+  await device.offline();
+  await publish('chat/bot', numbers(450));
+  await cluster.join(['chat/joined', 'no-history'], ['bot']);
+  await publish('chat/joined', numbers(2));
+  await device.online();
+  await publish('no-history', numbers(2));
+  await becomes(() => received, { 'chat/bot': ['live', ...numbers(450)], 'chat/joined': numbers(2), 'no-history': numbers(2) });
+  stop();
+  await publish('chat/joined', ['unheard']);
+  await becomes(() => device.client.chats.get()[0].newest?.text, 'unheard');
+  assert.deepEqual(received['chat/joined'], numbers(2));
+});
+
+test('bytes arrive unchanged from a stored outbox, live and in a page', async () => {
+  const payloads = [[0xff, 0, 1], [0xef, 0xbb, 0xbf, 0x41], [0xef, 0xbf, 0xbd], [0xf0, 0x90, 0x80], [0xef, 0xbf], []].map((bytes) => Uint8Array.from(bytes));
+  const [device, chat] = await member('binary');
+  await device.offline();
+  for (const bytes of payloads) await chat.send(bytes);
+  await device.reload();
+  await device.online();
+  await becomes(() => device.client.chat(chat.topic).messages.get().map(bytesOf), payloads);
+  const [, fresh] = await member('binary');
+  await fresh.loadOlder();
+  assert.deepEqual(fresh.messages.get().map(bytesOf), payloads);
+});
+
+test('an event reaches listeners and windows, and is neither a message nor unread', async () => {
+  await publish('chat/poll', ['Lunch?', 'later']);
+  const [[target], [device, chat], [, ofVoter]] = [await idsOf('chat/poll'), await member('poll'), await member('voter', 'chat/poll')];
+  const [received, [before]] = [[], chat.messages.get()];
+  onEvent(device.client, (event) => received.push(event));
+  await (await sendEvent(ofVoter, 'vote', 'yes', { target })).published;
+  const { events } = windowAt(chat, target);
+  events.subscribe(() => {});
+  const all = () => [received, eventsOf(chat).get(), events.get()].flat().map((event) => [event.type, event.text, event.sender, event.target]);
+  await becomes(all, Array(3).fill(['vote', 'yes', 'voter', target]));
+  assert.deepEqual([texts(chat.messages), device.client.chats.get()[0].unread], [['later'], 0]);
+  await publish(chat.topic, ['next']);
+  await becomes(() => texts(chat.messages), ['later', 'next']);
+  assert.equal(chat.messages.get()[0], before, 'an unchanged message keeps its object');
+});
+
+test("clearing shows at once offline, and then reaches only the user's devices", async () => {
+  await publish('chat/tidy', ['embarrassing']);
+  const [[phone, chat], [tablet, onTablet], [, ofOther]] = [await member('tidy'), await member('tidy'), await member('witness', 'chat/tidy')];
+  await phone.offline();
+  chat.clear();
+  assert.deepEqual([texts(chat.messages), phone.client.chats.get()[0].newest], [[], undefined]);
+  await publish(chat.topic, ['unseen']);
+  await phone.online();
+  await becomes(() => [chat, onTablet, ofOther].map(({ messages }) => texts(messages)), [['unseen'], ['unseen'], ['embarrassing', 'unseen']]);
+  for (const { store } of [phone, tablet]) await becomes(async () => JSON.stringify([...(await store.load(''))]).includes('embarrassing'), false);
+});

@@ -1,0 +1,58 @@
+// The process of one client, which the system can freeze or kill between any two steps.
+
+import { AsyncLocalStorage } from 'node:async_hooks';
+
+const current = new AsyncLocalStorage();
+const { setTimeout } = globalThis;
+globalThis.setTimeout = (callback, ms, ...rest) => {
+  const tab = current.getStore();
+  return setTimeout(() => (tab?.frozen ? tab.frozen.then(() => callback(...rest)) : callback(...rest)), ms);
+};
+
+export class Tab {
+  /** While the tab is frozen, the promise that it wakes. Its timers and the results of its store wait for that. */
+  frozen = undefined;
+  #wake;
+  #isKilled = false;
+  #locks = [];
+
+  constructor(store) {
+    const call = async (run) => {
+      const result = this.#isKilled || (await run());
+      await this.frozen;
+      return this.#isKilled ? new Promise(() => {}) : result;
+    };
+    const lock = (name, signal) => {
+      const held = new AbortController();
+      this.#locks.push(held);
+      if (signal.aborted) held.abort();
+      signal.addEventListener('abort', () => held.abort());
+      return store.lock(name, held.signal);
+    };
+    this.store = {
+      load: (prefix) => call(() => store.load(prefix)),
+      save: (records) => call(() => store.save(records)),
+      lock: (name, signal) => call(() => lock(name, signal)),
+      onClear: (listener, signal) => store.onClear(listener, signal),
+    };
+  }
+
+  run(start) {
+    return current.run(this, start);
+  }
+
+  freeze() {
+    this.frozen ??= new Promise((resolve) => (this.#wake = resolve));
+  }
+
+  wake() {
+    this.frozen = undefined;
+    this.#wake?.();
+  }
+
+  /** It writes nothing more, and loses its locks. */
+  kill() {
+    this.#isKilled = true;
+    this.#locks.forEach((held) => held.abort());
+  }
+}
