@@ -151,7 +151,7 @@ export class ChatClient implements Client {
       link: () => (this.#link?.isOpen ? this.#link : undefined),
       copy: (topic) => this.#cache.copies.get(topic),
       changed: (topic) => this.#changed([topic]),
-      refresh: () => this.#session?.refresh(),
+      refresh: () => this.host.link() && this.#session?.refresh(),
     };
     this.#dialer = new Dialer(options, {
       clientId: () => {
@@ -237,17 +237,17 @@ export class ChatClient implements Client {
     while (!signal.aborted) {
       // A store does not announce the records of other tabs.
       this.#outbox.claimOthers();
-      const due = Date.now() + TICK_MS;
+      const [due, [awaited = '']] = [Date.now() + TICK_MS, this.#outbox.awaited];
       await sleep(TICK_MS, signal);
-      if (Math.abs(Date.now() - due) < JUMP_MS) continue;
-      this.#dialer.wake();
-      // The list has the broker's time.
-      if (this.host.link()) this.#session?.refresh();
+      const hasJumped = Math.abs(Date.now() - due) >= JUMP_MS;
+      if (hasJumped) this.#dialer.wake();
+      // The list has the broker's time, and tells whether a published message will still arrive.
+      if (hasJumped || this.#outbox.awaited.includes(awaited)) this.host.refresh();
     }
   }
 
   #takeLink(link: Link): void {
-    const session = new Session(link, this.#cache, (changed) => {
+    const session = new Session(link, this.#cache, this.#outbox, (changed) => {
       const isFirst = this.#link !== link && link.isOpen;
       this.#link = link;
       this.#aging.set(this.#cache.created + this.#maxAge);
@@ -321,7 +321,7 @@ export class ChatClient implements Client {
 
   #show(topic: string): void {
     const copy = this.#cache.copies.get(topic);
-    this.#outbox.confirm(topic, copy?.entries ?? [], copy && (copy.data.range?.cursor ?? copy.data.latest));
+    this.#outbox.confirm(topic, copy?.entries ?? [], copy && (copy.data.range?.cursor ?? copy.position));
     this.chat(topic).update();
     this.outbox.invalidate();
   }

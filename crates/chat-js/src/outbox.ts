@@ -169,6 +169,11 @@ export class Outbox {
     }
   }
 
+  /** The keys of the published items that are newer than their chat. One may never arrive: it may be erased, or edit a cleared message. */
+  get awaited(): string[] {
+    return this.#items.filter(({ key, topic }) => (this.#published.get(key) ?? '') > (this.#environment.position(topic) ?? '')).map((item) => item.key);
+  }
+
   /** Sends over this connection until it ends. */
   connect(link: Link): void {
     this.#connection = { link, busy: new Set() };

@@ -4,6 +4,7 @@ import type { Cache } from './cache.js';
 import { COUNT_MAX } from './copy.js';
 import { ChatError, toChatError } from './errors.js';
 import type { Link } from './link.js';
+import type { Outbox } from './outbox.js';
 import type { ListPage } from './protocol.js';
 
 /** Beyond this, the client reconnects, and gets the messages from history. */
@@ -12,6 +13,7 @@ const HELD_MAX = 10_000;
 export class Session {
   readonly #link: Link;
   readonly #cache: Cache;
+  readonly #outbox: Outbox;
   readonly #listed: (changed: Set<string>) => void;
   /** Defined while a list is on its way, and before the first one. */
   #held: (() => void)[] | undefined = [];
@@ -19,9 +21,10 @@ export class Session {
   #isStale = false;
 
   /** `listed` is called after each list, before the events that were held back. */
-  constructor(link: Link, cache: Cache, listed: (changed: Set<string>) => void) {
+  constructor(link: Link, cache: Cache, outbox: Outbox, listed: (changed: Set<string>) => void) {
     this.#link = link;
     this.#cache = cache;
+    this.#outbox = outbox;
     this.#listed = listed;
   }
 
@@ -43,6 +46,7 @@ export class Session {
       this.#isStale = false;
       const held = (this.#held ??= []);
       const since = this.#cache.sync;
+      const { awaited } = this.#outbox;
       const pages = await this.#pages(since);
       // The cache has reached its maximum age meanwhile, the broker has refused its `sync`, or it lacks messages.
       if (!pages || since !== this.#cache.sync || (since && this.#cache.hasExpiredEarly(pages.at(-1)?.now_ms))) {
@@ -53,6 +57,8 @@ export class Session {
       this.#held = undefined;
       this.#listed(this.#cache.takeList(pages, Date.now()));
       for (const event of held) event();
+      // The list covers all that was published before its request.
+      for (const key of this.#outbox.awaited) if (awaited.includes(key)) this.#outbox.discard(key);
     }
     this.#isListing = false;
   }

@@ -126,3 +126,15 @@ test("clearing shows at once offline, and then reaches only the user's devices",
   await becomes(() => [chat, onTablet, ofOther].map(({ messages }) => texts(messages)), [['unseen'], ['unseen'], ['embarrassing', 'unseen']]);
   for (const { store } of [phone, tablet]) await becomes(async () => JSON.stringify([...(await store.load(''))]).includes('embarrassing'), false);
 });
+
+test('an edit of a message that another device has cleared leaves the outbox', async () => {
+  const [[phone, chat], [, onTablet]] = [await member('late'), await member('late')];
+  const id = await (await chat.send('tpyo')).published;
+  await becomes(() => texts(onTablet.messages), ['tpyo']);
+  await phone.offline();
+  await cluster.call('PUT', '/users/late/chats/chat%2Flate', { clear: id });
+  const { published } = await chat.edit(id, 'typo');
+  await phone.online();
+  await published;
+  await becomes(() => [chat.outbox.get(), texts(chat.messages), texts(onTablet.messages)], [[], [], []]);
+});

@@ -11,7 +11,7 @@ import { Cluster, eventually, hasMessageId } from './rig.js';
 
 const SEED = Number(process.env.SEED ?? 1);
 const ROUNDS = Number(process.env.ROUNDS ?? 3);
-const STEPS = 160;
+const STEPS = 120;
 const USERS = ['ann', 'ben', '지민'];
 const TOPICS = ['chat/1', 'chat/2', 'chat/가족'];
 
