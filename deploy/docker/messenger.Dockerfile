@@ -6,7 +6,8 @@ RUN npm ci --no-audit --no-fund
 COPY crates/chat-js/src src
 COPY crates/chat-js/tsconfig.json ./
 COPY docs/examples/messenger/page /page
-RUN node_modules/.bin/esbuild /page/app.js --bundle --minify --format=esm --alias:@magpiemq/chat=/library/src/index.ts --outfile=/app.js
+RUN node_modules/.bin/esbuild /page/app.js --bundle --minify --format=esm --outfile=/app.js \
+    --alias:@magpiemq/chat=/library/src/index.ts --alias:@magpiemq/chat/window=/library/src/window.ts
 
 FROM python:3.11-slim-bookworm
 COPY docs/examples/messenger/requirements.txt /messenger/

@@ -80,7 +80,8 @@ def install() -> None:
         if is_due:
             need("npm", "Node 20 or newer with npm")
             step("Installing the npm packages", "npm", "install", "--prefix", LIBRARY, "--no-audit", "--no-fund", "--loglevel=error")
-    bundle = ("--bundle", "--minify", "--format=esm", "--outfile=app.js", "--log-level=warning", f"--alias:@magpiemq/chat={LIBRARY / 'src/index.ts'}")
+    aliases = (f"--alias:@magpiemq/chat={LIBRARY / 'src/index.ts'}", f"--alias:@magpiemq/chat/window={LIBRARY / 'src/window.ts'}")
+    bundle = ("--bundle", "--minify", "--format=esm", "--outfile=app.js", "--log-level=warning", *aliases)
     step("Bundling the page", LIBRARY / "node_modules/.bin/esbuild", HERE / "page/app.js", *bundle)
     # From here on, the files are keys, users and messages.
     os.umask(0o077)

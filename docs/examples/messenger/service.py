@@ -256,11 +256,7 @@ def leave(chat: str) -> Json:
 
 @app.get("/")
 def page() -> Response:
-    # MQTT.js runs its timers in a worker that it makes from a blob.
-    policy = (
-        f"default-src 'self'; connect-src 'self' {WEBSOCKET.replace(',', ' ')}; worker-src 'self' blob:; "
-        "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
-    )
+    policy = f"default-src 'self'; connect-src 'self' {WEBSOCKET.replace(',', ' ')}; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     return Response(render_template("index.html", brokers=WEBSOCKET), headers={"Content-Security-Policy": policy, "Cache-Control": "no-cache"})
 
 

@@ -35,6 +35,12 @@ AGE_THE_OUTBOX = """new Promise((resolve) => {
     database.close();
   };
 })"""
+STORED = """new Promise((resolve) => {
+  indexedDB.open('magpiemq-chat').onsuccess = ({ target: { result: database } }) => {
+    database.transaction('records').objectStore('records').getAll().onsuccess = ({ target }) => resolve(JSON.stringify(target.result));
+    database.close();
+  };
+})"""
 
 
 class People:
@@ -179,6 +185,19 @@ class People:
         for device in (anna, self.phone):
             device.ends_with("from the tunnel", "second tab", "first tab, offline", "second tab, offline")
 
+    def adopt_while_idle(self):
+        anna = self.anna
+        anna.tab(1)
+        anna.open("")
+        anna.enter("ben")
+        anna.evaluate("WebSocket.prototype.send = () => {}; null")
+        anna.write("left behind")
+        anna.see("sending…")
+        check("left behind" not in self.messenger.history(DIRECT), "the tab has sent its message itself")
+        anna.tab(0)
+        anna.closeTab(1)
+        self.phone.ends_with("second tab, offline", "left behind")
+
     def scroll(self):
         laptop, messenger = self.laptop, self.messenger
         laptop.network(False)
@@ -212,6 +231,91 @@ class People:
         laptop.reload()
         becomes("the offline chat", laptop.texts, [*numbers[-99:], "out of sight"])
         laptop.network(True)
+
+    def has_read_the_screen(self, ids):
+        """Ben's marker at the broker is one of the messages on his laptop's screen. `ids` has the ids by text."""
+
+        def marker():
+            return next(row["read"] for row in self.messenger.call("GET", "/users/ben/chats")["chats"] if row["topic"] == self.group)
+
+        wait_until("the marker is on the screen", 30, lambda: marker() in map(ids.get, self.laptop.on_screen()))
+
+    def miss(self, name, count):
+        """Publishes while all devices are offline, and returns the ids by text when the laptop's list has the last."""
+        devices = (self.laptop, self.phone, self.anna)
+        for device in devices:
+            device.network(False)
+        texts = [f"{name} {number}" for number in range(count)]
+        ids = [one for start in range(0, count, 500) for one in self.messenger.publish(self.group, texts[start : start + 500])]
+        for device in devices:
+            device.network(True)
+        self.laptop.has_row(MARKUP, f"cat: {texts[-1]}", "99+")
+        return dict(zip(texts, ids, strict=True))
+
+    def open_old_messages(self):
+        laptop = self.laptop
+        laptop.evaluate("location.hash = ''")
+        ids = self.miss("unread", 300)
+        wait_until("the newest messages are stored", 30, lambda: "unread 250" in laptop.evaluate(STORED))
+        laptop.network(False)
+        laptop.enter(MARKUP)
+        laptop.ends_with("unread 299")
+        laptop.network(True)
+        laptop.shows("out of sight", "New messages", "unread 0")
+        self.has_read_the_screen(ids)
+        for top, end in ((0, 0), (100_000, -1)):
+            text = laptop.texts()[end]
+            laptop.scroll_to(top)
+            wait_until("more messages are loaded", 30, lambda text=text, end=end: laptop.texts()[end] != text)
+            laptop.shows(text)
+        laptop.act("unread 40", "Reply")
+        laptop.see("Replying to “unread 40”")
+        laptop.write("an answer")
+        laptop.shows("unread 299", "an answer")
+        check("unread 40" not in laptop.texts(), "the quoted message is among the newest")
+        becomes("the quote", lambda: laptop.contents("blockquote"), ["cat: unread 40"])
+        laptop.click("blockquote")
+        laptop.shows("unread 39", "unread 40", "unread 41")
+        laptop.press("Newest message")
+        laptop.shows("an answer")
+
+    def catch_up(self, count):
+        laptop = self.laptop
+        last = {"goodnight": self.messenger.publish(self.group, ["goodnight"])[0]}
+        self.has_read_the_screen(last)
+        screen = laptop.on_screen()
+        *_, newest = self.miss("missed", count)
+        wait_until("the chat has caught up", 60, lambda: not laptop.traffic() and laptop.contents("#new + li .text") == ["missed 0"], every=1)
+        laptop.shows(*screen[2:])
+        self.has_read_the_screen(last)
+        laptop.press("Newest message")
+        laptop.shows(newest)
+        self.phone.has_row(MARKUP, f"cat: {newest}")
+
+    def mention_and_clear(self):
+        anna, phone, laptop = self.anna, self.phone, self.laptop
+        laptop.enter("anna")
+        laptop.press("Details")
+        laptop.press("Mute for a day")
+        becomes("the muted chats", lambda: phone.contents(".muted b"), ["anna"])
+        laptop.enter(MARKUP)
+        anna.write("mail@ben")
+        phone.has_row("anna", "mail@ben", "1")
+        anna.write("@Ben, ask @nobody")
+        phone.has_row("anna", "@Ben, ask @nobody", "@ 2")
+        wait_until("the phone is notified", 30, lambda: any(one["body"] == "anna: @Ben, ask @nobody" for one in self.push.shown))
+        for device in (phone, laptop):
+            device.enter("anna")
+            becomes("the mentions", lambda device=device: device.contents(".mentions-me .text"), ["@Ben, ask @nobody"])
+        for button in ("Details", "Unmute", "Clear chat", "Clear for me"):
+            phone.press(button)
+        becomes("the cleared chat", lambda: phone.texts() + laptop.texts(), [])
+        anna.write("a new start")
+        for device in (phone, laptop):
+            becomes("the cleared chat", device.texts, ["a new start"])
+        anna.ends_with("@Ben, ask @nobody", "a new start")
+        phone.follow("All chats")
+        laptop.enter(MARKUP)
 
     def measure(self):
         anna, phone, messenger = self.anna, self.phone, self.messenger
@@ -301,6 +405,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--magpie", required=True, help="the binary")
     parser.add_argument("--seed", type=int)
+    parser.add_argument("--long", action="store_true", help="catch up on more messages than an open chat holds")
     arguments = parser.parse_args()
     suite = Suite("page", arguments.seed)
     with contextlib.ExitStack() as ends:
@@ -320,7 +425,11 @@ def main():
             ("drafts stay in their chat; a large or denied text stays, and blocks nothing", people.keep_texts),
             ("a message is published once after a lost PUBACK and 25 minutes offline", people.lose_a_puback),
             ("a tab sends what a closed tab has written", people.use_two_tabs),
+            ("an idle tab that is online sends it too", people.adopt_while_idle),
             ("a chat opens behind many reactions and offline; only what was on the screen is read", people.scroll),
+            ("a chat opens at the first of 300 unread messages, scrolls both ways, and jumps to an old quote", people.open_old_messages),
+            ("an open chat keeps its place and its marker while it catches up", lambda: people.catch_up(1300 if arguments.long else 380)),
+            ("a mention shows in the list and pushes through a mute; clearing reaches only the user's devices", people.mention_and_clear),
             ("with 200 chats, ten messages cost under 10 kB, and an idle page sends only keep-alives", people.measure),
             ("the chat continues when its node is killed", people.lose_a_node),
             ("leaving and logging out remove the messages from the browser", people.part),

@@ -5,6 +5,10 @@ from messenger_service import PASSWORD
 from report import Failure, wait_until
 
 ROWS = "[...document.querySelectorAll('#chats a')].map((row) => ['b', 'small', '.unread'].map((part) => row.querySelector(part)?.textContent ?? null))"
+ON_SCREEN = """[...document.querySelectorAll('#new, li[data-id] .text')].filter((text) => {
+  const [line, log] = [text.closest('li'), text.closest('#log')].map((element) => element.getBoundingClientRect());
+  return line.bottom > log.top && line.top < log.bottom;
+}).map((text) => text.textContent)"""
 
 
 def becomes(what, read, expected, seconds=30):
@@ -52,6 +56,12 @@ class Device(Page):
 
     def ends_with(self, *texts):
         becomes("the last messages", lambda: self.texts()[-len(texts) :], list(texts))
+
+    def on_screen(self):
+        return self.evaluate(ON_SCREEN)
+
+    def shows(self, *texts):
+        becomes("the screen", lambda: [text for text in self.on_screen() if text in texts], list(texts))
 
     def has_row(self, name, preview, unread=None):
         becomes(f"the row of {name}", lambda: [row for row in self.evaluate(ROWS) if row[0] == name], [[name, preview, unread]])

@@ -38,7 +38,7 @@ function showChats(client) {
   const [chats, outbox] = [client.chats.get(), client.outbox.get()];
   // A chat that the user has left stays while it has an unsent text.
   const left = [...new Set(outbox.map((item) => item.topic))].filter((topic) => !chats.some((chat) => chat.topic === topic));
-  const rows = [...left.map((topic) => ({ topic })), ...chats].map(({ topic, newest, unread, more, mutedUntil }) => {
+  const rows = [...left.map((topic) => ({ topic })), ...chats].map(({ topic, newest, unread, mentions, more, mutedUntil }) => {
     const isOpen = location.hash === `#${topic}`;
     const hasFailed = outbox.some((item) => item.topic === topic && item.error);
     const draft = !isOpen && recall(`draft/${topic}`)?.text;
@@ -46,18 +46,18 @@ function showChats(client) {
     const preview = hasFailed ? 'A message is not sent' : draft ? `Draft: ${draft}` : newest ? author + (newest.text ?? '…') : '';
     const time = newest && (isToday(newest.time) ? timeOf(newest.time) : shortDayOf(newest.time));
     const count = unread > 0 && `${unread}${more ? '+' : ''}`;
-    return { key: topic, name: nameOf(topic), preview: preview.slice(0, 200), time, count, isOpen, hasFailed, isMuted: mutedUntil > Date.now() };
+    return { key: topic, name: nameOf(topic), preview: preview.slice(0, 200), time, count, mentions, isOpen, hasFailed, isMuted: mutedUntil > Date.now() };
   });
   showList($('#chats'), rows, drawRow);
-  const unread = rows.filter((row) => row.count && !row.isMuted).length;
+  const unread = rows.filter((row) => row.mentions || (row.count && !row.isMuted)).length;
   document.title = unread ? `(${unread}) Messenger` : 'Messenger';
 }
 
-function drawRow({ key, name, preview, time, count, isOpen, hasFailed, isMuted }) {
+function drawRow({ key, name, preview, time, count, mentions, isOpen, hasFailed, isMuted }) {
   const link = make('a', { href: `#${key}`, className: isMuted ? 'muted' : '', ariaLabel: name, ariaCurrent: isOpen ? 'page' : null });
-  link.ariaDescription = [count && `${count} unread`, isMuted && 'muted', preview].filter(Boolean).join(', ');
+  link.ariaDescription = [count && `${count} unread`, mentions && 'mentions you', isMuted && 'muted', preview].filter(Boolean).join(', ');
   link.append(avatar(name), make('b', {}, name), make('time', {}, isMuted && '🔕 ', time), make('small', { className: hasFailed ? 'problem' : '' }, preview));
-  if (count) link.append(make('span', { className: 'unread' }, count));
+  if (count) link.append(make('span', { className: mentions ? 'unread mention' : 'unread' }, mentions && '@ ', count));
   return make('li', {}, link);
 }
 
@@ -98,7 +98,7 @@ async function start() {
   for (const state of [client.chats, client.outbox, client.status]) state.subscribe(showChatsWithNames);
   addEventListener('names', () => showChats(client));
   addEventListener('hashchange', showOpenChat);
-  document.addEventListener('visibilitychange', () => client.reconnect());
+  document.addEventListener('visibilitychange', () => document.hidden || client.reconnect());
   showOpenChat();
 
   on('#begin', 'submit', 'The chat is not created', async ({ target }) => {

@@ -7,15 +7,12 @@ import { isGroup, me } from './service.js';
 const RUN_MS = 5 * 60_000;
 const FAILED = { message: 'Not sent', edit: 'Not edited', delete: 'Not deleted', reaction: 'Reaction not sent' };
 
-/** `firstUnread` is the id of the message that gets the divider. */
-export function linesOf(chat, firstUnread) {
-  const messages = chat.messages.get();
-  const byId = new Map(messages.map((message) => [message.id, message]));
+/** `items` are messages and outbox entries, `byId` has the quoted messages, and `firstUnread` is the id that gets the divider. */
+export function linesOf(chat, items, byId, firstUnread) {
   const others = chat.members.get().filter((member) => member.user !== me);
-  const unsent = chat.outbox.get().filter((item) => item.kind === 'message' || item.error);
   const lines = [];
   let previous;
-  for (const item of [...messages, ...unsent]) {
+  for (const item of items) {
     const { id, time, text, edited, reactions, kind, error } = item;
     const sender = id ? (item.sender ?? 'System') : me;
     const before = lines.length;
@@ -31,7 +28,9 @@ export function linesOf(chat, firstUnread) {
       isFirst,
       isMine,
       sender: isFirst && !isMine && isGroup(chat.topic) && sender,
-      quote: target && (original ? `${original.sender}: ${original.text?.slice(0, 200)}` : 'An earlier or deleted message'),
+      quote: target && (original ? `${original.sender}: ${original.text?.slice(0, 200)}` : original === null ? 'The message is not available' : 'An earlier message'),
+      quoted: original?.id,
+      mentionsMe: item.mentions?.includes(me),
       text,
       time,
       edited,
@@ -45,7 +44,7 @@ export function linesOf(chat, firstUnread) {
   return lines;
 }
 
-export function drawLine({ key, divider, id, isFirst, isMine, sender, quote, text, time, edited, reactions, readers, problem, isText }) {
+export function drawLine({ key, divider, id, isFirst, isMine, sender, quote, quoted, mentionsMe, text, time, edited, reactions, readers, problem, isText }) {
   if (divider) return make('li', { className: 'divider', id: key === 'new' ? key : '' }, divider);
   const button = (name, label, properties) => make('button', { name, ...properties }, label);
   const reaction = ({ emoji, users }) =>
@@ -61,9 +60,10 @@ export function drawLine({ key, divider, id, isFirst, isMine, sender, quote, tex
     problem && make('p', { className: 'problem' }, problem),
     problem && make('div', { className: 'choices' }, button('retry', 'Retry'), isText && button('revise', 'Change'), button('discard', 'Discard')),
   );
-  const className = ['message', isFirst && 'first', isMine && 'mine', problem && 'failed'].filter(Boolean).join(' ');
+  const className = ['message', isFirst && 'first', isMine && 'mine', mentionsMe && 'mentions-me', problem && 'failed'].filter(Boolean).join(' ');
   const line = make('li', { className }, bubble, id && button('more', '⋯', { className: 'more', ariaLabel: 'Actions', tabIndex: -1 }));
   if (id) line.dataset.id = id;
+  if (quoted) line.querySelector('blockquote').dataset.quoted = quoted;
   return line;
 }
 

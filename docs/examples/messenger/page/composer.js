@@ -1,9 +1,14 @@
 // The text field of the open chat. Each chat has its own draft, which may be a reply or an edit.
 
-import { $, follow, on } from './dom.js';
+import { quote } from '@magpiemq/chat/window';
+import { $, on } from './dom.js';
 import { me, recall, remember } from './service.js';
 
 const isPhone = matchMedia('(pointer: coarse)').matches;
+const MENTIONS_MAX = 50;
+
+/** A name that is not a member's has no effect. */
+const mentionsIn = (text) => [...new Set(text.toLowerCase().match(/(?<=(?:^|[\s(,])@)[\w-]{1,32}/g))].slice(0, MENTIONS_MAX);
 
 export function openComposer(client, chat, signal) {
   const field = $('#write textarea');
@@ -11,6 +16,7 @@ export function openComposer(client, chat, signal) {
   /** `replyTo` and `edits` are message ids. An edit puts the previous draft `aside`. */
   let draft;
   let isComposing = false;
+  let unsubscribe;
 
   function keep() {
     draft.text = field.value;
@@ -22,11 +28,13 @@ export function openComposer(client, chat, signal) {
     field.value = draft.text;
     keep();
     show();
+    unsubscribe?.();
+    const id = draft.edits ?? draft.replyTo;
+    if (id) unsubscribe = quote(chat, id).subscribe(show);
     if (!isPhone || draft.replyTo || draft.edits) field.focus();
   }
 
-  function show() {
-    const target = chat.messages.get().find(({ id }) => id === (draft.edits ?? draft.replyTo));
+  function show(target) {
     $('#mode').hidden = !draft.edits && !draft.replyTo;
     $('#mode span').textContent = `${draft.edits ? 'Editing' : 'Replying to'} ${target ? `“${target.text?.slice(0, 200)}”` : 'a message'}`;
     $('#write button').textContent = draft.edits ? 'Save' : 'Send';
@@ -44,7 +52,8 @@ export function openComposer(client, chat, signal) {
     set(sent.aside);
     field.focus();
     try {
-      await (sent.edits ? chat.edit(sent.edits, text) : chat.send(text, { replyTo: sent.replyTo }));
+      await (sent.edits ? chat.edit(sent.edits, text) : chat.send(text, { replyTo: sent.replyTo, mentions: mentionsIn(text) }));
+      if (!sent.edits && !signal.aborted) dispatchEvent(new Event('sent'));
     } catch (error) {
       if (signal.aborted) remember(name, sent);
       else set({ ...sent, text: sent.edits ? text : text + field.value });
@@ -69,7 +78,7 @@ export function openComposer(client, chat, signal) {
   }
 
   set(recall(name));
-  follow([chat.messages], show, signal);
+  signal.addEventListener('abort', () => unsubscribe?.());
   field.addEventListener('keydown', takeKey, { signal });
   field.addEventListener('input', takeInput, { signal });
   field.addEventListener('compositionstart', () => (isComposing = true), { signal });

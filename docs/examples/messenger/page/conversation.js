@@ -1,70 +1,122 @@
-// The messages of the open chat: it keeps the reader's place, loads older messages, and marks as read what has been on the screen.
+// The messages of the open chat: it keeps the reader's place, loads more at both ends, and marks as read what has been on the screen.
 
 import { drawLine, linesOf } from './bubbles.js';
 import { $, complain, follow, showList } from './dom.js';
+import { openHistory } from './history.js';
 import { me } from './service.js';
 
-/** The distances from the edges of the conversation, in pixels, at which it follows new messages, and loads older ones. */
+/** The distances from the edges of the conversation, in pixels, at which it follows new messages, and loads more. */
 const NEAR_END = 40;
-const NEAR_TOP = 300;
-/** A chat opens at its first unread message if that is among so many. */
-const SEEK_MAX = 200;
+const NEAR_EDGE = 300;
 
 export function openConversation(client, chat, composer, signal) {
   const [log, list] = [$('#log'), $('#messages')];
-  const row = client.chats.get().find(({ topic }) => topic === chat.topic);
-  /** The marker from before this visit, if messages follow it. */
-  const marker = row?.unread > 0 ? row.read : undefined;
-  /** Whether the conversation has found its starting place. Until then, nothing counts as read. */
-  let isPlaced = false;
-  let isAtEnd = true;
-  let unsent = chat.outbox.get().length;
+  const history = openHistory(client, chat, showSoon, signal);
+  /** The source of the shown messages: the chat, or a window. */
+  let view = chat;
+  /** The place to scroll to: 'unread', 'end' or a message id. Until it is reached, nothing counts as read. */
+  let goal = 'unread';
+  /** The divider follows this id. */
+  let marker;
+  let isAtEnd = false;
+  let frame;
 
   const shown = () => [...list.querySelectorAll('[data-id]')];
-  const canLoad = () => client.status.get().state === 'online' && chat.status.get().hasOlder && !chat.status.get().isLoading && !chat.status.get().error;
-  // The status reports a failure.
-  const loadOlder = () => chat.loadOlder().catch(() => {});
+  const lineOf = (id) => shown().find((line) => line.dataset.id === id);
+  const topOf = (line) => line.getBoundingClientRect().top - log.getBoundingClientRect().top;
+  const isOnline = () => client.status.get().state === 'online';
+  const unreadAfter = () => client.chats.get().find(({ topic, unread }) => topic === chat.topic && unread > 0)?.read;
+
+  /** A hidden page has no frames, so it keeps its place. */
+  function showSoon() {
+    frame ??= requestAnimationFrame(show);
+  }
+
+  function goTo(place) {
+    goal = place;
+    if (!lineOf(place)) history.closeWindow();
+    showSoon();
+  }
 
   function show() {
-    const [messages, { isMember, isLoading, hasOlder, error }] = [chat.messages.get(), chat.status.get()];
-    const { top } = log.getBoundingClientRect();
-    const places = shown().map((line) => [line.dataset.id, line.getBoundingClientRect().top]).filter(([, y]) => y >= top);
-    showList(list, linesOf(chat, marker && messages.find(({ id, sender }) => id > marker && sender !== me)?.id), drawLine);
-    const isOnline = client.status.get().state === 'online';
-    const edge = isLoading ? 'Loading…' : hasOlder && !isOnline ? 'Earlier messages need a connection.' : !hasOlder && !messages.length ? 'No messages yet.' : '';
-    $('#edge').textContent = isMember ? (error?.message ?? edge) : isOnline ? 'You are not in this chat.' : '';
-
-    const hasWritten = chat.outbox.get().length > unsent && chat.outbox.get().at(-1).kind === 'message';
-    unsent = chat.outbox.get().length;
-    if (!isPlaced) {
-      log.scrollTop = $('#new') ? log.scrollTop + $('#new').getBoundingClientRect().top - top - 60 : log.scrollHeight;
-      const lacksFirstUnread = messages[0]?.id > marker && messages.length < SEEK_MAX && canLoad();
-      if (lacksFirstUnread) loadOlder();
-      isPlaced = !lacksFirstUnread && !isLoading && client.status.get().state !== 'connecting';
-    } else if (hasWritten || (isAtEnd && !document.hidden)) {
-      log.scrollTop = log.scrollHeight;
+    frame = undefined;
+    const all = shown().map((line) => ({ id: line.dataset.id, y: topOf(line) }));
+    const places = all.slice(all.findIndex(({ y }) => y >= 0));
+    if (!places.length) goal ??= 'unread';
+    if (goal === 'unread') marker = unreadAfter();
+    const next = goal === 'end' ? chat : goal === 'unread' ? history.viewOf(marker, goal) : history.viewOf(goal ?? places[0].id);
+    view = next ?? chat;
+    if (!next && isOnline() && !history.error()) {
+      $('#edge').textContent = 'Loading…';
+      return;
+    }
+    draw();
+    if (goal && (next || !places.length)) {
+      seek();
+      if (next && !chat.status.get().isLoading && client.status.get().state !== 'connecting') goal = undefined;
     } else {
-      const lines = new Map(shown().map((line) => [line.dataset.id, line]));
-      const [id, y] = places.find(([id]) => lines.has(id)) ?? [];
-      if (id) log.scrollTop += lines.get(id).getBoundingClientRect().top - y;
+      keepPlace(places);
     }
     look();
   }
 
+  function draw() {
+    const messages = view.messages.get();
+    const { isLoading, hasOlder, hasNewer } = view.status.get();
+    const { isMember, error = history.error() } = chat.status.get();
+    const unsent = hasNewer ? [] : chat.outbox.get().filter((item) => item.kind === 'message' || item.error);
+    const firstUnread = hasOlder && messages[0]?.id > marker ? undefined : messages.find(({ id, sender }) => id > marker && sender !== me);
+    showList(list, linesOf(chat, [...messages, ...unsent], history.withQuotes(messages, unsent), firstUnread?.id), drawLine);
+    const edge = isLoading ? 'Loading…' : hasOlder && !isOnline() ? 'Earlier messages need a connection.' : !hasOlder && !messages.length ? 'No messages yet.' : '';
+    $('#edge').textContent = isMember ? (error?.message ?? edge) : isOnline() ? 'You are not in this chat.' : '';
+  }
+
+  function seek() {
+    // If the goal was deleted, the next message takes its place.
+    const id = goal === 'unread' ? marker : goal;
+    const line = goal !== 'end' && ((goal === 'unread' && $('#new')) || shown().find((one) => one.dataset.id >= id));
+    log.scrollTop = line ? log.scrollTop + topOf(line) - 60 : log.scrollHeight;
+    lineOf(goal)?.animate({ background: ['var(--mine)', 'transparent'] }, 2000);
+  }
+
+  /** At the end, the conversation follows new messages, unless that would scroll past one. */
+  function keepPlace(places) {
+    if (isAtEnd) {
+      const added = shown().filter((line) => line.dataset.id > places.at(-1).id);
+      log.scrollTop = log.scrollHeight;
+      if (added.length < 2 || topOf(added[0]) >= 0) return;
+      marker = unreadAfter();
+      draw();
+    }
+    const place = places.find(({ id }) => lineOf(id));
+    if (place) log.scrollTop += topOf(lineOf(place.id)) - place.y;
+    else goTo('unread');
+  }
+
   /** Reacts to what is on the screen. */
   function look() {
-    isAtEnd = log.scrollHeight - log.scrollTop - log.clientHeight < NEAR_END;
-    $('#to-end').hidden = isAtEnd;
-    if (!isPlaced || document.hidden) return;
-    const { bottom } = log.getBoundingClientRect();
-    const last = shown().findLast((line) => line.getBoundingClientRect().top + 20 < bottom);
+    const { hasOlder, hasNewer, isLoading, error } = view.status.get();
+    const below = log.scrollHeight - log.scrollTop - log.clientHeight;
+    isAtEnd = below < NEAR_END && !hasNewer && !goal;
+    $('#to-end').hidden = below < NEAR_END && !hasNewer;
+    if (goal || document.hidden) return;
+    const last = shown().findLast((line) => topOf(line) + 20 < log.clientHeight);
     if (last) chat.markRead(last.dataset.id);
-    if (log.scrollTop < NEAR_TOP && canLoad()) loadOlder();
+    if (!isOnline() || isLoading || error) return;
+    // The status reports a failure.
+    if (hasOlder && log.scrollTop < NEAR_EDGE) view.loadOlder().catch(() => {});
+    else if (hasNewer && below < NEAR_EDGE) view.loadNewer().catch(() => {});
+  }
+
+  function jump(id) {
+    if (isOnline() || lineOf(id)) goTo(id);
+    else complain('Earlier messages need a connection.');
   }
 
   async function act(action, id, emoji = action) {
-    const message = chat.messages.get().find((one) => one.id === id);
+    const message = view.messages.get().find((one) => one.id === id);
     if (!message || !action) return;
+    if (action === 'jump') return jump(message.replyTo);
     if (action === 'reply' || action === 'edit') return composer[action](message);
     const hasReacted = message.reactions.some((one) => one.emoji === emoji && one.users.includes(me));
     await (action === 'delete' ? chat.delete(id) : chat.react(id, emoji, !hasReacted)).catch((error) => complain(`Not sent: ${error.message}`));
@@ -73,12 +125,14 @@ export function openConversation(client, chat, composer, signal) {
   function takeClick({ target }) {
     const { key, id } = target.closest('li')?.dataset ?? {};
     if (target.name === 'react') act('react', id, target.value);
+    if (target.dataset.quoted) jump(target.dataset.quoted);
     if (target.name === 'retry') client.retry(key);
     if (target.name === 'discard') client.discard(key);
     if (target.name === 'revise') composer.revise(chat.outbox.get().find((item) => item.key === key));
     if (target.name !== 'more') return;
     const menu = $('#actions');
     for (const button of menu.querySelectorAll('[data-own]')) button.hidden = !target.closest('.mine');
+    $('#actions [value=jump]').hidden = !target.closest('li').querySelector('[data-quoted]');
     menu.returnValue = '';
     menu.addEventListener('close', () => act(menu.returnValue, id), { once: true, signal });
     menu.showModal();
@@ -95,17 +149,19 @@ export function openConversation(client, chat, composer, signal) {
   }
 
   // The field grows with its text, and a phone's keyboard takes space.
-  const resizes = new ResizeObserver(() => isPlaced && isAtEnd && (log.scrollTop = log.scrollHeight));
+  const resizes = new ResizeObserver(() => isAtEnd && (log.scrollTop = log.scrollHeight));
   resizes.observe(log);
   signal.addEventListener('abort', () => {
+    cancelAnimationFrame(frame);
     resizes.disconnect();
     $('#actions').close();
   });
   list.replaceChildren();
-  follow([chat.messages, chat.outbox, chat.members, chat.status, client.status], show, signal);
+  follow([chat.messages, chat.outbox, chat.members, chat.status, client.status], showSoon, signal);
   log.addEventListener('scroll', look, { signal });
   log.addEventListener('click', takeClick, { signal });
   log.addEventListener('keydown', takeKey, { signal });
   document.addEventListener('visibilitychange', look, { signal });
-  $('#to-end').addEventListener('click', () => (log.scrollTop = log.scrollHeight), { signal });
+  $('#to-end').addEventListener('click', () => goTo('end'), { signal });
+  addEventListener('sent', () => goTo('end'), { signal });
 }

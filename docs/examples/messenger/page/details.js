@@ -1,4 +1,4 @@
-// The header of the open chat, and its dialog: members, presence, typing, mute and leave.
+// The header of the open chat, and its dialog: members, presence, typing, mute, clear and leave.
 
 import { $, avatar, follow, make, on, showList } from './dom.js';
 import { ask, isGroup, me, nameOf } from './service.js';
@@ -40,6 +40,16 @@ export function openDetails(client, chat, signal) {
     location.hash = '';
   }
 
+  function close() {
+    $('#clearing').close();
+    $('#details').close();
+  }
+
+  function clear() {
+    close();
+    chat.clear();
+  }
+
   function open() {
     $('#details p.problem').textContent = '';
     $('#add').hidden = !isGroup(topic);
@@ -48,9 +58,11 @@ export function openDetails(client, chat, signal) {
 
   follow([chat.members, chat.status, client.chats], show, signal);
   addEventListener('names', show, { signal });
-  signal.addEventListener('abort', () => $('#details').close());
+  signal.addEventListener('abort', close);
   $('#show-details').addEventListener('click', open, { signal });
   on('#add', 'submit', 'Not added', add, signal);
   on('#mute', 'click', 'Not changed', () => chat.mute(isMuted() ? null : Date.now() + DAY_MS), signal);
+  $('#clear').addEventListener('click', () => $('#clearing').showModal(), { signal });
+  on('#clear-anyway', 'click', 'Not cleared', clear, signal);
   on('#leave', 'click', 'You are still in the chat', leave, signal);
 }
