@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 # Name and time limit in seconds.
-SUITES = {"interop": 1500, "popular": 300, "compare": 285, "stored": 285, "recovery": 780, "messenger": 600, "page": 900, "generators": 240, "backend": 180, "push": 420, "chats": 285, "dashboard": 600, "operations": 600, "guards": 400, "faults": 600, "durable": 600, "sinks": 600, "shares": 600, "attacks": 600, "bytefuzz": 240, "failpoints": 480, "rare": 480, "surroundings": 420, "examples": 300, "rolling": 600, "install": 600, "compose": 1700, "soak": 600, "zones": 420, "helm": 600, "backups": 600, "availability": 420, "slow": 5400, "fairness": 600, "costs": 900, "database": 420}
+SUITES = {"interop": 1500, "popular": 300, "compare": 285, "stored": 285, "recovery": 780, "messenger": 600, "page": 900, "generators": 240, "backend": 180, "push": 420, "chats": 285, "dashboard": 600, "operations": 600, "guards": 400, "faults": 600, "durable": 600, "sinks": 600, "shares": 600, "attacks": 600, "bytefuzz": 240, "failpoints": 480, "rare": 480, "surroundings": 420, "examples": 300, "rolling": 600, "install": 600, "compose": 1700, "soak": 600, "zones": 420, "helm": 600, "backups": 600, "availability": 420, "slow": 5400, "fairness": 600, "costs": 900, "database": 420, "expo": 1800}
 # The flags and the time limit of the long variants.
 LONG = {
     "availability": (["--long"], 7200),
