@@ -29,6 +29,7 @@ LONG = {
     "install": (["--long"], 600),
     "interop": (["--long"], 1500),
     "messenger": (["--long"], 900),
+    "page": (["--long"], 900),
     "push": (["--long"], 420),
     "recovery": (["--long"], 1800),
     "rolling": (["--long"], 900),

@@ -2,7 +2,9 @@
 
 import { toBase64 } from './bytes.js';
 import type { Cache } from './cache.js';
+import type { Status } from './client.js';
 import { type Copy, PAGE } from './copy.js';
+import type { Cursors } from './cursors.js';
 import { ChatError } from './errors.js';
 import { byteLength, type Link, type Publication } from './link.js';
 import type { Outbox, Outgoing, Sending } from './outbox.js';
@@ -74,6 +76,8 @@ export interface Chat {
 export interface Host {
   readonly outbox: Outbox;
   readonly cache: Cache;
+  readonly cursors: Cursors;
+  readonly status: State<Status>;
   /** Called after each `update` of a chat. The optional modules build on this. */
   readonly observers: Set<(chat: ChatHandle) => void>;
   /** Aborted when the client closes. */

@@ -3,6 +3,7 @@
 import { Cache } from './cache.js';
 import { type Chat, ChatHandle, type Host, isMqttString } from './chat.js';
 import type { ChatSummary } from './copy.js';
+import { Cursors } from './cursors.js';
 import { type Access, Dialer } from './dialer.js';
 import { ChatError, toChatError } from './errors.js';
 import type { Link } from './link.js';
@@ -146,6 +147,8 @@ export class ChatClient implements Client {
     this.host = {
       outbox: this.#outbox,
       cache: this.#cache,
+      cursors: new Cursors(store, `${prefix}cursors/`, this.#locks.signal, report),
+      status: this.status,
       observers: new Set(),
       signal: this.#connection.signal,
       link: () => (this.#link?.isOpen ? this.#link : undefined),
@@ -167,7 +170,7 @@ export class ChatClient implements Client {
   }
 
   async start(): Promise<void> {
-    await Promise.all([this.#mirror.start(), this.#outbox.start()]);
+    await Promise.all([this.#mirror.start(), this.#outbox.start(), this.host.cursors.start()]);
     for (const [topic, copy] of this.#cache.copies) this.#outbox.mark(topic, copy.data.unsent);
     const now = Date.now();
     if (now - this.#cache.created >= this.#maxAge) this.#dropCache();
@@ -223,7 +226,7 @@ export class ChatClient implements Client {
     this.#running?.abort();
     this.#running = undefined;
     this.#setState('paused');
-    await Promise.all([this.#mirror.flush(), this.#outbox.saved]);
+    await Promise.all([this.#mirror.flush(), this.#outbox.saved, this.host.cursors.saved]);
   }
 
   async close(): Promise<void> {
@@ -265,7 +268,7 @@ export class ChatClient implements Client {
     const copy = this.#cache.copies.get(topic);
     if (copy) {
       this.#strangers.delete(topic);
-      copy.takeLive({ ...entry, expires: entry.expires && entry.expires + this.#cache.skew });
+      copy.takeLive(entry);
       if (entry.sender && isVisible(entry)) this.#handles.get(topic)?.watch.takeMessage(entry.sender);
       this.#changed([topic]);
     } else if (!this.#strangers.has(topic) && this.#strangers.size < STRANGERS_MAX) {
@@ -303,11 +306,11 @@ export class ChatClient implements Client {
 
   #setState(state: Status['state'], error?: ChatError): void {
     if (this.#state === 'closed') return;
-    const wasOnline = this.#state === 'online';
+    const isChange = this.#state !== state;
     this.#state = state;
     this.#offlineError = error;
     this.status.invalidate();
-    if (wasOnline || state === 'online') for (const handle of this.#handles.values()) handle.update();
+    if (isChange || state === 'online') for (const handle of this.#handles.values()) handle.update();
   }
 
   /** The copies of these chats have changed. */

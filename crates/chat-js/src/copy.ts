@@ -59,7 +59,7 @@ export interface CopyData {
   time: number;
   /** Whether `unread` or `newest` may be wrong until the range is long enough to correct them. */
   isUncertain: boolean;
-  /** The user has cleared the chat up to this id, and the list has not replaced the copy yet. */
+  /** The user has cleared the chat up to this id on this device. It hides messages until the list replaces the copy. */
   cleared?: string;
   /** The latest time at which messages were removed for their expiry. */
   expired?: number;
@@ -116,7 +116,9 @@ export class Copy {
 
   /** A tab of 0.5.0 needs `unsent`. */
   get stored(): CopyData {
-    return { ...this.data, unsent: {}, range: this.data.range && trimmed(this.data.range, KEPT) };
+    const { range, newest, cleared = '' } = this.data;
+    const hasCleared = [...newest, ...(range?.entries ?? [])].some((entry) => entry.id <= cleared);
+    return { ...this.data, unsent: {}, ...(hasCleared ? { range: undefined, newest: [], isUncertain: true } : { range: range && trimmed(range, KEPT) }) };
   }
 
   /** Takes a row with the same `joined` and `scope`. */
@@ -125,7 +127,9 @@ export class Copy {
     const newest = [row.newest, row.newest_edit].filter((message) => message !== null).map(toEntry);
     const { read, unread, mentions, more } = row;
     const known = data.read;
-    Object.assign(data, { latest: row.latest ?? '', read, unread, mentions, more, mutedUntil: row.muted_until_ms ?? undefined, newest, isUncertain: false });
+    Object.assign(data, { latest: row.latest ?? '', read, unread, mentions, more, mutedUntil: row.muted_until_ms ?? undefined, newest });
+    // A row does not tell when its mentions expire, but their messages do.
+    data.isUncertain = !!mentions;
     // Without history, nothing tells what the device has missed.
     if (row.upto === null && !row.incomplete) data.range = undefined;
     // A range that costs no request keeps the messages that follow, so the chat can be opened offline.
@@ -209,6 +213,8 @@ export class Copy {
       data.range = isLost ? undefined : { ...range, entries, cursor: later(range.cursor, page.next ?? page.upto) };
       data.isUncertain ||= isLost;
     }
+    // Some of the messages that the row has counted may have expired since.
+    data.isUncertain ||= data.unread > 0 && !request.after && (page.next ?? '') <= data.read;
     this.#settle();
   }
 

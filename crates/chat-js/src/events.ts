@@ -18,12 +18,12 @@ const states = new WeakMap<Chat, State<readonly ChatEvent[]>>();
  * Returns the function that ends it.
  */
 export function onMessage(client: Client, listener: (message: Message, chat: Chat) => void): () => void {
-  return new Feed(client as ChatClient, (entries) => toMessages(entries).filter(({ sender }) => sender !== client.user), listener).stop;
+  return new Feed(client as ChatClient, 'messages', (entries) => toMessages(entries).filter(({ sender }) => sender !== client.user), listener).stop;
 }
 
 /** Like `onMessage` for events, including the user's own. */
 export function onEvent(client: Client, listener: (event: ChatEvent, chat: Chat) => void): () => void {
-  return new Feed(client as ChatClient, toEvents, listener).stop;
+  return new Feed(client as ChatClient, 'events', toEvents, listener).stop;
 }
 
 /** Like `send`, but an event is never unread, and causes no push. `target` is the id of the message that it concerns. */

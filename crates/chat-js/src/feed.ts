@@ -4,19 +4,19 @@ import type { Chat, ChatHandle } from './chat.js';
 import type { ChatClient } from './client.js';
 import type { Copy } from './copy.js';
 import { ChatError } from './errors.js';
-import type { Entry } from './protocol.js';
+import { type Entry, later } from './protocol.js';
 import { isInterruption, type Part, readCopy, readPage } from './reader.js';
 
 const LIMIT = 200;
 
 interface Progress {
-  readonly joined: string;
   cursor: string;
   isReading?: boolean;
 }
 
-export class Feed<T> {
+export class Feed<T extends { readonly id: string }> {
   readonly #client: ChatClient;
+  readonly #prefix: string;
   readonly #select: (entries: Entry[]) => T[];
   readonly #listener: (item: T, chat: Chat) => void;
   readonly #chats = new Map<string, Progress>();
@@ -24,16 +24,22 @@ export class Feed<T> {
   #hasList: boolean;
   readonly #unsubscribe: () => void;
 
-  constructor(client: ChatClient, select: (entries: Entry[]) => T[], listener: (item: T, chat: Chat) => void) {
+  constructor(client: ChatClient, kind: string, select: (entries: Entry[]) => T[], listener: (item: T, chat: Chat) => void) {
     if (typeof listener !== 'function') throw new ChatError('bad_request', 'the listener must be a function');
-    const { cache, observers } = client.host;
+    const { cache, cursors, observers } = client.host;
     this.#client = client;
+    this.#prefix = `${kind}/`;
     this.#select = select;
     this.#listener = listener;
-    this.#hasList = cache.sync !== undefined;
-    for (const [topic, copy] of cache.copies) this.#chats.set(topic, { joined: copy.data.joined, cursor: copy.position });
-    this.#unsubscribe = client.status.subscribe(({ state }) => (this.#hasList ||= state === 'online'));
+    const stored = [...cursors.ids].filter(([key]) => key.startsWith(this.#prefix));
+    this.#hasList = cache.sync !== undefined || stored.length > 0;
+    for (const [key, cursor] of stored) this.#chats.set(key.slice(this.#prefix.length), { cursor });
+    for (const [topic, copy] of cache.copies) if (!this.#chats.has(topic)) this.#begin(topic, stored.length > 0 ? copy.data.joined : copy.position);
     observers.add(this.#update);
+    this.#unsubscribe = client.status.subscribe(({ state }) => {
+      this.#hasList ||= state === 'online';
+      for (const topic of this.#chats.keys()) this.#update(client.chat(topic));
+    });
   }
 
   readonly stop = (): void => {
@@ -50,15 +56,26 @@ export class Feed<T> {
     const { host, topic } = chat;
     const copy = host.copy(topic);
     if (!host.link() || !this.#isActive) return;
-    if (!copy) return void this.#chats.delete(topic);
+    if (!copy) {
+      this.#chats.delete(topic);
+      return host.cursors.set(this.#prefix + topic);
+    }
     const { joined, latest, range } = copy.data;
-    let progress = this.#chats.get(topic);
-    if (progress?.joined !== joined) this.#chats.set(topic, (progress = { joined, cursor: this.#hasList ? joined : copy.position }));
+    const progress = this.#chats.get(topic) ?? this.#begin(topic, this.#hasList ? joined : copy.position);
+    // The last characters of an id name its cluster, which may have been replaced.
+    progress.cursor = progress.cursor > copy.position && progress.cursor.slice(-4) !== joined.slice(-4) ? joined : later(progress.cursor, joined);
     if (progress.isReading || (progress.cursor >= latest && progress.cursor >= (range?.entries.at(-1)?.id ?? ''))) return;
     const part = readCopy(copy, progress.cursor);
     if (part) this.#pass(chat, progress, part);
     else void this.#read(chat, copy, progress);
   };
+
+  #begin(topic: string, cursor: string): Progress {
+    const progress = { cursor };
+    this.#chats.set(topic, progress);
+    this.#client.host.cursors.set(this.#prefix + topic, cursor);
+    return progress;
+  }
 
   async #read(chat: ChatHandle, copy: Copy, progress: Progress): Promise<void> {
     const after = progress.cursor;
@@ -77,6 +94,12 @@ export class Feed<T> {
   #pass(chat: ChatHandle, progress: Progress, { entries, cursor }: Part): void {
     progress.cursor = cursor;
     // Each call has its own microtask, so one that throws disturbs neither the library nor the others.
-    for (const item of this.#select(entries)) queueMicrotask(() => this.#isActive && this.#listener(item, chat));
+    for (const item of [...this.#select(entries), undefined]) {
+      queueMicrotask(() => {
+        if (!this.#isActive) return;
+        chat.host.cursors.set(this.#prefix + chat.topic, item?.id ?? cursor);
+        if (item) this.#listener(item, chat);
+      });
+    }
   }
 }

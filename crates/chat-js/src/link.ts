@@ -31,7 +31,6 @@ export interface Publication {
 }
 
 export interface Receiver {
-  /** The entry's `expires` is by the device's clock. */
   message(topic: string, entry: Entry): void;
   notice(notice: Notice): void;
 }
@@ -273,7 +272,8 @@ export class Link {
     }
     const { 'magpie-id': id, 'magpie-time': time, 'magpie-sender': sender, ...rest } = firstValues(properties?.userProperties);
     const remaining = properties?.messageExpiryInterval;
-    const expires = remaining === undefined ? undefined : Date.now() + remaining * 1000;
+    // The packet may have waited in the socket of a frozen device.
+    const expires = remaining === undefined ? undefined : Number(time) + remaining * 1000;
     const base64 = text === undefined ? payload.toString('base64') : undefined;
     const mentions = [properties?.userProperties?.[MENTION] ?? []].flat().slice(0, MENTIONS_MAX);
     // A message without an id was published at QoS 0, and is not part of the chat's history.

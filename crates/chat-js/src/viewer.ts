@@ -47,12 +47,12 @@ export class Viewer {
     return host.copy(topic)?.uncleared(unexpired(this.excerpt?.entries ?? [], Date.now() + host.cache.skew)) ?? [];
   }
 
-  /** An inactive viewer keeps nothing, since it would miss deletes. */
-  setActive(isActive: boolean): void {
+  /** An unused viewer keeps nothing, since it would miss deletes. It waits for a microtask, because React may resubscribe at each render. */
+  takeUse(isUsed: () => boolean): void {
     const { observers } = this.#chat.host;
-    if (isActive) observers.add(this.#update);
-    else observers.delete(this.#update);
+    observers.add(this.#update);
     this.#update(this.#chat);
+    queueMicrotask(() => isUsed() || (observers.delete(this.#update) && this.#update(this.#chat)));
   }
 
   async load(side: 'older' | 'newer'): Promise<void> {
@@ -80,13 +80,16 @@ export class Viewer {
   };
 
   #advance(copy: Copy): void {
+    const { host } = this.#chat;
+    // At a start, the stored marker and range may be outdated.
+    if (!this.excerpt && !this.#max && host.status.get().state === 'connecting') return;
     const anchor = (this.anchor ??= copy.data.read);
     const { range, latest } = copy.data;
     const excerpt = this.#copy === copy ? this.excerpt : undefined;
     const part = readCopy(copy, excerpt?.cursor ?? anchor);
     if (excerpt && part) {
       this.excerpt = follow(excerpt, part.entries, part.cursor, this.#max);
-    } else if (!this.excerpt && part && range && anchor <= later(range.cursor, copy.data.read) && (anchor <= range.cursor || range.cursor >= latest)) {
+    } else if (!this.excerpt && part && range && anchor <= later(range.cursor, copy.data.read) && (range.cursor >= latest || !host.link())) {
       // The copy has it, so it also opens offline.
       const start = range.entries.filter((entry) => entry.id <= anchor && isVisible(entry)).at(-(this.#max ?? PAGE))?.id;
       const entries = range.entries.filter((entry) => entry.id >= (start ?? ''));

@@ -36,7 +36,7 @@ export function windowAt(chat: Chat, at: string): ChatWindow {
   const handle = chat as ChatHandle;
   const id = at === 'unread' ? undefined : checked(at);
   const viewer = new Viewer(handle, id, () => states.forEach((state) => state.invalidate()));
-  const onUse = (): void => viewer.setActive(states.some((state) => state.isUsed));
+  const onUse = (): void => viewer.takeUse(() => states.some((state) => state.isUsed));
   const target = (): string | undefined => {
     const { anchor = '', entries, excerpt } = viewer;
     const shown = entries.filter(isVisible);
@@ -61,7 +61,7 @@ export function quote(chat: Chat, id: string): State<Message | null | undefined>
   const viewer = new Viewer(handle, id, () => state.invalidate(), 1);
   const state: Derived<Message | null | undefined> = new Derived(
     () => messagesOf(handle, viewer).find((message) => message.id === id) ?? (viewer.excerpt || (viewer.error && !isInterruption(viewer.error)) ? null : undefined),
-    () => viewer.setActive(state.isUsed),
+    () => viewer.takeUse(() => state.isUsed),
   );
   return state;
 }

@@ -121,6 +121,7 @@ test("clearing shows at once offline, and then reaches only the user's devices",
   await phone.offline();
   chat.clear();
   assert.deepEqual([texts(chat.messages), phone.client.chats.get()[0].newest], [[], undefined]);
+  await becomes(async () => JSON.stringify([...(await phone.store.load(''))]).includes('embarrassing'), false);
   await publish(chat.topic, ['unseen']);
   await phone.online();
   await becomes(() => [chat, onTablet, ofOther].map(({ messages }) => texts(messages)), [['unseen'], ['unseen'], ['embarrassing', 'unseen']]);
@@ -137,4 +138,55 @@ test('an edit of a message that another device has cleared leaves the outbox', a
   await phone.online();
   await published;
   await becomes(() => [chat.outbox.get(), texts(chat.messages), texts(onTablet.messages)], [[], [], []]);
+});
+
+test('a listener continues after a close during its catch-up, also without the cache', async () => {
+  const [[device, chat], received] = [await member('restarted'), []];
+  const listen = () => onMessage(device.client, ({ text }) => received.push(text) % 100 === 0 && device.client.close());
+  listen();
+  await device.client.close();
+  await publish(chat.topic, numbers(300));
+  for (const count of [100, 200, 300]) {
+    await device.reload();
+    listen();
+    await becomes(() => received, numbers(count));
+    await device.client.close();
+    if (count === 200) await device.store.save(new Map([...(await device.store.load('1/restarted/cache/')).keys()].map((key) => [key, undefined])));
+  }
+});
+
+test('at a start, a window waits for the current marker, and a new subscription does not reload it', async () => {
+  const [device, { topic }] = await member('returning');
+  await device.client.close();
+  await publish(topic, numbers(400));
+  const ids = await idsOf(topic);
+  await cluster.call('PUT', '/users/returning/chats/chat%2Freturning', { read: ids[99] });
+  await device.reload();
+  const [{ status }, targets] = [windowAt(device.client.chat(topic), 'unread'), new Set()];
+  const unsubscribe = status.subscribe(({ isReady, target }) => isReady && targets.add(target));
+  await becomes(() => [...targets], [ids[100]]);
+  unsubscribe();
+  status.subscribe(() => {});
+  assert.equal(status.get().target, ids[100]);
+});
+
+test('a mention that expires leaves the row of a closed chat', async () => {
+  await cluster.join('chat/called', ['called']);
+  await publish('chat/called', ['hurry'], { mentions: ['called'], expiry_s: 3 });
+  await publish('chat/called', ['stays']);
+  const [device] = await member('called');
+  await becomes(() => device.client.chats.get().map(({ unread, mentions }) => [unread, mentions]), [[1, 0]]);
+});
+
+test('the time in the socket of a frozen device does not prolong a message', async (context) => {
+  const [device, chat] = await member('frozen');
+  device.freeze();
+  await publish(chat.topic, ['fleeting'], { expiry_s: 600 });
+  const { now } = Date;
+  context.mock.method(Date, 'now', () => now() + 601_000);
+  // Only the sockets wake, since a tick would correct this clock by the broker's.
+  for (const socket of device.sockets) socket.resume();
+  const [{ published_ms: published }] = await cluster.history(chat.topic);
+  await becomes(() => texts(chat.messages), ['fleeting']);
+  assert.ok(chat.host.copy(chat.topic).nextExpiry <= published + 600_000);
 });
