@@ -1,5 +1,5 @@
 """Receives the events of a sink, singly or in batches, and stores each message once in PostgreSQL.
-It removes deleted messages, and erased ones if their history rule has --announce-erasures.
+It removes deleted and expired messages, and erased ones if their history rule has --announce-erasures.
 
     pip install -r requirements.txt
     DATABASE_URL=postgresql:///chat python receiver.py --secret-file sink.secret
@@ -10,6 +10,8 @@ import argparse
 import json
 import logging
 import os
+import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -20,6 +22,7 @@ from psycopg_pool import ConnectionPool
 from standardwebhooks import Webhook, WebhookVerificationError
 
 THREADS = 8
+EXPIRE_EVERY_S = 5
 
 CREATE = """
 CREATE TABLE IF NOT EXISTS messages (
@@ -34,6 +37,8 @@ CREATE TABLE IF NOT EXISTS messages (
     data_binary bytea  -- Any other payload.
 );
 ALTER TABLE messages ADD COLUMN IF NOT EXISTS edits text;  -- For an edit: the id of the original.
+ALTER TABLE messages ADD COLUMN IF NOT EXISTS expires timestamptz;
+CREATE INDEX IF NOT EXISTS messages_by_expiry ON messages (expires) WHERE expires IS NOT NULL;
 CREATE INDEX IF NOT EXISTS messages_by_topic ON messages (topic);
 -- These are kept, because a late retry can bring a message after its removal.
 CREATE TABLE IF NOT EXISTS removals (
@@ -46,11 +51,13 @@ CREATE INDEX IF NOT EXISTS removals_by_target ON removals (topic, target);
 """
 
 # PostgreSQL parses the events, so no number is rounded. A redelivered message has the same id and changes nothing.
+# `originals` has the exact names with control characters, which an erasure must match.
 INSERT = """
-INSERT INTO messages (id, time, topic, sender, qos, user_properties, data, data_binary, edits)
+INSERT INTO messages (id, time, topic, sender, qos, user_properties, data, data_binary, edits, expires)
 SELECT event->>'id', (event->>'time')::timestamptz, event->>'subject', event->>'sender', (event->>'qos')::smallint,
-       (event->>'userproperties')::jsonb, event->'data', decode(event->>'data_base64', 'base64'), event->>'edits'
-FROM jsonb_array_elements(%s::jsonb) AS event
+       (event->>'userproperties')::jsonb, event->'data', decode(event->>'data_base64', 'base64'), event->>'edits',
+       (event->>'time')::timestamptz + (event->>'expiryinterval')::int * interval '1 second'
+FROM jsonb_array_elements(%s::jsonb) AS sent, LATERAL (SELECT sent || coalesce(sent->>'originals', '{}')::jsonb AS event) AS exact
 WHERE NOT EXISTS (SELECT FROM removals WHERE id = event->>'id')
 ON CONFLICT (id) DO NOTHING
 RETURNING id
@@ -66,6 +73,7 @@ WHERE r.topic = m.topic AND m.id < r.upto AND r.target IN (
 def removals_in(batch: str) -> Iterator[tuple[str, str, str, str]]:
     """The rows for `removals`. Only the broker can set `deletes` and `magpie-erased`."""
     for event in json.loads(batch, parse_int=str):  # Python refuses very long integers.
+        event |= json.loads(event.get("originals", "{}"))
         properties = dict(json.loads(event.get("userproperties", "[]")))
         if "deletes" in event:
             yield event["id"], event["subject"], f"message:{event['deletes']}", event["id"]
@@ -83,6 +91,16 @@ def store(connection: psycopg.Connection, batch: str) -> None:
     connection.execute("LOCK TABLE removals IN SHARE MODE")
     ids = [row[0] for row in connection.execute(INSERT, [batch])]
     connection.execute(REMOVE + "AND m.id = ANY(%s)", [ids])
+
+
+def remove_expired(pool: ConnectionPool) -> None:
+    while True:
+        try:
+            with pool.connection() as connection:
+                connection.execute("DELETE FROM messages WHERE expires <= now()")
+        except psycopg.OperationalError as error:
+            logging.getLogger(__name__).warning("cannot remove expired messages: %s", error)
+        time.sleep(EXPIRE_EVERY_S)
 
 
 def create_app(webhook: Webhook, pool: ConnectionPool) -> Flask:
@@ -122,6 +140,7 @@ def main() -> None:
     with ConnectionPool(os.environ.get("DATABASE_URL", ""), min_size=1, max_size=THREADS, check=ConnectionPool.check_connection) as pool:
         with pool.connection() as connection:
             connection.execute(CREATE)
+        threading.Thread(target=remove_expired, args=[pool], daemon=True).start()
         waitress.serve(create_app(Webhook(secrets[0]), pool), listen=arguments.listen, threads=THREADS)
 
 
