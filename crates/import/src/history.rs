@@ -213,7 +213,7 @@ const fn count(counts: &mut MessageCounts, draft: &Draft<'_>) {
         Some((Link::Delete, _)) => counts.deletes += 1,
         Some((Link::Reply, _)) => counts.replies += 1,
         Some((Link::Reaction, _)) => counts.reactions += 1,
-        None => {}
+        Some((Link::Event, _)) | None => {}
     }
 }
 

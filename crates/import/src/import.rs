@@ -46,6 +46,9 @@ impl Import {
 
         let header = new_header(partitions)?;
         let rules = rules.finish(partitions, header.started_ms);
+        for rule in &rules {
+            rule.warn_if_direct(&self.settings.direct_filters, &findings);
+        }
         let mut history = History::new(&scratch, rules, &header);
         let index = timeline.number(&mut references, &mut history, &mut members, &findings)?;
         references.resolve(&mut history, &mut members, &findings)?;

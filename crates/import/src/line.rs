@@ -134,7 +134,9 @@ fn message<'a>(fields: &mut Fields<'a>, latest_ms: u64) -> Parsed<Message<'a>> {
         if let Some(target) = fields.optional(kind.field(), Value::name)?
             && link.replace((kind, target)).is_some()
         {
-            return Err("give only one of edits, deletes, replies_to and reacts_to".into());
+            return Err(
+                "give only one of edits, deletes, replies_to, reacts_to and event_target".into(),
+            );
         }
     }
     let mut properties = properties(fields)?;

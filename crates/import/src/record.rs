@@ -31,6 +31,7 @@ pub(crate) enum Link {
     Delete,
     Reply,
     Reaction,
+    Event,
 }
 
 /// Ids of one kind, other than `Text`, ascend with their messages.
@@ -90,7 +91,13 @@ impl<'a> Draft<'a> {
 }
 
 impl Link {
-    pub(crate) const ALL: [Self; 4] = [Self::Edit, Self::Delete, Self::Reply, Self::Reaction];
+    pub(crate) const ALL: [Self; 5] = [
+        Self::Edit,
+        Self::Delete,
+        Self::Reply,
+        Self::Reaction,
+        Self::Event,
+    ];
 
     pub(crate) const fn field(self) -> &'static str {
         match self {
@@ -98,16 +105,18 @@ impl Link {
             Self::Delete => "deletes",
             Self::Reply => "replies_to",
             Self::Reaction => "reacts_to",
+            Self::Event => "event_target",
         }
     }
 
-    /// The user property that has the new id. The last two are conventions of chat clients.
+    /// The user property that has the new id. The last three are conventions of chat clients.
     pub(crate) const fn property(self) -> &'static str {
         match self {
             Self::Edit => AmendmentKind::Edit.property(),
             Self::Delete => AmendmentKind::Delete.property(),
             Self::Reply => "replies-to",
             Self::Reaction => "reacts-to",
+            Self::Event => "event-target",
         }
     }
 
@@ -115,7 +124,7 @@ impl Link {
         match self {
             Self::Edit => Some(AmendmentKind::Edit),
             Self::Delete => Some(AmendmentKind::Delete),
-            Self::Reply | Self::Reaction => None,
+            Self::Reply | Self::Reaction | Self::Event => None,
         }
     }
 }

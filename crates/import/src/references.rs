@@ -7,6 +7,7 @@
 //! ```
 
 use std::io;
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use bytes::{Buf as _, BufMut as _};
@@ -17,11 +18,14 @@ use crate::findings::{Findings, Origin};
 use crate::history::History;
 use crate::members::{Evidence, Members};
 use crate::record::{Draft, IdKind, Link, put_id, take_id};
+use crate::rules::FLOOR;
 use crate::sorter::Sorter;
 
 /// The ordinal of a message within its log index. The one below stands for a missing message that
 /// it names, and those above are for edits and deletes that must move behind it.
 pub(crate) const ORDINAL: u32 = 1;
+/// The ordinals of the missing messages that follow a message in a dump. Further ones share the last.
+const VACANCIES: RangeInclusive<u32> = 0x8000..=0xfffe;
 
 // The kinds of records, in the order in which they are needed.
 const TARGET: u8 = 0;
@@ -129,6 +133,14 @@ impl References {
                 }
                 _ => {
                     let position = Position(record.get_u64());
+                    // Members see an edit only if they may see its original, so a missing one
+                    // keeps its place among their joins and cleared positions.
+                    let is_placed = group.target.is_some() || group.vacancy.is_some();
+                    if !is_placed && matches!(kind, IdKind::Dumped(_)) {
+                        let vacancy = vacancy_after(lower.map(|it| it.1));
+                        group.vacancy = Some(vacancy.min(Position(position.0 - 1)));
+                        lower = Some((kind, vacancy));
+                    }
                     group.link(position, Draft::read(record), history, findings)?;
                 }
             }
@@ -181,7 +193,7 @@ impl Group {
             }
             if position < target.position {
                 self.moved += 1;
-                if ORDINAL + self.moved == u32::from(u16::MAX) {
+                if ORDINAL + self.moved == *VACANCIES.start() {
                     findings.conflict(
                         origin,
                         "too many edits precede their original: check the times",
@@ -216,6 +228,12 @@ impl Group {
             },
         )
     }
+}
+
+fn vacancy_after(lower: Option<Position>) -> Position {
+    let index = lower.map_or(FLOOR + 1, Position::index);
+    let [first, last] = [VACANCIES.start(), VACANCIES.end()].map(|it| Position::at(index, *it));
+    Position(lower.unwrap_or_default().0 + 1).clamp(first, last)
 }
 
 /// The flags and the body of a message, with the properties that name its target.

@@ -84,6 +84,16 @@ impl Rule {
         self.limits.filter.matches_text(topic)
     }
 
+    pub(crate) fn warn_if_direct(&self, direct_filters: &[String], findings: &Findings) {
+        let mut direct = direct_filters
+            .iter()
+            .flat_map(|it| TopicFilter::try_from(it.as_str()));
+        if direct.any(|it| it.overlaps(&self.limits.filter)) {
+            let what = "rules that overlap --direct-filters, whose new messages are not stored";
+            findings.warn(self.origin, what);
+        }
+    }
+
     /// Makes space for the message at the next log index. Returns whether it is within the period.
     pub(crate) fn reserve(
         &mut self,

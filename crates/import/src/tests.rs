@@ -76,6 +76,7 @@ fn import_bytes(input: Vec<u8>) -> Result<Imported, Error> {
         scratch: None,
         settings: Settings {
             partitions: 2,
+            direct_filters: vec!["direct/+".into()],
             ..Settings::default()
         },
     };

@@ -81,7 +81,8 @@ impl Timeline {
     ) -> io::Result<u64> {
         add_dumped(self.dumped, &mut self.by_time)?;
         let mut records = self.by_time.finish()?;
-        let mut index = FLOOR;
+        // The first index is for the missing messages that precede all others.
+        let mut index = FLOOR + 1;
         while let Some(mut record) = records.peek() {
             let _time_ms = record.get_u64();
             if record.get_u64() == QUERY {

@@ -45,6 +45,7 @@ impl Dump {
         };
         let mut body =
             json!({"user": dump.user().map(user_name), "topic": dump.topic(), "limit": limit});
+        body["all"] = json!(body["user"].is_null() && body["topic"].is_null());
         while At::now() < dump.span.sent.plus_s(ABANDONED_AFTER_S) {
             let request = Request::new("POST", "dump").with(body.clone());
             let Some(mut page) = request.accepting(&[400]).attempt(world).await else {

@@ -59,11 +59,14 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Selects a page of a dump. Without `user` and `topic`, the dump has everything.
+/// Selects a page of a dump. Give one of `all`, `user` and `topic`.
 #[derive(Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DumpRequest {
+    /// The chats of all users.
+    #[serde(default)]
+    pub all: bool,
     /// Only this user's memberships, and the messages that the user has sent to any topic.
     pub user: Option<String>,
     /// Only this topic's members and messages.
@@ -100,7 +103,11 @@ async fn dump(
     State(state): State<SharedState>,
     OptionalBody(request): OptionalBody<DumpRequest>,
 ) -> Result<(Extension<Details>, Json<DumpPage>), ApiError> {
-    let subject = Subject::parse(request.user.as_deref(), request.topic.as_deref())?;
+    let subject = Subject::parse(
+        request.all,
+        request.user.as_deref(),
+        request.topic.as_deref(),
+    )?;
     let cluster = state.current_cluster().await?;
     if !cluster.allows(Requirement::DUMPS.version) {
         return Err(Error::TooNew(Requirement::DUMPS).into());

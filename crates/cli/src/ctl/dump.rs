@@ -1,6 +1,6 @@
 //! `magpie ctl dump`: writes chats to standard output, in the format of `magpie import`.
 
-use std::io::{self, BufWriter, ErrorKind, IsTerminal as _, Write as _};
+use std::io::{self, BufWriter, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -39,6 +39,7 @@ struct Page {
 impl DumpArgs {
     pub(super) fn run(self, node: &NodeHttp) -> anyhow::Result<()> {
         let mut request = DumpRequest {
+            all: self.user.is_none() && self.topic.is_none(),
             user: self.user,
             topic: self.topic,
             limit: Some(DUMP_LINES_MAX),
@@ -53,11 +54,7 @@ impl DumpArgs {
             if io::stdout().is_terminal() {
                 bar.clear();
             }
-            match write(&page.lines) {
-                // The reader, such as `head`, has exited.
-                Err(cause) if cause.kind() == ErrorKind::BrokenPipe => return Ok(()),
-                written => written.context("the dump is incomplete: it cannot be written")?,
-            }
+            write(&page.lines).context("the dump is incomplete: it cannot be written")?;
             lines += page.lines.len();
             has_gap |= page.gap;
             complete_from_ms = complete_from_ms.max(page.complete_from_ms);

@@ -65,13 +65,18 @@ fn a_dump_has_each_message_of_its_subject_once() {
     assert_eq!(payloads(""), "a b c d e f");
     assert_eq!(payloads("--user plumless"), "a c d");
     assert_eq!(payloads("--topic chat/1"), "a b");
+    let (_, output) = node.sh("{ magpie ctl dump; echo exit $? >&2; } | true");
+    assert!(
+        output.contains("incomplete") && output.contains("exit 1"),
+        "{output}"
+    );
     magpie_tests::until("the dump is audited", || {
         let log = fs::read_to_string(node.path("audit")).unwrap();
         log.lines()
             .any(|it| it.contains(r#""action":"dump""#) && it.contains("plumless"))
     });
 
-    let mut request = json!({"limit": 1});
+    let mut request = json!({"all": true, "limit": 1});
     let mut lines = Vec::new();
     loop {
         let mut page = node.http.expect("POST /dump", &request, 200);
@@ -84,7 +89,9 @@ fn a_dump_has_each_message_of_its_subject_once() {
     assert_eq!(lines, dump(&node, ""));
     for (request, field) in [
         (json!({"user": "ann", "after": request["after"]}), "after"),
-        (json!({"after": "17"}), "after"),
+        (json!({"all": true, "after": "17"}), "after"),
+        (json!({"user": null}), "user"),
+        (json!({"all": true, "user": "ann"}), "all"),
         (json!({"user": ""}), "user"),
         (json!({"topic": "chat/#"}), "topic"),
         (json!({"topic": "chat/1", "user": "ann"}), "topic"),
@@ -115,6 +122,7 @@ fn a_dump_imports_to_the_same_chat() {
         json!({"user_properties": {"replies-to": first}, "mentions": ["ann", "ben"]}),
         json!({"user_properties": {"replies-to": "17"}, "payload_base64": "/w=="}),
         json!({"user_properties": {"reacts-to": first, "magpie-quiet": "1"}, "expiry_s": 900}),
+        json!({"user_properties": {"event-target": first, "event-type": "pin"}}),
     ] {
         publish(&old, message);
     }
@@ -128,7 +136,13 @@ fn a_dump_imports_to_the_same_chat() {
 
     let lines = dump(&old, "");
     assert!(!json!(lines).to_string().contains("secret"));
-    for field in ["edits", "replies_to", "reacts_to", "cleared"] {
+    for field in [
+        "edits",
+        "replies_to",
+        "reacts_to",
+        "event_target",
+        "cleared",
+    ] {
         assert_eq!(column(&lines, field), [first.as_str()], "{field}");
     }
     assert_eq!(column(&lines, "receipt"), ["0"]);

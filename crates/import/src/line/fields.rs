@@ -14,6 +14,8 @@ use serde_json::value::RawValue;
 
 /// Stands for "infinity". It is the largest integer that JavaScript clients read exactly.
 const FOREVER_MS: u64 = (1 << 53) - 1;
+/// As seconds, these are from 1985 to 2096. As milliseconds, they are in early 1970.
+const UNIX_SECONDS: RangeInclusive<u64> = 500_000_000..=4_000_000_000;
 /// An error quotes this much of a name or a value.
 const QUOTED_BYTES: usize = 60;
 
@@ -65,7 +67,10 @@ impl<'a> Fields<'a> {
             (ms <= latest_ms).then_some(ms).ok_or_else(|| why.into())
         };
         let text = self.optional(names[0], |it| past(it.timestamp_ms()?))?;
-        let number = self.optional(names[1], |it| past(it.number(0..=u64::MAX)?))?;
+        let number = self.optional(names[1], |it| match it.number(0..=u64::MAX)? {
+            ms if UNIX_SECONDS.contains(&ms) => Err("it is in seconds; multiply it by 1000".into()),
+            ms => past(ms),
+        })?;
         one_of(names, text, number)
     }
 

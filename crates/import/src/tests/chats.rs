@@ -124,6 +124,38 @@ fn a_dump_keeps_the_order_of_its_ids_and_edits_without_an_original() {
 }
 
 #[test]
+fn a_join_or_a_clearing_hides_the_same_edits_of_missing_originals() {
+    let id = |number: u32| format!("00000000000{number}0000abcd");
+    let line =
+        |field, number, time| message(&format!(r#""{field}":"{}","time_ms":{time}"#, id(number)));
+    let missing = [1, 2, 4, 5];
+    for (field, upto) in (0..7).flat_map(|it| [("joined", it), ("cleared", it)]) {
+        let mut lines = Vec::from(missing.map(|it| line("edits", it, 9)));
+        lines.push(line("id", 3, 1));
+        lines.push(membership(&format!(r#""{field}":"{}""#, id(upto))));
+        let imported = import(&lines).unwrap();
+        let member = &imported.memberships("ann")[0];
+        let hidden = imported.messages[1..].iter().map(|it| {
+            let edit = it.message.properties.as_ref().unwrap().amendment.unwrap();
+            edit.original <= member.joined().max(member.marker.cleared).0
+        });
+        assert!(hidden.eq(missing.map(|it| it <= upto)), "{field} {upto}");
+    }
+}
+
+#[test]
+fn seconds_in_place_of_milliseconds_are_refused() {
+    let found = problems(&[membership(r#""joined_at_ms":1764369406"#)]);
+    assert!(found[0].ends_with("multiply it by 1000"), "{found:?}");
+}
+
+#[test]
+fn a_rule_for_direct_topics_gets_a_warning() {
+    let imported = import(&[r#"{"type":"rule","filter":"direct/#","for_s":1}"#.into()]).unwrap();
+    assert!(imported.report.warnings[0].ends_with("not stored: 1, first at in:1"));
+}
+
+#[test]
 fn overlapping_rules_each_keep_a_copy() {
     let short = r#"{"type":"rule","filter":"a","for_s":1}"#;
     let imported = import(&[short.into(), message(r#""id":1,"time_ms":1,"payload":"x""#)]).unwrap();

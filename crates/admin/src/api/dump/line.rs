@@ -91,8 +91,8 @@ fn is_reserved(name: &str) -> bool {
         || [ID_PROPERTY, TIME_PROPERTY, ERASED_PROPERTY].contains(&name)
 }
 
-/// Removes the user property of a reply or a reaction, and returns its field and id. It stays if
-/// it holds an application's own id, or if the message already refers to another.
+/// Removes the user property of a reply, a reaction or an event, and returns its field and id. It
+/// stays if it holds an application's own id, or if the message already refers to another.
 fn take_reference(
     message: &mut PageMessage,
     is_ours: impl Fn(MessageId) -> bool,
@@ -106,6 +106,7 @@ fn take_reference(
         let field = match name.as_str() {
             "replies-to" => "replies_to",
             "reacts-to" if is_quiet => "reacts_to",
+            "event-target" => "event_target",
             _ => return None,
         };
         value.parse().is_ok_and(&is_ours).then_some((at, field))

@@ -28,10 +28,20 @@ pub(super) enum Part {
 }
 
 impl Subject {
-    pub(super) fn parse(user: Option<&str>, topic: Option<&str>) -> Result<Self, ApiError> {
+    pub(super) fn parse(
+        all: bool,
+        user: Option<&str>,
+        topic: Option<&str>,
+    ) -> Result<Self, ApiError> {
         let invalid = |field, error: &str| ApiError::bad_request(&error).field(field);
         match (user, topic) {
-            (None, None) => Ok(Self::All),
+            (None, None) if all => Ok(Self::All),
+            // A backend with an unset variable must not hand everybody's chats to one user.
+            (None, None) => Err(invalid("user", "give a user, a topic, or \"all\": true")),
+            _ if all => Err(invalid(
+                "all",
+                "it cannot be combined with a user or a topic",
+            )),
             (Some(_), Some(_)) => Err(invalid("topic", "give either a user or a topic, not both")),
             // The empty name would select the messages without a sender.
             (Some(user), None) => match Text::try_from(user) {
