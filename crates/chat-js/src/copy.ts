@@ -235,7 +235,10 @@ export class Copy {
   }
 
   get #limit(): number {
-    return this.wanted > 0 ? this.wanted + KEPT_OPEN : KEPT;
+    if (this.wanted > 0) return this.wanted + KEPT_OPEN;
+    // Own messages must not displace those that the row counts.
+    const { range, read } = this.data;
+    return Math.min(KEPT + (range?.entries.filter((entry) => entry.id > read && entry.sender === this.user && isVisible(entry)).length ?? 0), KEPT_OPEN);
   }
 
   /** If the newest message or its edit is gone without a successor, only the range can tell what precedes it. */

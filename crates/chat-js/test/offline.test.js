@@ -113,3 +113,9 @@ test('a copy is bounded, and reactions do not displace its messages before that 
   receive(200, { 'magpie-quiet': '1' });
   assert.deepEqual([copy.stored.range.entries.length, copy.entries.map((entry) => entry.id), copy.nextRequest], [2000, ['000150'], undefined]);
 });
+
+test('own messages do not displace the unread ones that a row counts', () => {
+  const copy = Copy.of('ann', { topic: 'chat/1', joined: '0', latest: null, read: '0', unread: 0, more: false, newest: null, newest_edit: null, upto: '0' }, 0);
+  for (let id = 100; id < 400; id++) copy.takeLive({ id: String(id), time: id, sender: id % 2 ? 'ben' : 'ann', text: 'x', mentions: ['ann'], properties: {} });
+  assert.deepEqual([copy.summary.unread, copy.summary.mentions, copy.nextRequest], [99, 99, undefined]);
+});
