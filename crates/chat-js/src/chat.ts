@@ -177,7 +177,8 @@ export class ChatHandle implements Chat {
   }
 
   clear(): void {
-    const clear = this.#copy?.data.latest;
+    if (!this.#copy) throw new ChatError('bad_request', `cannot clear ${this.topic}: wait until it is in client.chats`);
+    const clear = this.#copy.data.latest;
     if (clear) this.host.outbox.mark(this.topic, { clear });
   }
 

@@ -141,6 +141,7 @@ export class ChatClient implements Client {
       signal: this.#locks.signal,
       position: (topic) => this.#cache.copies.get(topic)?.position,
       changed: (topic) => this.#changed([topic]),
+      isPaused: () => !this.#running,
       sendMarks: (link, topic, marks) => this.chat(topic).sendMarks(link, marks),
       report,
     });
@@ -250,12 +251,17 @@ export class ChatClient implements Client {
   }
 
   #takeLink(link: Link): void {
+    let { skew } = this.#cache;
     const session = new Session(link, this.#cache, this.#outbox, (changed) => {
       const isFirst = this.#link !== link && link.isOpen;
       this.#link = link;
       this.#aging.set(this.#cache.created + this.#maxAge);
       this.#changed(changed);
-      if (link.isOpen) this.#setState('online');
+      // This visits every chat, which a later list needs only to move their expiry.
+      if (isFirst || (link.isOpen && Math.abs(this.#cache.skew - skew) >= JUMP_MS)) {
+        skew = this.#cache.skew;
+        this.#setState('online');
+      }
       if (isFirst) this.#outbox.connect(link);
     });
     this.#session = session;

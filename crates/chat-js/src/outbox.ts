@@ -55,6 +55,7 @@ export interface Environment {
   /** An id of the chat that precedes all future messages. */
   position(topic: string): string | undefined;
   changed(topic: string): void;
+  isPaused(): boolean;
   /** Resolves when the broker has accepted or refused them, and rejects if the connection ends. */
   sendMarks(link: Link, topic: string, marks: Marks): Promise<void>;
   /** Called after each write in the background, with its error if it has failed. */
@@ -290,6 +291,8 @@ export class Outbox {
   async #adopt(owner: string, signal: AbortSignal): Promise<void> {
     const { store } = this.#environment;
     await store.lock(owner, signal);
+    // Another tab may be online.
+    if (this.#environment.isPaused()) return;
     const records = await store.load(owner);
     const items = [...records.values()] as Item[];
     const moves = new Map<string, unknown>([...records.keys()].map((key) => [key, undefined]));

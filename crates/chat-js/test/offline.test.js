@@ -42,6 +42,11 @@ test('what would close the connection is refused', async (context) => {
   assert.deepEqual(texts(client), []);
 });
 
+test('clearing an unknown chat fails', async (context) => {
+  const client = await open(context);
+  assert.throws(() => client.chat('chat/1').clear(), { code: 'bad_request', message: /cannot clear chat\/1/ });
+});
+
 test('a tab adopts the outbox of a closed tab, in order, and not that of an open tab or of another user', async (context) => {
   const store = memoryStore();
   const first = await open(context, { store });
@@ -57,6 +62,21 @@ test('a tab adopts the outbox of a closed tab, in order, and not that of an open
   await second.close();
   await turn();
   assert.deepEqual(texts(third), ['b']);
+});
+
+test('a paused tab leaves the outbox of a closed tab to the others, until it resumes', async (context) => {
+  const store = memoryStore();
+  const first = await open(context, { store });
+  await first.chat('chat/1').send('a');
+  const [paused, running] = [await open(context, { store }), await open(context, { store })];
+  await paused.pause();
+  await first.close();
+  await turn();
+  assert.deepEqual([paused, running].map(texts), [[], ['a']]);
+  await running.close();
+  paused.reconnect();
+  await turn();
+  assert.deepEqual(texts(paused), ['a']);
 });
 
 test('clearing the store closes all its clients, and none writes again', async (context) => {

@@ -49,6 +49,14 @@ test('reconnect replaces a dead socket, and keeps a working one', async () => {
   assert.deepEqual([count(dead, 'connect'), count(alive, 'connect')], [2, 1]);
 });
 
+test('a join does not visit the other chats', async (context) => {
+  const [device, chat] = await member('joining');
+  const { mock } = context.mock.method(chat, 'update');
+  await cluster.join('chat/further', ['joining']);
+  await becomes(() => device.client.chats.get().length, 2);
+  assert.equal(mock.callCount(), 0);
+});
+
 test('close waits for the last marker', async () => {
   const [device, chat] = await member('hasty');
   await publish(chat.topic, numbers(2));
