@@ -100,7 +100,7 @@ class Record:
         return bytes((self.kind,)) + struct.pack("<H", len(name)) + name
 
     def partition(self, trial):
-        return partition_of(trial.topic if self.kind is None else trial.client)
+        return partition_of(trial.topic if self.kind in (None, RELEASE) else trial.client)
 
 
 ON_LEADER = ("leader.taken", "log.encoded", "log.written", "log.synced", "applied")
