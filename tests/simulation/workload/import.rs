@@ -74,14 +74,22 @@ pub(crate) async fn begin(world: &World) -> Result<(), Violation> {
 
 pub(crate) async fn check(world: &World) -> Result<(), Violation> {
     let get = async |path: String| Request::new("GET", path).insist(world).await;
-    let page = get(format!("messages/{}", in_path(IMPORTED))).await;
-    let messages = page["messages"].as_array().into_iter().flatten();
-    let times = messages.rev().map(|it| it["published_ms"].as_u64());
+    let path = format!("messages/{}", in_path(IMPORTED));
+    let mut pages = vec![get(path.clone()).await];
+    while let Some(next) = pages.last().and_then(|it| it["next"].as_str()) {
+        let page = get(format!("{path}?before={next}")).await;
+        pages.push(page);
+    }
+    let messages = pages.iter().filter_map(|it| it["messages"].as_array());
+    let times = messages
+        .flatten()
+        .rev()
+        .map(|it| it["published_ms"].as_u64());
     let may_have_gap = world.record.borrow().restores.iter().any(|it| it.is_lossy);
     if !times.eq((1..=MESSAGES).map(|id| Some(time_ms(id))))
-        || (page["gap"] == true && !may_have_gap)
+        || (pages.iter().any(|it| it["gap"] == true) && !may_have_gap)
     {
-        return Err(Violation::new("imported history is complete", page));
+        return Err(Violation::new("imported history is complete", json!(pages)));
     }
     if world.plan.has_chats() {
         let list = get(format!("users/{MEMBER}/chats")).await;
