@@ -146,8 +146,9 @@ def read_files(node):
     """(position, sender, body) by topic, oldest first. The format is in run.rs and block.rs of crates/history."""
     stored = defaultdict(list)
     # The series of a sink's backlog have the highest bit set.
-    for path in [path for path in node.directory.glob("history/*/*.run") if int(path.name.partition("-")[0], 16) < 1 << 63]:
-        content = path.read_bytes()
+    paths = [path for path in node.directory.glob("history/*/*.run") if int(path.name.partition("-")[0], 16) < 1 << 63]
+    # Parsing takes seconds, in which a merge may delete files.
+    for content in [path.read_bytes() for path in paths]:
         index_bytes, senders_bytes = (int.from_bytes(content[at : at + 8], "little") for at in (-72, -56))
         topics_bytes = 16 + int.from_bytes(content[-80:-72], "little") if content[-16:-8] == b"MAGPIEH2" else 0
         index_end = len(content) - 72 - topics_bytes - senders_bytes
