@@ -362,8 +362,10 @@ class People:
         becomes("the laptop's chat", lambda: (self.laptop.texts(), self.laptop.contents("#edge")), ([], ["You are not in this chat."]))
         # The request itself is answered only when the killed node has been declared down.
         becomes("the phone's open chat", lambda: phone.evaluate("location.hash"), "")
+        # Chromium logs these for the connections that this suite breaks. MQTT.js writes to a socket until its `close` event.
+        broken = ("WebSocket connection to", "WebSocket is already in CLOSING or CLOSED state.")
         for device in (anna, phone, self.laptop):
-            errors = [error for error in device.errors() if not error.startswith("WebSocket connection to")]
+            errors = [error for error in device.errors() if not error.startswith(broken)]
             check(not errors, f"the page says {errors}")
         # The other tab has an unsent text, and is next in line to write the cache.
         phone.tab(1)
