@@ -275,7 +275,7 @@ fn describe_push() {
     );
     count(
         "magpie_push_mentions_dropped_total",
-        "Mentions that push events ignore, because their chat has mentioned 10,000 other users in the same round.",
+        "Mentions that push events ignore, because their sender has mentioned 10,000 other users in the same chat and round.",
     );
     describe_gauge!(
         "magpie_push_lag_seconds",

@@ -17,10 +17,11 @@ use magpie_state::{ClientId, PartitionId, Position, Publish, Record, UserDigest}
 const READ_BYTES: Size<usize> = Size::new(1 << 20, "push step", 300);
 /// A round ends early when its summaries take this much memory. The next round continues from there.
 const ROUND_BYTES_MAX: usize = 32 << 20;
-/// The most mentioned users of one chat in a round. A round cannot tell members from invented names,
-/// which would otherwise fill it and delay other chats.
+/// The most users that one sender can mention in one chat and round. A round cannot tell members from
+/// invented names, which would otherwise fill it and delay other chats. A limit for the whole chat
+/// would let one member suppress the mentions of the others.
 pub(super) const MENTIONED_MAX: usize = 10_000;
-/// The memory of one mentioned user.
+/// The memory of one mentioned user, or of one sender's count.
 const MENTION_BYTES: usize = 64;
 
 /// The new messages of one topic.
@@ -96,6 +97,8 @@ pub(super) struct Round {
     /// The messages of those topics were read from history up to here.
     history_upto: Position,
     topics: BTreeMap<TopicName, Summary>,
+    /// The number of users that each sender has added to the mentions of a chat.
+    mentioned_by: BTreeMap<(TopicName, Option<UserDigest>), usize>,
     preview_bytes: usize,
     /// An earlier attempt has fixed the round's range, so it must not end early.
     is_resumed: bool,
@@ -111,6 +114,7 @@ impl Round {
             member_filters: Vec::new(),
             history_upto: Position::START,
             topics: BTreeMap::new(),
+            mentioned_by: BTreeMap::new(),
             preview_bytes,
             is_resumed,
             memory: 0,
@@ -284,7 +288,7 @@ impl Round {
         let users = message.properties.iter().flat_map(|it| it.mentions());
         for user in users.filter(|it| message.sender.as_ref() != Some(*it)) {
             let user = UserDigest::of(user);
-            if mentions.len() >= MENTIONED_MAX && !mentions.contains_key(&user) {
+            if !mentions.contains_key(&user) && !self.admit_mention(summary) {
                 metrics::counter!("magpie_push_mentions_dropped_total").increment(1);
                 continue;
             }
@@ -297,6 +301,21 @@ impl Round {
                 .and_then(Arc::into_inner)
                 .map_or(0, |it| it.memory());
         }
+    }
+
+    /// Counts a newly mentioned user against the limit of the summary's sender, unless that is reached.
+    fn admit_mention(&mut self, summary: &Summary) -> bool {
+        let sender = summary.sender.as_deref().map(UserDigest::of);
+        let key = (summary.newest.topic.clone(), sender);
+        let count = self.mentioned_by.entry(key).or_insert_with(|| {
+            self.memory += MENTION_BYTES;
+            0
+        });
+        if *count == MENTIONED_MAX {
+            return false;
+        }
+        *count += 1;
+        true
     }
 
     pub(super) const fn is_full(&self) -> bool {

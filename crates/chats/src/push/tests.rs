@@ -226,19 +226,23 @@ fn round_of_mentions(lists: impl IntoIterator<Item = Vec<String>>) -> Round {
     round.member_filters = vec!["chat/#".try_into().expect("a filter")];
     round.keeps_mentions = true;
     for (position, users) in (1..).zip(lists) {
-        let mut message = publish("chat/1", "", &[0; 4096], None);
-        let properties = Arc::make_mut(&mut message.message)
-            .properties
-            .get_or_insert_default();
-        for user in users {
-            let name = Text::from_static(MENTION_PROPERTY);
-            properties
-                .user_properties
-                .push((name, Text::try_from(user).expect("a name")));
-        }
-        round.add(Position(position), &message, 3000);
+        round.add(Position(position), &mention("ann", users), 3000);
     }
     round
+}
+
+fn mention(sender: &'static str, users: Vec<String>) -> Publish {
+    let mut publish = publish("chat/1", "", &[0; 4096], None);
+    let message = Arc::make_mut(&mut publish.message);
+    message.sender = Some(Text::from_static(sender));
+    let properties = message.properties.get_or_insert_default();
+    for user in users {
+        let name = Text::from_static(MENTION_PROPERTY);
+        properties
+            .user_properties
+            .push((name, Text::try_from(user).expect("a name")));
+    }
+    publish
 }
 
 #[test]
@@ -278,4 +282,17 @@ fn the_mentions_of_a_message_and_of_a_round_are_limited() {
     };
     assert_eq!([1, 201].map(kept), [MENTIONS_MAX, round::MENTIONED_MAX]);
     assert!(!round_of_mentions(vec![vec!["ben".to_owned()]; 10_000]).is_full());
+}
+
+#[test]
+fn a_sender_at_the_limit_does_not_suppress_the_mentions_of_others() {
+    let invented = |at| Vec::from_iter((0..MENTIONS_MAX).map(|it| format!("{at}-{it}")));
+    let mut round = round_of_mentions((0..300).map(invented));
+    round.add(Position(301), &mention("ann", vec!["cy".into()]), 3000);
+    round.add(Position(302), &mention("ben", vec!["dan".into()]), 3000);
+    let (summaries, _) = round.remaining(None);
+    let members = reply(&[(0, "cy"), (0, "dan")], false).recipients;
+    let mentions = members.iter().map(|it| summaries[0].mention_of(it));
+    let positions = mentions.map(|it| Some(it?.newest.position.0));
+    assert_eq!(Vec::from_iter(positions), [None, Some(302)]);
 }
