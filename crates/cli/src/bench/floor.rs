@@ -123,7 +123,9 @@ impl Probe {
         };
         // Filled before, as a log's segments are: what is measured is the write, not the growth of the file.
         let fill = || {
-            probe.file.write_all_at(&[0; PAGES * PAGE], 0)?;
+            // An array would be a constant of 1 MiB in the binary.
+            let zeros = vec![0; PAGES * PAGE];
+            probe.file.write_all_at(&zeros, 0)?;
             probe.file.sync_all()
         };
         fill().with_context(|| format!("cannot write {}", probe.path.display()))?;
