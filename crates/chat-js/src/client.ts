@@ -123,13 +123,7 @@ export class ChatClient implements Client {
       this.#storeError = error === undefined ? undefined : toChatError(error, 'storage', 'cannot write to the store');
       this.status.invalidate();
     };
-    const stop = (): void => {
-      void this.close();
-      this.#running?.abort();
-      this.#draining?.abort();
-      this.#locks.abort();
-    };
-    store.onClear(stop, this.#locks.signal);
+    store.onClear(() => this.#logOut(), this.#locks.signal);
     this.user = user;
     this.#maxAge = options.maxAge;
     this.#cache = new Cache(user);
@@ -235,6 +229,18 @@ export class ChatClient implements Client {
     this.#connection.abort();
     await this.pause();
     this.#locks.abort();
+  }
+
+  /** Closes at once, and empties all states, since another tab may still show them. */
+  #logOut(): void {
+    void this.close();
+    this.#running?.abort();
+    this.#draining?.abort();
+    this.#locks.abort();
+    this.#cache.copies.clear();
+    for (const { key } of this.#outbox.list()) this.#outbox.discard(key);
+    for (const topic of this.#handles.keys()) this.#show(topic);
+    this.chats.invalidate();
   }
 
   async #tick(signal: AbortSignal): Promise<void> {

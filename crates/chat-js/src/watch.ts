@@ -34,7 +34,7 @@ export class Watch {
   /** Starts or ends the watch, whichever is due. */
   update(): void {
     const [link, copy] = [this.#host.link(), this.#host.copy(this.#topic)];
-    if (this.#active && (this.#active.link !== link || this.#active.copy !== copy)) this.#end();
+    if (!copy || (this.#active && (this.#active.link !== link || this.#active.copy !== copy))) this.#end();
     if (this.#isRequesting || !link || !copy || this.members.isUsed === (this.#active !== undefined)) return;
     if (this.#active) this.#end();
     else this.#active = { link, copy };

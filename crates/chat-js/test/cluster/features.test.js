@@ -190,3 +190,20 @@ test('the time in the socket of a frozen device does not prolong a message', asy
   await becomes(() => texts(chat.messages), ['fleeting']);
   assert.ok(chat.host.copy(chat.topic).nextExpiry <= published + 600_000);
 });
+
+test('a logout empties every state, also offline', async () => {
+  const [device, chat] = await member('leaver', 'chat/secret');
+  const target = await (await chat.send('secret')).published;
+  await (await sendEvent(chat, 'vote', 'secret', { target })).published;
+  const { client } = device;
+  const states = [client.chats, client.outbox, chat.messages, chat.outbox, chat.members, eventsOf(chat), windowAt(chat, target).messages];
+  const lengths = [];
+  states.forEach((state, index) => state.subscribe(({ length }) => (lengths[index] = length)));
+  await becomes(() => lengths, [1, 0, 1, 0, 1, 1, 1]);
+  await device.offline();
+  await chat.send('unsent');
+  await becomes(() => lengths, [1, 1, 1, 1, 1, 1, 1]);
+  await device.store.clear();
+  await becomes(() => lengths, [0, 0, 0, 0, 0, 0, 0]);
+  assert.equal((await device.store.load('')).size, 0);
+});
