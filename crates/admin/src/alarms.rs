@@ -435,6 +435,29 @@ mod tests {
     }
 
     #[test]
+    fn only_the_relayed_links_of_a_slow_node_are_its_symptoms() {
+        let relayed = |from: &str, to: &str| {
+            let mut status = status();
+            status.node_name = from.into();
+            status.members[1].name = to.into();
+            status.members[1].relay = Some("node5".into());
+            let alarms = Vec::from_iter(nodes::of_relays(&status));
+            (status.node_name, Ok(alarms))
+        };
+        let mut gathered: Gathered<Vec<Alarm>> = Gathered::from_iter([
+            relayed("node1", "node2"),
+            relayed("node2", "node1"),
+            relayed("node3", "node10"),
+        ]);
+        let mut member = status().members.remove(0);
+        member.slow = Some(Slowness::Network);
+        assert!(of_slow_node(&member, &mut gathered).is_some());
+        let left = gathered.answers.iter().flat_map(|(_, alarms)| alarms);
+        let left = Vec::from_iter(left.map(|it| &it.text[..14]));
+        assert_eq!(left, ["reaches node10"]);
+    }
+
+    #[test]
     fn missing_replicas_raise_an_alarm() {
         let mut status = status();
         status.under_replicated = vec![0, 3];

@@ -25,13 +25,26 @@ pub(super) fn of_replicas(partitions: &[u16]) -> Option<Alarm> {
 pub(super) fn of_relays(status: &Status) -> impl Iterator<Item = Alarm> {
     let reachable = status.members.iter().filter(|it| it.reachable);
     reachable.filter_map(|member| {
-let (name, address, relay) = (&member.name, &member.cluster_addr, member.relay.as_ref()?);
-Some(Alarm {
-severity: Severity::Warning,
-node: Some(status.node_name.clone()),
-text: format!("reaches {name} only through {relay}: check the network and the firewall between it and {address}, and do not stop {relay} meanwhile"),
-})
-})
+        let name = &member.name;
+        let address = &member.cluster_addr;
+        let relay = member.relay.as_ref()?;
+        Some(Alarm {
+            severity: Severity::Warning,
+            node: Some(status.node_name.clone()),
+            text: format!(
+                "reaches {name} only through {relay}: check the network and the firewall between it \
+                 and {address}, and do not stop {relay} meanwhile"
+            ),
+        })
+    })
+}
+
+/// The member at the other end of the link, if the text is that of an alarm of [`of_relays`].
+pub(super) fn relayed_member(text: &str) -> Option<&str> {
+    let (name, _) = text
+        .strip_prefix("reaches ")?
+        .split_once(" only through ")?;
+    Some(name)
 }
 
 /// The reporting node's alarms about the nodes whose cluster secret is not its own.

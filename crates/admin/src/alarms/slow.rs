@@ -5,6 +5,7 @@
 use magpie_cluster::MemberStatus;
 use magpie_state::control::Slowness;
 
+use super::nodes::relayed_member;
 use super::{Alarm, BEHIND, NOT_READY, Severity, UNREACHABLE};
 use crate::peer_query::Gathered;
 
@@ -28,7 +29,7 @@ pub(crate) fn of_slow_node(
             if alarm.node.as_ref() == Some(&member.name) {
                 !is_symptom(&alarm.text)
             } else {
-                is_reliable
+                is_reliable && relayed_member(&alarm.text) != Some(&member.name)
             }
         });
     }
@@ -48,5 +49,8 @@ pub(crate) fn of_slow_node(
 }
 
 fn is_symptom(text: &str) -> bool {
-    text.starts_with(NOT_READY) || text == UNREACHABLE || text.ends_with(BEHIND)
+    text.starts_with(NOT_READY)
+        || text == UNREACHABLE
+        || text.ends_with(BEHIND)
+        || relayed_member(text).is_some()
 }
