@@ -44,7 +44,8 @@ pub struct Committed {
 pub enum Exception {
     /// The partition refused it, because the client has a newer connection.
     Refused,
-    /// A duplicate of an earlier publish, with the original's position if known. This counts as success.
+    /// A duplicate of an earlier publish, with the original's position if known, or a record that
+    /// changes nothing. This counts as success.
     Repeated(Option<Position>),
     /// A limit on retained messages or idempotency keys rejected the message. It is never delivered, so the client may be sent an error.
     Full,
@@ -70,11 +71,12 @@ impl Committed {
         }
     }
 
-    /// Whether a record repeats an earlier one.
+    /// Whether a record repeats an earlier message, whose position is known. A delete that has lost
+    /// the race with another one is skipped too, but repeats nothing.
     #[must_use]
     pub fn is_duplicate(&self, ordinal: u32) -> bool {
         let exception = self.exceptions.iter().find(|(of, _)| *of == ordinal);
-        matches!(exception, Some((_, Exception::Repeated(_))))
+        matches!(exception, Some((_, Exception::Repeated(Some(_)))))
     }
 
     /// Whether the partition accepted all records, counting duplicates as accepted.
@@ -132,4 +134,22 @@ pub enum DirectOutcome {
     /// Receipt is not confirmed: a node that is not declared down missed the publish deadline, its link is full, or this node has no
     /// quorum. Close the connection, so that the client retries.
     Unknown,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_that_changes_nothing_is_no_duplicate() {
+        let committed = Committed {
+            first: Some(Position(7)),
+            exceptions: vec![
+                (1, Exception::Repeated(Some(Position(3)))),
+                (2, Exception::Repeated(None)),
+            ],
+        };
+        let duplicates = [0, 1, 2].map(|ordinal| committed.is_duplicate(ordinal));
+        assert_eq!(duplicates, [false, true, false]);
+    }
 }
