@@ -108,6 +108,7 @@ impl Watchdog {
             };
             Some(Report {
                 node: id.node,
+                counter: id.incarnation.counter,
                 vitals,
                 is_current: self.members.is_reachable(*id),
             })

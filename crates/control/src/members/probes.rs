@@ -58,6 +58,7 @@ impl Members {
         let links = self.measured.links.lock();
         let links = links.iter().map(|(id, link)| LinkVitals {
             node: id.node.0,
+            counter: id.incarnation.counter,
             calls: rate(&link.calls),
             pings: rate(&link.pings),
         });

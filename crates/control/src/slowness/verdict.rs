@@ -19,6 +19,8 @@ const HOT_RATIO: f32 = 1.25;
 /// The latest vitals of a member that is up.
 pub(crate) struct Report {
     pub(crate) node: NodeId,
+    /// The counter of its current incarnation.
+    pub(crate) counter: u64,
     pub(crate) vitals: Vitals,
     /// An outdated report can show that its own node is slow, but not that another is slower.
     pub(crate) is_current: bool,
@@ -78,11 +80,14 @@ fn judge(suspect: &Report, others: &[&Report], members: usize) -> Option<Slownes
 }
 
 /// The worse of the two directions, each of which has connections of its own.
+///
+/// The links of a restarted node have no rating yet. A report may still rate the previous
+/// incarnation, which would make its author seem slower than all others.
 fn between(a: &Report, b: &Report, delay_ms: impl Fn(&LinkVitals) -> u32) -> u32 {
     let one_way = |from: &Report, to: &Report| {
         let mut links = from.vitals.links.iter();
         links
-            .find(|link| link.node == to.node.0)
+            .find(|link| link.node == to.node.0 && link.counter == to.counter)
             .map_or(0, &delay_ms)
     };
     one_way(a, b).max(one_way(b, a))
@@ -121,6 +126,7 @@ mod tests {
             let reports = (0..count).map(|node| {
                 let link = |node| LinkVitals {
                     node,
+                    counter: 2,
                     calls: ms(1),
                     pings: ms(1),
                 };
@@ -134,6 +140,7 @@ mod tests {
                 change(node, &mut vitals);
                 Report {
                     node: NodeId(node),
+                    counter: 2,
                     vitals,
                     is_current: true,
                 }
@@ -200,6 +207,19 @@ mod tests {
     #[test]
     fn one_slow_link_blames_neither_end() {
         check_one(None, |it| it.links[0].calls = ms(300));
+    }
+
+    #[test]
+    fn a_node_is_not_blamed_for_noticing_a_restart_last() {
+        check(None, |node, it| {
+            delay(it);
+            // Node 0 has restarted, and only node 1 still rates its previous incarnation.
+            match node {
+                0 => it.links.clear(),
+                1 => it.links[0].counter = 1,
+                _ => it.links.retain(|link| link.node != 0),
+            }
+        });
     }
 
     #[test]
