@@ -39,8 +39,9 @@ pub(super) async fn observe(world: &World, point: &str) -> Result<(), Violation>
     let are_filed = || is_filed(world, USER) && is_filed(world, TOPIC);
     world.until("memberships are in files", are_filed).await?;
 
-    delete(&format!("users/{USER}/data?messages=true")).await;
-    lose_power_at(world, point).await?;
+    // A batch may rewrite the file before the erasure is answered, and then has no more to write.
+    let data = format!("users/{USER}/data?messages=true");
+    tokio::join!(lose_power_at(world, point), delete(&data)).0?;
     let is_gone = || !is_filed(world, USER);
     world
         .until("an erased user leaves the files", is_gone)
