@@ -56,6 +56,8 @@ impl Kept {
     }
 
     pub(super) fn trim(&mut self, upto: u64, keep: &[Position], changed: &mut Changed) {
+        // The leader waits for a checkpoint after every trim that lists messages, even if they are rows already or another trim was first.
+        self.wants_copies |= !keep.is_empty();
         if upto <= self.trimmed {
             return;
         }
@@ -76,8 +78,6 @@ impl Kept {
             self.rows.remove(&position);
             changed.insert(key(position));
         }
-        // The leader waits for a checkpoint after every trim that keeps messages, even if they are rows already, as after a restore.
-        self.wants_copies |= !keep.is_empty();
         for position in keep {
             if self.rows.insert(position) {
                 changed.insert(key(position));

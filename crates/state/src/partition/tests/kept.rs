@@ -41,6 +41,18 @@ fn rows(changed: Vec<Row>) -> Vec<(u64, Option<Position>)> {
 }
 
 #[test]
+fn an_overtaken_trim_asks_for_the_checkpoint_that_its_leader_awaits() {
+    for upto in [40, 60] {
+        let mut state = PartitionState::default();
+        state.apply(100, &trim(50, &[]).encode());
+        assert!(!state.wants_checkpoint());
+        state.apply(101, &trim(upto, &[30]).encode());
+        assert!(kept(&state).is_empty());
+        assert!(state.wants_checkpoint(), "up to {upto}");
+    }
+}
+
+#[test]
 fn needed_messages_are_copied_into_rows_and_later_deleted() {
     let mut state = PartitionState::default();
     state.apply(100, &trim(50, &[10, 20, 30]).encode());
