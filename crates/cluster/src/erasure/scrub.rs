@@ -26,10 +26,28 @@ const GATHER_WITHIN: Duration = Duration::from_secs(5);
 /// A replica whose log and checkpoint no longer have the messages of the erasures up to a position.
 type Ready = (Partition, Arc<Archive>, Position);
 
+/// The wait of the replicas that are ready for the others.
+#[derive(Default)]
+struct Gathering {
+    since: Option<Instant>,
+}
+
+impl Gathering {
+    /// Whether to scrub now. A replica stops being ready for a moment at each further release, which must not restart the wait.
+    fn is_complete(&mut self, is_any_ready: bool, are_more_coming: bool, now: Instant) -> bool {
+        let waits = are_more_coming
+            && (!is_any_ready || now - *self.since.get_or_insert(now) < GATHER_WITHIN);
+        if !waits {
+            self.since = None;
+        }
+        is_any_ready && !waits
+    }
+}
+
 impl Eraser {
     /// Never returns.
     pub(super) async fn scrub(&self) {
-        let (mut ready_since, mut pause) = (None, IDLE_LOOK_EVERY);
+        let (mut gathering, mut pause) = (Gathering::default(), IDLE_LOOK_EVERY);
         loop {
             magpie_task::tick(pause).await;
             let (ready, are_more_coming) = self.prepare_replicas().await;
@@ -38,16 +56,9 @@ impl Eraser {
             } else {
                 IDLE_LOOK_EVERY
             };
-            if ready.is_empty() {
-                ready_since = None;
+            if !gathering.is_complete(!ready.is_empty(), are_more_coming, Instant::now()) {
                 continue;
             }
-            if are_more_coming
-                && ready_since.get_or_insert_with(Instant::now).elapsed() < GATHER_WITHIN
-            {
-                continue;
-            }
-            ready_since = None;
             if let Err(error) = self.clear_disk(ready).await {
                 metrics::counter!("magpie_erasure_scrub_failures_total").increment(1);
                 tracing::warn!(
@@ -136,4 +147,21 @@ async fn scrub_checkpoint(group: &Partition, archive: &Archive, upto: Position) 
         membership_files::scrub(group).await?;
     }
     group.scrub().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stuck_partition_does_not_hold_up_one_that_keeps_releasing_batches() {
+        let (mut gathering, start) = (Gathering::default(), Instant::now());
+        assert!(!gathering.is_complete(true, true, start));
+        assert!(!gathering.is_complete(false, true, start + GATHER_WITHIN / 2));
+        let end = start + GATHER_WITHIN;
+        assert!(gathering.is_complete(true, true, end));
+        assert!(!gathering.is_complete(true, true, end), "a new wait");
+        assert!(gathering.is_complete(true, false, end));
+        assert!(!gathering.is_complete(false, false, end));
+    }
 }
