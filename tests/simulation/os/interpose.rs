@@ -33,12 +33,19 @@ macro_rules! real {
 type Start = extern "C" fn(*mut c_void) -> *mut c_void;
 
 /// Turns off address space randomization in a child, because some hash tables take their seeds from addresses. If a sandbox refuses that,
-/// the child runs all the same, and may not repeat exactly. The child also ends with its parent.
+/// the child runs all the same, and may not repeat exactly. It inherits no further descriptors, since their number shifts the addresses of
+/// later allocations. The child also ends with its parent.
 pub(crate) fn fix_addresses(command: &mut Command) {
     // SAFETY: the closure only makes system calls.
     unsafe {
         command.pre_exec(|| {
             libc::personality(libc::ADDR_NO_RANDOMIZE as _);
+            libc::syscall(
+                libc::SYS_close_range,
+                3,
+                c_uint::MAX,
+                libc::CLOSE_RANGE_CLOEXEC,
+            );
             libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
             Ok(())
         });
