@@ -45,14 +45,22 @@ pub(super) fn are_answered_rightly(record: &Record, found: &mut Found) {
         };
         let deletes_recent_edit =
             amendment.deletes && may_be_gone && record.messages.iter().any(is_recent_edit);
+        let may_exist = |id| record.erased(id).min(record.expired(record.message(id))) > sent;
+        // A backend's edit outlives the erasure of the original's sender, and a delete must still remove it.
+        let is_remaining_edit = |(id, it): (MessageId, &Message)| {
+            let edit = it.amendment.as_ref().filter(|it| !it.deletes);
+            edit.is_some_and(|it| it.original == amendment.original)
+                && it.is_by_backend
+                && it.span.sent < at
+                && record.expired(original) > sent
+                && may_exist(id)
+        };
         let is_right = match answer {
             Amended::Published => {
                 is_permitted
                     && (!is_late || deletes_recent_edit)
-                    && record
-                        .erased(amendment.original)
-                        .min(record.expired(original))
-                        > sent
+                    && (may_exist(amendment.original)
+                        || (amendment.deletes && record.all_messages().any(is_remaining_edit)))
             }
             Amended::Needless => amendment.deletes && (may_be_gone || original.schedule.is_some()),
             Amended::Missing => !amendment.deletes && may_be_gone,
