@@ -2,11 +2,19 @@
 
 export const toUtf8 = (text: string): Uint8Array => new TextEncoder().encode(text);
 
-export const fromBase64 = (text: string): Uint8Array => Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
+export const fromBase64 = (text: string): Uint8Array =>
+  Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
 
-export const toBase64 = (bytes: Uint8Array): string => btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));
+export const toBase64 = (bytes: Uint8Array): string =>
+  btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));
 
 /** The payload of a message, an event or an outbox entry. It is undefined if that was too large for the list or a page. */
-export function bytesOf({ text, base64 }: { readonly text: string | undefined; readonly base64?: string }): Uint8Array | undefined {
+export function bytesOf({
+  text,
+  base64,
+}: {
+  readonly text: string | undefined;
+  readonly base64?: string;
+}): Uint8Array | undefined {
   return base64 ? fromBase64(base64) : text === undefined ? undefined : toUtf8(text);
 }

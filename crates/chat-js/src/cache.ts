@@ -20,7 +20,9 @@ export class Cache {
   /** Latest activity first. */
   get summaries(): ChatSummary[] {
     const timeOf = ({ data }: Copy): number => data.newest[0]?.time ?? data.time;
-    return [...this.copies.values()].sort((a, b) => timeOf(b) - timeOf(a)).map((copy) => copy.summary);
+    return [...this.copies.values()]
+      .sort((a, b) => timeOf(b) - timeOf(a))
+      .map((copy) => copy.summary);
   }
 
   /** Whether a fast clock has removed messages that have not expired at the broker's time. */

@@ -8,7 +8,20 @@ import type { Cursors } from './cursors.js';
 import { ChatError } from './errors.js';
 import { byteLength, type Link, type Publication } from './link.js';
 import type { Outbox, Outgoing, Sending } from './outbox.js';
-import { DELETES, EDITS, later, type Marks, MENTIONS_MAX, type Page, type PageRequest, type Properties, QUIET, REACTS_OFF, REACTS_TO, REPLIES_TO } from './protocol.js';
+import {
+  DELETES,
+  EDITS,
+  later,
+  type Marks,
+  MENTIONS_MAX,
+  type Page,
+  type PageRequest,
+  type Properties,
+  QUIET,
+  REACTS_OFF,
+  REACTS_TO,
+  REPLIES_TO,
+} from './protocol.js';
 import type { Member } from './roster.js';
 import { Derived, type State } from './state.js';
 import { Alarm } from './time.js';
@@ -135,17 +148,32 @@ export class ChatHandle implements Chat {
   async send(payload: Payload, options?: SendOptions): Promise<Sending> {
     const { replyTo, properties = {}, mentions = [], expiresIn } = options ?? {};
     const pairs = Object.entries(properties ?? {});
-    const isValid = ([name, value]: [string, unknown]): boolean => isMqttString(name) && isMqttString(value) && !isReserved(name);
+    const isValid = ([name, value]: [string, unknown]): boolean =>
+      isMqttString(name) && isMqttString(value) && !isReserved(name);
     if (typeof properties !== 'object' || pairs.length > PROPERTIES_MAX || !pairs.every(isValid)) {
-      throw new ChatError('bad_request', `properties takes up to ${PROPERTIES_MAX} strings of up to 65,535 bytes, without U+0000 or a reserved name`);
+      throw new ChatError(
+        'bad_request',
+        `properties takes up to ${PROPERTIES_MAX} strings of up to 65,535 bytes, without U+0000 or a reserved name`,
+      );
     }
-    if (expiresIn !== undefined && !(Number.isInteger(expiresIn) && expiresIn > 0 && expiresIn < 2 ** 32)) {
+    if (
+      expiresIn !== undefined &&
+      !(Number.isInteger(expiresIn) && expiresIn > 0 && expiresIn < 2 ** 32)
+    ) {
       throw new ChatError('bad_request', 'expiresIn must be a positive whole number of seconds');
     }
-    if (!Array.isArray(mentions) || mentions.length > MENTIONS_MAX || !mentions.every(isMqttString)) {
+    if (
+      !Array.isArray(mentions) ||
+      mentions.length > MENTIONS_MAX ||
+      !mentions.every(isMqttString)
+    ) {
       throw new ChatError('bad_request', `mentions takes up to ${MENTIONS_MAX} strings`);
     }
-    return this.enqueue(payload, { ...properties, ...(replyTo && { [REPLIES_TO]: checked(replyTo) }) }, { expiresIn, mentions: [...mentions] });
+    return this.enqueue(
+      payload,
+      { ...properties, ...(replyTo && { [REPLIES_TO]: checked(replyTo) }) },
+      { expiresIn, mentions: [...mentions] },
+    );
   }
 
   async edit(id: string, payload: Payload): Promise<Sending> {
@@ -157,13 +185,22 @@ export class ChatHandle implements Chat {
   }
 
   async react(id: string, emoji: string, isOn = true): Promise<Sending> {
-    return this.enqueue(emoji, { [REACTS_TO]: checked(id), [QUIET]: '1', ...(!isOn && { [REACTS_OFF]: '1' }) });
+    return this.enqueue(emoji, {
+      [REACTS_TO]: checked(id),
+      [QUIET]: '1',
+      ...(!isOn && { [REACTS_OFF]: '1' }),
+    });
   }
 
   async loadOlder(): Promise<void> {
     const link = this.host.link();
-    if (!link) throw new ChatError(this.host.signal.aborted ? 'closed' : 'offline', 'older messages need a connection');
-    if (!this.#copy) throw new ChatError('not_authorized', `the user is no member of ${this.topic}`);
+    if (!link)
+      throw new ChatError(
+        this.host.signal.aborted ? 'closed' : 'offline',
+        'older messages need a connection',
+      );
+    if (!this.#copy)
+      throw new ChatError('not_authorized', `the user is no member of ${this.topic}`);
     this.#refusal = undefined;
     this.#want(this.#copy.entries.filter(isVisible).length + PAGE);
     while (this.#loading) await this.#loading;
@@ -177,13 +214,18 @@ export class ChatHandle implements Chat {
   }
 
   clear(): void {
-    if (!this.#copy) throw new ChatError('bad_request', `cannot clear ${this.topic}: wait until it is in client.chats`);
+    if (!this.#copy)
+      throw new ChatError(
+        'bad_request',
+        `cannot clear ${this.topic}: wait until it is in client.chats`,
+      );
     const clear = this.#copy.data.latest;
     if (clear) this.host.outbox.mark(this.topic, { clear });
   }
 
   mute(until: number | null): void {
-    if (until !== null && !(Number.isSafeInteger(until) && until >= 0)) throw new ChatError('bad_request', 'mute takes a time in Unix milliseconds, or null');
+    if (until !== null && !(Number.isSafeInteger(until) && until >= 0))
+      throw new ChatError('bad_request', 'mute takes a time in Unix milliseconds, or null');
     this.host.outbox.mark(this.topic, { muted_until_ms: until });
   }
 
@@ -196,7 +238,8 @@ export class ChatHandle implements Chat {
   /** The client calls this after every change of the copy, the outbox or the connection. */
   update(): void {
     const [link, copy] = [this.host.link(), this.#copy];
-    if (this.#refusal && (this.#refusal.copy !== copy || this.#refusal.link !== link)) this.#refusal = undefined;
+    if (this.#refusal && (this.#refusal.copy !== copy || this.#refusal.link !== link))
+      this.#refusal = undefined;
     if (this.#refusedMark?.copy !== copy) this.#refusedMark = undefined;
     if (copy) {
       copy.wanted = this.#wanted;
@@ -214,7 +257,10 @@ export class ChatHandle implements Chat {
   async sendMarks(link: Link, marks: Marks): Promise<void> {
     const copy = this.#copy;
     try {
-      const { read } = await link.request<Marks>(`$chats/${this.topic}`, marks, { ...this.#priority, isMarker: !!marks.read });
+      const { read } = await link.request<Marks>(`$chats/${this.topic}`, marks, {
+        ...this.#priority,
+        isMarker: !!marks.read,
+      });
       copy?.takeMarks({ read });
       this.#refusedMark = undefined;
       // A list that was on its way may have the earlier mute.
@@ -239,9 +285,15 @@ export class ChatHandle implements Chat {
     this.update();
   }
 
-  enqueue(payload: Payload, properties: Properties, options?: Partial<Publication>): Promise<Sending> {
-    if (typeof payload !== 'string' && !(payload instanceof Uint8Array)) throw new ChatError('bad_request', 'a text must be a string or a Uint8Array');
-    const content = typeof payload === 'string' ? { text: payload } : { text: '', base64: toBase64(payload) };
+  enqueue(
+    payload: Payload,
+    properties: Properties,
+    options?: Partial<Publication>,
+  ): Promise<Sending> {
+    if (typeof payload !== 'string' && !(payload instanceof Uint8Array))
+      throw new ChatError('bad_request', 'a text must be a string or a Uint8Array');
+    const content =
+      typeof payload === 'string' ? { text: payload } : { text: '', base64: toBase64(payload) };
     // The message ends the typing at its receivers, so the next key must tell them again.
     this.#typedAt = -Infinity;
     return this.host.outbox.add({ topic: this.topic, properties, ...content, ...options });
@@ -249,7 +301,10 @@ export class ChatHandle implements Chat {
 
   async #load(link: Link, copy: Copy, request: PageRequest): Promise<void> {
     try {
-      copy.takePage(request, await link.request<Page>(`$history/${this.topic}`, request, this.#priority));
+      copy.takePage(
+        request,
+        await link.request<Page>(`$history/${this.topic}`, request, this.#priority),
+      );
     } catch (error) {
       if (!(error instanceof ChatError)) throw error;
       if (link.isRefusal(error)) {
@@ -267,4 +322,5 @@ export function checked(id: unknown): string {
   throw new ChatError('bad_request', `${String(id).slice(0, 40)} is not a message id`);
 }
 
-export const isMqttString = (value: unknown): value is string => typeof value === 'string' && !value.includes('\0') && byteLength(value) <= 0xffff;
+export const isMqttString = (value: unknown): value is string =>
+  typeof value === 'string' && !value.includes('\0') && byteLength(value) <= 0xffff;

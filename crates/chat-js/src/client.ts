@@ -66,16 +66,30 @@ export interface Client {
 /** Resolves when the store is read, so that the application can show its chats offline. The connection follows, and `status` reports it. */
 export async function connect(options: Options): Promise<Client> {
   const { urls, user, getToken, maxAge = MAX_AGE_MS, store = memoryStore() } = { ...options };
-  const isUrl = (url: unknown): boolean => typeof url === 'string' && /^(wss?|mqtts?):\/\/[^/\s]/.test(url);
+  const isUrl = (url: unknown): boolean =>
+    typeof url === 'string' && /^(wss?|mqtts?):\/\/[^/\s]/.test(url);
   if (!Array.isArray(urls) || urls.length === 0 || !urls.every(isUrl)) {
-    throw new ChatError('bad_request', 'urls must be a list of addresses that begin with ws://, wss://, mqtt:// or mqtts://');
+    throw new ChatError(
+      'bad_request',
+      'urls must be a list of addresses that begin with ws://, wss://, mqtt:// or mqtts://',
+    );
   }
-  if (!user || !isMqttString(user)) throw new ChatError('bad_request', "user must be the user's name");
-  if (typeof getToken !== 'function') throw new ChatError('bad_request', 'getToken must be a function that returns a token or a password');
-  if (!store?.onClear) throw new ChatError('bad_request', 'store must be a Store, such as memoryStore()');
-  if (!(maxAge >= 1000)) throw new ChatError('bad_request', 'maxAge must be at least 1,000 milliseconds');
-  const missing = ['TextEncoder', 'AbortController', 'atob', 'btoa', 'queueMicrotask'].filter((name) => !(name in globalThis));
-  if (missing.length > 0) throw new ChatError('bad_request', `the client needs a polyfill for ${missing.join()}`);
+  if (!user || !isMqttString(user))
+    throw new ChatError('bad_request', "user must be the user's name");
+  if (typeof getToken !== 'function')
+    throw new ChatError(
+      'bad_request',
+      'getToken must be a function that returns a token or a password',
+    );
+  if (!store?.onClear)
+    throw new ChatError('bad_request', 'store must be a Store, such as memoryStore()');
+  if (!(maxAge >= 1000))
+    throw new ChatError('bad_request', 'maxAge must be at least 1,000 milliseconds');
+  const missing = ['TextEncoder', 'AbortController', 'atob', 'btoa', 'queueMicrotask'].filter(
+    (name) => !(name in globalThis),
+  );
+  if (missing.length > 0)
+    throw new ChatError('bad_request', `the client needs a polyfill for ${missing.join()}`);
   const client = new ChatClient({ ...options, maxAge, store });
   try {
     await client.start();
@@ -90,7 +104,10 @@ export class ChatClient implements Client {
   /** For Vue, as in `ChatHandle`. */
   readonly [Symbol.toStringTag] = 'Client';
   readonly user: string;
-  readonly status = new Derived<Status>(() => ({ state: this.#state, error: this.#offlineError ?? this.#storeError }));
+  readonly status = new Derived<Status>(() => ({
+    state: this.#state,
+    error: this.#offlineError ?? this.#storeError,
+  }));
   readonly chats = new Derived<readonly ChatSummary[]>(() => this.#cache.summaries);
   readonly outbox = new Derived<readonly Outgoing[]>(() => this.#outbox.list());
   readonly #maxAge: number;
@@ -120,7 +137,10 @@ export class ChatClient implements Client {
     const { user, store } = options;
     const prefix = `${FORMAT}/${encodeURIComponent(user)}/`;
     const report = (error?: unknown): void => {
-      this.#storeError = error === undefined ? undefined : toChatError(error, 'storage', 'cannot write to the store');
+      this.#storeError =
+        error === undefined
+          ? undefined
+          : toChatError(error, 'storage', 'cannot write to the store');
       this.status.invalidate();
     };
     store.onClear(() => this.#logOut(), this.#locks.signal);
@@ -185,7 +205,10 @@ export class ChatClient implements Client {
     if (handle) return handle;
     // The broker would close the connection, or take the message for a request.
     if (!isMqttString(topic) || !/^[^$#+][^#+]*$/.test(topic)) {
-      throw new ChatError('bad_request', `${JSON.stringify(topic)} is not the topic of a chat: it must not be empty, begin with $, or contain + or #`);
+      throw new ChatError(
+        'bad_request',
+        `${JSON.stringify(topic)} is not the topic of a chat: it must not be empty, begin with $, or contain + or #`,
+      );
     }
     this.#handles.set(topic, (handle = new ChatHandle(topic, this.host)));
     return handle;
@@ -281,7 +304,8 @@ export class ChatClient implements Client {
     if (copy) {
       this.#strangers.delete(topic);
       copy.takeLive(entry);
-      if (entry.sender && isVisible(entry)) this.#handles.get(topic)?.watch.takeMessage(entry.sender);
+      if (entry.sender && isVisible(entry))
+        this.#handles.get(topic)?.watch.takeMessage(entry.sender);
       this.#changed([topic]);
     } else if (!this.#strangers.has(topic) && this.#strangers.size < STRANGERS_MAX) {
       // The notice of the join may be late or lost.
@@ -322,7 +346,8 @@ export class ChatClient implements Client {
     this.#state = state;
     this.#offlineError = error;
     this.status.invalidate();
-    if (isChange || state === 'online') for (const handle of this.#handles.values()) handle.update();
+    if (isChange || state === 'online')
+      for (const handle of this.#handles.values()) handle.update();
   }
 
   /** The copies of these chats have changed. */
@@ -336,7 +361,11 @@ export class ChatClient implements Client {
 
   #show(topic: string): void {
     const copy = this.#cache.copies.get(topic);
-    this.#outbox.confirm(topic, copy?.entries ?? [], copy && (copy.data.range?.cursor ?? copy.position));
+    this.#outbox.confirm(
+      topic,
+      copy?.entries ?? [],
+      copy && (copy.data.range?.cursor ?? copy.position),
+    );
     this.chat(topic).update();
     this.outbox.invalidate();
   }

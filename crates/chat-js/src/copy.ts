@@ -1,7 +1,25 @@
 // A device's copy of one chat: its row of the list, and one unbroken range of its history. It says which page it needs next, and has no I/O and no clock.
 
-import { type Entry, hasPayload, later, type Marks, type Page, type PageRequest, type Row, toEntry } from './protocol.js';
-import { isRemoval, isVisible, merge, type Message, newestOf, nextExpiry, toMessages, unexpired } from './timeline.js';
+import {
+  type Entry,
+  hasPayload,
+  later,
+  type Marks,
+  type Page,
+  type PageRequest,
+  type Row,
+  toEntry,
+} from './protocol.js';
+import {
+  isRemoval,
+  isVisible,
+  merge,
+  type Message,
+  newestOf,
+  nextExpiry,
+  toMessages,
+  unexpired,
+} from './timeline.js';
 
 /** Unread counts stop here. */
 export const COUNT_MAX = 99;
@@ -92,7 +110,9 @@ export class Copy {
   /** The entries to show. A chat that was never opened has at least its newest message. */
   get entries(): readonly Entry[] {
     const { range, newest } = this.data;
-    return this.uncleared(this.outdated ?? (range?.entries.some(isVisible) ? range.entries : newest));
+    return this.uncleared(
+      this.outdated ?? (range?.entries.some(isVisible) ? range.entries : newest),
+    );
   }
 
   get hasOlder(): boolean {
@@ -106,19 +126,35 @@ export class Copy {
 
   get summary(): ChatSummary {
     const { topic, newest, unread, mentions = 0, more, read, mutedUntil } = this.data;
-    return { topic, newest: toMessages(this.uncleared(newest))[0], unread, mentions, more, read, mutedUntil };
+    return {
+      topic,
+      newest: toMessages(this.uncleared(newest))[0],
+      unread,
+      mentions,
+      more,
+      read,
+      mutedUntil,
+    };
   }
 
   /** The time at which `expire` has something to do. */
   get nextExpiry(): number {
-    return nextExpiry([this.data.newest, this.data.range?.entries ?? [], this.outdated ?? []].flat());
+    return nextExpiry(
+      [this.data.newest, this.data.range?.entries ?? [], this.outdated ?? []].flat(),
+    );
   }
 
   /** A tab of 0.5.0 needs `unsent`. */
   get stored(): CopyData {
     const { range, newest, cleared = '' } = this.data;
     const hasCleared = [...newest, ...(range?.entries ?? [])].some((entry) => entry.id <= cleared);
-    return { ...this.data, unsent: {}, ...(hasCleared ? { range: undefined, newest: [], isUncertain: true } : { range: range && trimmed(range, KEPT) }) };
+    return {
+      ...this.data,
+      unsent: {},
+      ...(hasCleared
+        ? { range: undefined, newest: [], isUncertain: true }
+        : { range: range && trimmed(range, KEPT) }),
+    };
   }
 
   /** Takes a row with the same `joined` and `scope`. */
@@ -127,13 +163,27 @@ export class Copy {
     const newest = [row.newest, row.newest_edit].filter((message) => message !== null).map(toEntry);
     const { read, unread, mentions, more } = row;
     const known = data.read;
-    Object.assign(data, { latest: row.latest ?? '', read, unread, mentions, more, mutedUntil: row.muted_until_ms ?? undefined, newest });
+    Object.assign(data, {
+      latest: row.latest ?? '',
+      read,
+      unread,
+      mentions,
+      more,
+      mutedUntil: row.muted_until_ms ?? undefined,
+      newest,
+    });
     // A row does not tell when its mentions expire, but their messages do.
     data.isUncertain = !!mentions;
     // Without history, nothing tells what the device has missed.
     if (row.upto === null && !row.incomplete) data.range = undefined;
     // A range that costs no request keeps the messages that follow, so the chat can be opened offline.
-    if (!data.range && row.upto !== null && row.upto >= data.latest && !row.incomplete && newest.every(hasPayload)) {
+    if (
+      !data.range &&
+      row.upto !== null &&
+      row.upto >= data.latest &&
+      !row.incomplete &&
+      newest.every(hasPayload)
+    ) {
       data.range = { entries: newest, cursor: row.upto, older: row.newest?.id ?? null };
     }
     // The answer to a later marker can overtake the list.
@@ -157,7 +207,8 @@ export class Copy {
     const read = later(later(data.read, marks.read), own <= this.position ? own : '');
     if (read > data.read) {
       data.read = read;
-      if (read >= (data.newest[0]?.id ?? data.latest)) Object.assign(data, { unread: 0, mentions: 0, more: false });
+      if (read >= (data.newest[0]?.id ?? data.latest))
+        Object.assign(data, { unread: 0, mentions: 0, more: false });
       else data.isUncertain = true;
     }
     this.#settle();
@@ -179,7 +230,11 @@ export class Copy {
       const more = data.more || data.unread === COUNT_MAX;
       // The oldest of the counted messages drops out, and may have been a mention.
       data.isUncertain ||= more && !!data.mentions;
-      Object.assign(data, { unread: Math.min(data.unread + 1, COUNT_MAX), mentions: (data.mentions ?? 0) + this.#countMentions([entry]), more });
+      Object.assign(data, {
+        unread: Math.min(data.unread + 1, COUNT_MAX),
+        mentions: (data.mentions ?? 0) + this.#countMentions([entry]),
+        more,
+      });
     }
     this.#settle();
   }
@@ -190,7 +245,8 @@ export class Copy {
     if (!range) return isUncertain || this.wanted > 0 ? { limit: PAGE } : undefined;
     if (range.cursor < latest) return { limit: CATCH_UP, after: range.cursor };
     const shown = range.entries.filter(isVisible).length;
-    if (range.older === null || this.#isFull(range) || (!isUncertain && shown >= this.wanted)) return undefined;
+    if (range.older === null || this.#isFull(range) || (!isUncertain && shown >= this.wanted))
+      return undefined;
     // Pages grow while they are full of reactions.
     return { limit: Math.min(PAGE + range.entries.length - shown, 1000), before: range.older };
   }
@@ -203,14 +259,21 @@ export class Copy {
     const entries = merge(range?.entries ?? [], added);
     this.#replaceNewest(merge(data.newest, added.filter(isRemoval)));
     if (!range) {
-      if (!request.after && !request.before) data.range = { entries, cursor: page.upto ?? data.latest, older: page.next };
+      if (!request.after && !request.before)
+        data.range = { entries, cursor: page.upto ?? data.latest, older: page.next };
     } else if (request.before === range.older) {
       data.range = { ...range, entries, older: page.next };
     } else if (request.after === range.cursor) {
       const isShown = this.wanted > 0 && range.entries.some(isVisible);
-      const isLost = page.gap || (page.next !== null && page.messages.length >= request.limit && (!isShown || this.#isFull({ ...range, entries })));
+      const isLost =
+        page.gap ||
+        (page.next !== null &&
+          page.messages.length >= request.limit &&
+          (!isShown || this.#isFull({ ...range, entries })));
       if (isLost && isShown) this.outdated ??= merge(range.entries, added.filter(isRemoval));
-      data.range = isLost ? undefined : { ...range, entries, cursor: later(range.cursor, page.next ?? page.upto) };
+      data.range = isLost
+        ? undefined
+        : { ...range, entries, cursor: later(range.cursor, page.next ?? page.upto) };
       data.isUncertain ||= isLost;
     }
     // Some of the messages that the row has counted may have expired since.
@@ -238,7 +301,13 @@ export class Copy {
     if (this.wanted > 0) return this.wanted + KEPT_OPEN;
     // Own messages must not displace those that the row counts.
     const { range, read } = this.data;
-    return Math.min(KEPT + (range?.entries.filter((entry) => entry.id > read && entry.sender === this.user && isVisible(entry)).length ?? 0), KEPT_OPEN);
+    return Math.min(
+      KEPT +
+        (range?.entries.filter(
+          (entry) => entry.id > read && entry.sender === this.user && isVisible(entry),
+        ).length ?? 0),
+      KEPT_OPEN,
+    );
   }
 
   /** If the newest message or its edit is gone without a successor, only the range can tell what precedes it. */
@@ -250,7 +319,10 @@ export class Copy {
   }
 
   #isFull({ entries }: Range): boolean {
-    return entries.length >= this.#limit * ENTRIES_PER_MESSAGE || entries.filter(isVisible).length >= this.#limit;
+    return (
+      entries.length >= this.#limit * ENTRIES_PER_MESSAGE ||
+      entries.filter(isVisible).length >= this.#limit
+    );
   }
 
   #isUnread(entry: Entry): boolean {
@@ -275,11 +347,17 @@ export class Copy {
       const [unread, mentions] = [counted.length, this.#countMentions(counted.slice(-COUNT_MAX))];
       const reachesMarker = range.older === null || range.older <= data.read;
       const newest = newestOf(range.entries);
-      const isComplete = range.older === null || (newest.length > 0 && (reachesMarker || unread > COUNT_MAX));
+      const isComplete =
+        range.older === null || (newest.length > 0 && (reachesMarker || unread > COUNT_MAX));
       if (isComplete || this.#isFull(range)) {
         // A page can be ahead of the live messages, which must not count again.
         data.latest = later(data.latest, range.entries.at(-1)?.id);
-        Object.assign(data, { unread: Math.min(unread, COUNT_MAX), mentions, more: !reachesMarker || unread > COUNT_MAX, isUncertain: false });
+        Object.assign(data, {
+          unread: Math.min(unread, COUNT_MAX),
+          mentions,
+          more: !reachesMarker || unread > COUNT_MAX,
+          isUncertain: false,
+        });
         if (isComplete || newest.length > 0) data.newest = newest;
       }
     }
@@ -290,7 +368,12 @@ export class Copy {
 
 function trimmed(range: Range, messages: number): Range {
   const oldestShown = range.entries.filter(isVisible).at(-messages);
-  const start = Math.max(oldestShown ? range.entries.indexOf(oldestShown) : 0, range.entries.length - messages * ENTRIES_PER_MESSAGE);
+  const start = Math.max(
+    oldestShown ? range.entries.indexOf(oldestShown) : 0,
+    range.entries.length - messages * ENTRIES_PER_MESSAGE,
+  );
   const oldest = range.entries[start];
-  return start > 0 && oldest ? { ...range, entries: range.entries.slice(start), older: oldest.id } : range;
+  return start > 0 && oldest
+    ? { ...range, entries: range.entries.slice(start), older: oldest.id }
+    : range;
 }

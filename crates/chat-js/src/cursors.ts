@@ -13,7 +13,12 @@ export class Cursors {
   readonly #report: (error?: unknown) => void;
   #changed = new Map<string, string | undefined>();
 
-  constructor(store: Store, prefix: string, signal: AbortSignal, report: (error?: unknown) => void) {
+  constructor(
+    store: Store,
+    prefix: string,
+    signal: AbortSignal,
+    report: (error?: unknown) => void,
+  ) {
     this.#store = store;
     this.#prefix = prefix;
     this.#signal = signal;
@@ -21,7 +26,8 @@ export class Cursors {
   }
 
   async start(): Promise<void> {
-    for (const [key, id] of await this.#store.load(this.#prefix)) this.ids.set(key.slice(this.#prefix.length), id as string);
+    for (const [key, id] of await this.#store.load(this.#prefix))
+      this.ids.set(key.slice(this.#prefix.length), id as string);
   }
 
   /** Without an id, it deletes the cursor. Changes that come during a write share the next one. */

@@ -48,7 +48,11 @@ export class Dialer {
     const { urls } = this.#access;
     // Browsers report a change of the network long before a socket fails.
     globalThis.addEventListener?.('online', () => this.wake(), { signal });
-    globalThis.addEventListener?.('offline', () => this.#link?.close(new ChatError('offline', 'the device is offline')), { signal });
+    globalThis.addEventListener?.(
+      'offline',
+      () => this.#link?.close(new ChatError('offline', 'the device is offline')),
+      { signal },
+    );
     listenersOf(signal).add(() => {
       this.#link?.close(new ChatError('closed', 'the client is closed'));
       this.wake();
@@ -61,7 +65,11 @@ export class Dialer {
       if (signal.aborted) return;
       if (reason.code === 'not_authorized' || reason.code === 'token') this.#token = undefined;
       // An old token has probably expired. If the cause is a ban, the next attempt reports it.
-      this.#events.lost(reason.code === 'not_authorized' && (hadToken || lasted >= 0) ? new ChatError('offline', reason.message) : reason);
+      this.#events.lost(
+        reason.code === 'not_authorized' && (hadToken || lasted >= 0)
+          ? new ChatError('offline', reason.message)
+          : reason,
+      );
       failures = lasted > STABLE_MS ? 0 : failures + 1;
       await sleep(backoff(Math.floor(failures / urls.length)), this.#pause.signal);
     }
@@ -81,7 +89,11 @@ export class Dialer {
     try {
       const password = (this.#token ??= await this.#getToken(clientId, signal));
       throwIfAborted(signal);
-      const link = (this.#link = new Link(url, { ...this.#access.mqtt, clientId, username: this.#access.user, password }, this.#events));
+      const link = (this.#link = new Link(
+        url,
+        { ...this.#access.mqtt, clientId, username: this.#access.user, password },
+        this.#events,
+      ));
       this.#events.dialing(link);
       await link.opened;
       const opened = Date.now();
@@ -96,7 +108,9 @@ export class Dialer {
     const end = (): void => done.abort();
     listenersOf(signal).add(end);
     try {
-      const timeout = sleep(TOKEN_WITHIN_MS, done.signal).then(() => Promise.reject(new Error('no result within 30 s')));
+      const timeout = sleep(TOKEN_WITHIN_MS, done.signal).then(() =>
+        Promise.reject(new Error('no result within 30 s')),
+      );
       timeout.catch(() => undefined);
       const token: unknown = await Promise.race([this.#access.getToken(clientId), timeout]);
       if (typeof token !== 'string') throw new Error('it must return a string');

@@ -35,8 +35,13 @@ export class ChatError extends Error {
 /** Returns a `ChatError` as it is, and wraps any other error. */
 export function toChatError(error: unknown, code: ErrorCode, context: string): ChatError {
   if (error instanceof ChatError) return error;
-  return new ChatError(code, `${context}: ${error instanceof Error ? error.message : String(error)}`, { cause: error });
+  return new ChatError(
+    code,
+    `${context}: ${error instanceof Error ? error.message : String(error)}`,
+    { cause: error },
+  );
 }
 
 /** Whether the same request can succeed later on the same connection. */
-export const isTemporary = (error: unknown): boolean => error instanceof ChatError && ['rate_limited', 'unavailable'].includes(error.code);
+export const isTemporary = (error: unknown): boolean =>
+  error instanceof ChatError && ['rate_limited', 'unavailable'].includes(error.code);

@@ -17,20 +17,44 @@ const states = new WeakMap<Chat, State<readonly ChatEvent[]>>();
  * Calls the listener once for each new message of another sender, in the order of its chat. That includes those that the client has missed offline.
  * Returns the function that ends it.
  */
-export function onMessage(client: Client, listener: (message: Message, chat: Chat) => void): () => void {
-  return new Feed(client as ChatClient, 'messages', (entries) => toMessages(entries).filter(({ sender }) => sender !== client.user), listener).stop;
+export function onMessage(
+  client: Client,
+  listener: (message: Message, chat: Chat) => void,
+): () => void {
+  return new Feed(
+    client as ChatClient,
+    'messages',
+    (entries) => toMessages(entries).filter(({ sender }) => sender !== client.user),
+    listener,
+  ).stop;
 }
 
 /** Like `onMessage` for events, including the user's own. */
-export function onEvent(client: Client, listener: (event: ChatEvent, chat: Chat) => void): () => void {
+export function onEvent(
+  client: Client,
+  listener: (event: ChatEvent, chat: Chat) => void,
+): () => void {
   return new Feed(client as ChatClient, 'events', toEvents, listener).stop;
 }
 
 /** Like `send`, but an event is never unread, and causes no push. `target` is the id of the message that it concerns. */
-export async function sendEvent(chat: Chat, type: string, payload: Payload = '', options?: { readonly target?: string }): Promise<Sending> {
-  if (!type || !isMqttString(type)) throw new ChatError('bad_request', "an event's type must be a string of 1 to 65,535 bytes, without U+0000");
+export async function sendEvent(
+  chat: Chat,
+  type: string,
+  payload: Payload = '',
+  options?: { readonly target?: string },
+): Promise<Sending> {
+  if (!type || !isMqttString(type))
+    throw new ChatError(
+      'bad_request',
+      "an event's type must be a string of 1 to 65,535 bytes, without U+0000",
+    );
   const target = options?.target;
-  return (chat as ChatHandle).enqueue(payload, { [QUIET]: '1', [EVENT_TYPE]: type, ...(target !== undefined && { [EVENT_TARGET]: checked(target) }) });
+  return (chat as ChatHandle).enqueue(payload, {
+    [QUIET]: '1',
+    [EVENT_TYPE]: type,
+    ...(target !== undefined && { [EVENT_TARGET]: checked(target) }),
+  });
 }
 
 /** The published events since the oldest of `chat.messages`, oldest first. Returns the same object for the same chat. */

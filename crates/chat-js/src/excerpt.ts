@@ -18,28 +18,45 @@ export interface Excerpt {
 }
 
 /** Takes the entries that follow the cursor, up to a new one. A full excerpt stops taking new messages, because the user may be reading its oldest. */
-export function follow(excerpt: Excerpt, added: readonly Entry[], cursor: string, max = MESSAGES_MAX): Excerpt {
+export function follow(
+  excerpt: Excerpt,
+  added: readonly Entry[],
+  cursor: string,
+  max = MESSAGES_MAX,
+): Excerpt {
   const { newer } = excerpt;
-  const entries = merge(excerpt.entries, added.filter((entry) => newer === null || !isVisible(entry)));
+  const entries = merge(
+    excerpt.entries,
+    added.filter((entry) => newer === null || !isVisible(entry)),
+  );
   return keepOldest({ ...excerpt, entries, cursor }, max);
 }
 
 export function keepOldest(excerpt: Excerpt, max = MESSAGES_MAX): Excerpt {
   const shown = excerpt.entries.filter(isVisible);
   const last = shown.length > max ? shown[max - 1] : undefined;
-  return { ...excerpt, entries: withAmendments(shown.slice(0, max), excerpt.entries), newer: last?.id ?? excerpt.newer };
+  return {
+    ...excerpt,
+    entries: withAmendments(shown.slice(0, max), excerpt.entries),
+    newer: last?.id ?? excerpt.newer,
+  };
 }
 
 export function keepNewest(excerpt: Excerpt, max = MESSAGES_MAX): Excerpt {
   const shown = excerpt.entries.filter(isVisible);
   const first = shown.length > max ? shown.at(-max) : undefined;
-  return { ...excerpt, entries: withAmendments(shown.slice(-max), excerpt.entries), older: first?.id ?? excerpt.older };
+  return {
+    ...excerpt,
+    entries: withAmendments(shown.slice(-max), excerpt.entries),
+    older: first?.id ?? excerpt.older,
+  };
 }
 
 /** Keeps each message's latest edit whatever the flood of reactions. Removals have been applied, and no page is on its way. */
 function withAmendments(shown: readonly Entry[], entries: readonly Entry[]): Entry[] {
   const ids = new Set<string | undefined>(shown.map((entry) => entry.id));
-  const isAmendment = ({ properties: of }: Entry): boolean => !(DELETES in of || ERASED in of) && ids.has(of[EDITS] ?? of[REACTS_TO] ?? of[EVENT_TARGET]);
+  const isAmendment = ({ properties: of }: Entry): boolean =>
+    !(DELETES in of || ERASED in of) && ids.has(of[EDITS] ?? of[REACTS_TO] ?? of[EVENT_TARGET]);
   const amendments = entries.filter((entry) => !isVisible(entry) && isAmendment(entry));
   const latestEdits = new Map(amendments.map((entry) => [entry.properties[EDITS], entry]));
   return merge(shown, [...latestEdits.values(), ...amendments.slice(-AMENDMENTS_MAX)]);

@@ -24,8 +24,14 @@ export class Feed<T extends { readonly id: string }> {
   #hasList: boolean;
   readonly #unsubscribe: () => void;
 
-  constructor(client: ChatClient, kind: string, select: (entries: Entry[]) => T[], listener: (item: T, chat: Chat) => void) {
-    if (typeof listener !== 'function') throw new ChatError('bad_request', 'the listener must be a function');
+  constructor(
+    client: ChatClient,
+    kind: string,
+    select: (entries: Entry[]) => T[],
+    listener: (item: T, chat: Chat) => void,
+  ) {
+    if (typeof listener !== 'function')
+      throw new ChatError('bad_request', 'the listener must be a function');
     const { cache, cursors, observers } = client.host;
     this.#client = client;
     this.#prefix = `${kind}/`;
@@ -34,7 +40,9 @@ export class Feed<T extends { readonly id: string }> {
     const stored = [...cursors.ids].filter(([key]) => key.startsWith(this.#prefix));
     this.#hasList = cache.sync !== undefined || stored.length > 0;
     for (const [key, cursor] of stored) this.#chats.set(key.slice(this.#prefix.length), { cursor });
-    for (const [topic, copy] of cache.copies) if (!this.#chats.has(topic)) this.#begin(topic, stored.length > 0 ? copy.data.joined : copy.position);
+    for (const [topic, copy] of cache.copies)
+      if (!this.#chats.has(topic))
+        this.#begin(topic, stored.length > 0 ? copy.data.joined : copy.position);
     observers.add(this.#update);
     this.#unsubscribe = client.status.subscribe(({ state }) => {
       this.#hasList ||= state === 'online';
@@ -61,10 +69,18 @@ export class Feed<T extends { readonly id: string }> {
       return host.cursors.set(this.#prefix + topic);
     }
     const { joined, latest, range } = copy.data;
-    const progress = this.#chats.get(topic) ?? this.#begin(topic, this.#hasList ? joined : copy.position);
+    const progress =
+      this.#chats.get(topic) ?? this.#begin(topic, this.#hasList ? joined : copy.position);
     // The last characters of an id name its cluster, which may have been replaced.
-    progress.cursor = progress.cursor > copy.position && progress.cursor.slice(-4) !== joined.slice(-4) ? joined : later(progress.cursor, joined);
-    if (progress.isReading || (progress.cursor >= latest && progress.cursor >= (range?.entries.at(-1)?.id ?? ''))) return;
+    progress.cursor =
+      progress.cursor > copy.position && progress.cursor.slice(-4) !== joined.slice(-4)
+        ? joined
+        : later(progress.cursor, joined);
+    if (
+      progress.isReading ||
+      (progress.cursor >= latest && progress.cursor >= (range?.entries.at(-1)?.id ?? ''))
+    )
+      return;
     const part = readCopy(copy, progress.cursor);
     if (part) this.#pass(chat, progress, part);
     else void this.#read(chat, copy, progress);
@@ -85,7 +101,8 @@ export class Feed<T extends { readonly id: string }> {
     } catch (error) {
       // Without history, only the live messages are known.
       const entries = copy.data.range?.entries.filter((entry) => entry.id > after) ?? [];
-      if (!isInterruption(error)) this.#pass(chat, progress, { entries, next: null, cursor: copy.position });
+      if (!isInterruption(error))
+        this.#pass(chat, progress, { entries, next: null, cursor: copy.position });
     }
     progress.isReading = false;
     if (progress.cursor !== after) this.#update(chat);

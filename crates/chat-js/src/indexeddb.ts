@@ -9,7 +9,10 @@ const RECORDS = 'records';
 /** A store that survives reloads, and that the tabs of an origin share. It needs HTTPS or localhost, as Web Locks do. */
 export function indexedDbStore(name = 'magpiemq-chat'): Store {
   if (typeof indexedDB === 'undefined' || !navigator.locks) {
-    throw new ChatError('storage', 'IndexedDB or Web Locks are missing: serve the page over HTTPS or from localhost, or use memoryStore()');
+    throw new ChatError(
+      'storage',
+      'IndexedDB or Web Locks are missing: serve the page over HTTPS or from localhost, or use memoryStore()',
+    );
   }
   const { clear: announceClear, onClear } = memoryStore();
   let opened: Promise<IDBDatabase> | undefined;
@@ -30,7 +33,11 @@ export function indexedDbStore(name = 'magpiemq-chat'): Store {
   }
 
   /** Returns what `work` returns, after the commit. */
-  async function transact<T>(mode: IDBTransactionMode, work: (records: IDBObjectStore) => T, isRetry = false): Promise<T> {
+  async function transact<T>(
+    mode: IDBTransactionMode,
+    work: (records: IDBObjectStore) => T,
+    isRetry = false,
+  ): Promise<T> {
     const [used, clearsBefore] = [(opened ??= open()), clears];
     try {
       const transaction = (await used).transaction(RECORDS, mode, { durability: 'strict' });
@@ -51,10 +58,18 @@ export function indexedDbStore(name = 'magpiemq-chat'): Store {
   return {
     async load(prefix) {
       const range = IDBKeyRange.bound(prefix, `${prefix}\uffff`);
-      const [keys, values] = await transact('readonly', (records) => [records.getAllKeys(range), records.getAll(range)] as const);
+      const [keys, values] = await transact(
+        'readonly',
+        (records) => [records.getAllKeys(range), records.getAll(range)] as const,
+      );
       return new Map(keys.result.map((key, index) => [key as string, values.result[index]]));
     },
-    save: (changes) => transact('readwrite', (records) => changes.forEach((value, key) => (value === undefined ? records.delete(key) : records.put(value, key)))),
+    save: (changes) =>
+      transact('readwrite', (records) =>
+        changes.forEach((value, key) =>
+          value === undefined ? records.delete(key) : records.put(value, key),
+        ),
+      ),
     lock: (lock, signal) =>
       new Promise((resolve, reject) => {
         const hold = (): Promise<unknown> => {

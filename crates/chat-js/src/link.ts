@@ -1,6 +1,13 @@
 // One MQTT connection. It never reconnects or resends, and it hides the peculiarities of MQTT.js.
 
-import mqtt, { type IClientOptions, type IConnackPacket, type IDisconnectPacket, type IPublishPacket, type MqttClient, type Packet } from 'mqtt';
+import mqtt, {
+  type IClientOptions,
+  type IConnackPacket,
+  type IDisconnectPacket,
+  type IPublishPacket,
+  type MqttClient,
+  type Packet,
+} from 'mqtt';
 import { fromBase64, toUtf8 } from './bytes.js';
 import { ChatError, type ErrorCode, isTemporary } from './errors.js';
 import { type Entry, MENTION, MENTIONS_MAX, type Notice, type Properties } from './protocol.js';
@@ -17,7 +24,12 @@ const QUOTA_EXCEEDED = 0x97;
 const BANNED = 0x8a;
 const NOT_AUTHORIZED = [0x86, 0x87, BANNED];
 /** The DISCONNECT codes that blame a packet. */
-const BAD_PACKET: Record<number, ErrorCode> = { 0x81: 'bad_request', 0x82: 'bad_request', 0x90: 'bad_request', 0x95: 'too_large' };
+const BAD_PACKET: Record<number, ErrorCode> = {
+  0x81: 'bad_request',
+  0x82: 'bad_request',
+  0x90: 'bad_request',
+  0x95: 'too_large',
+};
 
 export interface Publication {
   readonly topic: string;
@@ -98,8 +110,16 @@ export class Link {
       if (packet.cmd === 'disconnect') this.#takeDisconnect(url, packet);
       if (packet.cmd === 'publish' && this.isOpen) this.#takePublish(packet, receiver);
     });
-    this.#client.on('error', (cause) => this.close(new ChatError('offline', `${url}: ${cause.message || 'the connection has failed'}`, { cause })));
-    this.#client.on('close', () => this.close(new ChatError('offline', `${url}: the connection is closed`)));
+    this.#client.on('error', (cause) =>
+      this.close(
+        new ChatError('offline', `${url}: ${cause.message || 'the connection has failed'}`, {
+          cause,
+        }),
+      ),
+    );
+    this.#client.on('close', () =>
+      this.close(new ChatError('offline', `${url}: the connection is closed`)),
+    );
   }
 
   get isOpen(): boolean {
@@ -156,7 +176,9 @@ export class Link {
 
   /** Requests until there is an answer or a final error. */
   request<T>(topic: string, body: object, options: RequestOptions<T> = {}): Promise<T> {
-    return this.retry(() => this.#withSlot(() => this.#request(topic, body, options), options.canWait));
+    return this.retry(() =>
+      this.#withSlot(() => this.#request(topic, body, options), options.canWait),
+    );
   }
 
   /** Sends a request at QoS 0, without waiting for its answer. */
@@ -164,9 +186,16 @@ export class Link {
     if (this.isOpen) this.#client.publish(topic, JSON.stringify(body));
   }
 
-  async #request<T>(topic: string, body: object, { take, isMarker }: RequestOptions<T>): Promise<T> {
+  async #request<T>(
+    topic: string,
+    body: object,
+    { take, isMarker }: RequestOptions<T>,
+  ): Promise<T> {
     const id = ++this.#requests;
-    const timer = setTimeout(() => this.close(new ChatError('offline', `no answer on ${topic}`)), ANSWER_WITHIN_MS);
+    const timer = setTimeout(
+      () => this.close(new ChatError('offline', `no answer on ${topic}`)),
+      ANSWER_WITHIN_MS,
+    );
     const answered = this.#until<Answer>((resolve) =>
       this.#answers.set(id, (answer) => {
         if (!answer.error) take?.(answer as T);
@@ -178,8 +207,12 @@ export class Link {
       // Markers that wait must leave slots for messages.
       const isLazy = isMarker && this.#freeSlots > IN_FLIGHT_MAX / 2;
       if (isLazy) this.notify(topic, request);
-      const [answer] = await Promise.all([answered, isLazy || this.#publish({ topic, text: JSON.stringify(request), properties: {} })]);
-      if (answer.error) throw new ChatError(answer.code ?? 'bad_request', `${topic}: ${answer.error}`);
+      const [answer] = await Promise.all([
+        answered,
+        isLazy || this.#publish({ topic, text: JSON.stringify(request), properties: {} }),
+      ]);
+      if (answer.error)
+        throw new ChatError(answer.code ?? 'bad_request', `${topic}: ${answer.error}`);
       return answer as T;
     } finally {
       clearTimeout(timer);
@@ -192,26 +225,46 @@ export class Link {
   async #publish(publication: Publication): Promise<string | undefined> {
     const { topic, text, base64, mentions = [], expiresIn } = publication;
     const payload = base64 ? fromBase64(base64) : text;
-    const properties = { ...publication.properties, ...(mentions.length > 0 && { [MENTION]: [...mentions] }) };
+    const properties = {
+      ...publication.properties,
+      ...(mentions.length > 0 && { [MENTION]: [...mentions] }),
+    };
     // The broker would close the connection.
     const size = packetSize(topic, payload, properties, expiresIn);
-    if (size > this.#packetMax) throw new ChatError('too_large', `the message has ${size} bytes, and the broker accepts ${this.#packetMax}`);
+    if (size > this.#packetMax)
+      throw new ChatError(
+        'too_large',
+        `the message has ${size} bytes, and the broker accepts ${this.#packetMax}`,
+      );
     const options = {
       ...(Object.keys(properties).length > 0 && { userProperties: properties }),
       ...(expiresIn !== undefined && { messageExpiryInterval: expiresIn }),
     };
     const { reasonCode = 0, properties: told } = await this.#until<Puback>((resolve) =>
-      this.#client.publish(topic, payload as Buffer, { qos: 1, properties: options }, (_error, packet) => {
-        const ack = this.#acks.get(packet?.messageId);
-        this.#acks.delete(packet?.messageId);
-        if (ack) resolve(ack);
-      }),
+      this.#client.publish(
+        topic,
+        payload as Buffer,
+        { qos: 1, properties: options },
+        (_error, packet) => {
+          const ack = this.#acks.get(packet?.messageId);
+          this.#acks.delete(packet?.messageId);
+          if (ack) resolve(ack);
+        },
+      ),
     );
     const { 'magpie-id': id, 'magpie-final': final } = firstValues(told?.userProperties);
     if (reasonCode < 0x80) return id;
-    const cause = reasonCode === QUOTA_EXCEEDED ? 'quota_exceeded' : NOT_AUTHORIZED.includes(reasonCode) ? 'not_authorized' : 'bad_request';
+    const cause =
+      reasonCode === QUOTA_EXCEEDED
+        ? 'quota_exceeded'
+        : NOT_AUTHORIZED.includes(reasonCode)
+          ? 'not_authorized'
+          : 'bad_request';
     const code = final === undefined ? 'unavailable' : cause;
-    throw new ChatError(code, told?.reasonString ?? `the broker refused the message with ${hex(reasonCode)}`);
+    throw new ChatError(
+      code,
+      told?.reasonString ?? `the broker refused the message with ${hex(reasonCode)}`,
+    );
   }
 
   /** MQTT.js ignores the broker's Receive Maximum. */
@@ -244,10 +297,23 @@ export class Link {
     const granted = [properties.userProperties?.['magpie-want']].flat();
     if (reasonCode !== 0) {
       const code = NOT_AUTHORIZED.includes(reasonCode) ? 'not_authorized' : 'offline';
-      const reason = properties.reasonString ?? (reasonCode === BANNED ? 'banned' : code === 'offline' ? 'not available now' : 'check the user and the token');
-      this.close(new ChatError(code, `${url} refused the connection with ${hex(reasonCode)}: ${reason}`));
+      const reason =
+        properties.reasonString ??
+        (reasonCode === BANNED
+          ? 'banned'
+          : code === 'offline'
+            ? 'not available now'
+            : 'check the user and the token');
+      this.close(
+        new ChatError(code, `${url} refused the connection with ${hex(reasonCode)}: ${reason}`),
+      );
     } else if (!WANTED.every((name) => granted.includes(name))) {
-      this.close(new ChatError('not_enabled', `${url} sends no message ids or senders: it must be MagpieMQ with data format 6`));
+      this.close(
+        new ChatError(
+          'not_enabled',
+          `${url} sends no message ids or senders: it must be MagpieMQ with data format 6`,
+        ),
+      );
     }
     this.#freeSlots = Math.min(IN_FLIGHT_MAX, properties.receiveMaximum ?? Infinity);
     this.#packetMax = properties.maximumPacketSize ?? Infinity;
@@ -259,7 +325,9 @@ export class Link {
     const text = `${url} closed the connection with ${hex(reasonCode)}${properties?.reasonString ? `: ${properties.reasonString}` : ''}`;
     const blamed = BAD_PACKET[reasonCode];
     if (blamed) this.#blame = new ChatError(blamed, text);
-    this.close(new ChatError(NOT_AUTHORIZED.includes(reasonCode) ? 'not_authorized' : 'offline', text));
+    this.close(
+      new ChatError(NOT_AUTHORIZED.includes(reasonCode) ? 'not_authorized' : 'offline', text),
+    );
   }
 
   #takePublish({ topic, payload, properties }: IPublishPacket, receiver: Receiver): void {
@@ -270,14 +338,29 @@ export class Link {
       else if (body) this.#answers.get(body.request_id)?.(body);
       return;
     }
-    const { 'magpie-id': id, 'magpie-time': time, 'magpie-sender': sender, ...rest } = firstValues(properties?.userProperties);
+    const {
+      'magpie-id': id,
+      'magpie-time': time,
+      'magpie-sender': sender,
+      ...rest
+    } = firstValues(properties?.userProperties);
     const remaining = properties?.messageExpiryInterval;
     // The packet may have waited in the socket of a frozen device.
     const expires = remaining === undefined ? undefined : Number(time) + remaining * 1000;
     const base64 = text === undefined ? payload.toString('base64') : undefined;
     const mentions = [properties?.userProperties?.[MENTION] ?? []].flat().slice(0, MENTIONS_MAX);
     // A message without an id was published at QoS 0, and is not part of the chat's history.
-    if (id) receiver.message(topic, { id, time: Number(time), sender, text, base64, mentions, properties: rest, expires });
+    if (id)
+      receiver.message(topic, {
+        id,
+        time: Number(time),
+        sender,
+        text,
+        base64,
+        mentions,
+        properties: rest,
+        expires,
+      });
   }
 }
 
@@ -287,13 +370,17 @@ export const byteLength = (text: string): number => toUtf8(text).length;
 
 /** MQTT.js turns a repeated property into an array. */
 function firstValues(properties: Record<string, string | string[]> = {}): Properties {
-  return Object.fromEntries(Object.entries(properties).map(([name, value]) => [name, [value].flat()[0] ?? '']));
+  return Object.fromEntries(
+    Object.entries(properties).map(([name, value]) => [name, [value].flat()[0] ?? '']),
+  );
 }
 
 /** Undefined unless it is UTF-8. React Native has no `TextDecoder`. */
 function decode(payload: Buffer): string | undefined {
   const text = payload.toString();
-  return text.includes('\ufffd') && toUtf8(text).some((byte, index) => byte !== payload[index]) ? undefined : text;
+  return text.includes('\ufffd') && toUtf8(text).some((byte, index) => byte !== payload[index])
+    ? undefined
+    : text;
 }
 
 function parse(text = ''): Answer | null | undefined {
@@ -305,9 +392,29 @@ function parse(text = ''): Answer | null | undefined {
 }
 
 /** The size of a PUBLISH at QoS 1 (MQTT 5, section 3.3). */
-function packetSize(topic: string, payload: string | Uint8Array, properties: Record<string, string | string[]>, expiresIn?: number): number {
-  const withLength = (size: number): number => size + [0, 2 ** 7, 2 ** 14, 2 ** 21].filter((bound) => size >= bound).length;
-  const pairs = Object.entries(properties).flatMap(([name, values]) => [values].flat().map((value) => name + value));
-  const propertyBytes = pairs.reduce((sum, pair) => sum + 5 + byteLength(pair), expiresIn === undefined ? 0 : 5);
-  return 1 + withLength(2 + byteLength(topic) + 2 + withLength(propertyBytes) + (typeof payload === 'string' ? byteLength(payload) : payload.length));
+function packetSize(
+  topic: string,
+  payload: string | Uint8Array,
+  properties: Record<string, string | string[]>,
+  expiresIn?: number,
+): number {
+  const withLength = (size: number): number =>
+    size + [0, 2 ** 7, 2 ** 14, 2 ** 21].filter((bound) => size >= bound).length;
+  const pairs = Object.entries(properties).flatMap(([name, values]) =>
+    [values].flat().map((value) => name + value),
+  );
+  const propertyBytes = pairs.reduce(
+    (sum, pair) => sum + 5 + byteLength(pair),
+    expiresIn === undefined ? 0 : 5,
+  );
+  return (
+    1 +
+    withLength(
+      2 +
+        byteLength(topic) +
+        2 +
+        withLength(propertyBytes) +
+        (typeof payload === 'string' ? byteLength(payload) : payload.length),
+    )
+  );
 }

@@ -28,7 +28,13 @@ export class Mirror {
   #written = Promise.resolve();
 
   /** `report` is called after each write, with its error if it has failed. */
-  constructor(cache: Cache, store: Store, prefix: string, signal: AbortSignal, report: (error?: unknown) => void) {
+  constructor(
+    cache: Cache,
+    store: Store,
+    prefix: string,
+    signal: AbortSignal,
+    report: (error?: unknown) => void,
+  ) {
     this.#cache = cache;
     this.#store = store;
     this.#prefix = prefix;
@@ -40,7 +46,10 @@ export class Mirror {
   async start(): Promise<void> {
     const { list, chats } = await this.#load();
     for (const data of chats) this.#cache.copies.set(data.topic, new Copy(this.#cache.user, data));
-    Object.assign(this.#cache, { sync: list?.count === chats.length ? list.sync : undefined, created: list?.created ?? Infinity });
+    Object.assign(this.#cache, {
+      sync: list?.count === chats.length ? list.sync : undefined,
+      created: list?.created ?? Infinity,
+    });
     this.#revision = list?.revision;
     this.#takeOver().catch((error: unknown) => this.#signal.aborted || this.#report(error));
   }
@@ -63,7 +72,9 @@ export class Mirror {
     const { list, chats } = await this.#load();
     this.#isWriter = true;
     const isUnchanged = list?.revision === this.#revision;
-    this.write(isUnchanged ? [] : [...chats.map((data) => data.topic), ...this.#cache.copies.keys()]);
+    this.write(
+      isUnchanged ? [] : [...chats.map((data) => data.topic), ...this.#cache.copies.keys()],
+    );
   }
 
   async #load(): Promise<{ list: ListRecord | undefined; chats: CopyData[] }> {
@@ -79,10 +90,14 @@ export class Mirror {
     const topics = this.#changed;
     this.#changed = new Set();
     this.#isQueued = false;
-    const records = new Map<string, unknown>([...topics].map((topic) => [`${this.#prefix}chat/${topic}`, copies.get(topic)?.stored]));
+    const records = new Map<string, unknown>(
+      [...topics].map((topic) => [`${this.#prefix}chat/${topic}`, copies.get(topic)?.stored]),
+    );
     const list: ListRecord = { sync, created, count: copies.size, revision: randomName() };
     try {
-      await this.#store.save(records.set(`${this.#prefix}list`, created === Infinity ? undefined : list));
+      await this.#store.save(
+        records.set(`${this.#prefix}list`, created === Infinity ? undefined : list),
+      );
       this.#report();
     } catch (error) {
       // The next write must include them, or its `sync` would skip their changes.

@@ -4,7 +4,17 @@
 
 import { ChatError, type ErrorCode, toChatError } from './errors.js';
 import type { Link, Publication } from './link.js';
-import { DELETES, EDITS, type Entry, KEY, type Marks, type Properties, QUIET, REACTS_TO, REPLIES_TO } from './protocol.js';
+import {
+  DELETES,
+  EDITS,
+  type Entry,
+  KEY,
+  type Marks,
+  type Properties,
+  QUIET,
+  REACTS_TO,
+  REPLIES_TO,
+} from './protocol.js';
 import { randomName } from './random.js';
 import { type Attempt, findPublished } from './search.js';
 import type { Store } from './store.js';
@@ -71,7 +81,10 @@ export class Outbox {
   #items: Item[] = [];
   /** The ids of the items that are published, by key. They are no longer stored, and are shown until the chat has them. */
   readonly #published = new Map<string, string>();
-  readonly #promises = new Map<string, { resolve: (id?: string) => void; reject: (error: ChatError) => void }>();
+  readonly #promises = new Map<
+    string,
+    { resolve: (id?: string) => void; reject: (error: ChatError) => void }
+  >();
   /** The other owners whose locks this outbox is waiting for. */
   readonly #claims = new Map<string, AbortController>();
   #lastTime = 0;
@@ -83,7 +96,8 @@ export class Outbox {
     this.#owner = `${environment.prefix}2/${randomName()}/`;
     listenersOf(environment.signal).add(() => {
       for (const claim of this.#claims.values()) claim.abort();
-      for (const { reject } of this.#promises.values()) reject(new ChatError('closed', 'the client is closed; the message stays in the store'));
+      for (const { reject } of this.#promises.values())
+        reject(new ChatError('closed', 'the client is closed; the message stays in the store'));
     });
   }
 
@@ -93,17 +107,30 @@ export class Outbox {
 
   /** Oldest first. */
   list(topic?: string): Outgoing[] {
-    return this.#items.filter((item) => !item.marks && (topic ?? item.topic) === item.topic).map(toOutgoing);
+    return this.#items
+      .filter((item) => !item.marks && (topic ?? item.topic) === item.topic)
+      .map(toOutgoing);
   }
 
   /** The chat's edits, deletes and reactions as entries that follow all others, so that they show at once. */
   amendments(topic: string): Entry[] {
-    const items = this.#items.filter((item) => item.topic === topic && !item.error && toOutgoing(item).kind !== 'message');
-    return items.map((item) => ({ ...item, id: `~${item.time}`, sender: this.#environment.user, text: item.base64 ? undefined : item.text, expires: undefined }));
+    const items = this.#items.filter(
+      (item) => item.topic === topic && !item.error && toOutgoing(item).kind !== 'message',
+    );
+    return items.map((item) => ({
+      ...item,
+      id: `~${item.time}`,
+      sender: this.#environment.user,
+      text: item.base64 ? undefined : item.text,
+      expires: undefined,
+    }));
   }
 
   marks(topic: string): Marks {
-    return Object.assign({}, ...this.#items.filter((item) => item.topic === topic).map((item) => item.marks)) as Marks;
+    return Object.assign(
+      {},
+      ...this.#items.filter((item) => item.topic === topic).map((item) => item.marks),
+    ) as Marks;
   }
 
   get isDrained(): boolean {
@@ -113,7 +140,9 @@ export class Outbox {
   /** Replaces the chat's unsent marks of the same kind. */
   mark(topic: string, marks: Marks = {}): void {
     for (const [name, value] of Object.entries(marks)) {
-      const replaced = this.#items.filter((item) => item.topic === topic && item.marks && name in item.marks);
+      const replaced = this.#items.filter(
+        (item) => item.topic === topic && item.marks && name in item.marks,
+      );
       const item = this.#append({ topic, text: '', properties: {}, marks: { [name]: value } });
       this.#saveLater(item);
       for (const old of replaced) this.#remove(old, undefined);
@@ -129,11 +158,17 @@ export class Outbox {
 
   async add(publication: Publication): Promise<Sending> {
     throwIfAborted(this.#environment.signal);
-    if (this.#items.filter((item) => !item.marks).length >= OUTBOX_MAX) throw new ChatError('outbox_full', `the outbox has ${OUTBOX_MAX} messages: wait, or discard the failed ones`);
+    if (this.#items.filter((item) => !item.marks).length >= OUTBOX_MAX)
+      throw new ChatError(
+        'outbox_full',
+        `the outbox has ${OUTBOX_MAX} messages: wait, or discard the failed ones`,
+      );
     // A tab that has closed may have left earlier messages.
     if (this.#items.length === 0) this.claimOthers();
     const item = this.#append(publication);
-    const published = new Promise<string | undefined>((resolve, reject) => this.#promises.set(item.key, { resolve, reject }));
+    const published = new Promise<string | undefined>((resolve, reject) =>
+      this.#promises.set(item.key, { resolve, reject }),
+    );
     // Most callers watch the outbox instead.
     published.catch(() => undefined);
     try {
@@ -164,15 +199,23 @@ export class Outbox {
   /** Removes the items that the chat shows by now: those among its entries, and those that were published up to the id. */
   confirm(topic: string, entries: readonly Entry[], upto: string | undefined): void {
     for (const item of this.#items.filter((one) => one.topic === topic && one.attempt)) {
-      const id = entries.findLast((entry) => entry.properties[KEY] === item.key && entry.sender === this.#environment.user)?.id;
+      const id = entries.findLast(
+        (entry) => entry.properties[KEY] === item.key && entry.sender === this.#environment.user,
+      )?.id;
       const published = this.#published.get(item.key);
-      if (id || (published && published <= (upto ?? published))) this.#remove(item, id ?? published);
+      if (id || (published && published <= (upto ?? published)))
+        this.#remove(item, id ?? published);
     }
   }
 
   /** The keys of the published items that are newer than their chat. One may never arrive: it may be erased, or edit a cleared message. */
   get awaited(): string[] {
-    return this.#items.filter(({ key, topic }) => (this.#published.get(key) ?? '') > (this.#environment.position(topic) ?? '')).map((item) => item.key);
+    return this.#items
+      .filter(
+        ({ key, topic }) =>
+          (this.#published.get(key) ?? '') > (this.#environment.position(topic) ?? ''),
+      )
+      .map((item) => item.key);
   }
 
   /** Sends over this connection until it ends. */
@@ -188,14 +231,20 @@ export class Outbox {
 
   async countStored(): Promise<number> {
     try {
-      return [...(await this.#environment.store.load(this.#environment.prefix)).values()].filter((item) => !(item as Item).marks).length;
+      return [...(await this.#environment.store.load(this.#environment.prefix)).values()].filter(
+        (item) => !(item as Item).marks,
+      ).length;
     } catch (error) {
       throw toChatError(error, 'storage', 'cannot read the store');
     }
   }
 
   #append(content: Omit<Item, 'key' | 'time'>): Item {
-    const item = { ...content, key: randomName(), time: (this.#lastTime = Math.max(Date.now(), this.#lastTime + 1)) };
+    const item = {
+      ...content,
+      key: randomName(),
+      time: (this.#lastTime = Math.max(Date.now(), this.#lastTime + 1)),
+    };
     this.#items.push(item);
     return item;
   }
@@ -210,11 +259,20 @@ export class Outbox {
     if (!this.#connection?.link.isOpen) return;
     const { link, busy } = this.#connection;
     const needed = this.clientId ?? link.clientId;
-    if (needed !== link.clientId) return link.close(new ChatError('offline', 'reconnecting to resend the messages of an earlier page'));
+    if (needed !== link.clientId)
+      return link.close(
+        new ChatError('offline', 'reconnecting to resend the messages of an earlier page'),
+      );
     // While a message waits for another client id, no new one starts, or it might wait for ever.
-    const isDraining = this.#firsts.some((item) => item.attempt && item.attempt.clientId !== link.clientId);
+    const isDraining = this.#firsts.some(
+      (item) => item.attempt && item.attempt.clientId !== link.clientId,
+    );
     for (const item of this.#firsts) {
-      if (busy.has(queueOf(item)) || (item.attempt ? item.attempt.clientId !== link.clientId : isDraining)) continue;
+      if (
+        busy.has(queueOf(item)) ||
+        (item.attempt ? item.attempt.clientId !== link.clientId : isDraining)
+      )
+        continue;
       busy.add(queueOf(item));
       void this.#send(link, item).then(() => busy.delete(queueOf(item)) && this.#changed(item));
     }
@@ -229,11 +287,17 @@ export class Outbox {
       }
       let id = earlier && (await findPublished(link, this.#environment.user, item, earlier));
       if (!earlier) {
-        item.attempt = { clientId: link.clientId, time: Date.now(), after: this.#environment.position(topic) };
+        item.attempt = {
+          clientId: link.clientId,
+          time: Date.now(),
+          after: this.#environment.position(topic),
+        };
         await this.#save(item);
       }
       const publish = async (): Promise<string | undefined> =>
-        this.#items.includes(item) ? link.publish({ ...item, properties: { ...item.properties, [KEY]: key } }) : undefined;
+        this.#items.includes(item)
+          ? link.publish({ ...item, properties: { ...item.properties, [KEY]: key } })
+          : undefined;
       id ??= await link.retry(publish);
       if (!id || !this.#items.includes(item)) return this.#remove(item, id);
       this.#published.set(key, id);
@@ -267,7 +331,10 @@ export class Outbox {
   /** Writes the item's record, or deletes it if the item is done. After the close, the records belong to the next client. */
   async #save(item: Item): Promise<void> {
     const isKept = this.#items.includes(item) && !this.#published.has(item.key);
-    if (!this.#environment.signal.aborted) await this.#environment.store.save(new Map([[this.#owner + item.key, isKept ? item : undefined]]));
+    if (!this.#environment.signal.aborted)
+      await this.#environment.store.save(
+        new Map([[this.#owner + item.key, isKept ? item : undefined]]),
+      );
   }
 
   /** A record that is out of date costs a search, but never a duplicate. */
@@ -311,7 +378,27 @@ export class Outbox {
 const queueOf = ({ topic, marks }: Item): string => (marks ? `$chats/${topic}` : topic);
 
 function toOutgoing({ key, topic, text, base64, properties, time, error }: Item): Outgoing {
-  const kind = EDITS in properties ? 'edit' : DELETES in properties ? 'delete' : REACTS_TO in properties ? 'reaction' : QUIET in properties ? 'event' : 'message';
-  const target = properties[EDITS] ?? properties[DELETES] ?? properties[REACTS_TO] ?? properties[REPLIES_TO];
-  return { key, topic, kind, target, text, base64, properties: ownProperties(properties), time, error: error && new ChatError(error.code, error.message) };
+  const kind =
+    EDITS in properties
+      ? 'edit'
+      : DELETES in properties
+        ? 'delete'
+        : REACTS_TO in properties
+          ? 'reaction'
+          : QUIET in properties
+            ? 'event'
+            : 'message';
+  const target =
+    properties[EDITS] ?? properties[DELETES] ?? properties[REACTS_TO] ?? properties[REPLIES_TO];
+  return {
+    key,
+    topic,
+    kind,
+    target,
+    text,
+    base64,
+    properties: ownProperties(properties),
+    time,
+    error: error && new ChatError(error.code, error.message),
+  };
 }

@@ -90,7 +90,8 @@ export type MemberNotice = { topic: string; user: string } & (
   | { event: 'typing' }
 );
 
-export type Notice = MemberNotice | ({ topic: string; event: 'read' | 'muted' | 'joined' | 'left' | 'stale' } & Marks);
+export type Notice =
+  MemberNotice | ({ topic: string; event: 'read' | 'muted' | 'joined' | 'left' | 'stale' } & Marks);
 
 /** A message of any kind, from a page or live. */
 export interface Entry {
@@ -118,9 +119,12 @@ export function toEntry(message: HistoryMessage): Entry {
     sender: message.sender ?? undefined,
     text: message.payload,
     base64: message.payload_base64,
-    mentions: pairs.flatMap(([name, value]) => (name === MENTION ? value : [])).slice(0, MENTIONS_MAX),
+    mentions: pairs
+      .flatMap(([name, value]) => (name === MENTION ? value : []))
+      .slice(0, MENTIONS_MAX),
     properties,
-    expires: message.expiry_s === undefined ? undefined : message.published_ms + message.expiry_s * 1000,
+    expires:
+      message.expiry_s === undefined ? undefined : message.published_ms + message.expiry_s * 1000,
   };
 }
 

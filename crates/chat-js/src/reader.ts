@@ -13,20 +13,38 @@ export interface Part {
   readonly cursor: string;
 }
 
-export async function readPage(chat: ChatHandle, request: PageRequest & { from?: number; amends_upto?: string }): Promise<Part> {
+export async function readPage(
+  chat: ChatHandle,
+  request: PageRequest & { from?: number; amends_upto?: string },
+): Promise<Part> {
   const link = chat.host.link();
-  if (!link) throw new ChatError(chat.host.signal.aborted ? 'closed' : 'offline', `${chat.topic}: these messages need a connection`);
-  const { messages, next, upto } = await link.request<Page>(`$history/${chat.topic}`, request).catch((error: ChatError) => {
-    throw link.isRefusal(error) ? error : new ChatError('offline', error.message);
-  });
-  return { entries: (request.before ? messages.reverse() : messages).map(toEntry), next, cursor: later(request.after ?? '', next ?? upto) };
+  if (!link)
+    throw new ChatError(
+      chat.host.signal.aborted ? 'closed' : 'offline',
+      `${chat.topic}: these messages need a connection`,
+    );
+  const { messages, next, upto } = await link
+    .request<Page>(`$history/${chat.topic}`, request)
+    .catch((error: ChatError) => {
+      throw link.isRefusal(error) ? error : new ChatError('offline', error.message);
+    });
+  return {
+    entries: (request.before ? messages.reverse() : messages).map(toEntry),
+    next,
+    cursor: later(request.after ?? '', next ?? upto),
+  };
 }
 
 /** The copy's entries after an id, unless its range begins later. */
 export function readCopy({ data: { range } }: Copy, after: string): Part | undefined {
   if (!range || (range.older ?? '') > after) return undefined;
-  return { entries: range.entries.filter((entry) => entry.id > after), next: null, cursor: later(after, range.cursor) };
+  return {
+    entries: range.entries.filter((entry) => entry.id > after),
+    next: null,
+    cursor: later(after, range.cursor),
+  };
 }
 
 /** Whether the same read may succeed on the next connection. */
-export const isInterruption = (error: unknown): boolean => error instanceof ChatError && ['offline', 'closed'].includes(error.code);
+export const isInterruption = (error: unknown): boolean =>
+  error instanceof ChatError && ['offline', 'closed'].includes(error.code);

@@ -29,16 +29,30 @@ export class Roster {
   /** By name. */
   members(now: number): Member[] {
     const sorted = [...this.#members].sort(([a], [b]) => (a < b ? -1 : 1));
-    return sorted.map(([user, { read, online, typingUntil = 0 }]) => ({ user, read, online, typing: typingUntil > now }));
+    return sorted.map(([user, { read, online, typingUntil = 0 }]) => ({
+      user,
+      read,
+      online,
+      typing: typingUntil > now,
+    }));
   }
 
   /** The next time at which a member stops typing. */
   nextChange(now: number): number {
-    return Math.min(...[...this.#members.values()].map(({ typingUntil = 0 }) => (typingUntil > now ? typingUntil : Infinity)));
+    return Math.min(
+      ...[...this.#members.values()].map(({ typingUntil = 0 }) =>
+        typingUntil > now ? typingUntil : Infinity,
+      ),
+    );
   }
 
   takeAnswer({ members, more }: WatchAnswer): void {
-    this.#members = new Map(members.map(({ user, read, online }) => [user, { read: read ?? undefined, online: online ?? undefined }]));
+    this.#members = new Map(
+      members.map(({ user, read, online }) => [
+        user,
+        { read: read ?? undefined, online: online ?? undefined },
+      ]),
+    );
     this.more = more;
   }
 

@@ -2,7 +2,16 @@
 
 import { ChatError } from './errors.js';
 import type { Link, Publication } from './link.js';
-import { DELETES, ERASED, ERASED_UPTO, type Entry, hasPayload, KEY, type Page, toEntry } from './protocol.js';
+import {
+  DELETES,
+  ERASED,
+  ERASED_UPTO,
+  type Entry,
+  hasPayload,
+  KEY,
+  type Page,
+  toEntry,
+} from './protocol.js';
 
 /** The broker remembers an idempotency key for at least ten minutes. */
 const KEY_LASTS_MS = 9 * 60_000;
@@ -19,17 +28,33 @@ export interface Attempt {
  * Returns the message's id, or undefined if it is safe to send it again with its key.
  * Throws `unknown_outcome` if it may have been published and removed since, because sending it again would bring back a deleted text.
  */
-export async function findPublished(link: Link, user: string, message: Publication & { key: string }, attempt: Attempt): Promise<string | undefined> {
+export async function findPublished(
+  link: Link,
+  user: string,
+  message: Publication & { key: string },
+  attempt: Attempt,
+): Promise<string | undefined> {
   const age = (): number => Date.now() - attempt.time;
   let mayBeGone = false;
   try {
-    for (let { after } = attempt; ; ) {
-      const page = await link.request<Page>(`$history/${message.topic}`, after ? { after, limit: 1000 } : { from: 0, limit: 1000 });
+    for (let { after } = attempt; ;) {
+      const page = await link.request<Page>(
+        `$history/${message.topic}`,
+        after ? { after, limit: 1000 } : { from: 0, limit: 1000 },
+      );
       const entries = page.messages.map(toEntry);
-      const found = entries.find((entry) => entry.sender === user && entry.properties[KEY] === message.key);
+      const found = entries.find(
+        (entry) => entry.sender === user && entry.properties[KEY] === message.key,
+      );
       if (found) return found.id;
       // A message that is too large for a page comes without its key.
-      mayBeGone ||= page.gap || entries.some((entry) => removesAfter(entry, attempt.after ?? '') || (entry.sender === user && !hasPayload(entry)));
+      mayBeGone ||=
+        page.gap ||
+        entries.some(
+          (entry) =>
+            removesAfter(entry, attempt.after ?? '') ||
+            (entry.sender === user && !hasPayload(entry)),
+        );
       if (!page.next) break;
       after = page.next;
     }
@@ -39,9 +64,17 @@ export async function findPublished(link: Link, user: string, message: Publicati
   }
   mayBeGone ||= age() >= (message.expiresIn ?? Infinity) * 1000;
   if (!mayBeGone || (age() >= 0 && age() < KEY_LASTS_MS)) return undefined;
-  throw new ChatError('unknown_outcome', 'the message may have been sent and removed while this device was offline');
+  throw new ChatError(
+    'unknown_outcome',
+    'the message may have been sent and removed while this device was offline',
+  );
 }
 
 function removesAfter({ properties }: Entry, id: string): boolean {
-  return (properties[DELETES] ?? properties[ERASED_UPTO] ?? properties[ERASED]?.slice('message:'.length) ?? '') > id;
+  return (
+    (properties[DELETES] ??
+      properties[ERASED_UPTO] ??
+      properties[ERASED]?.slice('message:'.length) ??
+      '') > id
+  );
 }

@@ -31,13 +31,17 @@ export class Session {
   /** Runs the handler of a message or a notice, now or after the list. */
   handle(event: () => void): void {
     if (!this.#held) event();
-    else if (this.#held.push(event) > HELD_MAX) this.#link.close(new ChatError('offline', 'too many messages arrived before the chat list'));
+    else if (this.#held.push(event) > HELD_MAX)
+      this.#link.close(new ChatError('offline', 'too many messages arrived before the chat list'));
   }
 
   /** Requests the changes of the list. If a list is on its way, another follows it. */
   refresh(): void {
     this.#isStale = true;
-    if (!this.#isListing) this.#list().catch((error: unknown) => this.#link.close(toChatError(error, 'bad_request', 'cannot read the chat list')));
+    if (!this.#isListing)
+      this.#list().catch((error: unknown) =>
+        this.#link.close(toChatError(error, 'bad_request', 'cannot read the chat list')),
+      );
   }
 
   async #list(): Promise<void> {
@@ -49,7 +53,11 @@ export class Session {
       const { awaited } = this.#outbox;
       const pages = await this.#pages(since);
       // The cache has reached its maximum age meanwhile, the broker has refused its `sync`, or it lacks messages.
-      if (!pages || since !== this.#cache.sync || (since && this.#cache.hasExpiredEarly(pages.at(-1)?.now_ms))) {
+      if (
+        !pages ||
+        since !== this.#cache.sync ||
+        (since && this.#cache.hasExpiredEarly(pages.at(-1)?.now_ms))
+      ) {
         this.#cache.sync = undefined;
         this.#isStale = true;
         continue;
@@ -67,13 +75,24 @@ export class Session {
   async #pages(since: string | undefined): Promise<ListPage[] | undefined> {
     const pages: ListPage[] = [];
     try {
-      do pages.push(await this.#link.request<ListPage>('$chats/', { count_max: COUNT_MAX, since, after: pages.at(-1)?.next ?? undefined }));
+      do
+        pages.push(
+          await this.#link.request<ListPage>('$chats/', {
+            count_max: COUNT_MAX,
+            since,
+            after: pages.at(-1)?.next ?? undefined,
+          }),
+        );
       while (pages.at(-1)?.next);
     } catch (error) {
       if (since && error instanceof ChatError && error.code === 'bad_request') return undefined;
       throw error;
     }
-    if (!pages[0]?.sync) throw new ChatError('not_enabled', 'the chat list has no sync: the cluster needs data format 6');
+    if (!pages[0]?.sync)
+      throw new ChatError(
+        'not_enabled',
+        'the chat list has no sync: the cluster needs data format 6',
+      );
     const { user = this.#cache.user } = pages[0];
     if (user !== this.#cache.user) throw new ChatError('token', `the token is of the user ${user}`);
     return pages;

@@ -5,12 +5,14 @@ import { toUtf8 } from './bytes.js';
 type Words = [number, number, number, number, number, number, number, number];
 
 const primes: number[] = [];
-for (let number = 2; primes.length < 64; number++) if (primes.every((prime) => number % prime)) primes.push(number);
+for (let number = 2; primes.length < 64; number++)
+  if (primes.every((prime) => number % prime)) primes.push(number);
 
 /** The first 32 bits of the fractional part. */
 const fraction = (root: number): number => (root * 2 ** 32) >>> 0;
 const rotate = (word: number, bits: number): number => (word >>> bits) | (word << (32 - bits));
-const mix = (word: number, first: number, second: number): number => rotate(word, first) ^ rotate(word, second);
+const mix = (word: number, first: number, second: number): number =>
+  rotate(word, first) ^ rotate(word, second);
 
 /** In hexadecimal. */
 export function sha256(text: string): string {
@@ -26,9 +28,31 @@ export function sha256(text: string): string {
     let state = hash;
     for (const [round, prime] of primes.entries()) {
       const [a, b, c, d, e, f, g, h] = state as Words;
-      schedule.push(round < 16 ? view.getUint32(block + round * 4) : (w(16) + (mix(w(15), 7, 18) ^ (w(15) >>> 3)) + w(7) + (mix(w(2), 17, 19) ^ (w(2) >>> 10))) >>> 0);
-      const sum = h + (mix(e, 6, 11) ^ rotate(e, 25)) + ((e & f) ^ (~e & g)) + fraction(Math.cbrt(prime)) + w(1);
-      state = [(sum + (mix(a, 2, 13) ^ rotate(a, 22)) + ((a & b) ^ (a & c) ^ (b & c))) >>> 0, a, b, c, (d + sum) >>> 0, e, f, g];
+      schedule.push(
+        round < 16
+          ? view.getUint32(block + round * 4)
+          : (w(16) +
+              (mix(w(15), 7, 18) ^ (w(15) >>> 3)) +
+              w(7) +
+              (mix(w(2), 17, 19) ^ (w(2) >>> 10))) >>>
+              0,
+      );
+      const sum =
+        h +
+        (mix(e, 6, 11) ^ rotate(e, 25)) +
+        ((e & f) ^ (~e & g)) +
+        fraction(Math.cbrt(prime)) +
+        w(1);
+      state = [
+        (sum + (mix(a, 2, 13) ^ rotate(a, 22)) + ((a & b) ^ (a & c) ^ (b & c))) >>> 0,
+        a,
+        b,
+        c,
+        (d + sum) >>> 0,
+        e,
+        f,
+        g,
+      ];
     }
     hash = hash.map((word, index) => (word + (state[index] ?? 0)) >>> 0);
   }

@@ -30,9 +30,11 @@ const SETUP = `
   CREATE TRIGGER IF NOT EXISTS magpiemq_delete AFTER INSERT ON magpiemq_records WHEN new.value IS NULL
     BEGIN DELETE FROM magpiemq_records WHERE key = new.key; END;`;
 // The byte FF sorts after every character of UTF-8.
-const LOAD = "SELECT key, value FROM (SELECT ? AS prefix), magpiemq_records WHERE key >= prefix AND key < prefix || x'ff'";
+const LOAD =
+  "SELECT key, value FROM (SELECT ? AS prefix), magpiemq_records WHERE key >= prefix AND key < prefix || x'ff'";
 // `secure_delete` misses the copies that remain when SQLite rebalances a page. The padding moves each value to overflow pages, which it does erase.
-const SAVE = 'REPLACE INTO magpiemq_records SELECT key, zeroblob(page_size), value FROM pragma_page_size, json_each(?)';
+const SAVE =
+  'REPLACE INTO magpiemq_records SELECT key, zeroblob(page_size), value FROM pragma_page_size, json_each(?)';
 
 const stores = new WeakMap<object, Store>();
 
@@ -58,7 +60,11 @@ export function sqliteStore(database: ExpoDatabase | NodeDatabase): Store {
         return await work();
       } catch (error) {
         const isLocked = String(error).includes('database is locked');
-        throw toChatError(error, 'storage', isLocked ? 'another process or connection uses the SQLite file' : 'SQLite has failed');
+        throw toChatError(
+          error,
+          'storage',
+          isLocked ? 'another process or connection uses the SQLite file' : 'SQLite has failed',
+        );
       }
     });
     last = result.catch(() => undefined);
@@ -67,15 +73,23 @@ export function sqliteStore(database: ExpoDatabase | NodeDatabase): Store {
 
   const store: Store = {
     async load(prefix) {
-      const rows = (await inTurn(() => driver.getAllAsync(LOAD, prefix))) as { key: string; value: string }[];
+      const rows = (await inTurn(() => driver.getAllAsync(LOAD, prefix))) as {
+        key: string;
+        value: string;
+      }[];
       return new Map(rows.map(({ key, value }) => [key, JSON.parse(value)]));
     },
     async save(changes) {
-      const records = Object.fromEntries([...changes].map(([key, value]) => [key, JSON.stringify(value) ?? null]));
+      const records = Object.fromEntries(
+        [...changes].map(([key, value]) => [key, JSON.stringify(value) ?? null]),
+      );
       await inTurn(() => driver.runAsync(SAVE, JSON.stringify(records)));
     },
     async clear() {
-      await Promise.all([announceClear(), inTurn(() => driver.execAsync('DELETE FROM magpiemq_records'))]);
+      await Promise.all([
+        announceClear(),
+        inTurn(() => driver.execAsync('DELETE FROM magpiemq_records')),
+      ]);
     },
     lock,
     onClear,
@@ -87,7 +101,11 @@ export function sqliteStore(database: ExpoDatabase | NodeDatabase): Store {
 function driverOf(database: ExpoDatabase | NodeDatabase): ExpoDatabase {
   if ('execAsync' in Object(database)) return database as ExpoDatabase;
   const node = database as NodeDatabase;
-  if (!node?.prepare) throw new ChatError('bad_request', 'sqliteStore needs an open database of expo-sqlite, node:sqlite or better-sqlite3');
+  if (!node?.prepare)
+    throw new ChatError(
+      'bad_request',
+      'sqliteStore needs an open database of expo-sqlite, node:sqlite or better-sqlite3',
+    );
   return {
     execAsync: async (sql) => node.exec(sql),
     runAsync: async (sql, parameter) => node.prepare(sql).run(parameter),

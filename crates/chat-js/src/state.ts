@@ -57,7 +57,8 @@ export class Derived<T> implements State<T> {
     // Each listener has its own microtask, so one that throws disturbs neither the library nor the others.
     for (const subscriber of this.#subscribers) {
       queueMicrotask(() => {
-        if (this.#subscribers.has(subscriber) && subscriber.seen !== this.get()) subscriber.listener((subscriber.seen = this.get()));
+        if (this.#subscribers.has(subscriber) && subscriber.seen !== this.get())
+          subscriber.listener((subscriber.seen = this.get()));
       });
     }
   }

@@ -38,7 +38,8 @@ export function sleep(ms: number, signal: AbortSignal): Promise<void> {
 }
 
 /** A growing delay with jitter, so that the devices of a failed node do not all return at once. */
-export const backoff = (failures: number): number => Math.min(RETRY_FIRST_MS * 2 ** failures, RETRY_LAST_MS) * (0.5 + Math.random());
+export const backoff = (failures: number): number =>
+  Math.min(RETRY_FIRST_MS * 2 ** failures, RETRY_LAST_MS) * (0.5 + Math.random());
 
 /** Calls a function when the clock reaches a time, unless the signal is aborted. */
 export class Alarm {
@@ -58,6 +59,9 @@ export class Alarm {
     listenersOf(this.#signal).delete(this.#cancel);
     if (time === Infinity || this.#signal.aborted) return;
     listenersOf(this.#signal).add(this.#cancel);
-    this.#timer = setTimeout(() => (Date.now() >= time ? this.#ring() : this.set(time)), Math.max(0, Math.min(time - Date.now(), RECHECK_MS)));
+    this.#timer = setTimeout(
+      () => (Date.now() >= time ? this.#ring() : this.set(time)),
+      Math.max(0, Math.min(time - Date.now(), RECHECK_MS)),
+    );
   }
 }

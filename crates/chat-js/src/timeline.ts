@@ -1,6 +1,20 @@
 // What a list of entries shows, with edits, deletes, erasures and reactions applied. Each list is ordered by id. There is no I/O and no clock.
 
-import { DELETES, EDITS, type Entry, ERASED, ERASED_UPTO, EVENT_TARGET, EVENT_TYPE, KEY, type Properties, QUIET, REACTS_OFF, REACTS_TO, REPLIES_TO } from './protocol.js';
+import {
+  DELETES,
+  EDITS,
+  type Entry,
+  ERASED,
+  ERASED_UPTO,
+  EVENT_TARGET,
+  EVENT_TYPE,
+  KEY,
+  type Properties,
+  QUIET,
+  REACTS_OFF,
+  REACTS_TO,
+  REPLIES_TO,
+} from './protocol.js';
 import { sha256 } from './sha256.js';
 
 export interface Message {
@@ -34,20 +48,27 @@ export interface Reaction {
 }
 
 /** A quiet message of the application, such as a pin or a vote. Any member can send any event, so check its `sender`. */
-export interface ChatEvent extends Pick<Message, 'id' | 'key' | 'sender' | 'time' | 'text' | 'base64'> {
+export interface ChatEvent extends Pick<
+  Message,
+  'id' | 'key' | 'sender' | 'time' | 'text' | 'base64'
+> {
   readonly type: string;
   /** The id of the message that it concerns. */
   readonly target: string | undefined;
 }
 
 /** Whether the entry is a message of its own, which counts as unread. */
-export const isVisible = ({ properties }: Entry): boolean => !(QUIET in properties || EDITS in properties || DELETES in properties);
+export const isVisible = ({ properties }: Entry): boolean =>
+  !(QUIET in properties || EDITS in properties || DELETES in properties);
 
-export const isRemoval = ({ properties }: Entry): boolean => DELETES in properties || ERASED in properties;
+export const isRemoval = ({ properties }: Entry): boolean =>
+  DELETES in properties || ERASED in properties;
 
 /** Joins entries in any order and with duplicates, and leaves out those that are removed. The removals stay, for pages that are on their way. */
 export function merge(entries: readonly Entry[], added: readonly Entry[]): Entry[] {
-  const all = [...new Map([...added, ...entries].map((entry) => [entry.id, entry])).values()].sort((a, b) => (a.id < b.id ? -1 : 1));
+  const all = [...new Map([...added, ...entries].map((entry) => [entry.id, entry])).values()].sort(
+    (a, b) => (a.id < b.id ? -1 : 1),
+  );
   const removed = new Set<string | undefined>();
   const erasedUpto = new Map<string, string>();
   for (const { properties } of all) {
@@ -75,7 +96,16 @@ export function merge(entries: readonly Entry[], added: readonly Entry[]): Entry
 function remainsOf(entry: Entry, property: string): Entry[] {
   const original = entry.properties[property];
   if (!original) return [];
-  return [{ id: entry.id, time: entry.time, expires: entry.expires, sender: undefined, text: '', properties: { [property]: original } }];
+  return [
+    {
+      id: entry.id,
+      time: entry.time,
+      expires: entry.expires,
+      sender: undefined,
+      text: '',
+      properties: { [property]: original },
+    },
+  ];
 }
 
 /** Takes entries that `merge` has returned. Edits and reactions whose original is missing show nothing. */
@@ -95,38 +125,59 @@ export function toMessages(entries: readonly Entry[]): Message[] {
       reactions.set(target, ofTarget.set(text, users));
     }
   }
-  return entries.filter(isVisible).map(({ id, sender, time, text, base64, mentions = [], properties }) => ({
-    id,
-    key: properties[KEY],
-    sender,
-    time,
-    text: edits.has(id) ? edits.get(id)?.text : text,
-    base64: edits.has(id) ? edits.get(id)?.base64 : base64,
-    mentions,
-    edited: edits.has(id),
-    replyTo: properties[REPLIES_TO],
-    reactions: [...(reactions.get(id) ?? [])].filter(([, users]) => users.size > 0).map(([emoji, users]) => ({ emoji, users: [...users].sort() })),
-    properties: ownProperties(properties),
-  }));
+  return entries
+    .filter(isVisible)
+    .map(({ id, sender, time, text, base64, mentions = [], properties }) => ({
+      id,
+      key: properties[KEY],
+      sender,
+      time,
+      text: edits.has(id) ? edits.get(id)?.text : text,
+      base64: edits.has(id) ? edits.get(id)?.base64 : base64,
+      mentions,
+      edited: edits.has(id),
+      replyTo: properties[REPLIES_TO],
+      reactions: [...(reactions.get(id) ?? [])]
+        .filter(([, users]) => users.size > 0)
+        .map(([emoji, users]) => ({ emoji, users: [...users].sort() })),
+      properties: ownProperties(properties),
+    }));
 }
 
 export function toEvents(entries: readonly Entry[]): ChatEvent[] {
   return entries.flatMap(({ id, sender, time, text, base64, properties }) => {
     const type = properties[EVENT_TYPE];
-    return type && QUIET in properties ? { id, key: properties[KEY], sender, time, text, base64, type, target: properties[EVENT_TARGET] } : [];
+    return type && QUIET in properties
+      ? {
+          id,
+          key: properties[KEY],
+          sender,
+          time,
+          text,
+          base64,
+          type,
+          target: properties[EVENT_TARGET],
+        }
+      : [];
   });
 }
 
-export const isReserved = (name: string): boolean => name.startsWith('magpie-') || [REACTS_TO, REACTS_OFF, REPLIES_TO].includes(name);
+export const isReserved = (name: string): boolean =>
+  name.startsWith('magpie-') || [REACTS_TO, REACTS_OFF, REPLIES_TO].includes(name);
 
-export const ownProperties = (properties: Properties): Properties => Object.fromEntries(Object.entries(properties).filter(([name]) => !isReserved(name)));
+export const ownProperties = (properties: Properties): Properties =>
+  Object.fromEntries(Object.entries(properties).filter(([name]) => !isReserved(name)));
 
-export const unexpired = (entries: readonly Entry[], now: number): Entry[] => entries.filter((entry) => (entry.expires ?? Infinity) > now);
+export const unexpired = (entries: readonly Entry[], now: number): Entry[] =>
+  entries.filter((entry) => (entry.expires ?? Infinity) > now);
 
-export const nextExpiry = (entries: readonly Entry[]): number => entries.reduce((first, entry) => Math.min(first, entry.expires ?? Infinity), Infinity);
+export const nextExpiry = (entries: readonly Entry[]): number =>
+  entries.reduce((first, entry) => Math.min(first, entry.expires ?? Infinity), Infinity);
 
 /** The newest visible entry and its edits. */
 export function newestOf(entries: readonly Entry[]): Entry[] {
   const id = entries.findLast(isVisible)?.id;
-  return id === undefined ? [] : entries.filter((entry) => entry.id === id || entry.properties[EDITS] === id);
+  return id === undefined
+    ? []
+    : entries.filter((entry) => entry.id === id || entry.properties[EDITS] === id);
 }

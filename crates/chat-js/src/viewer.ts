@@ -44,7 +44,11 @@ export class Viewer {
   /** Without those that have expired or were cleared. */
   get entries(): Entry[] {
     const { host, topic } = this.#chat;
-    return host.copy(topic)?.uncleared(unexpired(this.excerpt?.entries ?? [], Date.now() + host.cache.skew)) ?? [];
+    return (
+      host
+        .copy(topic)
+        ?.uncleared(unexpired(this.excerpt?.entries ?? [], Date.now() + host.cache.skew)) ?? []
+    );
   }
 
   /** An unused viewer keeps nothing, since it would miss deletes. It waits for a microtask, because React may resubscribe at each render. */
@@ -58,7 +62,15 @@ export class Viewer {
   async load(side: 'older' | 'newer'): Promise<void> {
     while (this.#reading) await this.#reading;
     const [excerpt, copy] = [this.excerpt, this.#copy];
-    if (excerpt && copy) await this.#read(copy, async () => this.#amend(copy, await (side === 'older' ? this.#prepend(copy, excerpt, PAGE) : this.#append(excerpt, PAGE))));
+    if (excerpt && copy)
+      await this.#read(copy, async () =>
+        this.#amend(
+          copy,
+          await (side === 'older'
+            ? this.#prepend(copy, excerpt, PAGE)
+            : this.#append(excerpt, PAGE)),
+        ),
+      );
     if (this.error) throw this.error;
   }
 
@@ -71,9 +83,12 @@ export class Viewer {
     const { host, topic } = chat;
     const copy = this.#isActive ? host.copy(topic) : undefined;
     const known = this.#copy?.data;
-    if (!copy || copy.data.joined !== known?.joined || copy.data.scope !== known.scope) this.excerpt = this.#copy = undefined;
-    if (this.#failed?.copy !== copy || this.#failed?.link !== host.link()) this.error = this.#failed = undefined;
-    if (!copy && this.#isActive && host.link()) this.error = new ChatError('not_authorized', `the user is no member of ${topic}`);
+    if (!copy || copy.data.joined !== known?.joined || copy.data.scope !== known.scope)
+      this.excerpt = this.#copy = undefined;
+    if (this.#failed?.copy !== copy || this.#failed?.link !== host.link())
+      this.error = this.#failed = undefined;
+    if (!copy && this.#isActive && host.link())
+      this.error = new ChatError('not_authorized', `the user is no member of ${topic}`);
     if (copy && !this.#reading) this.#advance(copy);
     this.#expiry.set(nextExpiry(this.entries) - host.cache.skew);
     this.#changed();
@@ -89,14 +104,27 @@ export class Viewer {
     const part = readCopy(copy, excerpt?.cursor ?? anchor);
     if (excerpt && part) {
       this.excerpt = follow(excerpt, part.entries, part.cursor, this.#max);
-    } else if (!this.excerpt && part && range && anchor <= later(range.cursor, copy.data.read) && (range.cursor >= latest || !host.link())) {
+    } else if (
+      !this.excerpt &&
+      part &&
+      range &&
+      anchor <= later(range.cursor, copy.data.read) &&
+      (range.cursor >= latest || !host.link())
+    ) {
       // The copy has it, so it also opens offline.
-      const start = range.entries.filter((entry) => entry.id <= anchor && isVisible(entry)).at(-(this.#max ?? PAGE))?.id;
+      const start = range.entries
+        .filter((entry) => entry.id <= anchor && isVisible(entry))
+        .at(-(this.#max ?? PAGE))?.id;
       const entries = range.entries.filter((entry) => entry.id >= (start ?? ''));
-      this.excerpt = keepOldest({ entries, older: start ?? range.older, newer: null, cursor: range.cursor }, this.#max);
+      this.excerpt = keepOldest(
+        { entries, older: start ?? range.older, newer: null, cursor: range.cursor },
+        this.#max,
+      );
       this.#copy = copy;
     } else if (!this.#failed && (!excerpt || excerpt.cursor < latest)) {
-      void this.#read(copy, async () => this.#amend(copy, excerpt ?? (await this.#open(copy, anchor))));
+      void this.#read(copy, async () =>
+        this.#amend(copy, excerpt ?? (await this.#open(copy, anchor))),
+      );
     }
   }
 
@@ -126,40 +154,72 @@ export class Viewer {
     // `after` excludes its id, so the page must begin at the preceding entry.
     const { entries, next } = await readPage(this.#chat, { before: start, limit: 1 });
     const newer = entries[0]?.id ?? next ?? '';
-    const excerpt = await this.#append({ entries: [], older: newer ? start : null, newer, cursor: newer }, this.#max ?? Math.max(shown.length, PAGE));
+    const excerpt = await this.#append(
+      { entries: [], older: newer ? start : null, newer, cursor: newer },
+      this.#max ?? Math.max(shown.length, PAGE),
+    );
     return this.#max || shown.length > 0 ? excerpt : this.#prepend(copy, excerpt, PAGE / 2);
   }
 
   async #prepend(copy: Copy, excerpt: Excerpt, count: number): Promise<Excerpt> {
     let added: Entry[] = [];
     let { older } = excerpt;
-    for (let limit = count; older !== null && added.length < count && this.#isActive; limit = Math.min(limit * 2, LIMIT_MAX)) {
+    for (
+      let limit = count;
+      older !== null && added.length < count && this.#isActive;
+      limit = Math.min(limit * 2, LIMIT_MAX)
+    ) {
       const page = await readPage(this.#chat, { before: older, limit });
       added = [...page.entries.filter(isVisible), ...added];
       older = page.next;
     }
     const [first, last] = [added[0], added.at(-1)];
-    const amended = first && last && (await this.#amend(copy, { entries: added, older, newer: last.id, cursor: first.id }));
-    return keepOldest({ ...excerpt, entries: merge(excerpt.entries, amended?.entries ?? []), older });
+    const amended =
+      first &&
+      last &&
+      (await this.#amend(copy, { entries: added, older, newer: last.id, cursor: first.id }));
+    return keepOldest({
+      ...excerpt,
+      entries: merge(excerpt.entries, amended?.entries ?? []),
+      older,
+    });
   }
 
   async #append(excerpt: Excerpt, count: number): Promise<Excerpt> {
     let result = excerpt;
     // Pages grow while they are full of reactions.
-    for (let limit = count, added = 0; result.newer !== null && added < count && this.#isActive; limit = Math.min(limit * 2, LIMIT_MAX)) {
-      const { entries, next, cursor } = await readPage(this.#chat, result.newer ? { after: result.newer, limit } : { from: 0, limit });
+    for (
+      let limit = count, added = 0;
+      result.newer !== null && added < count && this.#isActive;
+      limit = Math.min(limit * 2, LIMIT_MAX)
+    ) {
+      const { entries, next, cursor } = await readPage(
+        this.#chat,
+        result.newer ? { after: result.newer, limit } : { from: 0, limit },
+      );
       added += entries.filter(isVisible).length;
-      result = keepNewest({ ...result, entries: merge(result.entries, entries), newer: next, cursor });
+      result = keepNewest({
+        ...result,
+        entries: merge(result.entries, entries),
+        newer: next,
+        cursor,
+      });
     }
     return keepOldest(result, this.#max);
   }
 
   /** Reads what follows the cursor, until the copy has the rest. */
   async #amend(copy: Copy, excerpt: Excerpt): Promise<Excerpt> {
-    for (let result = excerpt; ; ) {
+    for (let result = excerpt; ;) {
       const { latest, range } = copy.data;
       const cached = range && range.cursor >= latest ? readCopy(copy, result.cursor) : undefined;
-      const part = cached ?? (await readPage(this.#chat, { after: result.cursor, amends_upto: result.newer ?? undefined, limit: LIMIT_MAX }));
+      const part =
+        cached ??
+        (await readPage(this.#chat, {
+          after: result.cursor,
+          amends_upto: result.newer ?? undefined,
+          limit: LIMIT_MAX,
+        }));
       result = follow(result, part.entries, part.next ?? later(part.cursor, latest), this.#max);
       if (!part.next || !this.#isActive) return result;
     }

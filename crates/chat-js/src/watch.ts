@@ -34,8 +34,15 @@ export class Watch {
   /** Starts or ends the watch, whichever is due. */
   update(): void {
     const [link, copy] = [this.#host.link(), this.#host.copy(this.#topic)];
-    if (!copy || (this.#active && (this.#active.link !== link || this.#active.copy !== copy))) this.#end();
-    if (this.#isRequesting || !link || !copy || this.members.isUsed === (this.#active !== undefined)) return;
+    if (!copy || (this.#active && (this.#active.link !== link || this.#active.copy !== copy)))
+      this.#end();
+    if (
+      this.#isRequesting ||
+      !link ||
+      !copy ||
+      this.members.isUsed === (this.#active !== undefined)
+    )
+      return;
     if (this.#active) this.#end();
     else this.#active = { link, copy };
     void this.#request(link, this.members.isUsed);
@@ -62,7 +69,11 @@ export class Watch {
   async #request(link: Link, watch: boolean): Promise<void> {
     this.#isRequesting = true;
     try {
-      await link.request<WatchAnswer>(`$chats/${this.#topic}`, { watch }, { take: (answer) => this.#active && this.roster.takeAnswer(answer) });
+      await link.request<WatchAnswer>(
+        `$chats/${this.#topic}`,
+        { watch },
+        { take: (answer) => this.#active && this.roster.takeAnswer(answer) },
+      );
     } catch (error) {
       if (!(error instanceof ChatError)) throw error;
       if (this.#active && link.isRefusal(error)) this.error = error;

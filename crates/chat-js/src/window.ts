@@ -4,7 +4,14 @@ import { type Chat, type ChatHandle, checked } from './chat.js';
 import type { ChatError } from './errors.js';
 import { isInterruption } from './reader.js';
 import { Derived, type State } from './state.js';
-import { type ChatEvent, isVisible, merge, type Message, toEvents, toMessages } from './timeline.js';
+import {
+  type ChatEvent,
+  isVisible,
+  merge,
+  type Message,
+  toEvents,
+  toMessages,
+} from './timeline.js';
 import { Viewer } from './viewer.js';
 
 export interface WindowStatus {
@@ -41,16 +48,31 @@ export function windowAt(chat: Chat, at: string): ChatWindow {
     const { anchor = '', entries, excerpt } = viewer;
     const shown = entries.filter(isVisible);
     if (id) return shown.find((entry) => entry.id === id)?.id;
-    return (excerpt?.older ?? '') > anchor ? undefined : shown.find((entry) => entry.id > anchor && entry.sender !== handle.host.cache.user)?.id;
+    return (excerpt?.older ?? '') > anchor
+      ? undefined
+      : shown.find((entry) => entry.id > anchor && entry.sender !== handle.host.cache.user)?.id;
   };
   const messages = new Derived<readonly Message[]>(() => messagesOf(handle, viewer), onUse);
   const events = new Derived<readonly ChatEvent[]>(() => toEvents(viewer.entries), onUse);
   const status = new Derived<WindowStatus>(() => {
     const { excerpt, isLoading, error } = viewer;
-    return { isReady: !!excerpt, isLoading, hasOlder: !!excerpt?.older, hasNewer: !!excerpt?.newer, target: target(), error };
+    return {
+      isReady: !!excerpt,
+      isLoading,
+      hasOlder: !!excerpt?.older,
+      hasNewer: !!excerpt?.newer,
+      target: target(),
+      error,
+    };
   }, onUse);
   const states = [messages, events, status];
-  return { messages, events, status, loadOlder: () => viewer.load('older'), loadNewer: () => viewer.load('newer') };
+  return {
+    messages,
+    events,
+    status,
+    loadOlder: () => viewer.load('older'),
+    loadNewer: () => viewer.load('newer'),
+  };
 }
 
 /** Returns a new state of one message, which is loaded while it has a subscriber. It is undefined until then, and null if the user has no such message. */
@@ -60,10 +82,13 @@ export function quote(chat: Chat, id: string): State<Message | null | undefined>
   if (!/^\w{20}$/.test(id)) return new Derived(() => null);
   const viewer = new Viewer(handle, id, () => state.invalidate(), 1);
   const state: Derived<Message | null | undefined> = new Derived(
-    () => messagesOf(handle, viewer).find((message) => message.id === id) ?? (viewer.excerpt || (viewer.error && !isInterruption(viewer.error)) ? null : undefined),
+    () =>
+      messagesOf(handle, viewer).find((message) => message.id === id) ??
+      (viewer.excerpt || (viewer.error && !isInterruption(viewer.error)) ? null : undefined),
     () => viewer.takeUse(() => state.isUsed),
   );
   return state;
 }
 
-const messagesOf = ({ host, topic }: ChatHandle, { entries }: Viewer): Message[] => toMessages(merge(entries, host.outbox.amendments(topic)));
+const messagesOf = ({ host, topic }: ChatHandle, { entries }: Viewer): Message[] =>
+  toMessages(merge(entries, host.outbox.amendments(topic)));

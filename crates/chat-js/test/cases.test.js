@@ -16,9 +16,12 @@ const DIRECTORY = new URL('../cases/', import.meta.url);
 
 /** The parts of `value` that `pattern` names. */
 function project(value, pattern) {
-  if (Array.isArray(value)) return value.map((element, index) => project(element, pattern?.[index]));
+  if (Array.isArray(value))
+    return value.map((element, index) => project(element, pattern?.[index]));
   if (!value || !pattern || typeof value !== 'object') return value ?? null;
-  return Object.fromEntries(Object.keys(pattern).map((name) => [name, project(value[name], pattern[name])]));
+  return Object.fromEntries(
+    Object.keys(pattern).map((name) => [name, project(value[name], pattern[name])]),
+  );
 }
 
 function device() {
@@ -31,7 +34,12 @@ function device() {
       copy().takeLive(toEntry(message));
       roster.takeMessage(message.sender);
     },
-    notice: (notice) => (notice.user ? roster.takeNotice(notice, now) : notice.event === 'stale' ? roster.takeEnd() : copy().takeMarks(notice)),
+    notice: (notice) =>
+      notice.user
+        ? roster.takeNotice(notice, now)
+        : notice.event === 'stale'
+          ? roster.takeEnd()
+          : copy().takeMarks(notice),
     watch: (answer) => roster.takeAnswer(answer),
     open: () => (copy().wanted = PAGE),
     mark: (marks) => copy().mark({ ...copy().unsent, ...marks }),
@@ -46,13 +54,23 @@ function device() {
       if (copy()?.nextExpiry <= now) copy().expire(now);
     },
     async resend({ key, after, age_ms, expiry_s, pages }) {
-      const answer = (page) => (page.code ? Promise.reject(new ChatError(page.code, 'refused')) : page);
+      const answer = (page) =>
+        page.code ? Promise.reject(new ChatError(page.code, 'refused')) : page;
       const link = { isRefusal: () => true, request: async () => answer(pages.shift()) };
-      const found = findPublished(link, 'ann', { topic: 'chat/1', key, expiresIn: expiry_s }, { time: Date.now() - age_ms, after });
-      outcome = await found.then((id) => id ?? 'send', (error) => error.code);
+      const found = findPublished(
+        link,
+        'ann',
+        { topic: 'chat/1', key, expiresIn: expiry_s },
+        { time: Date.now() - age_ms, after },
+      );
+      outcome = await found.then(
+        (id) => id ?? 'send',
+        (error) => error.code,
+      );
       assert.deepEqual(pages, []);
     },
-    window: ({ messages, older, newer, cursor }) => (excerpt = { entries: messages.map(toEntry), older, newer, cursor }),
+    window: ({ messages, older, newer, cursor }) =>
+      (excerpt = { entries: messages.map(toEntry), older, newer, cursor }),
     later: ({ messages, upto }) => (excerpt = follow(excerpt, messages.map(toEntry), upto)),
     broker_time: (time) => (outcome = cache.hasExpiredEarly(time) ? 'start_over' : 'keep'),
     expect(expected) {
@@ -63,7 +81,9 @@ function device() {
         window: toMessages(excerpt?.entries ?? []),
         chats: cache.summaries,
         members: roster.members(now),
-        stored: [...new Set([...newest, ...(range?.entries ?? [])].map((entry) => entry.id))].sort(),
+        stored: [
+          ...new Set([...newest, ...(range?.entries ?? [])].map((entry) => entry.id)),
+        ].sort(),
         request: copy()?.nextRequest,
         outcome,
       };

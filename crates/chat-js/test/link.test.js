@@ -10,7 +10,17 @@ import { connect } from '../dist/index.js';
 const V5 = { protocolVersion: 5 };
 const ID = '0'.repeat(20);
 const UPTO = '1'.repeat(20);
-const ROW = { joined: ID, scope: '', latest: null, read: ID, unread: 0, more: false, newest: null, newest_edit: null, upto: UPTO };
+const ROW = {
+  joined: ID,
+  scope: '',
+  latest: null,
+  read: ID,
+  unread: 0,
+  more: false,
+  newest: null,
+  newest_edit: null,
+  upto: UPTO,
+};
 const ROWS = Array.from({ length: 100 }, (_, index) => ({ ...ROW, topic: `chat/${index}` }));
 const ACCEPTED = { cmd: 'puback', properties: { userProperties: { 'magpie-id': ID } } };
 
@@ -18,48 +28,94 @@ const ACCEPTED = { cmd: 'puback', properties: { userProperties: { 'magpie-id': I
 async function start(context, ...replies) {
   const [topics, levels] = [[], []];
   const server = createServer((socket) => {
-    const write = (packets, messageId) => socket.write(Buffer.concat(packets.map((packet) => mqttPacket.generate({ messageId, ...packet }, V5))));
+    const write = (packets, messageId) =>
+      socket.write(
+        Buffer.concat(packets.map((packet) => mqttPacket.generate({ messageId, ...packet }, V5))),
+      );
     const parser = mqttPacket.parser(V5).on('packet', ({ cmd, topic, payload, qos, messageId }) => {
-      if (cmd === 'connect') write([{ cmd: 'connack', reasonCode: 0, properties: { userProperties: { 'magpie-want': ['id', 'sender'] } } }]);
+      if (cmd === 'connect')
+        write([
+          {
+            cmd: 'connack',
+            reasonCode: 0,
+            properties: { userProperties: { 'magpie-want': ['id', 'sender'] } },
+          },
+        ]);
       if (cmd !== 'publish') return;
       topics.push(topic);
       levels.push(qos);
       if (!topic.startsWith('$')) return write(replies.shift(), messageId);
-      const answer = { ...JSON.parse(payload), chats: ROWS, sync: 's', messages: [], gap: false, next: null };
-      write([...(qos ? [{ cmd: 'puback' }] : []), { cmd: 'publish', topic, payload: JSON.stringify(answer) }], messageId);
+      const answer = {
+        ...JSON.parse(payload),
+        chats: ROWS,
+        sync: 's',
+        messages: [],
+        gap: false,
+        next: null,
+      };
+      write(
+        [
+          ...(qos ? [{ cmd: 'puback' }] : []),
+          { cmd: 'publish', topic, payload: JSON.stringify(answer) },
+        ],
+        messageId,
+      );
     });
     socket.on('data', (bytes) => parser.parse(bytes)).on('error', () => {});
   });
   await once(server.listen(0, '127.0.0.1'), 'listening');
-  const client = await connect({ urls: [`mqtt://127.0.0.1:${server.address().port}`], user: 'ann', getToken: () => 'token' });
+  const client = await connect({
+    urls: [`mqtt://127.0.0.1:${server.address().port}`],
+    user: 'ann',
+    getToken: () => 'token',
+  });
   context.after(() => client.close().then(() => server.close()));
   return [client, topics, levels];
 }
 
 test('a temporary refusal that arrives with the DISCONNECT is retried', async (context) => {
-  const [client] = await start(context, [{ cmd: 'puback', reasonCode: 0x83 }, { cmd: 'disconnect', reasonCode: 0x8b }], [ACCEPTED]);
+  const [client] = await start(
+    context,
+    [
+      { cmd: 'puback', reasonCode: 0x83 },
+      { cmd: 'disconnect', reasonCode: 0x8b },
+    ],
+    [ACCEPTED],
+  );
   assert.equal(await (await client.chat('chat/1').send('hi')).published, ID);
 });
 
 test('a message for which the broker closes the connection fails, and blocks no other', async (context) => {
   const [client] = await start(context, [{ cmd: 'disconnect', reasonCode: 0x95 }], [ACCEPTED]);
-  const [first, second] = await Promise.all(['poison', 'hi'].map((text) => client.chat('chat/1').send(text)));
+  const [first, second] = await Promise.all(
+    ['poison', 'hi'].map((text) => client.chat('chat/1').send(text)),
+  );
   await assert.rejects(first.published, { code: 'too_large' });
   assert.equal(await second.published, ID);
 });
 
 test('the retry of a message that was refused at its only attempt needs no search', async (context) => {
-  const denied = { cmd: 'puback', reasonCode: 0x87, properties: { userProperties: { 'magpie-final': '1' } } };
+  const denied = {
+    cmd: 'puback',
+    reasonCode: 0x87,
+    properties: { userProperties: { 'magpie-final': '1' } },
+  };
   const [client, topics] = await start(context, [denied], [ACCEPTED]);
   const { key, published } = await client.chat('chat/1').send('hi');
   await assert.rejects(published, { code: 'not_authorized' });
   client.retry(key);
-  await new Promise((resolve) => client.outbox.subscribe((items) => items.length === 0 && resolve()));
+  await new Promise((resolve) =>
+    client.outbox.subscribe((items) => items.length === 0 && resolve()),
+  );
   assert.deepEqual(topics, ['$chats/', 'chat/1', 'chat/1']);
 });
 
 test('a message beyond the quota fails, and delays no other', async (context) => {
-  const refused = { cmd: 'puback', reasonCode: 0x97, properties: { userProperties: { 'magpie-final': 'true' } } };
+  const refused = {
+    cmd: 'puback',
+    reasonCode: 0x97,
+    properties: { userProperties: { 'magpie-final': 'true' } },
+  };
   const [client] = await start(context, [refused], [ACCEPTED]);
   const chat = client.chat('chat/1');
   await assert.rejects((await chat.send('a long text')).published, { code: 'quota_exceeded' });
@@ -68,17 +124,25 @@ test('a message beyond the quota fails, and delays no other', async (context) =>
 
 test('a message overtakes the requests of closed chats', async (context) => {
   const [client, topics] = await start(context, [ACCEPTED]);
-  await new Promise((resolve) => client.status.subscribe(({ state }) => state === 'online' && resolve()));
+  await new Promise((resolve) =>
+    client.status.subscribe(({ state }) => state === 'online' && resolve()),
+  );
   for (const { topic } of ROWS) client.chat(topic).mute(1);
-  await (await client.chat('chat/1').send('hi')).published;
+  await (
+    await client.chat('chat/1').send('hi')
+  ).published;
   // The list, and the 16 requests that are in flight.
   assert.equal(topics.indexOf('chat/1'), 17);
 });
 
 test('markers go at QoS 0 until they take half of the slots', async (context) => {
   const [client, , levels] = await start(context, [ACCEPTED]);
-  await new Promise((resolve) => client.status.subscribe(({ state }) => state === 'online' && resolve()));
+  await new Promise((resolve) =>
+    client.status.subscribe(({ state }) => state === 'online' && resolve()),
+  );
   for (const { topic } of ROWS.slice(0, 9)) client.chat(topic).markRead(UPTO);
-  await (await client.chat('chat/1').send('hi')).published;
+  await (
+    await client.chat('chat/1').send('hi')
+  ).published;
   assert.deepEqual(levels.slice(1, 10), [0, 0, 0, 0, 0, 0, 0, 1, 1]);
 });

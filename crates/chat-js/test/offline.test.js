@@ -7,7 +7,11 @@ import { ref } from '@vue/reactivity';
 import { Copy } from '../dist/copy.js';
 import { connect, indexedDbStore, memoryStore } from '../dist/index.js';
 
-const OPTIONS = { urls: ['mqtt://127.0.0.1:1'], user: 'ann', getToken: () => Promise.reject(new Error('no network')) };
+const OPTIONS = {
+  urls: ['mqtt://127.0.0.1:1'],
+  user: 'ann',
+  getToken: () => Promise.reject(new Error('no network')),
+};
 
 async function open(context, options) {
   const client = await connect({ ...OPTIONS, ...options });
@@ -19,8 +23,20 @@ async function open(context, options) {
 const texts = (client) => client.outbox.get().map((item) => item.text);
 
 test('mistakes in the options name the option', async () => {
-  for (const wrong of [{ urls: 'ws://host' }, { urls: [] }, { urls: ['http://host'] }, { user: '' }, { getToken: 'secret' }, { maxAge: NaN }, { store: memoryStore }]) {
-    await assert.rejects(connect({ ...OPTIONS, ...wrong }), { name: 'ChatError', code: 'bad_request', message: new RegExp(`^${Object.keys(wrong)[0]} `) });
+  for (const wrong of [
+    { urls: 'ws://host' },
+    { urls: [] },
+    { urls: ['http://host'] },
+    { user: '' },
+    { getToken: 'secret' },
+    { maxAge: NaN },
+    { store: memoryStore },
+  ]) {
+    await assert.rejects(connect({ ...OPTIONS, ...wrong }), {
+      name: 'ChatError',
+      code: 'bad_request',
+      message: new RegExp(`^${Object.keys(wrong)[0]} `),
+    });
   }
   await assert.rejects(connect(), { code: 'bad_request' });
   assert.throws(indexedDbStore, { code: 'storage', message: /memoryStore/ });
@@ -33,25 +49,41 @@ test('the status has the reason why there is no token', async (context) => {
 
 test('what would close the connection is refused', async (context) => {
   const client = await open(context);
-  for (const topic of ['', 'chat/#', 'chat/+/x', '$chats/', 'a\0', undefined]) assert.throws(() => client.chat(topic), { code: 'bad_request' });
+  for (const topic of ['', 'chat/#', 'chat/+/x', '$chats/', 'a\0', undefined])
+    assert.throws(() => client.chat(topic), { code: 'bad_request' });
   const chat = client.chat('chat/1');
-  const wrong = [{ properties: { 'magpie-id': '1' } }, { properties: { a: 'x'.repeat(70_000) } }, { properties: { a: 1 } }, { properties: 'ab' }, { expiresIn: 0.5 }];
+  const wrong = [
+    { properties: { 'magpie-id': '1' } },
+    { properties: { a: 'x'.repeat(70_000) } },
+    { properties: { a: 1 } },
+    { properties: 'ab' },
+    { expiresIn: 0.5 },
+  ];
   wrong.push({ mentions: 'ben' }, { mentions: ['a\0'] }, { mentions: Array(51).fill('ben') });
-  for (const options of wrong) await assert.rejects(chat.send('hi', options), { code: 'bad_request' });
-  for (const sent of [chat.delete(undefined), chat.react('👍', '0'.repeat(20))]) await assert.rejects(sent, { code: 'bad_request', message: /not a message id/ });
+  for (const options of wrong)
+    await assert.rejects(chat.send('hi', options), { code: 'bad_request' });
+  for (const sent of [chat.delete(undefined), chat.react('👍', '0'.repeat(20))])
+    await assert.rejects(sent, { code: 'bad_request', message: /not a message id/ });
   assert.deepEqual(texts(client), []);
 });
 
 test('clearing an unknown chat fails', async (context) => {
   const client = await open(context);
-  assert.throws(() => client.chat('chat/1').clear(), { code: 'bad_request', message: /cannot clear chat\/1/ });
+  assert.throws(() => client.chat('chat/1').clear(), {
+    code: 'bad_request',
+    message: /cannot clear chat\/1/,
+  });
 });
 
 test('a tab adopts the outbox of a closed tab, in order, and not that of an open tab or of another user', async (context) => {
   const store = memoryStore();
   const first = await open(context, { store });
   const sent = await Promise.all(['a', 'b'].map((text) => first.chat('chat/1').send(text)));
-  const [second, third, ben] = [await open(context, { store }), await open(context, { store }), await open(context, { store, user: 'ben' })];
+  const [second, third, ben] = [
+    await open(context, { store }),
+    await open(context, { store }),
+    await open(context, { store, user: 'ben' }),
+  ];
   assert.deepEqual([first, second, third].map(texts), [['a', 'b'], [], []]);
   assert.deepEqual([await second.countUnsent(), await ben.countUnsent()], [2, 0]);
   await first.close();
@@ -122,20 +154,72 @@ test("a client and its chats work inside Vue's ref", async (context) => {
 });
 
 test('a copy is bounded, and reactions do not displace its messages before that bound', () => {
-  const copy = Copy.of('ann', { topic: 'chat/1', joined: '0', latest: null, read: '0', unread: 0, more: false, newest: null, newest_edit: null, upto: '0' }, 0);
+  const copy = Copy.of(
+    'ann',
+    {
+      topic: 'chat/1',
+      joined: '0',
+      latest: null,
+      read: '0',
+      unread: 0,
+      more: false,
+      newest: null,
+      newest_edit: null,
+      upto: '0',
+    },
+    0,
+  );
   let last = 0;
   const receive = (count, properties) => {
-    for (const end = last + count; last < end; ) copy.takeLive({ id: String(++last).padStart(6, '0'), time: last, sender: 'ben', text: 'x', properties });
+    for (const end = last + count; last < end;)
+      copy.takeLive({
+        id: String(++last).padStart(6, '0'),
+        time: last,
+        sender: 'ben',
+        text: 'x',
+        properties,
+      });
   };
   receive(150, {});
   receive(1900, { 'magpie-quiet': '1' });
-  assert.deepEqual([copy.entries.length, copy.entries[0].id, copy.hasOlder], [2000, '000051', true]);
+  assert.deepEqual(
+    [copy.entries.length, copy.entries[0].id, copy.hasOlder],
+    [2000, '000051', true],
+  );
   receive(200, { 'magpie-quiet': '1' });
-  assert.deepEqual([copy.stored.range.entries.length, copy.entries.map((entry) => entry.id), copy.nextRequest], [2000, ['000150'], undefined]);
+  assert.deepEqual(
+    [copy.stored.range.entries.length, copy.entries.map((entry) => entry.id), copy.nextRequest],
+    [2000, ['000150'], undefined],
+  );
 });
 
 test('own messages do not displace the unread ones that a row counts', () => {
-  const copy = Copy.of('ann', { topic: 'chat/1', joined: '0', latest: null, read: '0', unread: 0, more: false, newest: null, newest_edit: null, upto: '0' }, 0);
-  for (let id = 100; id < 400; id++) copy.takeLive({ id: String(id), time: id, sender: id % 2 ? 'ben' : 'ann', text: 'x', mentions: ['ann'], properties: {} });
-  assert.deepEqual([copy.summary.unread, copy.summary.mentions, copy.nextRequest], [99, 99, undefined]);
+  const copy = Copy.of(
+    'ann',
+    {
+      topic: 'chat/1',
+      joined: '0',
+      latest: null,
+      read: '0',
+      unread: 0,
+      more: false,
+      newest: null,
+      newest_edit: null,
+      upto: '0',
+    },
+    0,
+  );
+  for (let id = 100; id < 400; id++)
+    copy.takeLive({
+      id: String(id),
+      time: id,
+      sender: id % 2 ? 'ben' : 'ann',
+      text: 'x',
+      mentions: ['ann'],
+      properties: {},
+    });
+  assert.deepEqual(
+    [copy.summary.unread, copy.summary.mentions, copy.nextRequest],
+    [99, 99, undefined],
+  );
 });

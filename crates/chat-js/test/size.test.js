@@ -5,8 +5,18 @@ import { gzipSync } from 'node:zlib';
 import { build } from 'esbuild';
 
 async function sizeOf(...modules) {
-  const stdin = { contents: modules.map((name) => `export * from './${name}.js';`).join(''), resolveDir: fileURLToPath(new URL('../dist', import.meta.url)) };
-  const { outputFiles } = await build({ stdin, bundle: true, minify: true, format: 'esm', external: ['mqtt'], write: false });
+  const stdin = {
+    contents: modules.map((name) => `export * from './${name}.js';`).join(''),
+    resolveDir: fileURLToPath(new URL('../dist', import.meta.url)),
+  };
+  const { outputFiles } = await build({
+    stdin,
+    bundle: true,
+    minify: true,
+    format: 'esm',
+    external: ['mqtt'],
+    write: false,
+  });
   return gzipSync(outputFiles[0].contents).length;
 }
 

@@ -22,7 +22,12 @@ const newFile = () => join(mkdtempSync(join(home, 'file-')), 'chat.db');
 for (const [name, create] of Object.entries(STORES)) {
   test(`${name}: a prefix selects exactly its records, with their values unchanged`, async () => {
     const store = create(home);
-    const records = { 'a_%/': null, 'a_%/한글': { text: '안녕\0\ud800"\\', list: [1.5, true] }, 'a_%/😀': '007', 'a_%/\'"\u{10ffff}': 0 };
+    const records = {
+      'a_%/': null,
+      'a_%/한글': { text: '안녕\0\ud800"\\', list: [1.5, true] },
+      'a_%/😀': '007',
+      'a_%/\'"\u{10ffff}': 0,
+    };
     await save(store, { ...records, 'a_%': 1, 'a_%0': 1, 'A_%/': 1, 'abc/': 1 });
     assert.deepEqual(await load(store, 'a_%/'), records);
     assert.deepEqual(await load(create(home)), {});
@@ -30,7 +35,13 @@ for (const [name, create] of Object.entries(STORES)) {
 
   test(`${name}: calls take effect in their order, and undefined deletes`, async () => {
     const store = create(home);
-    const saves = [{ a: 1, b: 1 }, { a: 2, c: 2 }, { a: undefined }, { a: 4, b: undefined, d: undefined }, {}].map((records) => save(store, records));
+    const saves = [
+      { a: 1, b: 1 },
+      { a: 2, c: 2 },
+      { a: undefined },
+      { a: 4, b: undefined, d: undefined },
+      {},
+    ].map((records) => save(store, records));
     assert.deepEqual(await load(store), { a: 4, c: 2 });
     await Promise.all(saves);
   });
@@ -64,7 +75,8 @@ for (const [name, create] of Object.entries(STORES)) {
 }
 
 test('SQLite: a file name or a promise is not a database', () => {
-  for (const wrong of [undefined, 'chat.db', Promise.resolve()]) assert.throws(() => sqliteStore(wrong), { code: 'bad_request' });
+  for (const wrong of [undefined, 'chat.db', Promise.resolve()])
+    assert.throws(() => sqliteStore(wrong), { code: 'bad_request' });
 });
 
 test('SQLite: a second connection is refused until the first has closed', async () => {
@@ -85,7 +97,10 @@ test('SQLite: a save to a full database changes nothing, and the next one works'
   database.exec('PRAGMA max_page_count = 10');
   const store = sqliteStore(database);
   await save(store, { a: 1 });
-  await assert.rejects(save(store, { a: undefined, b: 2, c: 'x'.repeat(100_000) }), { code: 'storage', message: /full/ });
+  await assert.rejects(save(store, { a: undefined, b: 2, c: 'x'.repeat(100_000) }), {
+    code: 'storage',
+    message: /full/,
+  });
   await save(store, { d: 4 });
   assert.deepEqual(await load(store), { a: 1, d: 4 });
 });
@@ -95,13 +110,21 @@ test('SQLite: deleted, replaced and cleared text leaves the file and its journal
   const store = sqliteStore(openDatabase(file));
   const marks = (text) => [...new Set(text.match(/<text \d+>/g))].sort();
   const files = () => readdirSync(dirname(file)).filter((name) => !name.endsWith('.lock'));
-  const onDisk = () => marks(files().map((name) => readFileSync(join(dirname(file), name), 'latin1')).join());
+  const onDisk = () =>
+    marks(
+      files()
+        .map((name) => readFileSync(join(dirname(file), name), 'latin1'))
+        .join(),
+    );
   // Records of many sizes make SQLite move them between pages.
   let seed = 1;
   const random = (bound) => (seed = (seed * 48_271) % 2_147_483_647) % bound;
   for (let round = 0; round < 100; round++) {
-    const text = (index) => (random(3) ? `<text ${round}${index}>`.repeat(2 + random(random(20) ? 40 : 1000)) : undefined);
-    await store.save(new Map(Array.from({ length: 10 }, (_, index) => [`key${random(300)}`, text(index)])));
+    const text = (index) =>
+      random(3) ? `<text ${round}${index}>`.repeat(2 + random(random(20) ? 40 : 1000)) : undefined;
+    await store.save(
+      new Map(Array.from({ length: 10 }, (_, index) => [`key${random(300)}`, text(index)])),
+    );
     assert.deepEqual(onDisk(), marks(JSON.stringify(await load(store))));
   }
   await store.clear();
@@ -120,7 +143,10 @@ test('SQLite: a process locks its file, and its confirmed saves survive a kill',
       console.log(String(count));
     }
     process.stdin.resume();`;
-  const child = spawn(process.execPath, ['--input-type=module', '--eval', writer, file], { cwd: new URL('.', import.meta.url), stdio: ['pipe', 'pipe', 'inherit'] });
+  const child = spawn(process.execPath, ['--input-type=module', '--eval', writer, file], {
+    cwd: new URL('.', import.meta.url),
+    stdio: ['pipe', 'pipe', 'inherit'],
+  });
   context.after(() => child.kill());
   const exited = once(child, 'exit');
   const store = sqliteStore(openDatabase(file));

@@ -24,12 +24,20 @@ export function openDatabase(file) {
   if (process.env.SQLITE) return new (driver.DatabaseSync ?? driver)(file, { timeout: 0 });
   const database = new driver.Database(file);
   let calls = 0;
-  const later = (method) => async (...parameters) => {
-    // A call can overtake an earlier one, as in Expo's thread pool.
-    for (let turns = calls++ % 3; turns >= 0; turns--) await nextTurn();
-    return database[method](...parameters);
+  const later =
+    (method) =>
+    async (...parameters) => {
+      // A call can overtake an earlier one, as in Expo's thread pool.
+      for (let turns = calls++ % 3; turns >= 0; turns--) await nextTurn();
+      return database[method](...parameters);
+    };
+  return {
+    execAsync: later('exec'),
+    runAsync: later('run'),
+    getAllAsync: later('all'),
+    exec: (sql) => database.exec(sql),
+    close: () => database.close(),
   };
-  return { execAsync: later('exec'), runAsync: later('run'), getAllAsync: later('all'), exec: (sql) => database.exec(sql), close: () => database.close() };
 }
 
 // Node 20 has no Web Locks. This suffices for a holder that keeps its lock until the signal is aborted.

@@ -12,7 +12,13 @@ import { hasMessageId } from './rig.js';
 let isCheckDown = false;
 const checker = createServer(async (request, response) => {
   const { payload } = await json(request);
-  response.writeHead(isCheckDown ? 503 : 200).end(JSON.stringify(payload === 'darn' ? { result: 'deny', reason: 'be polite' } : { result: 'allow' }));
+  response
+    .writeHead(isCheckDown ? 503 : 200)
+    .end(
+      JSON.stringify(
+        payload === 'darn' ? { result: 'deny', reason: 'be polite' } : { result: 'allow' },
+      ),
+    );
 });
 
 after(() => checker.close());
@@ -24,13 +30,21 @@ useNode(async () => {
 
 test('a message that is too large or denied keeps its text across a reload, and delays no other', async () => {
   const [device, chat] = await member('refused', 'chat/checked');
-  const sent = await Promise.all(['가'.repeat(30_000), 'darn', 'hello'].map((text) => chat.send(text)));
+  const sent = await Promise.all(
+    ['가'.repeat(30_000), 'darn', 'hello'].map((text) => chat.send(text)),
+  );
   await assert.rejects(sent[0].published, { code: 'too_large' });
   await assert.rejects(sent[1].published, { code: 'not_authorized', message: 'be polite' });
   await sent[2].published;
   await becomes(() => chat.outbox.get().length, 2);
   await device.reload();
-  await becomes(() => device.client.outbox.get().map(({ text, error }) => [text.length, error.code]), [[30_000, 'too_large'], [4, 'not_authorized']]);
+  await becomes(
+    () => device.client.outbox.get().map(({ text, error }) => [text.length, error.code]),
+    [
+      [30_000, 'too_large'],
+      [4, 'not_authorized'],
+    ],
+  );
   assert.equal(device.packets.filter((packet) => packet.cmd === 'disconnect').length, 0);
 });
 
@@ -39,8 +53,13 @@ test('a message waits while its check is down, and other chats do not', async ()
   const [device, chat] = await member('patient', 'chat/checked');
   isCheckDown = true;
   const waiting = await chat.send('later');
-  await (await device.client.chat('chat/free').send('now')).published;
-  assert.deepEqual(chat.outbox.get().map(({ text, error }) => [text, error]), [['later', undefined]]);
+  await (
+    await device.client.chat('chat/free').send('now')
+  ).published;
+  assert.deepEqual(
+    chat.outbox.get().map(({ text, error }) => [text, error]),
+    [['later', undefined]],
+  );
   isCheckDown = false;
   assert.equal(await waiting.published, (await cluster.history('chat/checked')).at(-1).id);
 });
@@ -50,14 +69,23 @@ test('the largest message is sent, and pages of such messages are read', async (
   // The fixed header, the topic, the packet id, and the properties with the key.
   const largest = 65_536 - 4 - (2 + chat.topic.length) - 2 - (1 + 5 + 10 + 16);
   for (const letter of 'abc') await (await chat.send(letter.repeat(largest))).published;
-  await assert.rejects((await chat.send('x'.repeat(largest + 1))).published, { code: 'too_large', message: /has 65537 bytes/ });
+  await assert.rejects((await chat.send('x'.repeat(largest + 1))).published, {
+    code: 'too_large',
+    message: /has 65537 bytes/,
+  });
   const [, fresh] = await member(device.user);
   await fresh.loadOlder();
-  assert.deepEqual(texts(fresh.messages).map((text) => [text[0], text.length]), [...'abc'].map((letter) => [letter, largest]));
+  assert.deepEqual(
+    texts(fresh.messages).map((text) => [text[0], text.length]),
+    [...'abc'].map((letter) => [letter, largest]),
+  );
 });
 
 test('after a lost PUBACK and a forgotten key, a message is neither published again nor brought back', async () => {
-  for (const [user, isDeleted] of [['tunnel', false], ['regret', true]]) {
+  for (const [user, isDeleted] of [
+    ['tunnel', false],
+    ['regret', true],
+  ]) {
     const [device, chat] = await member(user);
     device.cutAt = (packet) => (device.isOffline = hasMessageId(packet));
     const { key } = await chat.send('once');
@@ -66,11 +94,26 @@ test('after a lost PUBACK and a forgotten key, a message is neither published ag
     const [{ id }] = await cluster.history(chat.topic);
     if (isDeleted) await cluster.call('POST', '/publish', { topic: chat.topic, deletes: id });
     // The broker knows no key of another client id, as if that had expired.
-    const [[name, item]] = [...(await device.store.load(''))].filter(([name]) => name.endsWith(key));
-    await device.store.save(new Map([[name, { ...item, attempt: { ...item.attempt, clientId: 'forgotten', time: Date.now() - 25 * 60_000 } }]]));
+    const [[name, item]] = [...(await device.store.load(''))].filter(([name]) =>
+      name.endsWith(key),
+    );
+    await device.store.save(
+      new Map([
+        [
+          name,
+          {
+            ...item,
+            attempt: { ...item.attempt, clientId: 'forgotten', time: Date.now() - 25 * 60_000 },
+          },
+        ],
+      ]),
+    );
     await device.reload();
     await device.online();
-    await becomes(() => device.client.outbox.get().map(({ text, error }) => [text, error?.code]), isDeleted ? [['once', 'unknown_outcome']] : []);
+    await becomes(
+      () => device.client.outbox.get().map(({ text, error }) => [text, error?.code]),
+      isDeleted ? [['once', 'unknown_outcome']] : [],
+    );
     assert.deepEqual(await payloads(chat.topic), [isDeleted ? '' : 'once']);
     device.client.retry(key);
     await becomes(() => payloads(chat.topic), isDeleted ? ['', 'once'] : ['once']);
@@ -80,7 +123,9 @@ test('after a lost PUBACK and a forgotten key, a message is neither published ag
 test('a chat opens with its messages behind many reactions, also offline, and scrolls back to the first', async () => {
   await publish('chat/popular', numbers(130));
   const { id } = (await cluster.history('chat/popular')).at(-1);
-  await publish('chat/popular', Array(300).fill('👍'), { user_properties: { 'reacts-to': id, 'magpie-quiet': '1' } });
+  await publish('chat/popular', Array(300).fill('👍'), {
+    user_properties: { 'reacts-to': id, 'magpie-quiet': '1' },
+  });
   const [device, chat] = await member('fan', 'chat/popular');
   chat.messages.subscribe(() => {});
   await becomes(() => texts(chat.messages).slice(-50), numbers(130).slice(-50));
@@ -98,21 +143,34 @@ test('a device that has missed much begins again with the newest page', async ()
   await publish(chat.topic, numbers(900));
   chat.messages.subscribe(() => {});
   await device.online();
-  await becomes(() => [texts(chat.messages).slice(-50), chat.status.get().isLoading], [numbers(900).slice(-50), false]);
-  assert.deepEqual([device.client.chats.get()[0].unread, device.client.chats.get()[0].more], [99, true]);
+  await becomes(
+    () => [texts(chat.messages).slice(-50), chat.status.get().isLoading],
+    [numbers(900).slice(-50), false],
+  );
+  assert.deepEqual(
+    [device.client.chats.get()[0].unread, device.client.chats.get()[0].more],
+    [99, true],
+  );
   assert.ok(texts(chat.messages).length < 200);
 });
 
 test('200 chats are marked as read offline, and then cost little', async (context) => {
   const topics = numbers(200).map((number) => `chat/many${number}`);
   await cluster.join(topics, ['busy']);
-  await cluster.call('POST', '/publish', { messages: topics.map((topic) => ({ topic, payload: 'hello' })) });
+  await cluster.call('POST', '/publish', {
+    messages: topics.map((topic) => ({ topic, payload: 'hello' })),
+  });
   const [device] = await member('busy', topics[0]);
   await device.offline();
   for (const topic of topics) device.client.chat(topic).markRead();
   await device.reload();
   await device.online();
-  await becomes(async () => (await cluster.call('GET', '/users/busy/chats')).chats.filter((row) => row.unread === 0).length, 200);
+  await becomes(
+    async () =>
+      (await cluster.call('GET', '/users/busy/chats')).chats.filter((row) => row.unread === 0)
+        .length,
+    200,
+  );
   for (let round = 0; round < 2; round++) {
     await device.offline();
     device.packets.length = 0;
@@ -139,9 +197,15 @@ test('watchers see receipts, presence, typing and members, until they unsubscrib
   await cluster.leave(chat.topic, 'other');
   await becomes(seen, undefined);
   unsubscribe();
-  await becomes(() => device.packets.some(({ payload }) => String(payload).includes('"watch":false')), true);
+  await becomes(
+    () => device.packets.some(({ payload }) => String(payload).includes('"watch":false')),
+    true,
+  );
   await cluster.leave(chat.topic, 'watcher');
-  await becomes(() => [chat.status.get().isMember, texts(chat.messages), device.client.chats.get()], [false, [], []]);
+  await becomes(
+    () => [chat.status.get().isMember, texts(chat.messages), device.client.chats.get()],
+    [false, [], []],
+  );
 });
 
 test('a message disappears from the page and the store, also offline', async () => {
@@ -150,7 +214,13 @@ test('a message disappears from the page and the store, also offline', async () 
   await chat.send('goes', { expiresIn: 4 });
   await becomes(() => texts(chat.messages), ['stays', 'goes']);
   await device.offline();
-  await becomes(async () => [texts(chat.messages), JSON.stringify([...(await device.store.load(''))]).includes('goes')], [['stays'], false]);
+  await becomes(
+    async () => [
+      texts(chat.messages),
+      JSON.stringify([...(await device.store.load(''))]).includes('goes'),
+    ],
+    [['stays'], false],
+  );
 });
 
 test('a cache is dropped at its maximum age', async () => {
@@ -158,7 +228,10 @@ test('a cache is dropped at its maximum age', async () => {
   await chat.send('old');
   await becomes(() => texts(chat.messages), ['old']);
   await device.offline();
-  await becomes(async () => [device.client.chats.get(), (await device.store.load('')).size], [[], 0]);
+  await becomes(
+    async () => [device.client.chats.get(), (await device.store.load('')).size],
+    [[], 0],
+  );
   await device.online();
   assert.deepEqual(texts(chat.messages), ['old']);
 });
@@ -166,8 +239,12 @@ test('a cache is dropped at its maximum age', async () => {
 test('a store that has lost records while a client was running is not trusted', async () => {
   await cluster.join('chat/other', ['wiped']);
   const [device, chat] = await member('wiped');
-  await device.store.save(new Map([...(await device.store.load('')).keys()].map((key) => [key, undefined])));
-  await (await chat.send('afterwards')).published;
+  await device.store.save(
+    new Map([...(await device.store.load('')).keys()].map((key) => [key, undefined])),
+  );
+  await (
+    await chat.send('afterwards')
+  ).published;
   await becomes(() => texts(chat.messages), ['afterwards']);
   await device.reload();
   await device.online();

@@ -16,12 +16,20 @@ test('a window opens at the first unread message, never shows a replaced text, a
   await cluster.join('chat/behind', ['behind']);
   await publish('chat/behind', numbers(400).slice(100));
   const [ids, expected, seen] = [await idsOf('chat/behind'), numbers(400), new Set()];
-  const edit = (index) => publish('chat/behind', [(expected[index] = `edit ${index}`)], { edits: ids[index] });
+  const edit = (index) =>
+    publish('chat/behind', [(expected[index] = `edit ${index}`)], { edits: ids[index] });
   for (const index of [3, 99, 101, 250]) await edit(index);
   const [device, chat] = await member('behind');
   const window = windowAt(chat, 'unread');
   window.messages.subscribe((messages) => messages.forEach(({ text }) => seen.add(text)));
-  await becomes(() => window.status.get(), { isReady: true, isLoading: false, hasOlder: true, hasNewer: true, target: ids[100], error: undefined });
+  await becomes(() => window.status.get(), {
+    isReady: true,
+    isLoading: false,
+    hasOlder: true,
+    hasNewer: true,
+    target: ids[100],
+    error: undefined,
+  });
   await edit(102);
   await becomes(() => texts(window.messages), expected.slice(75, 150));
 
@@ -35,9 +43,15 @@ test('a window opens at the first unread message, never shows a replaced text, a
   while (window.status.get().hasNewer) await window.loadNewer();
   await publish(chat.topic, ['live']);
   await becomes(() => texts(window.messages), [...expected, ...numbers(300), 'live']);
-  assert.deepEqual([...seen].slice(0, 400).filter((text) => ['3', '99', '101', '250'].includes(text)), []);
+  assert.deepEqual(
+    [...seen].slice(0, 400).filter((text) => ['3', '99', '101', '250'].includes(text)),
+    [],
+  );
   await cluster.leave(chat.topic, 'behind');
-  await becomes(() => [texts(window.messages), window.status.get().error?.code], [[], 'not_authorized']);
+  await becomes(
+    () => [texts(window.messages), window.status.get().error?.code],
+    [[], 'not_authorized'],
+  );
 });
 
 test('a window keeps 1,000 messages without a hole', async () => {
@@ -71,7 +85,9 @@ test('a listener gets each new message once, also after an absence and in a new 
   const received = { 'chat/bot': [], 'chat/joined': [], 'no-history': [] };
   const stop = onMessage(device.client, ({ text }, { topic }) => received[topic].push(text));
   await device.online();
-  await (await device.client.chat('chat/bot').send('own')).published;
+  await (
+    await device.client.chat('chat/bot').send('own')
+  ).published;
   await publish('chat/bot', ['live']);
   await device.offline();
   await publish('chat/bot', numbers(450));
@@ -79,7 +95,11 @@ test('a listener gets each new message once, also after an absence and in a new 
   await publish('chat/joined', numbers(2));
   await device.online();
   await publish('no-history', numbers(2));
-  await becomes(() => received, { 'chat/bot': ['live', ...numbers(450)], 'chat/joined': numbers(2), 'no-history': numbers(2) });
+  await becomes(() => received, {
+    'chat/bot': ['live', ...numbers(450)],
+    'chat/joined': numbers(2),
+    'no-history': numbers(2),
+  });
   stop();
   await publish('chat/joined', ['unheard']);
   await becomes(() => device.client.chats.get()[0].newest?.text, 'unheard');
@@ -87,7 +107,14 @@ test('a listener gets each new message once, also after an absence and in a new 
 });
 
 test('bytes arrive unchanged from a stored outbox, live and in a page', async () => {
-  const payloads = [[0xff, 0, 1], [0xef, 0xbb, 0xbf, 0x41], [0xef, 0xbf, 0xbd], [0xf0, 0x90, 0x80], [0xef, 0xbf], []].map((bytes) => Uint8Array.from(bytes));
+  const payloads = [
+    [0xff, 0, 1],
+    [0xef, 0xbb, 0xbf, 0x41],
+    [0xef, 0xbf, 0xbd],
+    [0xf0, 0x90, 0x80],
+    [0xef, 0xbf],
+    [],
+  ].map((bytes) => Uint8Array.from(bytes));
   const [device, chat] = await member('binary');
   await device.offline();
   for (const bytes of payloads) await chat.send(bytes);
@@ -101,13 +128,22 @@ test('bytes arrive unchanged from a stored outbox, live and in a page', async ()
 
 test('an event reaches listeners and windows, and is neither a message nor unread', async () => {
   await publish('chat/poll', ['Lunch?', 'later']);
-  const [[target], [device, chat], [, ofVoter]] = [await idsOf('chat/poll'), await member('poll'), await member('voter', 'chat/poll')];
+  const [[target], [device, chat], [, ofVoter]] = [
+    await idsOf('chat/poll'),
+    await member('poll'),
+    await member('voter', 'chat/poll'),
+  ];
   const [received, [before]] = [[], chat.messages.get()];
   onEvent(device.client, (event) => received.push(event));
-  await (await sendEvent(ofVoter, 'vote', 'yes', { target })).published;
+  await (
+    await sendEvent(ofVoter, 'vote', 'yes', { target })
+  ).published;
   const { events } = windowAt(chat, target);
   events.subscribe(() => {});
-  const all = () => [received, eventsOf(chat).get(), events.get()].flat().map((event) => [event.type, event.text, event.sender, event.target]);
+  const all = () =>
+    [received, eventsOf(chat).get(), events.get()]
+      .flat()
+      .map((event) => [event.type, event.text, event.sender, event.target]);
   await becomes(all, Array(3).fill(['vote', 'yes', 'voter', target]));
   assert.deepEqual([texts(chat.messages), device.client.chats.get()[0].unread], [['later'], 0]);
   await publish(chat.topic, ['next']);
@@ -117,15 +153,29 @@ test('an event reaches listeners and windows, and is neither a message nor unrea
 
 test("clearing shows at once offline, and then reaches only the user's devices", async () => {
   await publish('chat/tidy', ['embarrassing']);
-  const [[phone, chat], [tablet, onTablet], [, ofOther]] = [await member('tidy'), await member('tidy'), await member('witness', 'chat/tidy')];
+  const [[phone, chat], [tablet, onTablet], [, ofOther]] = [
+    await member('tidy'),
+    await member('tidy'),
+    await member('witness', 'chat/tidy'),
+  ];
   await phone.offline();
   chat.clear();
   assert.deepEqual([texts(chat.messages), phone.client.chats.get()[0].newest], [[], undefined]);
-  await becomes(async () => JSON.stringify([...(await phone.store.load(''))]).includes('embarrassing'), false);
+  await becomes(
+    async () => JSON.stringify([...(await phone.store.load(''))]).includes('embarrassing'),
+    false,
+  );
   await publish(chat.topic, ['unseen']);
   await phone.online();
-  await becomes(() => [chat, onTablet, ofOther].map(({ messages }) => texts(messages)), [['unseen'], ['unseen'], ['embarrassing', 'unseen']]);
-  for (const { store } of [phone, tablet]) await becomes(async () => JSON.stringify([...(await store.load(''))]).includes('embarrassing'), false);
+  await becomes(
+    () => [chat, onTablet, ofOther].map(({ messages }) => texts(messages)),
+    [['unseen'], ['unseen'], ['embarrassing', 'unseen']],
+  );
+  for (const { store } of [phone, tablet])
+    await becomes(
+      async () => JSON.stringify([...(await store.load(''))]).includes('embarrassing'),
+      false,
+    );
 });
 
 test('an edit of a message that another device has cleared leaves the outbox', async () => {
@@ -137,12 +187,19 @@ test('an edit of a message that another device has cleared leaves the outbox', a
   const { published } = await chat.edit(id, 'typo');
   await phone.online();
   await published;
-  await becomes(() => [chat.outbox.get(), texts(chat.messages), texts(onTablet.messages)], [[], [], []]);
+  await becomes(
+    () => [chat.outbox.get(), texts(chat.messages), texts(onTablet.messages)],
+    [[], [], []],
+  );
 });
 
 test('a listener continues after a close during its catch-up, also without the cache', async () => {
   const [[device, chat], received] = [await member('restarted'), []];
-  const listen = () => onMessage(device.client, ({ text }) => received.push(text) % 100 === 0 && device.client.close());
+  const listen = () =>
+    onMessage(
+      device.client,
+      ({ text }) => received.push(text) % 100 === 0 && device.client.close(),
+    );
   listen();
   await device.client.close();
   await publish(chat.topic, numbers(300));
@@ -151,7 +208,15 @@ test('a listener continues after a close during its catch-up, also without the c
     listen();
     await becomes(() => received, numbers(count));
     await device.client.close();
-    if (count === 200) await device.store.save(new Map([...(await device.store.load('1/restarted/cache/')).keys()].map((key) => [key, undefined])));
+    if (count === 200)
+      await device.store.save(
+        new Map(
+          [...(await device.store.load('1/restarted/cache/')).keys()].map((key) => [
+            key,
+            undefined,
+          ]),
+        ),
+      );
   }
 });
 
@@ -175,7 +240,10 @@ test('a mention that expires leaves the row of a closed chat', async () => {
   await publish('chat/called', ['hurry'], { mentions: ['called'], expiry_s: 3 });
   await publish('chat/called', ['stays']);
   const [device] = await member('called');
-  await becomes(() => device.client.chats.get().map(({ unread, mentions }) => [unread, mentions]), [[1, 0]]);
+  await becomes(
+    () => device.client.chats.get().map(({ unread, mentions }) => [unread, mentions]),
+    [[1, 0]],
+  );
 });
 
 test('the time in the socket of a frozen device does not prolong a message', async (context) => {
@@ -194,9 +262,19 @@ test('the time in the socket of a frozen device does not prolong a message', asy
 test('a logout empties every state, also offline', async () => {
   const [device, chat] = await member('leaver', 'chat/secret');
   const target = await (await chat.send('secret')).published;
-  await (await sendEvent(chat, 'vote', 'secret', { target })).published;
+  await (
+    await sendEvent(chat, 'vote', 'secret', { target })
+  ).published;
   const { client } = device;
-  const states = [client.chats, client.outbox, chat.messages, chat.outbox, chat.members, eventsOf(chat), windowAt(chat, target).messages];
+  const states = [
+    client.chats,
+    client.outbox,
+    chat.messages,
+    chat.outbox,
+    chat.members,
+    eventsOf(chat),
+    windowAt(chat, target).messages,
+  ];
   const lengths = [];
   states.forEach((state, index) => state.subscribe(({ length }) => (lengths[index] = length)));
   await becomes(() => lengths, [1, 0, 1, 0, 1, 1, 1]);

@@ -2,7 +2,17 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { becomes, cluster, member, numbers, payloads, publish, rowOf, texts, useNode } from './node.js';
+import {
+  becomes,
+  cluster,
+  member,
+  numbers,
+  payloads,
+  publish,
+  rowOf,
+  texts,
+  useNode,
+} from './node.js';
 import { importRelease, lacksRelease } from './released.js';
 import { hasMessageId } from './rig.js';
 
@@ -19,7 +29,10 @@ test("an idle tab sends a killed tab's message and marker", async () => {
   await chat.send('stranded');
   assert.equal(await idle.client.countUnsent(), 1);
   other.kill();
-  await becomes(async () => [await payloads(chat.topic), (await rowOf('tabs')).muted_until_ms], [['hello', 'stranded'], 4e12]);
+  await becomes(
+    async () => [await payloads(chat.topic), (await rowOf('tabs')).muted_until_ms],
+    [['hello', 'stranded'], 4e12],
+  );
   assert.equal(count(idle, 'connect'), 1);
 });
 
@@ -29,7 +42,10 @@ test('an open chat keeps its messages while it catches up, or replaces them at o
   let lengths = [];
   chat.messages.subscribe((messages) => lengths.push(messages.length));
   await becomes(() => texts(chat.messages), numbers(50));
-  for (const [from, to] of [[50, 430], [430, 1430]]) {
+  for (const [from, to] of [
+    [50, 430],
+    [430, 1430],
+  ]) {
     await device.offline();
     lengths = [];
     await publish(chat.topic, numbers(to).slice(from));
@@ -41,7 +57,9 @@ test('an open chat keeps its messages while it catches up, or replaces them at o
 });
 
 test('reconnect replaces a dead socket, and keeps a working one', async () => {
-  const [[dead, chat], [alive]] = await Promise.all(['dead', 'alive'].map((user) => member(user, undefined, { mqtt: { keepalive: 3600 } })));
+  const [[dead, chat], [alive]] = await Promise.all(
+    ['dead', 'alive'].map((user) => member(user, undefined, { mqtt: { keepalive: 3600 } })),
+  );
   dead.silence();
   await publish(chat.topic, ['missed']);
   for (const { client } of [alive, dead]) client.reconnect();
@@ -76,7 +94,10 @@ test('a cold start marks a pushed message as read, and mutes a chat that it does
   device.client.chat('chat/unknown').mute(4e12);
   await device.reload();
   await device.online();
-  await becomes(async () => [(await rowOf('cold')).read, (await rowOf('cold', 'chat/unknown')).muted_until_ms], [id, 4e12]);
+  await becomes(
+    async () => [(await rowOf('cold')).read, (await rowOf('cold', 'chat/unknown')).muted_until_ms],
+    [id, 4e12],
+  );
 });
 
 test('a marker that the broker refuses hides no later message', async () => {
@@ -97,12 +118,17 @@ test("another user's token neither publishes nor fills the cache", async () => {
   assert.deepEqual(device.client.chats.get(), []);
   user = 'ann';
   await published;
-  assert.deepEqual((await cluster.history('chat/both')).map(({ sender }) => sender), ['ann']);
+  assert.deepEqual(
+    (await cluster.history('chat/both')).map(({ sender }) => sender),
+    ['ann'],
+  );
 });
 
 test("a token's expiry is no refusal", async () => {
   const [lifetimes, errors] = [[4, 3600], new Set()];
-  const [device] = await member('expiring', undefined, { getToken: () => cluster.token('expiring', lifetimes.shift()) });
+  const [device] = await member('expiring', undefined, {
+    getToken: () => cluster.token('expiring', lifetimes.shift()),
+  });
   device.client.status.subscribe(({ error }) => error && errors.add(error.code));
   await becomes(() => [lifetimes, device.client.status.get().state], [[], 'online']);
   assert.deepEqual([...errors], ['offline']);
@@ -131,35 +157,53 @@ test('a pause sends the outbox and disconnects, and a reconnect during it wins',
   assert.equal(device.client.status.get().state, 'online');
   await chat.send('last');
   await device.client.pause();
-  await becomes(async () => [await payloads(chat.topic), device.sockets.size, device.client.status.get().state], [['first', 'last'], 0, 'paused']);
+  await becomes(
+    async () => [await payloads(chat.topic), device.sockets.size, device.client.status.get().state],
+    [['first', 'last'], 0, 'paused'],
+  );
   await chat.send('later');
   await device.online();
   await becomes(() => texts(chat.messages), ['first', 'last', 'later']);
 });
 
-test('a store of 0.5.0 opens with its outbox, and a tab of 0.5.0 leaves a newer outbox alone', { skip: lacksRelease }, async () => {
-  const { connect } = await importRelease();
-  const [old, chat] = await member('upgraded', undefined, { connect });
-  await publish(chat.topic, ['cached']);
-  await becomes(() => texts(chat.messages), ['cached']);
-  old.cutAt = (packet) => (old.isOffline = hasMessageId(packet));
-  await chat.send('unacknowledged');
-  await becomes(() => old.isOffline, true);
-  await chat.send('unsent');
-  chat.markRead();
-  await old.client.close();
+test(
+  'a store of 0.5.0 opens with its outbox, and a tab of 0.5.0 leaves a newer outbox alone',
+  { skip: lacksRelease },
+  async () => {
+    const { connect } = await importRelease();
+    const [old, chat] = await member('upgraded', undefined, { connect });
+    await publish(chat.topic, ['cached']);
+    await becomes(() => texts(chat.messages), ['cached']);
+    old.cutAt = (packet) => (old.isOffline = hasMessageId(packet));
+    await chat.send('unacknowledged');
+    await becomes(() => old.isOffline, true);
+    await chat.send('unsent');
+    chat.markRead();
+    await old.client.close();
 
-  const device = await cluster.device('upgraded', { store: old.store });
-  assert.deepEqual(texts(device.client.chat(chat.topic).messages), ['cached']);
-  await becomes(async () => [await payloads(chat.topic), (await rowOf('upgraded')).unread], [['cached', 'unacknowledged', 'unsent'], 0]);
+    const device = await cluster.device('upgraded', { store: old.store });
+    assert.deepEqual(texts(device.client.chat(chat.topic).messages), ['cached']);
+    await becomes(
+      async () => [await payloads(chat.topic), (await rowOf('upgraded')).unread],
+      [['cached', 'unacknowledged', 'unsent'], 0],
+    );
 
-  await device.offline();
-  await device.client.chat(chat.topic).send(Uint8Array.of(255));
-  await device.client.close();
-  await old.reload();
-  await old.online();
-  await (await old.client.chat(chat.topic).send('of 0.5.0')).published;
-  await device.reload();
-  await device.online();
-  await becomes(async () => (await cluster.history(chat.topic)).slice(3).map((message) => message.payload ?? message.payload_base64), ['of 0.5.0', '/w==']);
-});
+    await device.offline();
+    await device.client.chat(chat.topic).send(Uint8Array.of(255));
+    await device.client.close();
+    await old.reload();
+    await old.online();
+    await (
+      await old.client.chat(chat.topic).send('of 0.5.0')
+    ).published;
+    await device.reload();
+    await device.online();
+    await becomes(
+      async () =>
+        (await cluster.history(chat.topic))
+          .slice(3)
+          .map((message) => message.payload ?? message.payload_base64),
+      ['of 0.5.0', '/w=='],
+    );
+  },
+);

@@ -22,9 +22,15 @@ export async function member(user, topic = `chat/${user}`, options = {}) {
   return [device, device.client.chat(topic)];
 }
 
-export const publish = (topic, payloads, fields) => cluster.call('POST', '/publish', { messages: payloads.map((payload) => ({ topic, payload, sender: 'zoe', ...fields })) });
+export const publish = (topic, payloads, fields) =>
+  cluster.call('POST', '/publish', {
+    messages: payloads.map((payload) => ({ topic, payload, sender: 'zoe', ...fields })),
+  });
 export const texts = (state) => state.get().map((message) => message.text);
-export const becomes = (read, expected) => eventually(async () => assert.deepEqual(await read(), expected), 20);
+export const becomes = (read, expected) =>
+  eventually(async () => assert.deepEqual(await read(), expected), 20);
 export const numbers = (count) => Array.from({ length: count }, (_, index) => String(index));
-export const payloads = async (topic) => (await cluster.history(topic)).map((message) => message.payload);
-export const rowOf = async (user, topic = `chat/${user}`) => (await cluster.call('GET', `/users/${user}/chats`)).chats.find((row) => row.topic === topic);
+export const payloads = async (topic) =>
+  (await cluster.history(topic)).map((message) => message.payload);
+export const rowOf = async (user, topic = `chat/${user}`) =>
+  (await cluster.call('GET', `/users/${user}/chats`)).chats.find((row) => row.topic === topic);

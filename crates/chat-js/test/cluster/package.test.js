@@ -16,7 +16,9 @@ const run = promisify(execFile);
 
 function runCommands({ home, nodes }) {
   symlinkSync(MAGPIE, join(home, 'magpie'));
-  return run('sh', ['-ec', block('sh')], { env: { PATH: `${home}:${process.env.PATH}`, MAGPIE_HTTP_LISTEN: `127.0.0.1:${nodes[0].http}` } });
+  return run('sh', ['-ec', block('sh')], {
+    env: { PATH: `${home}:${process.env.PATH}`, MAGPIE_HTTP_LISTEN: `127.0.0.1:${nodes[0].http}` },
+  });
 }
 
 test("the packed package runs its README's example, and has its types", async (context) => {
@@ -25,22 +27,47 @@ test("the packed package runs its README's example, and has its types", async (c
   const cwd = join(cluster.home, 'project');
   mkdirSync(cwd);
   writeFileSync(join(cwd, 'package.json'), '{}');
-  const [{ filename }] = JSON.parse((await run('npm', ['pack', '--json', '--ignore-scripts', '--pack-destination', cwd], { cwd: PACKAGE })).stdout);
-  await run('npm', ['install', '--prefix', cwd, '--prefer-offline', '--no-audit', '--no-fund', filename], { cwd });
+  const [{ filename }] = JSON.parse(
+    (
+      await run('npm', ['pack', '--json', '--ignore-scripts', '--pack-destination', cwd], {
+        cwd: PACKAGE,
+      })
+    ).stdout,
+  );
+  await run(
+    'npm',
+    ['install', '--prefix', cwd, '--prefer-offline', '--no-audit', '--no-fund', filename],
+    { cwd },
+  );
 
   assert.ok(block('js').trim().split('\n').length <= 20);
-  writeFileSync(join(cwd, 'chat.mjs'), block('js').replaceAll(/:188\d/g, `:${cluster.nodes[0].mqtt}`));
-  const [ann, ben] = ['ann', 'ben'].map((user) => run(process.execPath, ['chat.mjs', user], { cwd, env: { PASSWORD: 'correct horse' }, timeout: 90_000 }));
+  writeFileSync(
+    join(cwd, 'chat.mjs'),
+    block('js').replaceAll(/:188\d/g, `:${cluster.nodes[0].mqtt}`),
+  );
+  const [ann, ben] = ['ann', 'ben'].map((user) =>
+    run(process.execPath, ['chat.mjs', user], {
+      cwd,
+      env: { PASSWORD: 'correct horse' },
+      timeout: 90_000,
+    }),
+  );
   let shown = '';
   ben.child.stdout.on('data', (text) => (shown += text));
   ann.child.stdin.end('안녕, Ben\n');
   await eventually(() => assert.match(shown, /^ann: 안녕, Ben$/m));
   ben.child.stdin.end();
   // Both end by themselves, so a closed client leaves no timer and no socket.
-  assert.deepEqual((await Promise.all([ann, ben])).map(({ stderr }) => stderr), ['', '']);
+  assert.deepEqual(
+    (await Promise.all([ann, ben])).map(({ stderr }) => stderr),
+    ['', ''],
+  );
 
-  const typed = "import type { Chat } from '@magpiemq/chat';\nexport const text = (chat: Chat): number => chat.messages.get()[0].text;\n";
+  const typed =
+    "import type { Chat } from '@magpiemq/chat';\nexport const text = (chat: Chat): number => chat.messages.get()[0].text;\n";
   writeFileSync(join(cwd, 'typed.mts'), typed);
   const flags = ['--strict', '--noEmit', '--skipLibCheck', '--module', 'nodenext', 'typed.mts'];
-  await assert.rejects(run(join(PACKAGE, 'node_modules/.bin/tsc'), flags, { cwd }), { stdout: /^typed.mts\(2,\d+\): error TS2322: Type 'string \| undefined'/ });
+  await assert.rejects(run(join(PACKAGE, 'node_modules/.bin/tsc'), flags, { cwd }), {
+    stdout: /^typed.mts\(2,\d+\): error TS2322: Type 'string \| undefined'/,
+  });
 });

@@ -15,12 +15,16 @@ import mqttPacket from 'mqtt-packet';
 import { connect, memoryStore } from '../../dist/index.js';
 import { Tab } from './tab.js';
 
-export const MAGPIE = process.env.MAGPIE ?? fileURLToPath(new URL('../../../../target/debug/magpie', import.meta.url));
-const SCHEMAS = JSON.parse(readFileSync(new URL('../../schemas/chat.schema.json', import.meta.url)));
+export const MAGPIE =
+  process.env.MAGPIE ?? fileURLToPath(new URL('../../../../target/debug/magpie', import.meta.url));
+const SCHEMAS = JSON.parse(
+  readFileSync(new URL('../../schemas/chat.schema.json', import.meta.url)),
+);
 const ajv = new Ajv({ allowUnionTypes: true }).addSchema(SCHEMAS, 'chat');
 
 /** True for the PUBACK of a message, and for its delivery. */
-export const hasMessageId = (packet) => packet.properties?.userProperties?.['magpie-id'] !== undefined;
+export const hasMessageId = (packet) =>
+  packet.properties?.userProperties?.['magpie-id'] !== undefined;
 
 /** Repeats the check until it does not throw. */
 export async function eventually(check, seconds = 60) {
@@ -59,10 +63,16 @@ export class Cluster {
     const cluster = new Cluster();
     const { home } = cluster;
     writeFileSync(join(home, 'token.key'), cluster.secret);
-    const common = '[auth]\njwt_secret_file = "token.key"\n[cluster]\nchats = true\nchat_presence = true\npause_max = "1s"\n';
+    const common =
+      '[auth]\njwt_secret_file = "token.key"\n[cluster]\nchats = true\nchat_presence = true\npause_max = "1s"\n';
     writeFileSync(join(home, 'magpie.toml'), common + settings);
     const ports = await freePorts(3 * count);
-    cluster.nodes = Array.from({ length: count }, (_, index) => ({ name: `node${index + 1}`, mqtt: ports.pop(), http: ports.pop(), peer: ports.pop() }));
+    cluster.nodes = Array.from({ length: count }, (_, index) => ({
+      name: `node${index + 1}`,
+      mqtt: ports.pop(),
+      http: ports.pop(),
+      peer: ports.pop(),
+    }));
     try {
       cluster.nodes.forEach((node) => cluster.run(node));
       await cluster.ready();
@@ -75,8 +85,17 @@ export class Cluster {
   }
 
   async addRules() {
-    await this.call('POST', '/acl', { effect: 'allow', action: 'subscribe', who: 'everybody', pattern: 'user/%u' });
-    await this.call('PUT', '/history-rules/chat%2F%2B', { for_s: 86_400, edit_within_s: 3600, announce_erasures: true });
+    await this.call('POST', '/acl', {
+      effect: 'allow',
+      action: 'subscribe',
+      who: 'everybody',
+      pattern: 'user/%u',
+    });
+    await this.call('PUT', '/history-rules/chat%2F%2B', {
+      for_s: 86_400,
+      edit_within_s: 3600,
+      announce_erasures: true,
+    });
   }
 
   run(node) {
@@ -93,7 +112,11 @@ export class Cluster {
       partitions: 3,
     };
     const log = openSync(join(this.home, `${node.name}.log`), 'a');
-    node.process = spawn(MAGPIE, ['start', ...Object.entries(flags).map(([name, value]) => `--${name}=${value}`)], { cwd: this.home, stdio: ['ignore', log, log] });
+    node.process = spawn(
+      MAGPIE,
+      ['start', ...Object.entries(flags).map(([name, value]) => `--${name}=${value}`)],
+      { cwd: this.home, stdio: ['ignore', log, log] },
+    );
     node.exited = once(node.process, 'exit');
   }
 
@@ -105,7 +128,10 @@ export class Cluster {
   ready() {
     const isReady = async ({ name, http }) => {
       const response = await fetch(`http://127.0.0.1:${http}/readyz`).catch(() => {});
-      if (!response?.ok) assert.fail(`${name} is not ready:\n${readFileSync(join(this.home, `${name}.log`), 'utf8').slice(-2000)}`);
+      if (!response?.ok)
+        assert.fail(
+          `${name} is not ready:\n${readFileSync(join(this.home, `${name}.log`), 'utf8').slice(-2000)}`,
+        );
     };
     return eventually(() => Promise.all(this.nodes.map(isReady)));
   }
@@ -120,8 +146,15 @@ export class Cluster {
   /** Repeats a request to the HTTP API until a node decides it. */
   async call(method, path, body) {
     const [status, text] = await eventually(async () => {
-      const options = { method, headers: { 'Content-Type': 'application/json' }, body: JSON.stringify(body) };
-      const response = await fetch(`http://127.0.0.1:${this.nodes[randomInt(this.nodes.length)].http}/api/v1${path}`, options);
+      const options = {
+        method,
+        headers: { 'Content-Type': 'application/json' },
+        body: JSON.stringify(body),
+      };
+      const response = await fetch(
+        `http://127.0.0.1:${this.nodes[randomInt(this.nodes.length)].http}/api/v1${path}`,
+        options,
+      );
       assert.ok(response.status < 500, `${method} ${path}: ${response.status}`);
       return [response.status, await response.text()];
     });
@@ -130,7 +163,11 @@ export class Cluster {
   }
 
   join(topics, users, history = 'all') {
-    const add = [topics].flat().flatMap((filter) => users.map((user) => ({ user, filter, history, publish: true, receipts: true })));
+    const add = [topics]
+      .flat()
+      .flatMap((filter) =>
+        users.map((user) => ({ user, filter, history, publish: true, receipts: true })),
+      );
     return this.call('POST', '/memberships', { add });
   }
 
@@ -141,8 +178,11 @@ export class Cluster {
   /** Oldest first. */
   async history(topic) {
     const messages = [];
-    for (let before = ''; before !== null; ) {
-      const page = await this.call('GET', `/messages/${encodeURIComponent(topic)}?limit=1000${before && `&before=${before}`}`);
+    for (let before = ''; before !== null;) {
+      const page = await this.call(
+        'GET',
+        `/messages/${encodeURIComponent(topic)}?limit=1000${before && `&before=${before}`}`,
+      );
       messages.push(...page.messages);
       before = page.next;
     }
@@ -157,7 +197,12 @@ export class Cluster {
 
   /** Resolves when the device's client has started, which is before it is online. */
   async device(user, options = {}) {
-    const device = new Device(this, { user, store: memoryStore(), getToken: () => this.token(user), ...options });
+    const device = new Device(this, {
+      user,
+      store: memoryStore(),
+      getToken: () => this.token(user),
+      ...options,
+    });
     this.devices.push(device);
     await device.start();
     return device;
@@ -183,7 +228,9 @@ class Device {
   }
 
   async start() {
-    this.servers = this.cluster.nodes.map((node) => net.createServer((socket) => this.forward(socket, node)).listen(0, '127.0.0.1'));
+    this.servers = this.cluster.nodes.map((node) =>
+      net.createServer((socket) => this.forward(socket, node)).listen(0, '127.0.0.1'),
+    );
     await Promise.all(this.servers.map((server) => once(server, 'listening')));
     await this.reload();
   }
@@ -251,7 +298,10 @@ class Device {
     if (this.isOffline) return socket.destroy();
     const upstream = net.connect(node.mqtt, '127.0.0.1');
     const requests = new Map();
-    for (const [from, to] of [[socket, upstream], [upstream, socket]]) {
+    for (const [from, to] of [
+      [socket, upstream],
+      [upstream, socket],
+    ]) {
       this.sockets.add(from.setNoDelay());
       const parser = mqttPacket.parser({ protocolVersion: 5 }).on('packet', (packet) => {
         this.packets.push(packet);
@@ -274,13 +324,24 @@ class Device {
   }
 
   inspect({ topic, payload, properties }, requests, isFromDevice) {
-    const note = (key, id) => key && id && this.cluster.ids.set(key, new Set(this.cluster.ids.get(key)).add(id));
-    if (!topic.startsWith('$')) return note(properties?.userProperties?.['magpie-key'], properties?.userProperties?.['magpie-id']);
+    const note = (key, id) =>
+      key && id && this.cluster.ids.set(key, new Set(this.cluster.ids.get(key)).add(id));
+    if (!topic.startsWith('$'))
+      return note(
+        properties?.userProperties?.['magpie-key'],
+        properties?.userProperties?.['magpie-id'],
+      );
     const body = JSON.parse(payload);
-    for (const { id, user_properties } of body.messages ?? []) note(Object.fromEntries(user_properties ?? [])['magpie-key'], id);
+    for (const { id, user_properties } of body.messages ?? [])
+      note(Object.fromEntries(user_properties ?? [])['magpie-key'], id);
     if (isFromDevice) requests.set(body.request_id, schemasOf(topic, body));
-    const name = body.event ? 'notice' : body.error ? 'error' : requests.get(body.request_id ?? undefined)[isFromDevice ? 0 : 1];
-    if (!ajv.validate(`chat#/$defs/${name}`, body)) this.cluster.violations.push(`${name}: ${ajv.errorsText()}: ${payload.subarray(0, 500)}`);
+    const name = body.event
+      ? 'notice'
+      : body.error
+        ? 'error'
+        : requests.get(body.request_id ?? undefined)[isFromDevice ? 0 : 1];
+    if (!ajv.validate(`chat#/$defs/${name}`, body))
+      this.cluster.violations.push(`${name}: ${ajv.errorsText()}: ${payload.subarray(0, 500)}`);
   }
 }
 

@@ -15,20 +15,38 @@ const STEPS = 120;
 const USERS = ['ann', 'ben', '지민'];
 const TOPICS = ['chat/1', 'chat/2', 'chat/가족'];
 
-const propertyOf = (message, name) => message.user_properties?.find((pair) => pair[0] === name)?.[1];
+const propertyOf = (message, name) =>
+  message.user_properties?.find((pair) => pair[0] === name)?.[1];
 
 /** What a chat shows, from history alone. It shares no code with the library. */
 function expectedMessages(history) {
-  const isShown = (message) => !message.edits && !message.deletes && propertyOf(message, 'magpie-quiet') === undefined;
+  const isShown = (message) =>
+    !message.edits && !message.deletes && propertyOf(message, 'magpie-quiet') === undefined;
   return history.filter(isShown).map(({ id, sender, payload }) => {
-    const reactions = new Map(history.filter((one) => propertyOf(one, 'reacts-to') === id).map((one) => [`${one.payload} ${one.sender}`, one]));
-    const standing = [...reactions].filter(([, one]) => !propertyOf(one, 'reacts-off')).map(([name]) => name);
-    return { id, sender, text: history.findLast((one) => one.edits === id)?.payload ?? payload, reactions: standing.sort() };
+    const reactions = new Map(
+      history
+        .filter((one) => propertyOf(one, 'reacts-to') === id)
+        .map((one) => [`${one.payload} ${one.sender}`, one]),
+    );
+    const standing = [...reactions]
+      .filter(([, one]) => !propertyOf(one, 'reacts-off'))
+      .map(([name]) => name);
+    return {
+      id,
+      sender,
+      text: history.findLast((one) => one.edits === id)?.payload ?? payload,
+      reactions: standing.sort(),
+    };
   });
 }
 
 const shownMessages = (chat) =>
-  chat.messages.get().map(({ id, sender, text, reactions }) => ({ id, sender, text, reactions: reactions.flatMap((one) => one.users.map((user) => `${one.emoji} ${user}`)).sort() }));
+  chat.messages.get().map(({ id, sender, text, reactions }) => ({
+    id,
+    sender,
+    text,
+    reactions: reactions.flatMap((one) => one.users.map((user) => `${one.emoji} ${user}`)).sort(),
+  }));
 
 class Schedule {
   state = SEED;
@@ -48,7 +66,9 @@ class Schedule {
   }
 
   listen({ client }) {
-    onMessage(client, ({ id }, chat) => this.heard.set(chat, [...(this.heard.get(chat) ?? []), id]));
+    onMessage(client, ({ id }, chat) =>
+      this.heard.set(chat, [...(this.heard.get(chat) ?? []), id]),
+    );
   }
 
   below(bound) {
@@ -66,23 +86,38 @@ class Schedule {
     const { user } = device;
     const chat = device.client.chat(topic);
     const recent = chat.messages.get().slice(-8);
-    const [any, own] = [this.pick(recent), this.pick(recent.filter((message) => message.sender === user))];
+    const [any, own] = [
+      this.pick(recent),
+      this.pick(recent.filter((message) => message.sender === user)),
+    ];
     const [path, text] = [`/messages/${encodeURIComponent(topic)}`, `text ${++this.texts};`];
     const mentions = USERS.filter(() => this.below(4) === 0);
     const restart = () => device.reload().then(() => this.listen(device));
     const jump = async () => {
       this.windows.get(chat)?.close();
-      const window = windowAt(chat, this.pick(['unread', this.pick(await cluster.history(topic))?.id ?? 'unread']));
+      const window = windowAt(
+        chat,
+        this.pick(['unread', this.pick(await cluster.history(topic))?.id ?? 'unread']),
+      );
       this.windows.set(chat, { ...window, close: window.messages.subscribe(() => {}) });
     };
-    const send = async (content) => this.written.push({ key: (await chat.send(content, { mentions })).key, topic, user, text: content });
+    const send = async (content) =>
+      this.written.push({
+        key: (await chat.send(content, { mentions })).key,
+        topic,
+        user,
+        text: content,
+      });
     const erase = async (request, isCovered) => {
       await cluster.call('DELETE', request);
       for (const message of this.written.filter(isCovered)) message.mayBeErased = true;
     };
     return {
       send: [30, () => send(text)],
-      burst: [2, () => Promise.all(Array.from({ length: 30 }, (_, index) => send(`${text} ${index};`)))],
+      burst: [
+        2,
+        () => Promise.all(Array.from({ length: 30 }, (_, index) => send(`${text} ${index};`))),
+      ],
       edit: [8, () => own && chat.edit(own.id, text)],
       delete: [8, () => own && this.removedIds.add(own.id) && chat.delete(own.id)],
       react: [8, () => any && chat.react(any.id, this.pick(['👍', '🎉']), this.below(3) > 0)],
@@ -90,15 +125,39 @@ class Schedule {
       mute: [2, () => chat.mute(this.pick([null, 4e12 + this.texts]))],
       open: [4, () => chat.messages.subscribe(() => {}) && chat.members.subscribe(() => {})],
       older: [2, () => void chat.loadOlder().catch(() => {})],
-      eraseMessage: [2, () => any && this.removedIds.add(any.id) && cluster.call('DELETE', `${path}/${any.id}`)],
+      eraseMessage: [
+        2,
+        () => any && this.removedIds.add(any.id) && cluster.call('DELETE', `${path}/${any.id}`),
+      ],
       eraseTopic: [1, () => erase(path, (message) => message.topic === topic)],
-      eraseUser: [1, () => erase(`/users/${encodeURIComponent(user)}/data?messages=true`, (message) => message.user === user).then(() => cluster.join(TOPICS, [user]))],
+      eraseUser: [
+        1,
+        () =>
+          erase(
+            `/users/${encodeURIComponent(user)}/data?messages=true`,
+            (message) => message.user === user,
+          ).then(() => cluster.join(TOPICS, [user])),
+      ],
       rejoin: [1, () => cluster.leave(topic, user).then(() => cluster.join(topic, [user]))],
       jump: [6, jump],
-      scroll: [3, () => void this.windows.get(chat)?.[this.pick(['loadOlder', 'loadNewer'])]().catch(() => {})],
+      scroll: [
+        3,
+        () =>
+          void this.windows
+            .get(chat)
+            ?.[this.pick(['loadOlder', 'loadNewer'])]()
+            .catch(() => {}),
+      ],
       clear: [1, () => chat.clear()],
       reload: [2, restart],
-      kill: [3, () => send(text).then(() => sleep(this.below(10))).then(() => device.kill()).then(restart)],
+      kill: [
+        3,
+        () =>
+          send(text)
+            .then(() => sleep(this.below(10)))
+            .then(() => device.kill())
+            .then(restart),
+      ],
       freeze: [4, () => send(text).then(() => device.freeze())],
       silence: [2, () => device.silence()],
       pause: [2, () => void device.client.pause()],
@@ -113,7 +172,9 @@ class Schedule {
     const device = this.pick(this.devices);
     if (device.tab.frozen) return this.below(2) === 0 && device.wake();
     const operations = Object.entries(this.operations(device, this.pick(TOPICS)));
-    const [name, [, run]] = this.pick(operations.flatMap((operation) => Array(operation[1][0]).fill(operation)));
+    const [name, [, run]] = this.pick(
+      operations.flatMap((operation) => Array(operation[1][0]).fill(operation)),
+    );
     this.counts[name] = (this.counts[name] ?? 0) + 1;
     await run();
     await sleep(this.below(40));
@@ -133,62 +194,130 @@ class Schedule {
   }
 
   async check() {
-    const histories = new Map(await Promise.all(TOPICS.map(async (topic) => [topic, await this.cluster.history(topic)])));
-    const unsent = this.devices.flatMap(({ client }) => client.outbox.get().map((item) => ({ ...item, ...client.status.get(), error: item.error })));
+    const histories = new Map(
+      await Promise.all(TOPICS.map(async (topic) => [topic, await this.cluster.history(topic)])),
+    );
+    const unsent = this.devices.flatMap(({ client }) =>
+      client.outbox.get().map((item) => ({ ...item, ...client.status.get(), error: item.error })),
+    );
     const failed = new Set(unsent.map((item) => item.key));
     // A user who is no member for a moment is refused, and so is an edit of a message that is gone.
-    assert.deepEqual(unsent.filter((item) => item.error?.code !== 'not_authorized'), []);
+    assert.deepEqual(
+      unsent.filter((item) => item.error?.code !== 'not_authorized'),
+      [],
+    );
     for (const device of this.devices) await this.checkDevice(device, histories);
 
     const stored = [...histories.values()].flat();
-    for (const key of new Set([...this.cluster.ids.keys(), ...this.written.map((message) => message.key)])) {
-      const kept = stored.filter((message) => propertyOf(message, 'magpie-key') === key).map((message) => message.id);
+    for (const key of new Set([
+      ...this.cluster.ids.keys(),
+      ...this.written.map((message) => message.key),
+    ])) {
+      const kept = stored
+        .filter((message) => propertyOf(message, 'magpie-key') === key)
+        .map((message) => message.id);
       const ids = new Set([...(this.cluster.ids.get(key) ?? []), ...kept]);
       assert.ok(ids.size <= 1, `${key} was published as ${[...ids]}`);
       const message = this.written.find((one) => one.key === key);
-      const isAccounted = !message || kept.length === 1 || failed.has(key) || message.mayBeErased || this.removedIds.has([...ids][0]);
+      const isAccounted =
+        !message ||
+        kept.length === 1 ||
+        failed.has(key) ||
+        message.mayBeErased ||
+        this.removedIds.has([...ids][0]);
       assert.ok(isAccounted, `${JSON.stringify(message)} is lost`);
     }
   }
 
   async checkDevice({ user, client, store }, histories) {
-    const { chats } = await this.cluster.call('GET', `/users/${encodeURIComponent(user)}/chats?count_max=99`);
+    const { chats } = await this.cluster.call(
+      'GET',
+      `/users/${encodeURIComponent(user)}/chats?count_max=99`,
+    );
     const byTopic = (rows) => Object.fromEntries(rows.map(([topic, ...rest]) => [topic, rest]));
     assert.deepEqual(
-      byTopic(client.chats.get().map((row) => [row.topic, row.newest?.id, row.newest?.text, row.unread, row.mentions, row.read, row.mutedUntil])),
-      byTopic(chats.map((row) => [row.topic, row.newest?.id, (row.newest_edit ?? row.newest)?.payload, row.unread, row.mentions, row.read, row.muted_until_ms ?? undefined])),
+      byTopic(
+        client.chats
+          .get()
+          .map((row) => [
+            row.topic,
+            row.newest?.id,
+            row.newest?.text,
+            row.unread,
+            row.mentions,
+            row.read,
+            row.mutedUntil,
+          ]),
+      ),
+      byTopic(
+        chats.map((row) => [
+          row.topic,
+          row.newest?.id,
+          (row.newest_edit ?? row.newest)?.payload,
+          row.unread,
+          row.mentions,
+          row.read,
+          row.muted_until_ms ?? undefined,
+        ]),
+      ),
     );
     for (const [topic, history] of histories) {
       const { cleared = '', joined } = chats.find((row) => row.topic === topic);
-      const [chat, expected] = [client.chat(topic), expectedMessages(history).filter(({ id }) => id > cleared)];
+      const [chat, expected] = [
+        client.chat(topic),
+        expectedMessages(history).filter(({ id }) => id > cleared),
+      ];
       this.checkWindow(this.windows.get(chat), expected);
-      this.checkHeard(this.heard.get(chat) ?? [], expected.filter(({ id, sender }) => id > joined && sender !== user));
+      this.checkHeard(
+        this.heard.get(chat) ?? [],
+        expected.filter(({ id, sender }) => id > joined && sender !== user),
+      );
       const shown = shownMessages(chat);
       assert.equal(chat.status.get().error, undefined);
       assert.ok(shown.length >= Math.min(expected.length, 1), `${user} sees nothing in ${topic}`);
       // A closed chat may have only the row's message, which lacks its reactions.
-      if (shown.length === 1 && !chat.messages.isUsed) shown[0].reactions = expected.at(-1)?.reactions;
-      assert.deepEqual(shown, chat.status.get().hasOlder ? expected.slice(expected.length - shown.length) : expected, `${user} in ${topic}`);
+      if (shown.length === 1 && !chat.messages.isUsed)
+        shown[0].reactions = expected.at(-1)?.reactions;
+      assert.deepEqual(
+        shown,
+        chat.status.get().hasOlder ? expected.slice(expected.length - shown.length) : expected,
+        `${user} in ${topic}`,
+      );
     }
     const existing = new Set([...histories.values()].flat().map((message) => message.payload));
-    const cached = JSON.stringify([...(await store.load(''))].filter(([key]) => key.includes('/cache/')));
-    assert.deepEqual((cached.match(/text \d+;( \d+;)?/g) ?? []).filter((text) => !existing.has(text)), [], `the store of ${user} has removed texts`);
-    const unsent = [...(await store.load(''))].filter(([key, item]) => key.includes('/outbox') && !item.error);
+    const cached = JSON.stringify(
+      [...(await store.load(''))].filter(([key]) => key.includes('/cache/')),
+    );
+    assert.deepEqual(
+      (cached.match(/text \d+;( \d+;)?/g) ?? []).filter((text) => !existing.has(text)),
+      [],
+      `the store of ${user} has removed texts`,
+    );
+    const unsent = [...(await store.load(''))].filter(
+      ([key, item]) => key.includes('/outbox') && !item.error,
+    );
     assert.deepEqual(unsent, [], `the store of ${user} has stranded entries`);
   }
 
   checkWindow(window, expected) {
     if (!window) return;
-    const [shown, { isReady, hasOlder, hasNewer, error }] = [shownMessages(window), window.status.get()];
+    const [shown, { isReady, hasOlder, hasNewer, error }] = [
+      shownMessages(window),
+      window.status.get(),
+    ];
     assert.deepEqual([isReady, error], [true, undefined]);
-    const isInside = ({ id }) => (!hasOlder || id >= shown[0]?.id) && (!hasNewer || id <= shown.at(-1)?.id);
+    const isInside = ({ id }) =>
+      (!hasOlder || id >= shown[0]?.id) && (!hasNewer || id <= shown.at(-1)?.id);
     assert.deepEqual(shown, expected.filter(isInside), 'a window');
   }
 
   /** From its first message on, a listener misses none, and gets them once and in order. */
   checkHeard(ids, expected) {
     assert.deepEqual(ids, [...new Set(ids)].sort());
-    assert.deepEqual(expected.filter(({ id }) => id > ids[0] && !ids.includes(id)), []);
+    assert.deepEqual(
+      expected.filter(({ id }) => id > ids[0] && !ids.includes(id)),
+      [],
+    );
   }
 }
 
@@ -198,7 +327,9 @@ test(`seed ${SEED}: every device ends equal to a fresh read, and each message is
   await cluster.join(TOPICS, USERS);
   // Each kind of store has two tabs of one user. Ann also has a second device.
   const stores = Object.values(STORES).map((create) => create(cluster.home));
-  const tabs = stores.flatMap((store, index) => [0, 1].map(() => cluster.device(USERS[(index + SEED) % USERS.length], { store })));
+  const tabs = stores.flatMap((store, index) =>
+    [0, 1].map(() => cluster.device(USERS[(index + SEED) % USERS.length], { store })),
+  );
   const devices = await Promise.all([...tabs, cluster.device('ann')]);
   const schedule = new Schedule(cluster, devices);
   for (let round = 0; round < ROUNDS; round++) await schedule.round();

@@ -6,7 +6,10 @@ const current = new AsyncLocalStorage();
 const { setTimeout } = globalThis;
 globalThis.setTimeout = (callback, ms, ...rest) => {
   const tab = current.getStore();
-  return setTimeout(() => (tab?.frozen ? tab.frozen.then(() => callback(...rest)) : callback(...rest)), ms);
+  return setTimeout(
+    () => (tab?.frozen ? tab.frozen.then(() => callback(...rest)) : callback(...rest)),
+    ms,
+  );
 };
 
 export class Tab {
