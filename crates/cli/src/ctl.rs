@@ -44,8 +44,7 @@ mod user;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-
-use crate::node_http::HttpArgs;
+use magpie_admin_client::HttpArgs;
 
 /// The node to talk to, and the command.
 #[derive(Args, Debug)]

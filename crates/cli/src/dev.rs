@@ -14,6 +14,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use magpie_admin_client::NodeHttp;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
@@ -21,8 +22,6 @@ use child::{Child, Ended};
 use colours::{Colours, print_line};
 use data_root::DataRoot;
 use plan::{NodePlan, Plan};
-
-use crate::node_http::NodeHttp;
 
 /// How often a starting node is polled for readiness.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -72,7 +71,7 @@ impl DevArgs {
 /// Starts the nodes, and returns when all have exited.
 async fn run(plan: &Plan, root: &DataRoot, started: Instant) -> anyhow::Result<ExitCode> {
     let colours = Colours::for_stdout();
-    crate::build_note::print();
+    magpie_terminal::build_note::print();
     for ignored in &plan.ignored {
         eprintln!("magpie: warning: {ignored}");
     }

@@ -5,8 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-
-use crate::node_http::NodeHttp;
+use magpie_admin_client::NodeHttp;
 use magpie_node::config::ConfigArgs;
 
 /// The flags of `magpie health`.

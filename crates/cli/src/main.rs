@@ -1,22 +1,16 @@
 //! The `magpie` binary: parses the command line and runs the command. Each command, or family of commands, has its own module.
 
-// First, so that its macros replace the standard ones in all other modules.
 #[macro_use]
-mod print;
+extern crate magpie_terminal;
 
 mod backups;
-mod bench;
-mod build_note;
 mod check_config;
-mod clients;
 mod completions;
 mod ctl;
 mod dev;
 mod health;
 mod import;
 mod inspect;
-mod interrupt;
-mod node_http;
 mod progress_bar;
 mod reference;
 mod restore;
@@ -26,6 +20,8 @@ mod stored_backup;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
+use magpie_bench::BenchArgs;
+use magpie_client_tools::{PubArgs, RrArgs, SubArgs, mark_values};
 
 /// Most messages are freed on another thread than the one that allocated them, which the system's allocator does slowly (ADR 40).
 #[global_allocator]
@@ -61,13 +57,13 @@ enum Command {
     /// Run a local cluster for development and testing.
     Dev(dev::DevArgs),
     /// Publish messages.
-    Pub(Box<clients::PubArgs>),
+    Pub(Box<PubArgs>),
     /// Subscribe to topics and print what arrives.
-    Sub(Box<clients::SubArgs>),
+    Sub(Box<SubArgs>),
     /// Publish a request and print the response.
-    Rr(Box<clients::RrArgs>),
+    Rr(Box<RrArgs>),
     /// Generate load against an MQTT broker and measure it.
-    Bench(Box<bench::BenchArgs>),
+    Bench(Box<BenchArgs>),
     /// Operate a node and its cluster.
     Ctl(Box<ctl::CtlArgs>),
     /// Make the first node of a new cluster from a backup, or from the data directories of stopped nodes.
@@ -97,7 +93,7 @@ enum Command {
 
 /// Each `run` returns the command's exit code. An error is printed as one sentence, with exit code 1.
 fn main() -> ExitCode {
-    let words = clients::mark_values(std::env::args_os());
+    let words = mark_values(std::env::args_os());
     let result = match Cli::parse_from(words).command {
         Command::Pub(args) => args.run(),
         Command::Sub(args) => args.run(),

@@ -94,7 +94,7 @@ async fn run_node(
     tokio::spawn(log_filter.follow(handle.log_level()));
     tokio::spawn(reload_socket::serve(handle.clone()));
     if in_memory_clients > 0 {
-        tokio::spawn(crate::bench::in_memory::run(
+        tokio::spawn(magpie_bench::in_memory::run(
             handle.clone(),
             in_memory_clients,
         ));

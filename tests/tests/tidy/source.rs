@@ -129,8 +129,15 @@ fn nothing_unwraps_outside_tests() {
 
 #[test]
 fn boxed_errors_are_nowhere_and_anyhow_at_the_rim() {
+    // The commands only print their errors.
+    let commands = [
+        "crates/admin-client/",
+        "crates/bench/",
+        "crates/cli/",
+        "crates/client-tools/",
+    ];
     let found: Vec<String> = sources()
-        .filter(|file| !file.path.starts_with("crates/cli/"))
+        .filter(|file| !commands.iter().any(|krate| file.path.starts_with(krate)))
         .flat_map(|file| file.with_any(&["anyhow"]))
         .chain(
             sources()

@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use anyhow::bail;
 use clap::{Args, Subcommand, ValueEnum};
 use magpie_admin::api::acl::{AclRule, RemovedRule};
+use magpie_admin_client::{Method, NodeHttp};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use self::import::ImportArgs;
 use super::preview::Care;
 use super::table::Table;
-use crate::node_http::{Method, NodeHttp};
 
 /// The subcommands for ACL rules.
 #[derive(Args, Debug)]

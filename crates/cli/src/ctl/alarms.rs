@@ -1,10 +1,9 @@
 //! `ctl alarms`.
 
 use magpie_admin::api::alarms::{AlarmList, Severity};
+use magpie_admin_client::NodeHttp;
 use magpie_audit::escape;
 use serde_json::Value;
-
-use crate::node_http::NodeHttp;
 
 pub(super) fn alarms(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
     let value: Value = node.get("/alarms")?;

@@ -7,11 +7,11 @@ use clap::builder::PossibleValue;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use magpie_admin::api::api_keys::ApiKey;
+use magpie_admin_client::{Method, NodeHttp, segment};
 use serde_json::json;
 
 use super::paged::Paged;
 use super::table::Table;
-use crate::node_http::{Method, NodeHttp, segment};
 
 /// The subcommands for API keys.
 #[derive(Args, Debug)]

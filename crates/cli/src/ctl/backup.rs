@@ -16,15 +16,15 @@ use anyhow::{Context as _, anyhow};
 use bytesize::ByteSize;
 use clap::Args;
 use magpie_admin::api::backup::{BaseBackup, LastBackup, NewBackup, StoredBackup};
+use magpie_admin_client::{Method, NodeHttp};
 use magpie_backup::{Header, Manifest, Name};
 use magpie_repository::{
     Catalog, Identities, Listing, Location, Output, Recipient, Sidecar, Upload, Wanted, is_misdated,
 };
 use magpie_state::ClusterId;
+use magpie_terminal::Interrupt;
 use serde_json::json;
 
-use crate::interrupt::Interrupt;
-use crate::node_http::{Method, NodeHttp};
 use crate::progress_bar::ProgressBar;
 use crate::stored_backup::now;
 use destination::{Destination, cannot_write};

@@ -6,12 +6,12 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use magpie_admin::api::bans::Ban;
 use magpie_admin::api::disconnects::DisconnectPreview;
+use magpie_admin_client::{Method, NodeHttp, segment};
 use serde_json::json;
 
 use super::paged::Paged;
 use super::preview::{Care, Preview};
 use super::table::Table;
-use crate::node_http::{Method, NodeHttp, segment};
 
 /// The subcommands for bans.
 #[derive(Args, Debug)]

@@ -5,13 +5,13 @@ use clap::{Args, Subcommand};
 use magpie_admin::api::MissingNode;
 use magpie_admin::api::clients::{Client, ClientList};
 use magpie_admin::api::status::Status;
+use magpie_admin_client::{NodeHttp, segment};
 use serde_json::json;
 
 use super::nodes::members;
 use super::paged::warn_missing;
 use super::table::Table;
 use super::target::ignores_names;
-use crate::node_http::{NodeHttp, segment};
 
 mod show;
 

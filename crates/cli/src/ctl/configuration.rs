@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use magpie_admin::api::configuration::{APPLY_TIMEOUT, Comparison, DifferenceAction, Export};
+use magpie_admin_client::NodeHttp;
 use magpie_audit::escape;
 use serde_json::json;
 
 use self::read::File;
 use super::preview::Care;
 use super::question::{can_be_asked, confirm};
-use crate::node_http::NodeHttp;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 

@@ -6,13 +6,13 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use magpie_admin::api::drain::DrainPreview;
 use magpie_admin::api::status::Status;
+use magpie_admin_client::NodeHttp;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::paged::warn_missing;
 use super::preview::{Care, Preview};
 use super::target::{Target, ignores_names};
-use crate::node_http::NodeHttp;
 
 /// The flags of a drain.
 #[derive(Args, Debug)]

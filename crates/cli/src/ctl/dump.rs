@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use clap::Args;
 use magpie_admin::api::dump::{DUMP_LINES_MAX, DumpRequest};
+use magpie_admin_client::NodeHttp;
 use magpie_task::Backoff;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::node_http::NodeHttp;
 use crate::progress_bar::ProgressBar;
 
 /// How long a page is retried. This outlasts a failover, and the restart of a node.

@@ -5,12 +5,12 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use magpie_admin::api::erasures::{ErasedMessages, ErasureStatus};
+use magpie_admin_client::{Method, NodeHttp, segment};
 use serde_json::{Value, json};
 
 use super::question::{can_be_asked, confirm};
 use super::sessions::last_seen;
 use super::table::Table;
-use crate::node_http::{Method, NodeHttp, segment};
 
 /// The node gives up a little earlier, and says so.
 pub(super) const ERASE_WITHIN: Duration = Duration::from_secs(615);

@@ -6,10 +6,9 @@ use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
 use magpie_admin::api::erasure_record::{ErasureEntry, ErasureRecord};
+use magpie_admin_client::NodeHttp;
 use magpie_restore::ErasureList;
 use magpie_state::{ClusterId, PartitionId};
-
-use crate::node_http::NodeHttp;
 
 /// Several times the export of a full record of the default size.
 const FILE_BYTES_MAX: usize = 2 << 30;

@@ -2,10 +2,10 @@
 
 use clap::{Args, ValueEnum};
 use magpie_admin::api::explain::Explanation;
+use magpie_admin_client::{NodeHttp, segment};
 use serde_json::Value;
 
 use super::{acl, membership};
-use crate::node_http::{NodeHttp, segment};
 
 /// The request to check.
 #[derive(Args, Debug)]

@@ -3,10 +3,10 @@
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use magpie_admin::api::missing_files::GivenUpFiles;
+use magpie_admin_client::NodeHttp;
 
 use super::paged::warn_missing;
 use super::question::{can_be_asked, confirm};
-use crate::node_http::NodeHttp;
 
 /// The confirmation.
 #[derive(Args, Debug)]

@@ -8,13 +8,13 @@ use anyhow::{anyhow, bail};
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use magpie_admin::api::history_rules::{HistoryRule, HistoryRuleList};
+use magpie_admin_client::{Method, NodeHttp, segment};
 use magpie_audit::escape;
 use serde_json::{Value, json};
 
 use super::question::{can_be_asked, confirm};
 use super::sessions::last_seen;
 use super::table::{Table, or_dash};
-use crate::node_http::{Method, NodeHttp, segment};
 
 /// The history command to run.
 #[derive(Args, Debug)]

@@ -9,10 +9,9 @@ use std::fs::File;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail};
+use magpie_admin_client::NodeHttp;
 use serde::Serialize;
 use serde_json::Value;
-
-use crate::node_http::NodeHttp;
 
 /// The position of a user or a rule in its file, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -3,11 +3,11 @@
 use anyhow::bail;
 use clap::Args;
 use magpie_admin::api::kick::Kicked;
+use magpie_admin_client::{NodeHttp, segment};
 use serde::Deserialize as _;
 use serde_json::json;
 
 use super::nodes::members;
-use crate::node_http::{NodeHttp, segment};
 
 /// The client to disconnect.
 #[derive(Args, Debug)]

@@ -1,8 +1,7 @@
 //! Warns the operator that the first user or ACL rule locks out anonymous clients.
 
 use magpie_admin::api::users::{AnonymousAccess, UserList};
-
-use crate::node_http::NodeHttp;
+use magpie_admin_client::NodeHttp;
 
 pub(super) const WARNING: &str = "After this, clients without credentials cannot connect any more. To allow them, start the nodes with --allow-anonymous \
                                   (magpie dev -- --allow-anonymous).";

@@ -6,13 +6,13 @@ use magpie_admin::api::chats::Chat;
 use magpie_admin::api::memberships::{
     HistoryAccess, MEMBERSHIPS_MAX, Membership, MembershipReport,
 };
+use magpie_admin_client::{Method, NodeHttp, segment};
 use magpie_audit::escape;
 use serde_json::{Value, json};
 
 use super::paged::Paged;
 use super::sessions::last_seen;
 use super::table::Table;
-use crate::node_http::{Method, NodeHttp, segment};
 
 /// The membership command to run.
 #[derive(Args, Debug)]

@@ -4,11 +4,11 @@ use anyhow::bail;
 use clap::Args;
 use magpie_admin::api::nodes::{Node, NodeList};
 use magpie_admin::api::upgrade::Upgrade;
+use magpie_admin_client::{NodeHttp, segment};
 use serde_json::{Value, json};
 
 use super::table::Table;
 use super::upgrade;
-use crate::node_http::{NodeHttp, segment};
 
 /// The recorded state, or a more exact one: without a quorum, a dead node stays recorded as up.
 pub(super) fn shown_state(member: &Node) -> &str {

@@ -2,12 +2,12 @@
 
 use anyhow::Context as _;
 use magpie_admin::api::MissingNode;
+use magpie_admin_client::{NodeHttp, segment};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
 use super::table::Table;
-use crate::node_http::{NodeHttp, segment};
 
 const OTHER_VERSION: &str = "the node sent a response of an incompatible version";
 

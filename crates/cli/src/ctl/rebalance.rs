@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use clap::{Args, value_parser};
 use magpie_admin::api::rebalance::{RebalanceOptions, RebalancePreview, RebalanceStep, Spread};
+use magpie_admin_client::{Method, NodeHttp};
 use serde_json::json;
 
 use super::preview::{Care, Preview};
 use super::table::Table;
-use crate::node_http::{Method, NodeHttp};
 use crate::progress_bar::ProgressBar;
 
 const STEP_EVERY: Duration = Duration::from_secs(1);

@@ -2,10 +2,10 @@
 
 use clap::Args;
 use magpie_admin::api::receivers::Receiver;
+use magpie_admin_client::{NodeHttp, segment};
 
 use super::paged::Paged;
 use super::table::Table;
-use crate::node_http::{NodeHttp, segment};
 
 /// The topic, and the page.
 #[derive(Args, Debug)]

@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::bail;
 use clap::Args;
 use magpie_admin::api::reload::{ReloadReport, Reloaded};
+use magpie_admin_client::HttpArgs;
 
 use super::target::Targets;
-use crate::node_http::HttpArgs;
 use crate::start::reload_socket;
 
 /// A reload may wait for the URL of the key set, and for an earlier reload.

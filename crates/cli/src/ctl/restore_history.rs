@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use magpie_admin::api::restore::AwaitedHistory;
+use magpie_admin_client::NodeHttp;
 use magpie_backup::{Name, Repository};
 use magpie_repository::{Catalog, Identities, Listing, Location};
 use magpie_restore::{Awaited, CallError, Refill, RefillEvent, Refilled, RunningCluster};
@@ -17,7 +18,6 @@ use serde_json::json;
 
 use super::question::{can_be_asked, confirm};
 use super::sessions::last_seen;
-use crate::node_http::NodeHttp;
 use crate::progress_bar::ProgressBar;
 use crate::stored_backup::{holds_backups, now, read_identities};
 

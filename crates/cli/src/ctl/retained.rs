@@ -3,11 +3,11 @@
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use magpie_admin::api::retained::{PREVIEW_BYTES, RetainedDetails, RetainedMessage};
+use magpie_admin_client::{NodeHttp, segment};
 use serde_json::json;
 
 use super::paged::Paged;
 use super::table::{Table, or_dash};
-use crate::node_http::{NodeHttp, segment};
 
 /// The subcommands for retained messages.
 #[derive(Args, Debug)]

@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use magpie_admin::api::nodes::Node;
+use magpie_admin_client::NodeHttp;
 use magpie_audit::escape;
 use magpie_cluster::SecretMatch;
 use serde_json::json;
 
 use super::nodes::members;
 use super::table::Table;
-use crate::node_http::NodeHttp;
 
 /// After a reload, a node compares the secrets again with each member's next ping.
 const COMPARED_WITHIN: Duration = Duration::from_secs(5);

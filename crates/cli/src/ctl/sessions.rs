@@ -5,11 +5,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use magpie_admin::api::sessions::{Session, SessionDetails};
+use magpie_admin_client::{NodeHttp, segment};
 use serde_json::json;
 
 use super::paged::Paged;
 use super::table::{Table, or_dash};
-use crate::node_http::{NodeHttp, segment};
 
 /// Session Expiry Interval of a session that never expires.
 const NEVER: u32 = u32::MAX;

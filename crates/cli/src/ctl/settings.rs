@@ -3,12 +3,12 @@
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use magpie_admin::api::settings::{SettingList, SettingsChange, SettingsChanged, Source};
+use magpie_admin_client::{Method, NodeHttp};
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::question;
 use super::table::{Table, or_dash};
-use crate::node_http::{Method, NodeHttp};
 
 /// The command for the cluster-wide settings.
 #[derive(Args, Debug)]

@@ -8,6 +8,7 @@ use anyhow::anyhow;
 use bytesize::ByteSize;
 use clap::{ArgGroup, Args, Subcommand};
 use magpie_admin::api::sinks::{BlockingMessage, Sink, SinkList, Skip};
+use magpie_admin_client::{Method, NodeHttp, segment};
 use magpie_audit::escape;
 use serde_json::{Value, json};
 
@@ -15,7 +16,6 @@ use super::history::warn;
 use super::question::{can_be_asked, confirm};
 use super::sessions::last_seen;
 use super::table::Table;
-use crate::node_http::{Method, NodeHttp, segment};
 use options::{Options, Setting};
 
 /// Covers the test of the destination, and the wait for all partitions.

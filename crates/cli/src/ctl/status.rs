@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use magpie_admin::api::restore::AwaitedHistory;
 use magpie_admin::api::status::Status;
+use magpie_admin_client::NodeHttp;
 use magpie_cluster::{ForeignSeed, SecretMatch};
 use serde_json::Value;
 
@@ -12,7 +13,6 @@ use super::nodes::{shown_state, state_with_cause};
 use super::paged::warn_missing;
 use super::table::{Table, or_dash};
 use super::target::Targets;
-use crate::node_http::NodeHttp;
 
 /// A slow partition must not hold up the status.
 const AWAITED_WITHIN: Duration = Duration::from_secs(1);

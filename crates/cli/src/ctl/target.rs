@@ -4,8 +4,7 @@
 use anyhow::bail;
 use clap::Args;
 use magpie_admin::api::status::Status;
-
-use crate::node_http::segment;
+use magpie_admin_client::segment;
 
 /// The node that a command is about.
 #[derive(Args, Debug)]

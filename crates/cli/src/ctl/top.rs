@@ -2,11 +2,11 @@
 
 use bytesize::ByteSize;
 use magpie_admin::api::top::TopList;
+use magpie_admin_client::NodeHttp;
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::table::{Table, or_dash};
-use crate::node_http::NodeHttp;
 
 pub(super) fn top(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
     let value: Value = node.get("/top")?;

@@ -7,11 +7,10 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use magpie_admin::api::trace::{TraceEvent, TraceLine};
+use magpie_admin_client::{NodeHttp, segment};
 use magpie_audit::escape;
 use magpie_client::reason_in_words;
 use magpie_codec::ReasonCode;
-
-use crate::node_http::{NodeHttp, segment};
 
 /// Added to the duration of the trace, for the last lines to arrive.
 const GRACE: Duration = Duration::from_secs(15);

@@ -2,10 +2,9 @@
 
 use clap::Args;
 use magpie_admin::api::upgrade::Upgrade;
+use magpie_admin_client::{Method, NodeHttp};
 use serde::Deserialize as _;
 use serde_json::Value;
-
-use crate::node_http::{Method, NodeHttp};
 
 /// Whether to begin or to cancel.
 #[derive(Args, Debug)]

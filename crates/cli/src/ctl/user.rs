@@ -12,6 +12,7 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use magpie_admin::api::disconnects::DisconnectPreview;
 use magpie_admin::api::users::User;
+use magpie_admin_client::{Method, NodeHttp, segment};
 use serde_json::json;
 
 use self::import::ImportArgs;
@@ -19,7 +20,6 @@ use super::lockout;
 use super::paged::Paged;
 use super::preview::{Care, Preview};
 use super::table::Table;
-use crate::node_http::{Method, NodeHttp, segment};
 
 /// The subcommands for users.
 #[derive(Args, Debug)]

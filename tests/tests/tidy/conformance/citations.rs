@@ -133,7 +133,7 @@ impl Citations {
 
 impl Citation {
     fn is_of_a_client(&self) -> bool {
-        ["crates/client/", "crates/cli/"]
+        ["crates/client/", "crates/client-tools/", "crates/cli/"]
             .iter()
             .any(|krate| self.path.starts_with(krate))
     }

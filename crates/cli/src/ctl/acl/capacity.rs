@@ -6,11 +6,11 @@ use anyhow::bail;
 use magpie_access::{RULES_MAX, Rule};
 use magpie_admin::api::LIST_BYTES_MAX;
 use magpie_admin::api::acl::{AclRule, RuleList};
+use magpie_admin_client::NodeHttp;
 use magpie_state::Version;
 use serde_json::json;
 
 use crate::ctl::import::data_format;
-use crate::node_http::NodeHttp;
 
 /// The largest file of rules.
 pub(super) const FILE_BYTES_MAX: usize = 16 << 20;

@@ -3,13 +3,13 @@
 use anyhow::bail;
 use magpie_admin::api::acl::preview::AclPreview;
 use magpie_admin::api::acl::preview::offline::OfflinePreview;
+use magpie_admin_client::{Method, NodeHttp};
 use serde_json::{Value, json};
 
 use crate::ctl::lockout;
 use crate::ctl::preview::{Care, Preview, SHOWN_MAX, clients_table, with_rest};
 use crate::ctl::question::{can_be_asked, confirm};
 use crate::ctl::table::Table;
-use crate::node_http::{Method, NodeHttp};
 
 /// The preview of a change for the whole cluster.
 struct Foresight {

@@ -17,6 +17,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use magpie_access::{RULES_MAX, Rule};
+use magpie_admin_client::{Method, NodeHttp};
 use magpie_audit::escape;
 use serde::Serialize;
 use serde_json::json;
@@ -25,7 +26,6 @@ use self::mosquitto::Dialect;
 use super::capacity;
 use crate::ctl::import::{self, Place, json_documents, rows};
 use crate::ctl::preview::Care;
-use crate::node_http::{Method, NodeHttp};
 
 /// A file may have more rules than a cluster, since some are left out. Comparing them takes quadratic time.
 const LINES_MAX: usize = 3 * RULES_MAX;

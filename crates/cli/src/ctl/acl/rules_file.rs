@@ -4,13 +4,13 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use magpie_access::Rule;
+use magpie_admin_client::NodeHttp;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::capacity;
 use crate::ctl::import::{name, read_text};
-use crate::node_http::NodeHttp;
 
 /// The end of a word that was quoted for a shell, or by a word processor. A deny rule with one in its pattern would match nothing.
 const QUOTES: [char; 4] = ['\'', '"', '’', '”'];

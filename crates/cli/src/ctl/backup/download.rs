@@ -6,10 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use bytes::{Buf as _, Bytes};
+use magpie_admin_client::NodeHttp;
+use magpie_terminal::Interrupt;
 use serde::Serialize;
-
-use crate::interrupt::Interrupt;
-use crate::node_http::NodeHttp;
 
 const CHUNK_BYTES: usize = 64 << 10;
 /// Chunks received ahead of the verification.

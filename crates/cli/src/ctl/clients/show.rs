@@ -2,13 +2,13 @@
 
 use magpie_admin::api::clients::ClientList;
 use magpie_admin::api::subscriptions::Subscription;
+use magpie_admin_client::{NodeHttp, segment};
 use serde_json::json;
 
 use super::table;
 use crate::ctl::paged::{Paged, warn_missing};
 use crate::ctl::sessions::state;
 use crate::ctl::table::{Table, or_dash};
-use crate::node_http::{NodeHttp, segment};
 
 /// Subscriptions that are shown.
 const SUBSCRIPTIONS_MAX: usize = 100_000;

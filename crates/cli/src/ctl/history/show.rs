@@ -2,12 +2,12 @@
 
 use anyhow::bail;
 use clap::Args;
+use magpie_admin_client::{NodeHttp, segment};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::ctl::sessions::last_seen;
 use crate::ctl::table::Table;
-use crate::node_http::{NodeHttp, segment};
 
 /// The most messages that the API returns at once.
 const PAGE_MAX: usize = 1000;

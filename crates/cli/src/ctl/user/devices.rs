@@ -4,6 +4,7 @@ use anyhow::bail;
 use clap::Args;
 use magpie_admin::api::devices::Device;
 use magpie_admin::api::erase::Erased;
+use magpie_admin_client::NodeHttp;
 
 use super::path;
 use crate::ctl::erasure::{ERASE_WITHIN, outcome};
@@ -11,7 +12,6 @@ use crate::ctl::paged::{Paged, warn_missing};
 use crate::ctl::question::{can_be_asked, confirm};
 use crate::ctl::sessions::last_seen;
 use crate::ctl::table::{Table, or_dash};
-use crate::node_http::NodeHttp;
 
 #[derive(Args, Debug)]
 pub(super) struct EraseArgs {

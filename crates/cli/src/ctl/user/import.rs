@@ -14,6 +14,7 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use magpie_access::{USERS_MAX, check_name};
 use magpie_admin::api::users::UserList;
+use magpie_admin_client::{Method, NodeHttp, segment};
 use magpie_audit::escape;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -23,7 +24,6 @@ use super::path;
 use crate::ctl::import::{self, Place, json_documents, rows};
 use crate::ctl::lockout;
 use crate::ctl::question::{can_be_asked, confirm};
-use crate::node_http::{Method, NodeHttp, segment};
 
 /// Enough for [`USERS_MAX`] users with their hashes.
 const FILE_BYTES_MAX: usize = 256 << 20;

@@ -4,10 +4,10 @@ use bytesize::ByteSize;
 use clap::Args;
 use magpie_access::Limits;
 use magpie_admin::api::users::User;
+use magpie_admin_client::{Method, NodeHttp};
 use serde_json::json;
 
 use super::{path, print};
-use crate::node_http::{Method, NodeHttp};
 
 /// The limits to set. The others stay unchanged.
 #[derive(Args, Debug)]

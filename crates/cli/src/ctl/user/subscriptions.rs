@@ -3,12 +3,12 @@
 use anyhow::bail;
 use clap::Args;
 use magpie_admin::api::user_subscriptions::{ChangeReport, RefusedClient};
+use magpie_admin_client::{Method, NodeHttp, segment};
 use magpie_audit::escape;
 use serde_json::{Value, json};
 
 use super::path;
 use crate::ctl::paged::warn_missing;
-use crate::node_http::{Method, NodeHttp, segment};
 
 /// Subscription options. One that is left out stays unchanged.
 #[derive(Args, Debug)]
