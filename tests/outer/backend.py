@@ -10,7 +10,7 @@ import urllib.request
 from collections import Counter
 
 from clients import Paho, properties
-from mqtt_kit.background import Recorder, user_properties
+from kit.mqtt.background import Recorder, user_properties
 from nodes import Cluster
 from report import Suite, check, wait_until
 

@@ -20,7 +20,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import packets
-from mqtt_kit.blocking import Client
+from kit.mqtt.blocking import Client
 from nodes import Cluster, Node, http
 from report import check, say, wait_until
 

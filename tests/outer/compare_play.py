@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 import compare_wire as wire
 import packets
 from compare_steps import AT_ONCE, CLOSING, QUIET, SAME_SEGMENT, Conversation, Step, lasts
-from mqtt_kit.asynchronous import Connection
-from mqtt_kit.decoding import Packet
+from kit.mqtt.asynchronous import Connection
+from kit.mqtt.decoding import Packet
 
 ROOT = "compare/"
 # Longer than any answer takes on a machine that is busy.

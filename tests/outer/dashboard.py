@@ -15,10 +15,10 @@ import dashboard_keys
 import dashboard_nodes
 import dashboard_pages
 import packets
-from browser import Page
 from clients import MosquittoSub, mosquitto_pub
 from dashboard_pages import MARKUP, QOS, ctl
 from doors import Doors
+from kit.browser import Page
 from nodes import STEADY, free_ports, http
 from report import Failure, Suite, check, wait_until
 

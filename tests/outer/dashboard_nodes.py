@@ -8,9 +8,9 @@ import subprocess
 import time
 
 import packets
-from browser import Page
 from dashboard_keys import sign_in
 from dashboard_pages import binary, ctl
+from kit.browser import Page
 from nodes import Cluster, http
 from report import check, wait_until
 

@@ -18,7 +18,7 @@ import sys
 import time
 import urllib.request
 
-from mqtt_kit.asynchronous import AsyncClient
+from kit.mqtt.asynchronous import AsyncClient
 from nodes import Cluster
 from report import Suite, check, say
 

@@ -19,11 +19,12 @@ import time
 from pathlib import Path
 from types import SimpleNamespace
 
+from paho.mqtt import publish
+
 from balancer import balancer
 from doors import Doors
 from nodes import STEADY
 from packets import CONNACK, packet
-from paho.mqtt import publish
 from report import Failure, Suite, check, wait_until
 
 DOCS = Path(__file__).parents[2] / "docs"

@@ -21,7 +21,7 @@ import sys
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-import webhook
+from kit import webhook
 from nodes import Cluster
 from report import Failure, check, say
 

@@ -13,8 +13,9 @@ from pathlib import Path
 
 import kubernetes_validate
 import yaml
+
 from clients import Paho
-from commands import output
+from kit.programs import output
 from nodes import http
 from report import check, wait_until
 

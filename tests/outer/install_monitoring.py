@@ -8,7 +8,7 @@ import urllib.parse
 from pathlib import Path
 
 from clients import Paho
-from commands import output
+from kit.programs import output
 from nodes import CALM, Cluster, free_ports, http
 from report import Failure, check, wait_until
 

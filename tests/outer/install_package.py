@@ -6,8 +6,8 @@ import tempfile
 from pathlib import Path
 
 from clients import Paho
-from commands import output
 from doors import make_certificate
+from kit.programs import output
 from report import check, wait_until
 
 BUILD = Path(__file__).resolve().parents[2] / "deploy" / "debian" / "build"

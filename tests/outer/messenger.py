@@ -24,10 +24,10 @@ import messenger_checks as checks
 import messenger_history as history
 import packets
 from durable_faults import state_of_process
+from kit.mqtt.blocking import Client
 from messenger_members import ALL_WITHIN_S, Oracle, Stay, churn
 from messenger_phones import Fleet, PushService
 from messenger_service import Person, Service
-from mqtt_kit.blocking import Client
 from nodes import STEADY
 from report import Failure, Suite, check, wait_until
 

@@ -15,6 +15,7 @@ from typing import Any
 from unittest.mock import patch
 
 import jwt
+
 from messenger_service import EXAMPLE, PASSWORD
 from report import check
 

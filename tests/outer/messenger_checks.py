@@ -7,6 +7,7 @@ from collections import Counter, defaultdict
 
 import jwt
 import paho.mqtt.client as mqtt
+
 from clients import Patient
 from messenger_phones import text_of
 from report import check, wait_until

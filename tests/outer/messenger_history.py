@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 import packets
+from kit.mqtt import decoding
+from kit.mqtt.blocking import Client
 from messenger_checks import token
 from messenger_members import NEVER
 from messenger_phones import text_of
 from messenger_service import Person
-from mqtt_kit import decoding
-from mqtt_kit.blocking import Client
 from report import Failure, check, wait_until
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import packets
-from mqtt_kit import asynchronous, decoding
+from kit.mqtt import asynchronous, decoding
 
 SESSION_S = 3600
 KEEP_ALIVE_S = 20

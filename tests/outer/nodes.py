@@ -156,6 +156,8 @@ class Node:
 class Cluster:
     """Three nodes that know each other. As a context manager it ends what it started."""
 
+    node_class = Node
+
     def __init__(self, magpie, count=3, flags=(), network=None, defaults=()):
         """With a network, each node is in a namespace of its own. `defaults` are variables that a node's `environment` overrides."""
         self.keeps_home = False
@@ -166,8 +168,8 @@ class Cluster:
         hosts = network.hosts if network else ["127.0.0.1"] * count
         seeds = ",".join(f"{hosts[number]}:{base + 2 * count + number}" for number in range(count))
         self.nodes = [
-            Node(f"node{number + 1}", magpie, self.home, base + number, base + count + number, base + 2 * count + number, seeds, flags,
-                 hosts[number], network.namespaces[number] if network else None)
+            self.node_class(f"node{number + 1}", magpie, self.home, base + number, base + count + number, base + 2 * count + number, seeds, flags,
+                            hosts[number], network.namespaces[number] if network else None)
             for number in range(count)
         ]
         for node in self.nodes:

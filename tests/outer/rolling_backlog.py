@@ -1,7 +1,7 @@
 """Queued messages that leave the log for payload files at each stage of an upgrade."""
 
 import packets
-from mqtt_kit.blocking import Client
+from kit.mqtt.blocking import Client
 from nodes import Cluster, Node, http
 from report import check, wait_until
 

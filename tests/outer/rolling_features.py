@@ -15,9 +15,9 @@ import urllib.request
 from http.client import HTTPException
 
 import packets
-import webhook
-from mqtt_kit.background import Recorder
-from mqtt_kit.blocking import Client
+from kit import webhook
+from kit.mqtt.background import Recorder
+from kit.mqtt.blocking import Client
 from report import Failure, check, wait_until
 from stored_features import BEN, api, ctl, history, other_broker
 

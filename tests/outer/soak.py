@@ -24,7 +24,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import packets
-import webhook
+from kit import webhook
 from nodes import Cluster, http
 from report import Failure, Suite, check, say, wait_until
 from soak_load import SUPERUSER, Load, Shape

@@ -12,7 +12,7 @@ import time
 from dataclasses import dataclass
 
 import packets as mqtt
-from mqtt_kit.asynchronous import PATIENCE_S, WINDOW, AsyncClient
+from kit.mqtt.asynchronous import PATIENCE_S, WINDOW, AsyncClient
 from report import check
 
 TICKS_PER_S = 20

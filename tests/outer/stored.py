@@ -26,7 +26,7 @@ from pathlib import Path
 
 import packets
 import stored_features
-from mqtt_kit.blocking import Client
+from kit.mqtt.blocking import Client
 from nodes import CALM, Node, free_ports
 from report import Suite, check, wait_until
 

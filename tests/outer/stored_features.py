@@ -16,9 +16,9 @@ import urllib.parse
 import urllib.request
 
 import packets
-import webhook
-from mqtt_kit.background import Recorder
-from mqtt_kit.blocking import Client
+from kit import webhook
+from kit.mqtt.background import Recorder
+from kit.mqtt.blocking import Client
 from nodes import Cluster, http
 from report import check, wait_until
 

@@ -5,7 +5,7 @@ import time
 
 import surroundings_files
 import surroundings_metrics
-from login_services import SECRET, Service, rules, token
+from kit.logins import SECRET, Service, rules, token
 from nodes import Cluster
 from packets import CONNACK, Raw, connect
 from report import check

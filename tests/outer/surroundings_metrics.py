@@ -5,7 +5,7 @@ import subprocess
 import time
 from pathlib import Path
 
-import webhook
+from kit import webhook
 from nodes import Cluster, Node, free_ports, http
 from report import check, wait_until
 

@@ -14,6 +14,7 @@ import many_clients
 import relay
 import storm
 import tickets
+
 from report import Suite
 
 

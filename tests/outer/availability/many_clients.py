@@ -8,11 +8,12 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+from rig import metric
+from storm import probed
+
 import packets
 from nodes import Cluster, Node, http
 from report import check, say, wait_until
-from rig import metric
-from storm import probed
 
 SUBSCRIPTIONS = 3
 KEEP_ALIVE_S = 60

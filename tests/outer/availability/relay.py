@@ -3,12 +3,13 @@
 import time
 from pathlib import Path
 
+from rig import alarms, metric, secure
+
 import packets
-from mqtt_kit.blocking import Client
+from kit.mqtt.blocking import Client
 from network import Network
 from nodes import Cluster
 from report import check, wait_until
-from rig import alarms, metric, secure
 
 # Longer than `cluster.down_after`.
 CUT_S = 12

@@ -11,10 +11,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import login_services
-from mqtt_kit.blocking import Client
+from rig import metric, secure
+
+from kit.mqtt.blocking import Client
 from nodes import Cluster, Node
 from report import check, wait_until
-from rig import metric, secure
 
 SUBSCRIPTIONS = 5
 # The rate of the probes, which sample time evenly: one that is held up also counts for those that it kept from being sent.

@@ -5,10 +5,11 @@ import ssl
 from functools import partial
 from pathlib import Path
 
+from rig import secure
+
 import packets
 from nodes import Cluster
 from report import check, wait_until
-from rig import secure
 
 
 def connect(context: ssl.SSLContext, port: int, session: ssl.SSLSession | None = None) -> tuple[ssl.SSLSession | None, bool]:

@@ -16,10 +16,11 @@ import by_partition
 import chains
 import mistakes
 import strict_s3
-from nodes import CALM
-from report import Suite
 from rig import Operator
 from s3 import serving
+
+from nodes import CALM
+from report import Suite
 
 SHORT = (chains.disaster, chains.broken_links, chains.decayed_files, strict_s3.demands)
 

@@ -18,11 +18,12 @@ from urllib.parse import quote
 
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
-from mqtt_kit.blocking import Client
-from nodes import Cluster, Node, http
-from report import check, say, wait_until
 from rig import Operator, call, files_with, history, keep_history, metric, send
 from s3 import BUCKET, S3, serving
+
+from kit.mqtt.blocking import Client
+from nodes import Cluster, Node, http
+from report import check, say, wait_until
 
 TOPICS = 480
 PAYLOAD_BYTES = 16 << 10

@@ -5,13 +5,14 @@ import json
 import subprocess
 from pathlib import Path
 
-import packets
-from mqtt_kit.blocking import Client
-from nodes import Node
-from report import check, wait_until
 from rig import Operator, call, files_with, history, keep_history, metric, send
 from s3 import BUCKET, S3
-from webhook import receiving
+
+import packets
+from kit.mqtt.blocking import Client
+from kit.webhook import receiving
+from nodes import Node
+from report import check, wait_until
 
 
 def queued(node: Node, client: str) -> list[str]:

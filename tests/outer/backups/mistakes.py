@@ -6,9 +6,10 @@ import signal
 import subprocess
 import threading
 
-from report import check, wait_until
 from rig import Operator, call, keep_history, send
 from s3 import BUCKET, S3
+
+from report import check, wait_until
 
 MIB = 1 << 20
 

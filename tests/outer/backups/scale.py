@@ -16,12 +16,13 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
-from mqtt_kit.blocking import Client
+from rig import Operator, call, files_with, history, keep_history, send
+from s3 import BUCKET, serving
+
+from kit.mqtt.blocking import Client
 from nodes import Node
 from recovery.scale import latency, measure, probe
 from report import check, say
-from rig import Operator, call, files_with, history, keep_history, send
-from s3 import BUCKET, serving
 
 PAYLOAD_BYTES = 1024
 WINDOW = 128

@@ -13,9 +13,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from urllib.parse import parse_qs, urlsplit
 
-from report import check
 from rig import Operator, keep_history, send
 from s3 import S3
+
+from report import check
 
 PLACE = "s3://bucket/magpie"
 MODIFIED = {"Last-Modified": "Thu, 31 Dec 2026 00:00:00 GMT", "ETag": '"1"'}

@@ -14,8 +14,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import brokers
 import pages
-from report import say
 from scenarios import BOTH_BUILDS, SCENARIOS, Figures
+
+from report import say
 
 
 def median(runs: list[Figures | None]) -> Figures | None:

@@ -8,9 +8,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from brokers import PGO, RELEASE, Broker, Running, started
+
 import packets
 import scale_out
-from brokers import PGO, RELEASE, Broker, Running, started
 from report import say
 
 Figures = dict[str, float]

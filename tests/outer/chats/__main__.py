@@ -16,9 +16,10 @@ import devices
 import lists
 import mentions
 import truth
+from rig import started
+
 from nodes import CALM
 from report import Suite
-from rig import started
 
 
 def main() -> int:

@@ -6,15 +6,16 @@ import threading
 import time
 from typing import Any
 
-import packets
 from lists import same
-from mqtt_kit.blocking import Client
-from mqtt_kit.decoding import Packet
+from rig import call, device, send, take
+
+import packets
+from kit.mqtt.blocking import Client
+from kit.mqtt.decoding import Packet
 from nodes import Cluster, Node
 from nodes import http as get
 from packets import user_property
 from report import check, wait_until
-from rig import call, device, send, take
 
 SETTINGS = {"CLUSTER__DELAYED": "true", "CLUSTER__DELAY_MAX": "1h", "CLUSTER__USER_DELAYED_MAX": "3"}
 WANTS_IDS = user_property("magpie-want", "id")

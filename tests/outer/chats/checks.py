@@ -6,12 +6,13 @@ import threading
 import time
 from typing import Any
 
-import packets
 from lists import same
+from rig import call, device, send
+
+import packets
 from nodes import Cluster
 from nodes import http as get
 from report import check, wait_until
-from rig import call, device, send
 
 TOKEN = "of the moderator"
 TIMEOUT_S = 4

@@ -17,10 +17,11 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
+from rig import call, device, started, take
+
 import packets
 from nodes import Node
 from report import Suite, check, say
-from rig import call, device, started, take
 
 RATE = 1000
 BURST = 20

@@ -9,11 +9,12 @@ from typing import Any
 
 from amendments import WANTS_IDS, accepted, refused
 from lists import same
-from mqtt_kit.blocking import Client
+from rig import ask, call, device, join, marker_path, send, take
+
+from kit.mqtt.blocking import Client
 from nodes import Cluster
 from packets import PUBLISH, publish, user_property
 from report import check, wait_until
-from rig import ask, call, device, join, marker_path, send, take
 from scale_out import metric
 
 SETTINGS = {"CLUSTER__CHAT_PRESENCE": "true"}

@@ -4,10 +4,11 @@ import json
 import subprocess
 import time
 
-from mqtt_kit.blocking import Client
+from rig import ask, call, device, join, marker_path, send, take
+
+from kit.mqtt.blocking import Client
 from nodes import Cluster
 from report import check
-from rig import ask, call, device, join, marker_path, send, take
 
 
 def same(got: object, expected: object) -> None:

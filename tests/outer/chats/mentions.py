@@ -1,9 +1,10 @@
 """Mentions and clearing, where the simulation leaves them out: bad input, limits and packets."""
 
 from lists import same
+from rig import ask, call, device, join, marker_path, send
+
 from nodes import Cluster
 from packets import PUBACK, PUBLISH, SUBACK, publish, subscribe, user_property
-from rig import ask, call, device, join, marker_path, send
 
 
 def limits_of_mentions(cluster: Cluster) -> None:

@@ -10,8 +10,8 @@ from typing import Any
 from urllib.parse import quote
 
 import packets
-from login_services import SECRET, token
-from mqtt_kit.blocking import Client
+from kit.logins import SECRET, token
+from kit.mqtt.blocking import Client
 from nodes import Cluster, Node
 from report import check
 

@@ -15,11 +15,12 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
+from rig import ask, device, join, send, started, take
+
 import packets
 from history.scale import LOG_RETAIN_S, Load, evict, settle
 from nodes import Node, free_ports
 from report import Suite, check, say
-from rig import ask, device, join, send, started, take
 
 CHATS = 1000
 GROUP = 10_000

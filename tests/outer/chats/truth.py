@@ -4,13 +4,14 @@ import json
 import time
 from typing import Any
 
-import packets
 from amendments import WANTS_IDS, accepted, set_window
 from lists import same
+from rig import ask, call, device, join, marker_path, send, take
+
+import packets
 from nodes import Cluster, Node, http
 from packets import user_property
 from report import check
-from rig import ask, call, device, join, marker_path, send, take
 
 SETTINGS = {"CLUSTER__MEMBER_PUSH_FILTERS": "chat/pushed/#", "CLUSTER__PUSH_DELAY": "1s", "AUTH__JWT_SUPERUSER_CLAIM": "superuser"}
 QUIET = user_property("magpie-quiet", "")

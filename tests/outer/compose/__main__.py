@@ -11,8 +11,9 @@ sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 import broker_cluster
 import tutorial
-from commands import output, output_or_none
 from project import IMAGE, ROOT, Compose
+
+from kit.programs import output, output_or_none
 from report import Suite, say
 
 

@@ -13,11 +13,12 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import second_day
-from clients import Paho, Patient
-from commands import output, output_or_none
-from doors import Door, make_certificate
-from nodes import free_ports, http
 from project import IMAGE, NODES, TIMING
+
+from clients import Paho, Patient
+from doors import Door, make_certificate
+from kit.programs import output, output_or_none
+from nodes import free_ports, http
 from report import Failure, check, say, wait_until
 
 # Not Docker's default, and within what this machine grants.

@@ -8,8 +8,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from commands import output, output_or_none
 from doors import Door
+from kit.programs import output, output_or_none
 from nodes import free_ports
 from report import check, say, wait_until
 

@@ -5,10 +5,11 @@ import shutil
 import socket
 import tomllib
 
-from clients import Paho
-from commands import output, output_or_none
-from nodes import http
 from project import IMAGE, NODES, ROOT, TIMING
+
+from clients import Paho
+from kit.programs import output, output_or_none
+from nodes import http
 from report import Skipped, check, wait_until
 
 RELEASE = "c9471d7a"

@@ -10,10 +10,11 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 from broker_cluster import refused
+from project import IMAGE, NODES, ROOT, TIMING
+
 from clients import Paho
 from nodes import http
 from page.device import Device, becomes
-from project import IMAGE, NODES, ROOT, TIMING
 from report import check, wait_until
 from run import ISOLATED
 

@@ -14,9 +14,10 @@ sys.path.append(str(Path(__file__).resolve().parent.parent))
 import connects
 import replication
 from memberships import membership_bytes
-from report import Suite
 from subscribing import subscribing
 from table import Measurement, Table
+
+from report import Suite
 
 MEASUREMENTS: dict[str, Measurement] = {
     "connect": connects.messages,

@@ -6,15 +6,16 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
-from chats.rig import ask, configured, device, join, keep_history, started
-from groups.scale import add
 from lockstep import round_trips
 from meters import cpu_s, series
-from mqtt_kit.blocking import Client
-from nodes import Cluster, Node, http
-from report import check, say, wait_until
 from table import Row
 from tap import Message, Tap, fields
+
+from chats.rig import ask, configured, device, join, keep_history, started
+from groups.scale import add
+from kit.mqtt.blocking import Client
+from nodes import Cluster, Node, http
+from report import check, say, wait_until
 
 CHATS = 50
 USERS = [f"u{number}" for number in range(40)]

@@ -9,8 +9,9 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from nodes import Node
 from tap import Tap
+
+from nodes import Node
 
 # Together they outlast the timers with which a node gathers work.
 IDLE_SAMPLES = 5

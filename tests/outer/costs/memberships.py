@@ -7,10 +7,11 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from table import Row
+
 from chats.rig import call, join, marker_path, send, started
 from nodes import Node
 from report import check
-from table import Row
 
 USERS = 40_000
 CHATS_PER_USER = 50

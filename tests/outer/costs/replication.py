@@ -5,13 +5,14 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
-from chats.rig import ask, call, device, join, marker_path, send, started
 from meters import series, total
-from mqtt_kit.blocking import Client
-from nodes import CALM, STEADY, Cluster, Node, http
-from report import check, wait_until
 from table import Row
 from tap import Tap, fields
+
+from chats.rig import ask, call, device, join, marker_path, send, started
+from kit.mqtt.blocking import Client
+from nodes import CALM, STEADY, Cluster, Node, http
+from report import check, wait_until
 
 COMMITTED = "magpie_raft_committed_entries_total"
 # Longer than the interval of checkpoints, so that even the control group could purge its log.

@@ -6,11 +6,12 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-import packets
 from meters import series
+from table import Row
+
+import packets
 from nodes import Cluster, Node
 from report import check
-from table import Row
 
 RUNS = 3
 SESSIONS = 10

@@ -11,6 +11,7 @@ sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 import cutover
 import round_trip
+
 from report import Suite
 
 

@@ -7,13 +7,14 @@ from pathlib import Path
 
 import library
 import psycopg
+from rig import check_equal, ctl_variables
+from source import Source, guide_blocks
+
 from chats.rig import call, configured
-from commands import output
+from kit.programs import output
 from nodes import CALM, READY_WITHIN_S, Cluster
 from recovery.operating import wait_replicated
 from report import check, wait_until
-from rig import check_equal, ctl_variables
-from source import Source, guide_blocks
 
 PARTITIONS = 2
 # User 0 gets an empty chat, and one of several pages whose messages share one time, are stored

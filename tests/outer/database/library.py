@@ -5,12 +5,13 @@ import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from commands import output
-from login_services import token
-from nodes import Node
-from report import check
 from rig import check_equal
 from source import CHECKOUT, HERE, Source
+
+from kit.logins import token
+from kit.programs import output
+from nodes import Node
+from report import check
 
 # Takes topics, and returns the old id for each of their new ids.
 IdMap = Callable[[set[str]], dict[str, int]]

@@ -4,12 +4,13 @@ import contextlib
 import functools
 import json
 
+from model import USERS, Chat, Message
+from rig import Json, chat_list, check_equal, getter, messages, pages, path
+
 import packets
 from chats.rig import ask, call, device, take
-from model import USERS, Chat, Message
-from mqtt_kit.blocking import Client
+from kit.mqtt.blocking import Client
 from nodes import Node
-from rig import Json, chat_list, check_equal, getter, messages, pages, path
 
 RELATIONS = {"magpie-edits": "edits", "magpie-deletes": "deletes", "replies-to": "replies_to", "reacts-to": "reacts_to"}
 

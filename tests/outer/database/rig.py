@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from chats.rig import call, configured
-from commands import output
+from kit.programs import output
 from nodes import CALM, Node
 from report import Failure, check
 

@@ -8,13 +8,14 @@ from pathlib import Path
 from random import Random
 
 import spelling
-from chats.rig import call, send
-from commands import output, output_or_none
 from model import DAY_MS, ERASED_USER, Chat, Message, random_chats
-from nodes import Node
 from oracle import Oracle
-from report import check, wait_until
 from rig import Json, check_equal, ctl_variables, getter, messages, parse_lines, path, restored
+
+from chats.rig import call, send
+from kit.programs import output, output_or_none
+from nodes import Node
+from report import check, wait_until
 
 PERIOD_MS = 350 * DAY_MS + DAY_MS // 2
 SHORTER_PERIOD_MS = 280 * DAY_MS + DAY_MS // 2

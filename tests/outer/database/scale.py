@@ -19,10 +19,11 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 import library
-from commands import output
-from report import Suite, check, say
 from rig import check_equal, parse_lines, restored
 from source import Source
+
+from kit.programs import output
+from report import Suite, check, say
 
 MEMORY_MAX_MIB = 1024
 PARTITIONS = "8"

@@ -8,10 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
-from commands import output
 from psycopg.rows import dict_row
-from report import check
 from rig import Json
+
+from kit.programs import output
+from report import check
 from sinks.postgres import Postgres
 
 HERE = Path(__file__).resolve().parent

@@ -13,8 +13,8 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 from chats.rig import call, join
-from commands import output
 from doors import Doors
+from kit.programs import output
 from nodes import CALM
 from report import Suite, check
 

@@ -16,12 +16,13 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 import chatter
-import webhook
 from chatter import Phase
 from greedy import PHASE_S, Greedy
 from others import CHATTING, Archive, Others
-from report import Suite, say
 from rig import Rig
+
+from kit import webhook
+from report import Suite, say
 
 # Each with its limit in `ctl top`, and the setting whose alarm it raises.
 ACTS = (

@@ -8,14 +8,8 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 
-import packets
 from chatter import Phase
-from dashboard_pages import ctl
-from messenger_service import SETTINGS, Person
-from mqtt_kit.asynchronous import PATIENCE_S
-from mqtt_kit.decoding import Packet
 from others import REJECTED, Others
-from report import check
 from rig import (
     HISTORY_BYTES,
     KEYS,
@@ -30,6 +24,13 @@ from rig import (
     name_in,
     new_key,
 )
+
+import packets
+from dashboard_pages import ctl
+from kit.mqtt.asynchronous import PATIENCE_S
+from kit.mqtt.decoding import Packet
+from messenger_service import SETTINGS, Person
+from report import check
 
 NAME = "mallory"
 PHASE_S = 7

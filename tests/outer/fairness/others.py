@@ -5,9 +5,10 @@ import json
 from urllib.parse import quote
 
 from chatter import Sent
+from rig import PARTITIONS, PERSISTENT_S, Rig, connected, eventually, name_in, new_key
+
 from messenger_history import call
 from report import check
-from rig import PARTITIONS, PERSISTENT_S, Rig, connected, eventually, name_in, new_key
 
 CHATTING = [f"user{number}" for number in range(4)]
 REJECTED = "indigestible"

@@ -13,13 +13,14 @@ from pathlib import Path
 from typing import Any
 
 import jwt
+
 import packets
 from backend import post
-from commands import output
+from kit.mqtt.asynchronous import PATIENCE_S, AsyncClient
+from kit.mqtt.decoding import Packet
+from kit.programs import output
 from messenger_history import call
 from messenger_service import Service
-from mqtt_kit.asynchronous import PATIENCE_S, AsyncClient
-from mqtt_kit.decoding import Packet
 from nodes import CALM, http
 from report import check, wait_until
 

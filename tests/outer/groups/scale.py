@@ -19,7 +19,7 @@ from typing import Any
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 import packets
-from login_services import SECRET, token
+from kit.logins import SECRET, token
 from nodes import Cluster, Node, http
 from report import Suite, check
 

@@ -11,6 +11,7 @@ sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 import procedures
 import slips
+
 from nodes import Cluster
 from report import Suite
 

@@ -9,8 +9,9 @@ import socket
 import subprocess
 from pathlib import Path
 
-from doors import make_certificate
 from load import Load
+
+from doors import make_certificate
 from nodes import http
 from report import check, wait_until
 

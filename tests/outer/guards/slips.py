@@ -7,6 +7,7 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 from load import Load
+
 from nodes import http
 from report import check, wait_until
 from wire_client import SUBACK, Lost, Wire

@@ -22,6 +22,7 @@ import restores
 import schedules
 import spellings
 from control_plane import ControlPlane
+
 from report import Suite
 
 

@@ -3,7 +3,8 @@
 import json
 
 from chart import check_refused, rendered, scratch
-from commands import output
+
+from kit.programs import output
 from report import check
 
 MONITORED = "monitoring: {serviceMonitor: {enabled: true}, prometheusRule: {enabled: true, alerts: false}}"

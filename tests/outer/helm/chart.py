@@ -10,7 +10,8 @@ import textwrap
 from pathlib import Path
 
 import yaml
-from commands import output, output_or_none
+
+from kit.programs import output, output_or_none
 from report import Failure, Skipped, check
 
 ROOT = Path(__file__).resolve().parents[3]

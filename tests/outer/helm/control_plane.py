@@ -11,8 +11,8 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from commands import output
 from doors import make_certificate
+from kit.programs import output
 from nodes import free_ports
 from report import Failure, check, wait_until
 

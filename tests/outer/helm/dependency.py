@@ -7,8 +7,9 @@ from pathlib import Path
 
 import yaml
 from chart import CHART, backup_pod, by_name, check_refused, example, first_chart, node_pod, of_kind, rendered, scratch, value_sets
-from commands import output
 from rendering import config_of
+
+from kit.programs import output
 from report import check
 
 IMAGE = {"image": {"repository": "magpiemq"}}

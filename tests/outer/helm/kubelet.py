@@ -14,7 +14,8 @@ import tempfile
 from pathlib import Path
 
 from chart import ROOT, node_pod, of_kind
-from commands import output
+
+from kit.programs import output
 from report import check, wait_until
 
 NODES = 3

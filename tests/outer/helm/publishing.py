@@ -7,6 +7,7 @@ import tempfile
 from pathlib import Path
 
 from chart import ROOT
+
 from report import check
 
 IMAGE = "registry.example/owner/magpiemq"

@@ -6,8 +6,9 @@ import json
 import re
 
 from chart import CHART, check_refused, example, first_chart, helm, kustomized, manual, scratch, value_sets
-from commands import output
 from dependency import IMAGE, application
+
+from kit.programs import output
 from report import Failure, check, wait_until
 
 # The zones are unequal, so an even spread of pods is no accident.

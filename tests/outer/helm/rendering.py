@@ -13,8 +13,9 @@ from pathlib import Path
 import kubernetes_validate
 import yaml
 from chart import CHART, ROOT, backup_pod, check_refused, helm, kustomized, node_pod, of_kind, rendered, value_sets
-from commands import output
+
 from install_kubernetes import RELEASES
+from kit.programs import output
 from report import Failure, check
 
 CUSTOM_KINDS = ("Certificate", "ServiceMonitor", "PrometheusRule")

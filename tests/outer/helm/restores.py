@@ -8,10 +8,11 @@ import time
 import kubernetes_validate
 import yaml
 from chart import backup_pod, example, kustomized, node_pod, of_kind, rendered, restore_pod, value_sets
-from commands import output
-from install_kubernetes import RELEASES
 from kubelet import Kubelet
 from rendering import config_of
+
+from install_kubernetes import RELEASES
+from kit.programs import output
 from report import Failure, check
 
 

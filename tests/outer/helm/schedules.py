@@ -11,7 +11,8 @@ from pathlib import Path
 
 import yaml
 from chart import ROOT, backup_pod, kustomized, rendered, value_sets
-from commands import output
+
+from kit.programs import output
 from nodes import Cluster
 from report import check
 

@@ -6,8 +6,9 @@ import tomllib
 
 import yaml
 from chart import CHART, backup_pod, node_pod, rendered, value_sets
-from commands import output
 from rendering import check_config, config_of
+
+from kit.programs import output
 from report import check
 
 RECIPIENT = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p"

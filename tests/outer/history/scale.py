@@ -23,7 +23,7 @@ from urllib.parse import quote
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 import packets
-from mqtt_kit.blocking import Client
+from kit.mqtt.blocking import Client
 from nodes import Cluster, Node
 from report import Suite, check, say, wait_until
 

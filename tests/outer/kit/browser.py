@@ -2,8 +2,8 @@
 
 import json
 import subprocess
-from pathlib import Path
 
+from kit import OUTER
 from report import Failure, check
 
 
@@ -12,7 +12,7 @@ class Page:
 
     def __init__(self, url, scope="main", certificate="", before=()):
         """The browser trusts the key of `certificate`, a PEM file. `before` is a command that starts it."""
-        script = Path(__file__).with_name("browser_page.js")
+        script = OUTER / "browser_page.js"
         self.process = subprocess.Popen([*before, "node", script, url, scope, certificate], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
     def __getattr__(self, command):

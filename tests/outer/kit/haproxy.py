@@ -5,13 +5,13 @@ import contextlib
 import csv
 import re
 import subprocess
-from pathlib import Path
 
 from balancer import can_connect
-from nodes import Cluster, Node, free_ports
+from kit import ROOT
+from kit.cluster import Cluster, Node, free_ports
 from report import wait_until
 
-HAPROXY_CONFIGURATION = Path(__file__).resolve().parents[2] / "deploy/compose/haproxy.cfg"
+HAPROXY_CONFIGURATION = ROOT / "deploy/compose/haproxy.cfg"
 
 
 class Balancer:

@@ -5,10 +5,10 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 from operator import itemgetter
 
+from kit.webhook import receiving
 from operations.devices import IDS, connect
 from operations.rig import NAMES, PARTITIONS, Rig, column, contains, equal
 from report import wait_until
-from webhook import receiving
 
 
 def cluster(rig: Rig) -> None:

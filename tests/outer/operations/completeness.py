@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 
-from commands import output
+from kit.programs import output
 from operations.rig import Rig
 from report import check
 

@@ -4,7 +4,7 @@ import contextlib
 import json
 
 import packets
-from mqtt_kit.blocking import Client
+from kit.mqtt.blocking import Client
 from operations.devices import IDS, connect
 from operations.rig import NAMES, PARTITIONS, Rig, column, equal
 from report import check, wait_until

@@ -4,7 +4,7 @@ import contextlib
 import threading
 
 import packets
-from mqtt_kit.blocking import Client
+from kit.mqtt.blocking import Client
 from report import wait_until
 
 IDS = [f"device-{number:03}" for number in range(120)]

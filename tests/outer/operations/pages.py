@@ -2,8 +2,8 @@
 
 import contextlib
 
-from browser import Page
 from dashboard_keys import sign_in
+from kit.browser import Page
 from operations.devices import IDS
 from operations.rig import NAMES, PARTITIONS, Rig, equal
 from report import check, wait_until

@@ -5,7 +5,7 @@ import json
 from operator import itemgetter
 
 import packets
-from mqtt_kit.blocking import Client
+from kit.mqtt.blocking import Client
 from operations.devices import IDS
 from operations.rig import NAMES, OPERATOR, PARTITIONS, Rig, column, contains, equal
 from report import check, wait_until

@@ -11,7 +11,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from compose_balancer import HAPROXY_CONFIGURATION, Balancer
+from kit.haproxy import HAPROXY_CONFIGURATION, Balancer
 from nodes import STEADY, Cluster, Node
 from operations.devices import Devices
 from report import check, wait_until

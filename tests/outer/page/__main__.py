@@ -14,6 +14,7 @@ sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 from device import Device, becomes
 from launch import Messenger
+
 from messenger_phones import PushService
 from messenger_service import Person
 from report import Suite, check, wait_until

@@ -1,6 +1,6 @@
 """A browser with the messenger, in the terms of its user."""
 
-from browser import Page
+from kit.browser import Page
 from messenger_service import PASSWORD
 from report import Failure, wait_until
 

@@ -16,6 +16,7 @@ import logs
 import nginx
 import overlap
 import slow_link
+
 from compare_brokers import mosquitto
 from nodes import CALM, Cluster
 from report import Suite

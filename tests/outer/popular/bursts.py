@@ -4,10 +4,11 @@ from collections.abc import Sequence
 from contextlib import closing
 
 import paho.mqtt.client as paho
-from clients import ANSWER_S, Paho
 from link import Link
 from marker import END, before_end
 from programs import mqttjs
+
+from clients import ANSWER_S, Paho
 from report import check, wait_until
 
 # About twice the default Receive Maximum.

@@ -17,11 +17,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import paho.mqtt.client as paho
+from logs import lines_with
+from programs import Program
+
 from clients import ANSWER_S
 from doors import Door, make_certificate
-from logs import lines_with
 from nodes import CALM, Cluster, free_ports, is_free
-from programs import Program
 from report import check, wait_until
 
 GUIDE = Path(__file__).resolve().parents[3] / "docs/guides/load-balancer.md"

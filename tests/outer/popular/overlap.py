@@ -3,10 +3,11 @@
 from collections.abc import Sequence
 from contextlib import closing
 
-from clients import ANSWER_S, Paho, properties
 from marker import END, before_end
-from nodes import Cluster
 from programs import mqttjs, node_red
+
+from clients import ANSWER_S, Paho, properties
+from nodes import Cluster
 from report import check
 
 

@@ -3,9 +3,10 @@
 from collections.abc import Sequence
 from contextlib import closing
 
-from clients import ANSWER_S, Paho
 from link import Link
 from marker import END, before_end
+
+from clients import ANSWER_S, Paho
 from nodes import Cluster
 from report import check, wait_until
 

@@ -11,9 +11,10 @@ sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 import client_events
 import push_events
+from site_under_test import Site
+
 from nodes import STEADY, Cluster
 from report import Suite
-from site_under_test import Site
 
 
 def main():

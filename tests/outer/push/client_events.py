@@ -3,8 +3,9 @@
 import subprocess
 import time
 
-from report import check, wait_until
 from site_under_test import WITHIN_S
+
+from report import check, wait_until
 
 SETTINGS = {"events": "true"}
 

@@ -5,10 +5,11 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
-from mqtt_kit.background import Recorder
+from site_under_test import WITHIN_S
+
+from kit.mqtt.background import Recorder
 from nodes import http
 from report import check, wait_until
-from site_under_test import WITHIN_S
 
 INTERVAL_S = 2
 # The log is trimmed before a round reads it, and the smallest outbox splits a large round into many commands.

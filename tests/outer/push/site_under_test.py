@@ -5,7 +5,7 @@ import time
 import urllib.request
 
 from backend import post, prepare
-from mqtt_kit.background import Recorder
+from kit.mqtt.background import Recorder
 from report import check, wait_until
 from wire_client import SUBACK, Lost, Wire
 

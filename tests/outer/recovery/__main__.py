@@ -14,6 +14,7 @@ import formats
 import offline
 import runbook
 import under_load
+
 from report import Suite
 
 # Each case takes the options of the suite.

@@ -5,9 +5,10 @@ import functools
 import tempfile
 from pathlib import Path
 
+from operating import ctl_of, restored, run
+
 import stored_features
 from nodes import Cluster, http
-from operating import ctl_of, restored, run
 from report import check
 from stored import ANN, CHAT, JOBS, LOG, STORED, publish_once, tool, unpack
 

@@ -6,9 +6,10 @@ import shutil
 import subprocess
 import time
 
+from operating import PATIENCE_S, ctl_of, fetch, phone, publish, restored, run, sources_in, stored_messages, subscribe_offline, wait_caught_up, wait_replicated
+
 from clients import Paho
 from nodes import Cluster, http
-from operating import PATIENCE_S, ctl_of, fetch, phone, publish, restored, run, sources_in, stored_messages, subscribe_offline, wait_caught_up, wait_replicated
 from report import check, wait_until
 from wire_client import Lost, Wire
 

@@ -10,8 +10,9 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from nodes import Cluster
 from operating import PATIENCE_S, ctl_of, fetch, publish, run, subscribe_offline, wait_caught_up, wait_replicated
+
+from nodes import Cluster
 from report import check, wait_until
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/guides/recovery.md"

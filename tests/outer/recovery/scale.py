@@ -23,7 +23,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import packets
-from mqtt_kit.blocking import Client
+from kit.mqtt.blocking import Client
 from nodes import Cluster, Node
 from report import check
 

@@ -7,11 +7,12 @@ import subprocess
 import time
 from collections import namedtuple
 
+from operating import PATIENCE_S, ctl_of, groups_of, history_of, restored, run, sources_in, total, wait_caught_up, wait_replicated
+
 import packets
 from durable_clients import Client, Publisher, Subscriber
 from durable_rig import Rig, told
 from nodes import Cluster
-from operating import PATIENCE_S, ctl_of, groups_of, history_of, restored, run, sources_in, total, wait_caught_up, wait_replicated
 from report import Failure, check, wait_until
 from wire_client import SUBACK, Wire
 

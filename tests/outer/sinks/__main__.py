@@ -16,6 +16,7 @@ import bridges
 import formats
 import receivers
 import under_faults
+
 from report import Suite
 
 

@@ -6,11 +6,12 @@ import subprocess
 import time
 
 import servers
+from gate import DOWN, OPEN, Gate
+from operator_commands import Operator
+
 from clients import Paho
 from doors import make_certificate
-from gate import DOWN, OPEN, Gate
 from nodes import Cluster
-from operator_commands import Operator
 from report import check, wait_until
 
 TOPICS = 20

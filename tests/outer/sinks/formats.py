@@ -7,16 +7,17 @@ import ssl
 import subprocess
 import time
 
-from clients import Paho, properties
 from cloudevents.core.bindings.http import HTTPMessage, from_http_event
-from doors import make_certificate
 from gate import spawn
 from kafka import PASSWORD, TOPIC, USER, KafkaGate, MockCluster
-from nodes import Cluster
 from operator_commands import Operator, new_secret
 from postgres import ExampleReceiver, Postgres
-from report import check, wait_until
 from standardwebhooks import Webhook, WebhookVerificationError
+
+from clients import Paho, properties
+from doors import make_certificate
+from nodes import Cluster
+from report import check, wait_until
 from stored_features import api
 
 WITHIN_S = 30

@@ -9,6 +9,7 @@ import time
 
 import scramp
 from gate import LOSES_ANSWERS, Gate, spawn
+
 from report import check
 
 TOPIC = "events"

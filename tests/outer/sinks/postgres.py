@@ -12,9 +12,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import psycopg
+from standardwebhooks import Webhook
+
 from nodes import free_ports, http
 from report import check, wait_until
-from standardwebhooks import Webhook
 
 EXAMPLE = Path(__file__).resolve().parents[3] / "docs/examples/postgres-sink/receiver.py"
 

@@ -9,9 +9,10 @@ import subprocess
 import time
 
 import servers
-import webhook
 from formats import WITHIN_S, https_receiver
 from kafka import TOPIC, MockCluster, StrictGate
+
+from kit import webhook
 from nodes import http
 from report import check, wait_until
 

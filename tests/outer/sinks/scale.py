@@ -18,8 +18,9 @@ sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 import servers
 from gate import spawn
-from nodes import Cluster
 from operator_commands import Operator, new_secret
+
+from nodes import Cluster
 from report import check, say, wait_until
 
 

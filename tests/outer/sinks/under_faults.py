@@ -8,16 +8,17 @@ import threading
 import time
 from collections import namedtuple
 
+from gate import DOWN, LOSES_ANSWERS, OPEN, STALLED, Gate
+from kafka import KafkaGate, MockCluster
+from operator_commands import Operator, new_secret
+from postgres import ExampleReceiver, Postgres
+
 import disks
 import durable_faults
 from durable_oracle import Oracle
 from durable_rig import Rig, told
-from gate import DOWN, LOSES_ANSWERS, OPEN, STALLED, Gate
-from kafka import KafkaGate, MockCluster
 from network import Network
 from nodes import STEADY, Cluster, http
-from operator_commands import Operator, new_secret
-from postgres import ExampleReceiver, Postgres
 from report import Failure, check, wait_until
 
 SINKS = ("postgres", "kafka")

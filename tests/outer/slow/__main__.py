@@ -22,13 +22,14 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
-import disks
 from cases import CASES, Case
-from commands import output, output_or_none
 from load import OPERATIONS
-from report import Failure, Skipped, Suite, check, say
 from rig import Rig
 from trial import Result
+
+import disks
+from kit.programs import output, output_or_none
+from report import Failure, Skipped, Suite, check, say
 
 CASE_LIMIT_S = 300
 COLUMNS = (*OPERATIONS, "Slowest", "Failed", "Leaves", "Returns", "Alarm")

@@ -11,9 +11,10 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from links import Line
+from rig import Rig
+
 from nodes import Node
 from report import check
-from rig import Rig
 
 FIFREEZE = 0xC0045877
 FITHAW = 0xC0045878

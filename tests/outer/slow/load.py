@@ -14,14 +14,15 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Self
 
+from rig import Rig, api
+
 import packets
 from chats.rig import join
-from login_services import token
-from mqtt_kit.asynchronous import AsyncClient
-from mqtt_kit.decoding import Packet
+from kit.logins import token
+from kit.mqtt.asynchronous import AsyncClient
+from kit.mqtt.decoding import Packet
 from nodes import Node
 from report import Failure, check
-from rig import Rig, api
 
 OPERATIONS = ("CONNECT", "SUBSCRIBE", "Chat list", "PUBACK", "Delivery", "Join", "Leave")
 CHATS = [f"chat/{number}" for number in range(16)]

@@ -5,12 +5,13 @@ import os
 import subprocess
 import time
 
-import packets
 from impairments import Fault, hung_disk, link, stopped
 from load import CHATS, Device, error_of
-from nodes import Node
 from rig import Rig, api, groups, health, terms
 from trial import Result, Trial, slowest_ms
+
+import packets
+from nodes import Node
 
 # The promise holds from this time after the onset.
 GRACE_S = 15

@@ -5,11 +5,12 @@ import contextlib
 from pathlib import Path
 from typing import Any
 
-from chats.rig import call
-from compose_balancer import Balancer
-from disks import Disks
 from links import Links
-from login_services import SECRET
+
+from chats.rig import call
+from disks import Disks
+from kit.haproxy import Balancer
+from kit.logins import SECRET
 from network import Network
 from nodes import Cluster, Node, free_ports, http
 from report import wait_until

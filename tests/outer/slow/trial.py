@@ -9,9 +9,10 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 
 from load import OPERATIONS, Load, Sample
+from rig import Rig, api, health
+
 from nodes import Node
 from report import check
-from rig import Rig, api, health
 
 BASELINE_S = 8
 # This allows for a back-off that has doubled twice.

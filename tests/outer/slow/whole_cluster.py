@@ -5,12 +5,13 @@ import json
 import time
 from collections import Counter
 
-from commands import output
 from impairments import Fault, link
 from load import Device, error_of
-from report import check
 from rig import Rig, terms
 from trial import Result, Trial
+
+from kit.programs import output
+from report import check
 
 CONNECTS = 300
 # Twice the period over which a node is rated.

@@ -4,6 +4,7 @@ import queue
 from typing import Any
 
 import paho.mqtt.client as paho
+
 from clients import properties
 from nodes import Node
 from report import check, wait_until

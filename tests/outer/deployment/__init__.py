@@ -1,0 +1,1 @@
+"""Docker Compose, the Helm chart and the packages."""

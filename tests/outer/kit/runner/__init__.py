@@ -1,0 +1,1 @@
+"""The pytest plugins that select, isolate and report the suites."""

@@ -1,0 +1,1 @@
+"""The features for messengers and backends, and the examples that use them."""

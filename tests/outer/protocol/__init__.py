@@ -1,0 +1,1 @@
+"""MQTT conformance, third-party clients and hostile input."""

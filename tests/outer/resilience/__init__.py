@@ -1,0 +1,1 @@
+"""Crashes, network partitions, slow nodes and a failing environment."""

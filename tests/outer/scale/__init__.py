@@ -1,0 +1,1 @@
+"""Many clients, the cost of operations, and long runs."""

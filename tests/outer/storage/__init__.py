@@ -1,0 +1,1 @@
+"""Stored data, backups, imports, sinks and upgrades."""
