@@ -5,7 +5,6 @@
 
 pub(crate) mod access;
 pub(crate) mod credentials;
-pub(crate) mod memberships;
 pub(crate) mod password_sharing;
 pub(crate) mod permissions;
 pub(crate) mod rehash;

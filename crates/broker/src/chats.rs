@@ -1,4 +1,4 @@
-//! Serves chats to clients and to the HTTP API.
+//! The messenger: memberships, chat lists, markers, watches, edits and deletes.
 //!
 //! | module | job |
 //! |---|---|
@@ -6,13 +6,22 @@
 //! | `markers` | sets and reads markers, and clears chats |
 //! | `watches` | follows the members of open chats |
 //! | `request` | parses a request to `$chats/`, and encodes its answer and the notices |
+//! | `auth` | derives permissions from a user's memberships |
+//! | `sessions` | brings memberships to connections, at CONNECT and when they change |
+//! | `publish` | verifies edits and deletes |
+//! | `connection` | holds one connection's marks, watches and membership subscriptions |
 //!
-//! The cluster stores the memberships and markers, and [`crate::history`] reads the messages.
-//! Nothing here knows a connection: `connection` queues and authorizes a client's requests.
+//! The first four serve clients and the HTTP API, and know no connection. Each of the others
+//! extends the top-level module of its name. The cluster stores the memberships and markers, and
+//! [`crate::history`] reads the messages.
 
+pub(crate) mod auth;
+pub(crate) mod connection;
 mod list;
-pub(crate) mod markers;
+mod markers;
+pub(crate) mod publish;
 pub(crate) mod request;
+pub(crate) mod sessions;
 pub(crate) mod watches;
 
 use std::sync::Arc;

@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::info;
 
 use crate::chats::request::notices_of;
+use crate::chats::sessions::update_memberships;
 use crate::chats::watches::Watches;
 use crate::delivery::clients::Clients;
 use crate::delivery::fan_out::{Deliverer, Published};
@@ -21,7 +22,7 @@ use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
 use crate::operator::clients::is_online;
 use crate::registry::Registry;
-use crate::sessions::{attach, memberships};
+use crate::sessions::attach;
 use crate::{abandoned, task};
 
 /// The cache of subscriber lookups is large, because all direct messages of another node pass through it.
@@ -66,7 +67,7 @@ pub(crate) async fn run(
                 let _ = taken.send(());
             }
             Event::MembershipsChanged { users, updated } => {
-                task::spawn(memberships::update(
+                task::spawn(update_memberships(
                     cluster.clone(),
                     clients.clone(),
                     users,

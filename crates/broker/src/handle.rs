@@ -13,7 +13,7 @@ use magpie_codec::ProtocolVersion;
 use magpie_state::{ClientId, Epoch, ShareSession};
 use magpie_transport::{Peer, Transport};
 
-use crate::auth::memberships::UserMemberships;
+use crate::chats::auth::UserMemberships;
 use crate::clock;
 use crate::mailbox::{Mailbox, MailboxConfig, MailboxEvent};
 

@@ -5,7 +5,7 @@
 //!
 //! A message's path is `listener` → `connection` → `publish` → (cluster) → `delivery` → `mailbox` → `connection`. `publish` decides when the
 //! publisher gets its PUBACK. `auth` and `limits` guard the path, `sessions` and `subscribe` set it up, and `operator` inspects it.
-//! [`chats`] serves chat lists, read markers and watches.
+//! [`chats`] is the messenger: memberships, chat lists, markers, watches, edits and deletes.
 
 mod abandoned;
 mod auth;

@@ -13,7 +13,6 @@
 //! decision to the session, which builds the packet. A message that the ACL denies is answered earlier, in `connection::auth`. This module knows
 //! nothing of sockets or Raft.
 
-pub(crate) mod amendment;
 mod batch;
 pub(crate) mod check;
 mod http_api;

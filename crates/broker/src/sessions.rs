@@ -5,7 +5,6 @@
 
 pub(crate) mod attach;
 pub(crate) mod discards;
-pub(crate) mod memberships;
 pub(crate) mod persistent;
 pub(crate) mod suspension;
 

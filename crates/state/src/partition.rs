@@ -15,6 +15,7 @@
 mod answer;
 mod append;
 mod awaited_history;
+pub(crate) mod chats;
 mod command;
 mod digest;
 mod effects;
@@ -36,7 +37,6 @@ mod outbox_numbers;
 mod outbox_space;
 mod predecessors;
 mod publish;
-mod push;
 mod queueable;
 mod received;
 mod reserve;
@@ -54,7 +54,6 @@ mod split;
 mod stored_session;
 mod streams;
 mod table;
-mod topic_memberships;
 mod usage;
 
 use std::collections::HashSet;
@@ -64,6 +63,8 @@ use bytes::Bytes;
 pub use answer::{AppendAnswer, Attached, Outcome, PartitionAnswer, Rejection, Superseded};
 pub use append::Append;
 pub use awaited_history::AwaitedHistory;
+pub use chats::memberships::{Backfill, BackfillStep, TopicMemberships};
+pub use chats::push::{OpenRound, PushCursor, PushStep};
 pub use command::{
     Assignment, GroupAssignments, OrderedAssignments, PartitionCommand, TopicAssignments,
 };
@@ -78,7 +79,6 @@ pub use known_erasures::{DigestFilter, KnownErasures};
 pub use limits::PartitionLimits;
 pub use outbox::{Outbox, OutboxBatch};
 pub use outbox_numbers::OutboxNumbers;
-pub use push::{OpenRound, PushCursor, PushStep};
 pub use queueable::{LogMessages, Queueable, queueable};
 pub use received::retry_digest;
 pub use restore::Restore;
@@ -94,7 +94,6 @@ pub use skipped::Skip;
 pub use split::Split;
 pub use stored_session::{SessionSummary, StoredSession};
 pub use streams::ANSWERS_KEPT;
-pub use topic_memberships::{Backfill, BackfillStep, TopicMemberships};
 pub use usage::{HeavyUser, SharedLimit};
 
 use magpie_codec::PacketId;

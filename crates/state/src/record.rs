@@ -1,7 +1,6 @@
 //! Records: the writes that a node's stream or a partition's outbox sends to a partition. One log entry holds a batch of them.
 
 mod archived;
-mod directory;
 mod encoded;
 mod encoding;
 mod erasure;
@@ -15,7 +14,6 @@ mod replay;
 mod scheduled;
 mod share;
 mod subscription;
-mod topic_membership;
 #[rustfmt::skip]
 mod version;
 mod will;
@@ -23,7 +21,6 @@ mod will;
 use magpie_codec::{PacketId, QoS, Text, TopicFilter, TopicName};
 
 pub use archived::Archived;
-pub use directory::{DirectoryRecord, FilterHash, UserDigest};
 pub use encoded::EncodedRecords;
 pub use erasure::{Erasure, Erasures};
 pub use key::PublishKey;
@@ -38,14 +35,11 @@ pub use scheduled::{Permit, ScheduleLimits, ScheduleRecord, ScheduleSize};
 pub use share::ShareSession;
 pub(crate) use subscription::put_subscription;
 pub use subscription::{Basis, StoredSubscription};
-pub use topic_membership::{
-    Marker, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart,
-    TopicMembership, TopicMembershipRecord, VisibleHistory,
-};
-pub(crate) use topic_membership::{put_terms, read_terms};
 pub use will::StoredWill;
 
-use crate::{ClientId, Epoch, JoinId, NodeIncarnation, PartitionId, Position};
+use crate::{
+    ClientId, Epoch, JoinId, NodeIncarnation, PartitionId, Position, TopicMembershipRecord,
+};
 
 /// The maximum number of records in a batch. An [`Epoch`] and a [`Position`] store a record's ordinal in 16 bits.
 pub const RECORDS_PER_BATCH_MAX: u32 = 1 << 16;

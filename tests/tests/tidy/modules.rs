@@ -2,6 +2,9 @@
 //!
 //! The graph has a node for each top-level module, and an edge for each `crate::` or `super::` path in code that is not a test. A name that
 //! the crate's root re-exports counts for the module that defines it. The source is read as text, and must be formatted by rustfmt.
+//!
+//! The messenger's folder spans the layers of its crate. A module `chats::x` therefore counts for
+//! the top-level module `x`, if there is one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,6 +73,7 @@ fn imports_are_found_in_every_spelling() {
         ),
         ("b/tests.rs", "use crate::d::Y;"),
         ("c/mod.rs", "use super::FromGlob;"),
+        ("c/chats/b.rs", "use crate::a::chats::c::Y;"),
     ];
     let files = files.map(|(path, text)| File {
         path: path.to_owned(),
@@ -77,7 +81,7 @@ fn imports_are_found_in_every_spelling() {
     });
     let graph = graph(&files);
     let all = graph.keys().cloned().collect();
-    assert_eq!(describe(&graph, &all), "a -> b c; b -> a; c -> d; d -> ");
+    assert_eq!(describe(&graph, &all), "a -> b c; b -> a c; c -> d; d -> ");
     assert_eq!(
         cycles(&graph),
         BTreeSet::from([BTreeSet::from(["a", "b"].map(String::from))])
@@ -115,24 +119,24 @@ fn graph(files: &[File]) -> Graph {
     // For each name at the root, where it comes from. `*` stands for the names of glob imports.
     let mut origins: Vec<(&str, &str)> = after("mod").map(|rest| (rest[0], rest[0])).collect();
     for path in after("use").flat_map(paths) {
-        let module = path
-            .iter()
-            .find(|segment| !["crate", "self"].contains(segment));
-        origins.extend(path.last().copied().zip(module.copied()));
+        let prefix = usize::from(matches!(path.first(), Some(&("crate" | "self"))));
+        let module = root_name(&path[prefix..], &graph);
+        origins.extend(path.last().copied().zip(module));
     }
     for file in files {
         let path = file.path.trim_end_matches(".rs").trim_end_matches("/mod");
         let here: Vec<&str> = path.split('/').collect();
-        if !graph.contains_key(here[0]) || here.contains(&"tests") {
+        let importer = root_name(&here, &graph).expect("a file has a name");
+        if !graph.contains_key(importer) || here.contains(&"tests") {
             continue;
         }
-        for name in root_names(&tokens(file), here.len()) {
+        for name in root_names(&tokens(file), here.len(), &graph) {
             let is_listed = origins.iter().any(|(known, _)| *known == name);
             let name = if is_listed { name } else { "*" };
             for (_, module) in origins.iter().filter(|(known, _)| *known == name) {
-                if *module != here[0] && graph.contains_key(*module) {
+                if *module != importer && graph.contains_key(*module) {
                     graph
-                        .entry(here[0].to_owned())
+                        .entry(importer.to_owned())
                         .or_default()
                         .insert((*module).to_owned());
                 }
@@ -143,7 +147,7 @@ fn graph(files: &[File]) -> Graph {
 }
 
 /// The names of the crate's root that a module uses, which is `depth` levels below the root.
-fn root_names<'a>(tokens: &[&'a str], depth: usize) -> Vec<&'a str> {
+fn root_names<'a>(tokens: &[&'a str], depth: usize, graph: &Graph) -> Vec<&'a str> {
     let starts = (0..tokens.len()).filter(|at| {
         ["crate", "super"].contains(&tokens[*at]) && !tokens[..*at].ends_with(&[":", ":"])
     });
@@ -153,8 +157,8 @@ fn root_names<'a>(tokens: &[&'a str], depth: usize) -> Vec<&'a str> {
             .take_while(|segment| **segment == "super")
             .count();
         match path[0] {
-            "crate" => path.get(1).copied(),
-            _ => path.get(supers).copied().filter(|_| supers == depth),
+            "crate" => root_name(&path[1..], graph),
+            _ => root_name(&path[supers..], graph).filter(|_| supers == depth),
         }
     };
     starts
@@ -163,8 +167,17 @@ fn root_names<'a>(tokens: &[&'a str], depth: usize) -> Vec<&'a str> {
         .collect()
 }
 
+/// The name at the crate's root for which a path from that root counts.
+fn root_name<'a>(path: &[&'a str], graph: &Graph) -> Option<&'a str> {
+    let mut pairs = path.windows(2);
+    match pairs.find(|pair| pair[0] == "chats" && graph.contains_key(pair[1])) {
+        Some(pair) => Some(pair[1]),
+        None => path.first().copied(),
+    }
+}
+
 /// The paths of the use tree that `tokens` begin with. An alias becomes the last segment.
-fn paths<'a>(tokens: &[&'a str]) -> Vec<Vec<&'a str>> {
+pub(super) fn paths<'a>(tokens: &[&'a str]) -> Vec<Vec<&'a str>> {
     let (mut paths, mut path, mut open) = (Vec::new(), Vec::new(), Vec::new());
     let mut previous = ":";
     for token in tokens {
@@ -194,7 +207,7 @@ fn paths<'a>(tokens: &[&'a str]) -> Vec<Vec<&'a str>> {
 }
 
 /// The words and punctuation of a file, without comments, one-line strings, and items that only tests see.
-fn tokens(file: &File) -> Vec<&str> {
+pub(super) fn tokens(file: &File) -> Vec<&str> {
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
     let mut tokens = Vec::new();
     let mut lines = file.text.lines();

@@ -17,8 +17,8 @@ use magpie_session::Subscription;
 use magpie_state::{Basis, PartitionId, Permit, Position, ReplayWindow, StoredSubscription};
 
 use crate::auth::access::Access;
-use crate::auth::memberships::{UserMemberships, basis_of};
 use crate::auth::reserved_topics;
+use crate::chats::auth::{UserMemberships, basis_of};
 use crate::handle::Handle;
 
 /// The most topics in the cache. A full cache is cleared.

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use self::sync::{Cursor, Digests, SyncPoint};
 use super::{Chats, Marked};
-use crate::auth::memberships::without_cleared;
+use crate::chats::auth::without_cleared;
 use crate::delivery::history::request::{COUNT_DEFAULT, COUNT_MAX};
 use crate::delivery::history::{Failure, LIMIT_MAX, PageMessage, count_request, unavailable};
 

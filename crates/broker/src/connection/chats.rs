@@ -1,165 +1,60 @@
-//! Commits the client's marks. Its other requests run in `history`.
-//!
-//! A mark runs in a task of its own, so that it waits for no read, and takes effect even if a DISCONNECT follows at once.
+//! Lends the connection's state to the messenger's parts in `chats::connection`, and passes their
+//! results to the session.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Instant;
 
-use futures::FutureExt as _;
-use magpie_cluster::Hurry;
-use magpie_codec::{ReasonCode, TopicName};
-use magpie_session::{Answer, Ticket};
-use tokio::sync::{oneshot, watch};
+use magpie_codec::ReasonCode;
+use magpie_session::Answer;
 
 use super::Driver;
-use super::requester::Requester;
-use crate::chats::{MarkRequest, Marked};
-use crate::delivery::history::request::Reply;
+use crate::chats::Marked;
+use crate::chats::connection::marks::OpenMark;
+use crate::chats::connection::memberships::Memberships;
 use crate::delivery::history::{Code, Failure};
-use crate::limits::token_bucket::TokenBucket;
-use crate::task;
-
-/// The marks of a connection that are not answered yet, in order.
-pub(super) struct Marks {
-    /// Unlike a read, a mark above this rate or the limit on open requests is not refused: reading pauses.
-    pub(super) rate: TokenBucket,
-    paused_until: Option<Instant>,
-    open: VecDeque<(OpenMark, oneshot::Receiver<Result<Marked, Failure>>)>,
-    done: u64,
-    /// Resolves when the latest change of a mute is done. Unlike read markers, mutes depend on their order.
-    last_mute: Option<oneshot::Receiver<()>>,
-    /// While this exists, the marks at QoS 0 may wait for those of other connections.
-    patience: Option<watch::Sender<()>>,
-}
-
-pub(super) struct OpenMark {
-    ticket: Option<Ticket>,
-    reply: Reply,
-    /// The answer to the previous mark of the same chat, which may have committed later than this one.
-    previous: Option<Marked>,
-}
-
-impl Marks {
-    pub(super) const fn new(rate: TokenBucket) -> Self {
-        Self {
-            rate,
-            paused_until: None,
-            open: VecDeque::new(),
-            done: 0,
-            last_mute: None,
-            patience: None,
-        }
-    }
-
-    pub(super) fn start(
-        &mut self,
-        client: &Requester<'_>,
-        chat: TopicName,
-        mark: MarkRequest,
-        ticket: Option<Ticket>,
-        reply: Reply,
-        now: Instant,
-    ) {
-        let user = client.permissions.username().cloned();
-        let (Some(user), Some(by)) = (user, client.handle.client().cloned()) else {
-            return;
-        };
-        let pause = self.rate.take(1, now);
-        self.paused_until = now.checked_add(pause);
-        let is_full = self.open() + 1 >= client.node.config.history.pending_requests;
-        if !pause.is_zero() || is_full {
-            metrics::counter!("magpie_chat_marks_throttled_total").increment(1);
-        }
-        // Marks are answered in order, so one that cannot wait hurries the earlier ones.
-        let can_wait = ticket.is_none() && mark.only_reads() && !is_full;
-        let hurry = can_wait.then(|| self.until_hurried());
-        if !can_wait {
-            self.hurry();
-        }
-        let (chats, (reply_to, result)) = (Arc::clone(&client.node.chats), oneshot::channel());
-        let (ending, ended) = oneshot::channel();
-        let previous = mark
-            .muted_until_ms
-            .and_then(|_| self.last_mute.replace(ended));
-        let open = OpenMark {
-            ticket,
-            reply,
-            previous: None,
-        };
-        self.open.push_back((open, result));
-        let authorized = chats.authorize_mark(client.permissions, &chat);
-        task::spawn(async move {
-            if let Some(previous) = previous {
-                let _ = previous.await;
-            }
-            let marked = match authorized {
-                Ok(()) => chats.mark(user, chat, by, mark, hurry).await,
-                Err(failure) => Err(failure),
-            };
-            // The connection may have closed.
-            let _ = reply_to.send(marked);
-            drop(ending);
-        });
-    }
-
-    /// Has the open marks committed at once, because something waits for them. The end of the connection does this too.
-    pub(super) fn hurry(&mut self) {
-        self.patience = None;
-    }
-
-    fn until_hurried(&mut self) -> Hurry {
-        let mut patience = self.patience.get_or_insert_default().subscribe();
-        Box::pin(async move { drop(patience.changed().await) })
-    }
-
-    pub(super) fn open(&self) -> usize {
-        self.open.len()
-    }
-
-    pub(super) fn paused_until(&self, now: Instant) -> Option<Instant> {
-        self.paused_until.filter(|until| *until > now)
-    }
-
-    pub(super) fn is_unused(&self, now: Instant) -> bool {
-        self.open.is_empty() && self.rate.full_at() <= now
-    }
-
-    pub(super) fn begun(&self) -> u64 {
-        self.done + self.open.len() as u64
-    }
-
-    pub(super) const fn has_done(&self, count: u64) -> bool {
-        self.done >= count
-    }
-
-    /// Takes the first mark, once it has its result.
-    pub(super) fn poll_done(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Option<(OpenMark, Result<Marked, Failure>)> {
-        let Poll::Ready(result) = self.open.front_mut()?.1.poll_unpin(cx) else {
-            return None;
-        };
-        self.done += 1;
-        let stopping = |_| Err(Failure::new(Code::Unavailable, "the node is stopping"));
-        let (mut mark, mut result) = (self.open.pop_front()?.0, result.unwrap_or_else(stopping));
-        if let Ok(marked) = &mut result {
-            let is_newer = |it: &Marked| marked.index.is_some() && it.index > marked.index;
-            if let Some(newer) = mark.previous.take().filter(is_newer) {
-                *marked = newer;
-            }
-            let later = self.open.iter_mut().map(|it| &mut it.0);
-            for later in later.filter(|it| it.reply.message.topic == mark.reply.message.topic) {
-                later.previous = Some(marked.clone());
-            }
-        }
-        Some((mark, result))
-    }
-}
 
 impl Driver {
+    /// `None` before authentication.
+    pub(super) fn memberships(&mut self) -> Option<Memberships<'_>> {
+        Some(Memberships {
+            node: &self.node,
+            handle: &self.handle,
+            session: &mut self.session,
+            permissions: self.permissions.as_mut()?,
+            persistent: self.persistent.as_deref_mut(),
+            inbox: &mut self.inbox,
+            out: &mut self.out,
+        })
+    }
+
+    /// Applies the queued update, unless the client is not attached yet or one of its own subscription changes is half done.
+    pub(super) fn update_memberships(&mut self, now: Instant) {
+        if self.append.is_none() || self.subscribing.is_half_done() {
+            return;
+        }
+        let queued = self
+            .waiters
+            .as_mut()
+            .and_then(|it| it.changes.memberships.take());
+        let (Some(update), Some(mut memberships)) = (queued, self.memberships()) else {
+            return;
+        };
+        let before = memberships.permissions.memberships().cloned();
+        if before
+            .as_ref()
+            .is_none_or(|it| it.revision < update.memberships.revision)
+        {
+            memberships.replace(before.as_deref(), &update.memberships, now);
+            self.check_watches();
+        }
+        if let Some(mut memberships) = self.memberships() {
+            memberships.start_all(before.as_deref(), now);
+        }
+        if let (Some(permissions), None) = (&self.permissions, self.session.close_cause()) {
+            // The sender may have stopped waiting.
+            let _ = update.reply_to.send(permissions.membership_watch);
+        }
+    }
+
     /// A mark whose outcome is unknown is not acknowledged, so that its client retries.
     pub(super) fn answer_mark(
         &mut self,

@@ -12,7 +12,7 @@ use magpie_session::{Answer, Eviction};
 
 use super::Driver;
 use super::publishing::Publishing;
-use crate::publish::amendment::Claim;
+use crate::chats::publish::Claim;
 use crate::publish::check::{Check, Checked, replaced};
 use crate::publish::refusal::{Cause, HELD_BACK, Refusal};
 use crate::publish::scheduled;

@@ -15,10 +15,10 @@ use magpie_codec::{Message, ReasonCode, TopicName};
 use magpie_session::{Answer, Barrier, chat_topic, history_topic};
 
 use super::Driver;
-use super::chats::Marks;
 use super::requester::Requester;
-use super::watches::Watches;
 use crate::chats::MarkRequest;
+use crate::chats::connection::marks::Marks;
+use crate::chats::connection::watches::Watches;
 use crate::chats::request::{Answered, ChatRead, ChatRequest, Live};
 use crate::delivery::history::request::{Reply, Request};
 use crate::delivery::history::{Code, Failure};

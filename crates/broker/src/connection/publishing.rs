@@ -8,8 +8,8 @@ use magpie_session::{Answer, Connection};
 
 use super::{Driver, Shared};
 use crate::auth::permissions::Permissions;
+use crate::chats::publish::Claim;
 use crate::handle::Handle;
-use crate::publish::amendment::Claim;
 use crate::publish::refusal::{Cause, HELD_BACK};
 use crate::publish::{Outgoing, Publisher};
 use crate::subscribe::Subscribing;

@@ -54,7 +54,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn subscribe_context<'a>(
+    pub(crate) fn subscribe_context<'a>(
         &'a self,
         handle: &'a Arc<Handle>,
         persistent: Option<&'a PersistentSession>,

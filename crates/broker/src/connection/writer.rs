@@ -18,7 +18,7 @@ const LOG_TARGET: &str = "magpie_broker::connection::outputs";
 const NOTICE_RESERVE: u8 = 64;
 
 /// The output of a connection, until the task flushes it to the socket.
-pub(super) struct Writer {
+pub(crate) struct Writer {
     pub(super) buffer: WriteBuffer,
     pub(super) ahead: WriteAhead,
     pub(super) sent: Tally,
@@ -36,7 +36,7 @@ impl Writer {
         }
     }
 
-    pub(super) fn can_write(&self, node: &Shared) -> bool {
+    pub(crate) fn can_write(&self, node: &Shared) -> bool {
         self.buffer.len() < node.config.connection.write_bytes_max()
     }
 
@@ -99,7 +99,7 @@ impl Writer {
 
     /// Other users' messages can keep the buffer full, so notices have a reserve. A client that
     /// does not read misses those beyond it.
-    pub(super) fn send_chat_notice(
+    pub(crate) fn send_chat_notice(
         &mut self,
         node: &Shared,
         handle: &Handle,

@@ -13,7 +13,7 @@ use magpie_session::{Eviction, SubscriptionChange, Ticket};
 use magpie_state::{PartitionId, Position, Replay, StoredSubscription};
 use tokio::sync::oneshot;
 
-use crate::auth::memberships::UserMemberships;
+use crate::chats::auth::UserMemberships;
 use crate::watched_filters::WatchedFilters;
 
 /// An event for the connection task.

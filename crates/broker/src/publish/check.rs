@@ -18,18 +18,18 @@ use magpie_task::Live;
 use metrics::{Counter, Gauge, counter, gauge, histogram};
 use tokio::sync::oneshot;
 
-use super::amendment::{Claim, Editor, Verified};
 use super::refusal::{Cause, Refusal};
 use super::scheduled::is_scheduled;
+use crate::chats::publish::{Claim, Editor, Verified};
 use crate::config::Config;
 use crate::delivery::history::Reader;
 use crate::task;
 
 /// A node's publish check.
 pub(crate) struct Checker {
-    pub(super) cluster: Cluster,
+    pub(crate) cluster: Cluster,
     /// Reads the originals of edits and deletes.
-    pub(super) history: Arc<Reader>,
+    pub(crate) history: Arc<Reader>,
     service: Option<PublishCheck>,
     /// Without a service, the checks of these topics fail.
     filters: ArcSwap<Vec<TopicFilter>>,

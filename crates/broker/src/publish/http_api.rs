@@ -14,10 +14,10 @@ use magpie_session::{Answer, Ticket};
 use magpie_state::{ClientId, Epoch, PartitionId, Permit, Version};
 use magpie_transport::Peer;
 
-use super::amendment::{Claim, Editor};
 use super::check::{Checked, Checker};
 use super::refusal::Refusal;
 use super::{Outgoing, Publisher, Purpose, ack_for_forward, ack_for_submission, scheduled};
+use crate::chats::publish::{Claim, Editor};
 use crate::delivery::clients::Clients;
 use crate::handle::Handle;
 use crate::mailbox::{MailboxConfig, MailboxEvent, Taken};

@@ -19,10 +19,11 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tracing::debug;
 
+use crate::chats::sessions as memberships;
 use crate::delivery::inbox_reads;
 use crate::handle::Handle;
 use crate::mailbox::{AttachResult, MailboxEvent};
-use crate::sessions::{Sessions, discards, memberships, suspension};
+use crate::sessions::{Sessions, discards, suspension};
 use crate::subscribe::replay;
 use crate::task;
 use crate::watched_filters::WatchedFilters;

@@ -20,8 +20,8 @@ use magpie_state::{
 };
 
 use crate::auth::access::Access;
-use crate::auth::memberships::basis_of;
 use crate::auth::permissions::Permissions;
+use crate::chats::auth::basis_of;
 use crate::handle::Handle;
 use crate::sessions::Sessions;
 use crate::subscribe::ends;

@@ -7,8 +7,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{QoS, TopicName};
 
 use super::append::Append;
+use super::chats::push::PushStep;
 use super::limits::PartitionLimits;
-use super::push::PushStep;
 use super::sessions::{Loss, QueuedMessage};
 use super::{BackfillStep, RecordLimits};
 use crate::wire::{Decoded, Wire, finish, layout, read_u8};

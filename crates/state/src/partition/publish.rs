@@ -1,7 +1,7 @@
 //! Applies the records that carry or erase a message: decides whether a record counts, and performs
 //! its effects on the state.
 
-use magpie_codec::{AmendmentKind, QoS};
+use magpie_codec::QoS;
 
 use super::erasures::{PendingErasure, PendingErasures};
 use super::expiries::Expiries;
@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Why a message that is no retry has no effect.
-enum Dropped {
+pub(super) enum Dropped {
     /// A limit on retained messages is reached.
     Full,
     /// Another record has already done its work.
@@ -33,11 +33,11 @@ pub(super) struct MessageHandler<'a> {
     retained: &'a mut RetainedMessages,
     scheduled: &'a mut Schedule,
     expiries: &'a mut Expiries,
-    erasures: &'a mut PendingErasures,
+    pub(super) erasures: &'a mut PendingErasures,
     history: &'a HistoryState,
     history_quota: &'a mut HistoryQuota,
     limits: &'a PartitionLimits,
-    version: Version,
+    pub(super) version: Version,
     changed: &'a mut Changed,
 }
 
@@ -290,50 +290,6 @@ impl MessageHandler<'_> {
         Ok(())
     }
 
-    /// Checks that the original of an edit or a delete has not been erased since it was read at `upto`. Returns the erasure of a delete.
-    fn check_amendment(
-        &mut self,
-        at: Position,
-        upto: Position,
-        publish: &Publish,
-    ) -> Result<Option<PendingErasure>, Dropped> {
-        let Some(amendment) = publish.message.amendment() else {
-            return Ok(None);
-        };
-        // The HTTP API has no client id, and the sender that it names need not be the original's.
-        let user = publish.user().filter(|_| !publish.client.0.is_empty());
-        let (topic, original) = (&publish.message.topic, Position(amendment.original));
-        let is_erased = self.erasures.index().hides_original(
-            topic.as_str().as_bytes(),
-            user.map_or(&[], |it| it.as_bytes()),
-            original,
-        );
-        magpie_failpoint::case!(
-            "an edit commits after its delete",
-            is_erased && amendment.kind == AmendmentKind::Edit
-        );
-        let rejection = match amendment.kind {
-            AmendmentKind::Delete if is_erased => return Err(Dropped::Needless),
-            AmendmentKind::Edit if is_erased => Rejection::OriginalErased,
-            // Nothing says any more what that erasure named.
-            _ if self.erasures.progress().last_forgotten > upto => Rejection::Outdated,
-            AmendmentKind::Edit => return Ok(None),
-            AmendmentKind::Delete => {
-                let erasure = PendingErasure::new(
-                    Erasure::Message(topic.compact(), original),
-                    publish.published_ms,
-                    user,
-                );
-                match self.erasures.has_capacity_for(&erasure, self.version) {
-                    true => return Ok(Some(erasure)),
-                    false => return Err(Dropped::Rejected(Rejection::ErasuresFull)),
-                }
-            }
-        };
-        self.scrub_again(at, publish);
-        Err(Dropped::Rejected(rejection))
-    }
-
     /// Applies an erasure for which there is [capacity](PendingErasures::has_capacity_for).
     pub(super) fn add_erasure(&mut self, at: Position, new: PendingErasure) {
         self.retained.erase_all(&new.erasure, self.changed);
@@ -345,7 +301,7 @@ impl MessageHandler<'_> {
     }
 
     /// Has the disks cleared up to a dropped record, whose text may be a version of a message that was erased before it.
-    fn scrub_again(&mut self, at: Position, dropped: &Publish) {
+    pub(super) fn scrub_again(&mut self, at: Position, dropped: &Publish) {
         if self.erasures.accepts_deletes(self.version) {
             // It counts as a delete of the sender, who could otherwise fill the limit unnoticed.
             let user = dropped

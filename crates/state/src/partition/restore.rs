@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use super::topic_memberships::rebuild_directories;
+use super::chats::memberships::rebuild_directories;
 use super::{PartitionState, fences, predecessors, received, streams};
 use crate::{
     MembershipChange, NodeIncarnation, PartitionId, Position, Version, partition_of, partitions_of,

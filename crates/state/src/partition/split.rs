@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use magpie_codec::TopicFilter;
 
-use super::topic_memberships::rebuild_directories;
+use super::chats::memberships::rebuild_directories;
 use super::{Changed, OutboxBatch, PartitionState};
 use crate::{
     Archived, Cursor, PARTITIONS_MAX, PartitionId, Position, Record, Row, TopicMembershipRecord,

@@ -5,10 +5,10 @@
 use magpie_codec::{Message, SubscriptionOptions};
 
 use super::{
-    Basis, Binding, CloseKind, Condition, DirectoryRecord, Erasure, Inflight, MembershipOptions, PublishHead, Record, ReplayChange, ReplayCursor,
-    ReplayRecord, ScheduleRecord, SessionProgress, StoredSubscription, StoredWill, TopicMembershipRecord as Membership,
+    Basis, Binding, CloseKind, Condition, Erasure, Inflight, PublishHead, Record, ReplayChange, ReplayCursor,
+    ReplayRecord, ScheduleRecord, SessionProgress, StoredSubscription, StoredWill,
 };
-use crate::{ReplayTerms, Version};
+use crate::{DirectoryRecord, MembershipOptions, ReplayTerms, TopicMembershipRecord as Membership, Version};
 
 impl Record {
     /// The oldest data format that has this record. Applying it raises the partition to that format, so a released result must never change.

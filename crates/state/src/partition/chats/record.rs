@@ -3,16 +3,17 @@
 //! A topic membership subscribes all sessions of a user to a Topic Filter, and permits them to read it. It is unrelated to the members of a
 //! share group ([`JoinId`](crate::JoinId)) and to the members of the cluster.
 
+mod directory;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{QoS, Text, TopicFilter, TopicName};
 
+pub use self::directory::{DirectoryRecord, FilterHash, UserDigest};
 use crate::wire::{
     Decoded, Wire, layout, put_list, put_some, read, read_flags, read_if, read_position, read_u8,
     read_u64, read_whole,
 };
-use crate::{
-    ClientId, DecodeError, DirectoryRecord, Epoch, PartitionId, Position, StoredSubscription,
-};
+use crate::{ClientId, DecodeError, Epoch, PartitionId, Position, StoredSubscription};
 
 /// The longest filter. All memberships of a user must fit into one log entry.
 const FILTER_BYTES_MAX: usize = 512;

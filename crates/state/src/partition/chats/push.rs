@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use magpie_codec::TopicName;
 
-use super::{Changed, Outbox, PartitionState, table};
+use crate::partition::{Changed, Outbox, PartitionState, table};
 use crate::wire::{Wire, finish, layout, read, read_compact};
 use crate::{ClientId, DecodeError, Position};
 
@@ -48,20 +48,23 @@ impl PartitionState {
         self.push_cursor.as_ref()
     }
 
-    pub(super) fn push_cursor_value(&self) -> Option<Vec<u8>> {
+    pub(in crate::partition) fn push_cursor_value(&self) -> Option<Vec<u8>> {
         self.push_cursor
             .is_some()
             .then(|| self.push_cursor.to_row())
     }
 
-    pub(super) fn load_push_cursor(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
+    pub(in crate::partition) fn load_push_cursor(
+        &mut self,
+        mut value: Bytes,
+    ) -> Result<(), DecodeError> {
         self.push_cursor = read(&mut value, "push cursor")?;
         finish(&value, "push cursor")
     }
 }
 
 impl PushStep {
-    pub(super) fn apply(
+    pub(in crate::partition) fn apply(
         self,
         cursor: &mut Option<PushCursor>,
         outbox: &mut Outbox,

@@ -13,9 +13,9 @@ use magpie_router::Index;
 use smallvec::SmallVec;
 
 use super::page::{Entry, Page, Terms};
+use crate::partition::chats::record::{put_terms, read_terms};
 use crate::partition::sorted::Sorted;
 use crate::partition::{Changed, table};
-use crate::record::{put_terms, read_terms};
 use crate::wire::{finish, put_text, read_filter, read_text, read_u32};
 use crate::{DecodeError, FilterHash, Row, RowEdit, RowEdits, TopicMembership};
 

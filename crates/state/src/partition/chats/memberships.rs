@@ -20,15 +20,15 @@ use bytes::Bytes;
 use magpie_codec::Text;
 
 pub use self::backfill::BackfillStep;
-pub(super) use self::backfill::rebuild_directories;
+pub(in crate::partition) use self::backfill::rebuild_directories;
 pub use self::directory::Backfill;
 use self::directory::Directory;
 use self::erased_chats::ErasedChats;
 use self::page::Terms;
 use self::users::{User, Users};
-use super::answer::Outcome;
-use super::split::Children;
-use super::{Changed, Outbox, PartitionLimits, PartitionState, Sessions, table};
+use crate::partition::answer::Outcome;
+use crate::partition::split::Children;
+use crate::partition::{Changed, Outbox, PartitionLimits, PartitionState, Sessions, table};
 use crate::wire::{finish, read_position};
 use crate::{
     DecodeError, Marker, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart,
@@ -69,7 +69,7 @@ enum Rejection {
 }
 
 /// Changes topic memberships. Its fields are all that these rules may touch.
-pub(super) struct MembershipHandler<'a> {
+pub(in crate::partition) struct MembershipHandler<'a> {
     table: &'a mut TopicMemberships,
     sessions: &'a mut Sessions,
     outbox: &'a mut Outbox,
@@ -79,7 +79,7 @@ pub(super) struct MembershipHandler<'a> {
 }
 
 impl PartitionState {
-    pub(super) const fn membership_handler(&mut self) -> MembershipHandler<'_> {
+    pub(in crate::partition) const fn membership_handler(&mut self) -> MembershipHandler<'_> {
         MembershipHandler {
             table: &mut self.topic_memberships,
             sessions: &mut self.sessions,
@@ -92,7 +92,7 @@ impl PartitionState {
 }
 
 impl MembershipHandler<'_> {
-    pub(super) fn apply(
+    pub(in crate::partition) fn apply(
         &mut self,
         position: Position,
         stream: NodeIncarnation,
@@ -334,7 +334,7 @@ impl TopicMemberships {
     }
 
     /// The number of memberships of each user.
-    pub(super) fn counts(&self) -> impl Iterator<Item = (&[u8], u64)> {
+    pub(in crate::partition) fn counts(&self) -> impl Iterator<Item = (&[u8], u64)> {
         self.users
             .iter()
             .map(|it| (it.name.as_bytes(), it.count.into()))
@@ -395,7 +395,7 @@ impl TopicMemberships {
     }
 
     /// Gives each user's memberships to the user's new partition.
-    pub(super) fn split(&self, children: &mut Children<'_>) {
+    pub(in crate::partition) fn split(&self, children: &mut Children<'_>) {
         // Every field is named, so that a new one needs a decision.
         let Self {
             users,
@@ -433,7 +433,11 @@ impl TopicMemberships {
     }
 
     /// Removes all memberships of some users, for a restore.
-    pub(super) fn erase_users(&mut self, is_erased: impl Fn(&str) -> bool, changed: &mut Changed) {
+    pub(in crate::partition) fn erase_users(
+        &mut self,
+        is_erased: impl Fn(&str) -> bool,
+        changed: &mut Changed,
+    ) {
         self.erased_chats.forget_users(&is_erased, changed);
         let erased = self.users.iter().filter(|it| is_erased(&it.name));
         let erased = erased.flat_map(|user| user.entries().map(|it| it.membership(user.text())));
@@ -442,7 +446,12 @@ impl TopicMemberships {
         }
     }
 
-    pub(super) fn confirm(&mut self, upto: Position, index: u64, changed: &mut Changed) {
+    pub(in crate::partition) fn confirm(
+        &mut self,
+        upto: Position,
+        index: u64,
+        changed: &mut Changed,
+    ) {
         let before = self.confirmed;
         self.confirmed = before.max(upto.min(self.revision));
         changed.insert(unconfirmed_key(""));
@@ -459,7 +468,7 @@ impl TopicMemberships {
     }
 
     /// The keys of the rows that each belong to a user, for the users for whose checksum `is_wanted` is true.
-    pub(super) fn user_keys(
+    pub(in crate::partition) fn user_keys(
         &self,
         is_wanted: impl Fn(u32) -> bool + Copy,
     ) -> impl Iterator<Item = Vec<u8>> {
@@ -470,7 +479,7 @@ impl TopicMemberships {
     }
 
     /// The keys of the other rows.
-    pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
+    pub(in crate::partition) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
         let unconfirmed = self.unconfirmed.keys().map(|user| unconfirmed_key(user));
         let revisions = (self.revision > Position::START).then(|| unconfirmed_key(""));
         let directory = self.directory.members.keys().chain(self.directory.key());
@@ -480,7 +489,7 @@ impl TopicMemberships {
             .chain(self.erased_chats.keys())
     }
 
-    pub(super) fn value(&self, table: u8, key: &[u8]) -> Option<Vec<u8>> {
+    pub(in crate::partition) fn value(&self, table: u8, key: &[u8]) -> Option<Vec<u8>> {
         match table {
             table::TOPIC_MEMBERSHIP => self.users.membership_value(key),
             table::MEMBERSHIP_PAGE => self.users.page_value(key),
@@ -492,7 +501,12 @@ impl TopicMemberships {
         }
     }
 
-    pub(super) fn load(&mut self, table: u8, key: Bytes, value: Bytes) -> Result<(), DecodeError> {
+    pub(in crate::partition) fn load(
+        &mut self,
+        table: u8,
+        key: Bytes,
+        value: Bytes,
+    ) -> Result<(), DecodeError> {
         match table {
             table::TOPIC_MEMBERSHIP => self.users.load_membership(key, value),
             table::MEMBERSHIP_PAGE => self.users.load_page(key, value.into()),
@@ -505,11 +519,11 @@ impl TopicMemberships {
     }
 
     /// Leaves the index by filter to [`build_index`](Self::build_index). The table must be empty.
-    pub(super) fn defer_index(&mut self) {
+    pub(in crate::partition) fn defer_index(&mut self) {
         self.users.defer_index();
     }
 
-    pub(super) fn build_index(&mut self) {
+    pub(in crate::partition) fn build_index(&mut self) {
         self.users.build_index();
     }
 

@@ -1,5 +1,5 @@
 //! Brings topic memberships to connections: at CONNECT, and when they change. This is the part that waits for the cluster;
-//! `connection::memberships` changes the subscriptions.
+//! `chats::connection::memberships` changes the subscriptions.
 //!
 //! Both wait for this node's tails after they have read the memberships. So a new subscription gets no message from before its join.
 //! Both watch the filters first. A tail without a local replica would otherwise skip messages after the subscription's start, which the stored
@@ -17,7 +17,7 @@ use magpie_state::partition::StoredSession;
 use magpie_state::{Basis, PartitionId, Position, StoredSubscription, TopicMembershipRecord};
 use tokio::sync::oneshot;
 
-use crate::auth::memberships::{UserMemberships, basis_of};
+use crate::chats::auth::{UserMemberships, basis_of};
 use crate::delivery::clients::Clients;
 use crate::handle::Handle;
 use crate::mailbox::{MailboxEvent, MembershipUpdate};
@@ -33,7 +33,7 @@ const ATTEMPTS_MAX: usize = 100;
 const STARTS_MAX: usize = 3;
 
 /// Whether a membership allows the Will Message, which the ACL alone does not. A refusal is audited.
-pub(super) async fn allows_will(
+pub(crate) async fn allows_will(
     sessions: &Sessions,
     handle: &Handle,
     attach: &Attach,
@@ -66,8 +66,8 @@ pub(super) async fn allows_will(
 /// Reads the memberships of an attached client into its handle, watches their filters, and makes its session match them.
 ///
 /// The attach and the registration come first: every change that this read misses reaches the stored session through the outbox, and the connection through
-/// [`update`].
-pub(super) async fn on_attach(
+/// [`update_memberships`].
+pub(crate) async fn on_attach(
     sessions: &Sessions,
     handle: &Arc<Handle>,
     attached: &mut Attached,
@@ -244,7 +244,7 @@ impl Difference {
 }
 
 /// Updates this node's connections of these users. Signals `updated` if all of them have the current memberships.
-pub(crate) async fn update(
+pub(crate) async fn update_memberships(
     cluster: Cluster,
     clients: Clients,
     users: Vec<Text>,

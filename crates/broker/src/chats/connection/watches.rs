@@ -5,9 +5,9 @@ use std::task::{Context, Poll};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use magpie_codec::{QoS, TopicName};
 
-use super::requester::Requester;
 use crate::chats::request::{Live, plain_notice};
 use crate::chats::watches::{Batch, Notices};
+use crate::connection::requester::Requester;
 use crate::delivery::history::{Code, Failure};
 
 /// The most watches of one connection.
@@ -15,7 +15,7 @@ const WATCHES_MAX: usize = 16;
 
 /// The watches of one connection.
 #[derive(Default)]
-pub(super) struct Watches(Vec<Watch>);
+pub(crate) struct Watches(Vec<Watch>);
 
 struct Watch {
     chat: TopicName,
@@ -24,12 +24,12 @@ struct Watch {
 }
 
 impl Watches {
-    pub(super) const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Checks a request when its turn has come. A watch replaces an earlier one of its chat.
-    pub(super) fn begin_live(
+    pub(crate) fn begin_live(
         &mut self,
         client: &mut Requester<'_>,
         live: Live,
@@ -61,7 +61,7 @@ impl Watches {
     }
 
     /// Begins to forward notices, unless the permission has ended during the read of the members.
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         client: &Requester<'_>,
         chat: &TopicName,
@@ -76,7 +76,7 @@ impl Watches {
     }
 
     /// Forwards one batch of notices, and returns whether there was one. A client that does not read falls behind.
-    pub(super) fn poll(&mut self, client: &mut Requester<'_>, cx: &mut Context<'_>) -> bool {
+    pub(crate) fn poll(&mut self, client: &mut Requester<'_>, cx: &mut Context<'_>) -> bool {
         if !client.out.can_write(client.node) {
             return false;
         }
@@ -100,7 +100,7 @@ impl Watches {
     }
 
     /// Ends the watches whose permission has ended.
-    pub(super) fn check(&mut self, client: &mut Requester<'_>) {
+    pub(crate) fn check(&mut self, client: &mut Requester<'_>) {
         let chats = self.0.iter().map(|it| it.chat.clone());
         for chat in Vec::from_iter(chats.filter(|it| client.may_watch(it).is_err())) {
             self.end(client, &chat);

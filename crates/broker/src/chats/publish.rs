@@ -7,10 +7,10 @@ use magpie_codec::{Amendment, AmendmentKind, Message, MessageId, QoS, Text};
 use magpie_state::partition::Rejection;
 use magpie_state::{LogMessage, Position, Version};
 
-use super::check::Checker;
-use super::refusal::{Cause, Refusal};
-use super::{Outgoing, Purpose};
 use crate::clock;
+use crate::publish::check::Checker;
+use crate::publish::refusal::{Cause, Refusal};
+use crate::publish::{Outgoing, Purpose};
 
 const UNREADABLE: Refusal =
     Cause::Unavailable.because("the original cannot be read from history: retry later");

@@ -13,14 +13,14 @@ use magpie_session::{
 };
 use magpie_state::{Position, Record, StoredSubscription, TopicMembershipRecord};
 
-use super::writer::Writer;
-use super::{Driver, Shared};
-use crate::auth::memberships::UserMemberships;
 use crate::auth::permissions::Permissions;
+use crate::chats::auth::UserMemberships;
 use crate::chats::request::plain_notice;
+use crate::chats::sessions::start_allowed;
+use crate::connection::Shared;
+use crate::connection::writer::Writer;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
-use crate::sessions::memberships::start_allowed;
 use crate::sessions::persistent::PersistentSession;
 use crate::task;
 
@@ -28,62 +28,18 @@ use crate::task;
 const STARTED_MAX: usize = 64;
 
 /// The state that a change of memberships may touch.
-pub(super) struct Memberships<'a> {
-    node: &'a Shared,
-    handle: &'a Arc<Handle>,
-    session: &'a mut Connection,
-    permissions: &'a mut Permissions,
-    persistent: Option<&'a mut PersistentSession>,
-    inbox: &'a mut Inbox,
-    out: &'a mut Writer,
-}
-
-impl Driver {
-    /// `None` before authentication.
-    pub(super) fn memberships(&mut self) -> Option<Memberships<'_>> {
-        Some(Memberships {
-            node: &self.node,
-            handle: &self.handle,
-            session: &mut self.session,
-            permissions: self.permissions.as_mut()?,
-            persistent: self.persistent.as_deref_mut(),
-            inbox: &mut self.inbox,
-            out: &mut self.out,
-        })
-    }
-
-    /// Applies the queued update, unless the client is not attached yet or one of its own subscription changes is half done.
-    pub(super) fn update_memberships(&mut self, now: Instant) {
-        if self.append.is_none() || self.subscribing.is_half_done() {
-            return;
-        }
-        let queued = self
-            .waiters
-            .as_mut()
-            .and_then(|it| it.changes.memberships.take());
-        let (Some(update), Some(mut memberships)) = (queued, self.memberships()) else {
-            return;
-        };
-        let before = memberships.permissions.memberships().cloned();
-        if before
-            .as_ref()
-            .is_none_or(|it| it.revision < update.memberships.revision)
-        {
-            memberships.replace(before.as_deref(), &update.memberships, now);
-            self.check_watches();
-        }
-        if let Some(mut memberships) = self.memberships() {
-            memberships.start_all(before.as_deref(), now);
-        }
-        if let (Some(permissions), None) = (&self.permissions, self.session.close_cause()) {
-            // The sender may have stopped waiting.
-            let _ = update.reply_to.send(permissions.membership_watch);
-        }
-    }
+pub(crate) struct Memberships<'a> {
+    pub(crate) node: &'a Shared,
+    pub(crate) handle: &'a Arc<Handle>,
+    pub(crate) session: &'a mut Connection,
+    pub(crate) permissions: &'a mut Permissions,
+    pub(crate) persistent: Option<&'a mut PersistentSession>,
+    pub(crate) inbox: &'a mut Inbox,
+    pub(crate) out: &'a mut Writer,
 }
 
 impl Memberships<'_> {
-    fn replace(
+    pub(crate) fn replace(
         &mut self,
         before: Option<&UserMemberships>,
         after: &Arc<UserMemberships>,
@@ -98,7 +54,7 @@ impl Memberships<'_> {
     }
 
     /// Subscribes to the memberships that the client lacks, if no rule denies them any more.
-    pub(super) fn start_allowed(&mut self, is_accepted: bool, now: Instant) {
+    pub(crate) fn start_allowed(&mut self, is_accepted: bool, now: Instant) {
         let Some(session) = self.session.session() else {
             return;
         };
@@ -130,7 +86,7 @@ impl Memberships<'_> {
 
     /// Subscribes to the memberships that no rule denies, if the client lacks them or their QoS has changed since `before`. The tails must
     /// already offer their messages.
-    fn start_all(&mut self, before: Option<&UserMemberships>, now: Instant) {
+    pub(crate) fn start_all(&mut self, before: Option<&UserMemberships>, now: Instant) {
         let Some(memberships) = self.permissions.memberships().cloned() else {
             return;
         };
@@ -260,7 +216,7 @@ impl Memberships<'_> {
     }
 
     /// Passes on a `read` or `muted` notice, unless a rule denies its chat.
-    pub(super) fn send_marker_notice(&mut self, notice: &Message) {
+    pub(crate) fn send_marker_notice(&mut self, notice: &Message) {
         let chat = chat_topic(notice.topic.as_str());
         if chat.is_some_and(|it| self.permissions.may_know_of(&self.node.access, it)) {
             self.out

@@ -1,0 +1,72 @@
+//! The messenger's part of one connection, and the authorization of its requests to `$chats/`.
+
+pub(crate) mod marks;
+pub(crate) mod memberships;
+pub(crate) mod watches;
+
+use magpie_cluster::HistoryWindow;
+use magpie_codec::TopicName;
+
+use super::auth::without_cleared;
+use super::markers::require_receipts;
+use super::request::ChatRequest;
+use crate::connection::requester::Requester;
+use crate::delivery::history::{Code, Failure};
+
+impl Requester<'_> {
+    /// From its first request on, the client gets notices, so it misses no change after that request's read.
+    pub(crate) fn parse_chat_request(
+        &mut self,
+        chat: &str,
+        payload: &[u8],
+    ) -> Result<ChatRequest, Failure> {
+        let anonymous = || {
+            Failure::new(
+                Code::NotAuthorized,
+                "chats are only for clients with an authenticated user name",
+            )
+        };
+        let user = self.permissions.username().cloned().ok_or_else(anonymous)?;
+        self.session.listen_to_chats();
+        let permissions = &*self.permissions;
+        let (policy, subject) = (self.node.access.policy(), &permissions.identity().subject);
+        let is_denied = |chat: &str| policy.hides(subject, chat);
+        if !chat.is_empty() && is_denied(chat) {
+            return Err(denied());
+        }
+        let chats = || {
+            let filters = permissions
+                .memberships()
+                .into_iter()
+                .flat_map(|it| it.subscriptions());
+            let chats = filters.filter_map(|(filter, _)| TopicName::try_from(filter.as_str()).ok());
+            chats.filter(|it| !is_denied(it.as_str())).collect()
+        };
+        ChatRequest::parse(chat, payload, user, chats)
+    }
+
+    fn may_watch(&self, chat: &TopicName) -> Result<(), Failure> {
+        let permissions = &*self.permissions;
+        require_receipts(
+            permissions
+                .memberships()
+                .and_then(|it| it.has_receipts(chat.as_str())),
+        )?;
+        let (policy, subject) = (self.node.access.policy(), &permissions.identity().subject);
+        let is_allowed = !policy.hides(subject, chat.as_str());
+        is_allowed.then_some(()).ok_or_else(denied)
+    }
+
+    /// The parts of the [readable history](Self::windows) that the user has not cleared.
+    pub(crate) fn uncleared_windows(&mut self, topic: &TopicName) -> Vec<HistoryWindow> {
+        let windows = self.windows(topic);
+        match self.permissions.memberships() {
+            Some(memberships) => without_cleared(windows, memberships.cleared(topic.as_str())),
+            None => windows,
+        }
+    }
+}
+
+fn denied() -> Failure {
+    Failure::new(Code::NotAuthorized, "an ACL rule denies this chat")
+}
