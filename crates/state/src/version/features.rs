@@ -214,7 +214,10 @@ impl Version {
     pub const SINK_PAUSE_SENDERS: Self = Self(7);
     /// A will records the source of its permission, which is checked again when the will is due.
     pub const WILL_PERMITS: Self = Self(7);
+}
 
+/// Release 0.7.0: data format 8.
+impl Version {
     /// The newest format that this release reads and writes.
-    pub const NEWEST: Self = Self(7);
+    pub const NEWEST: Self = Self(8);
 }
