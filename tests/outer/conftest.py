@@ -23,7 +23,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--long", action="store_true", help="also run the long tests, and use the larger loads")
     group.addoption("--seed", type=int, default=SystemRandom().randrange(1 << 32), help="repeats the random choices, but not the timing")
     group.addoption("--set", action="append", default=[], metavar="NAME=VALUE", help="changes a parameter that a test reads with the fixture `parameter`")
-    group.addoption("--list-suites", type=Path, metavar="FILE", help="write each suite with its subject and markers to a file, and run nothing")
+    group.addoption("--list-suites", type=Path, metavar="FILE", help="write each suite with its markers to a file, and run nothing")
 
 
 def pytest_report_header(config: pytest.Config) -> str:
@@ -86,7 +86,7 @@ def script(request: pytest.FixtureRequest, magpie: Path, seed: int) -> Callable[
         with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, start_new_session=True) as process:
             try:
                 for line in process.stdout:
-                    print(line, end="", flush=True)
+                    print("   ", line, end="", flush=True)
                     if case := case_in(line):
                         request.node.user_properties.append(("case", case))
                 process.wait()

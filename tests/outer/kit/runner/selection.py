@@ -27,11 +27,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 def pytest_collection_finish(session: pytest.Session) -> None:
     if path := session.config.option.list_suites:
-        suites: dict[tuple[str, str], set[str]] = {}
+        suites: dict[str, set[str]] = {}
         for item in session.items:
-            subject = item.path.relative_to(OUTER).parts[0]
-            suites.setdefault((suite_of(item), subject), set()).update(marker.name for marker in item.iter_markers())
-        path.write_text("".join(f"{' '.join([*suite, *sorted(markers)])}\n" for suite, markers in suites.items()))
+            suites.setdefault(suite_of(item), set()).update(marker.name for marker in item.iter_markers())
+        path.write_text("".join(f"{' '.join([suite, *sorted(markers)])}\n" for suite, markers in suites.items()))
         pytest.exit(f"{len(suites)} suites", returncode=1 if session.testsfailed else 0)
 
 
