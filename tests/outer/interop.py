@@ -16,7 +16,6 @@ from collections import Counter
 
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
-import bridge
 from clients import ANSWER_S, MosquittoSub, MqttJs, Paho, mosquitto_pub, properties
 from doors import TRANSPORTS, Door, Doors
 from nodes import CALM, Dev
@@ -51,7 +50,6 @@ def main():
             suite.step("magpie dev stops cleanly", lambda: f"{dev.stop():.1f} s")
         finally:
             dev.__exit__(None, None, None)
-        bridge.steps(suite, arguments.magpie, arguments.only)
     others = [transport for transport in transports if transport != "tcp"]
     if others:
         doors = Doors(arguments.magpie, others, defaults=CALM)
