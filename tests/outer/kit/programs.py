@@ -1,12 +1,15 @@
-"""Runs other programs, with a time limit."""
+"""Runs other programs, with a time limit or in the background."""
 
+import contextlib
 import os
 import shlex
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
-from report import Failure
+from report import Failure, check, wait_until
 
 
 def run(
@@ -31,3 +34,31 @@ def output_or_none(command: Iterable[object]) -> str | None:
         return output(command, 30).strip()
     except (Failure, OSError):
         return None
+
+
+@dataclass(frozen=True)
+class Program:
+    process: subprocess.Popen[bytes]
+    log: Path
+
+    def wait_until(self, what: str, condition: Callable[[], object], seconds: float = 120) -> None:
+        """Fails at once if the program exits. A failure includes the end of the program's output."""
+        try:
+            wait_until(what, seconds, lambda: self.process.poll() is not None or condition())
+            check(self.process.poll() is None, f"{what}: the program exited with {self.process.returncode}")
+        except Failure as error:
+            raise Failure(f"{error}\n{self.log.read_text(errors='replace')[-1000:]}") from None
+
+    def await_output(self, text: str, seconds: float = 20) -> None:
+        self.wait_until(f"{self.log.name} has {text!r}", lambda: text in self.log.read_text(errors="replace"), seconds)
+
+
+@contextlib.contextmanager
+def running(command: Iterable[object], log: Path, **options: Any) -> Iterator[Program]:
+    """Runs a program in the background, with its output in the file `log`, and kills it at the end of the block."""
+    words = [str(word) for word in command]
+    with log.open("w") as file, subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=file, stderr=file, **options) as process:
+        try:
+            yield Program(process, log)
+        finally:
+            process.kill()
