@@ -2,7 +2,9 @@
 
 import contextlib
 import json
+import re
 import subprocess
+import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Self
@@ -14,7 +16,7 @@ from kit.api import Api
 from network import Network
 from nodes import CALM, READY_WITHIN_S, STEADY, free_ports
 
-__all__ = ["CALM", "READY_WITHIN_S", "STEADY", "Cluster", "Node", "free_ports", "variables"]
+__all__ = ["CALM", "READY_WITHIN_S", "STEADY", "Cluster", "Node", "cpu_s", "free_ports", "variables"]
 
 
 def variables(settings: dict[str, object]) -> dict[str, str]:
@@ -23,6 +25,11 @@ def variables(settings: dict[str, object]) -> dict[str, str]:
         f"MAGPIE_{key.upper().replace('.', '__')}": json.dumps(value) if isinstance(value, bool) else str(value)
         for key, value in settings.items()
     }
+
+
+def cpu_s(pid: int) -> float:
+    """Returns the CPU time of a process, in the resolution of the scheduler. The clock's id is that of `clock_getcpuclockid`."""
+    return time.clock_gettime((~pid << 3) | 2)
 
 
 class Node(nodes.Node):
@@ -46,6 +53,13 @@ class Node(nodes.Node):
 
     def ctl_json(self, *arguments: object, **options: Any) -> Any:
         return json.loads(self.ctl("--json", *arguments, **options).stdout)
+
+    def cpu_s(self) -> float:
+        return cpu_s(self.process.pid)
+
+    def memory_bytes(self, field: str = "VmRSS") -> int:
+        """Returns a field of `/proc/PID/status`. The peak is `VmHWM`."""
+        return int(re.findall(rf"{field}:\s+(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())[0]) << 10
 
     def leads(self) -> set[str]:
         """Returns the names of the Raft groups that the node leads."""
@@ -96,6 +110,10 @@ class Cluster(nodes.Cluster):
             done = programs.run([self.magpie, "restore", *arguments, "--data-dir", self.nodes[0].directory], **{"seconds": 1800} | options)
             with self:
                 yield done.stdout + done.stderr
+
+    def cpu_s(self) -> float:
+        """Returns the CPU time of all nodes together."""
+        return sum(node.cpu_s() for node in self.nodes)
 
     def metric(self, name: str, **labels: object) -> float:
         """Returns the sum over all nodes."""
