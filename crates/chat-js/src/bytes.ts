@@ -16,5 +16,6 @@ export function bytesOf({
   readonly text: string | undefined;
   readonly base64?: string;
 }): Uint8Array | undefined {
-  return base64 ? fromBase64(base64) : text === undefined ? undefined : toUtf8(text);
+  if (base64) return fromBase64(base64);
+  return text === undefined ? undefined : toUtf8(text);
 }

@@ -40,7 +40,9 @@ export class Cache {
     if (startsOver || unchanged) {
       const remaining = new Set([...changed, ...(unchanged ?? [])]);
       for (const topic of this.copies.keys()) {
-        if (!remaining.has(topic) && this.copies.delete(topic)) changed.add(topic);
+        if (remaining.has(topic)) continue;
+        this.copies.delete(topic);
+        changed.add(topic);
       }
     }
     // A row has no time of its join, but its place in the list follows from that.
@@ -48,21 +50,22 @@ export class Cache {
     for (const row of rows) {
       time = row.newest?.published_ms ?? time - 1;
       const known = this.copies.get(row.topic);
-      const isSame = known?.data.joined === row.joined && known.data.scope === row.scope;
-      if (isSame && !startsOver && !row.gap) {
+      const isSameMembership = known?.data.joined === row.joined && known.data.scope === row.scope;
+      if (isSameMembership && !startsOver && !row.gap) {
         known.takeRow(row);
         continue;
       }
       // A new object tells that the pages on their way belong to the old one.
       const copy = Copy.of(this.user, row, time);
-      if (isSame) {
+      if (isSameMembership) {
         copy.mark(known.unsent);
         if (known.wanted > 0) copy.outdated = known.entries;
       }
       this.copies.set(row.topic, copy);
     }
-    this.sync = pages.at(-1)?.sync ?? undefined;
-    this.skew = (pages.at(-1)?.now_ms ?? now) - now;
+    const lastPage = pages.at(-1);
+    this.sync = lastPage?.sync ?? undefined;
+    this.skew = (lastPage?.now_ms ?? now) - now;
     return changed;
   }
 }

@@ -110,9 +110,8 @@ export class Copy {
   /** The entries to show. A chat that was never opened has at least its newest message. */
   get entries(): readonly Entry[] {
     const { range, newest } = this.data;
-    return this.uncleared(
-      this.outdated ?? (range?.entries.some(isVisible) ? range.entries : newest),
-    );
+    const current = range?.entries.some(isVisible) ? range.entries : newest;
+    return this.uncleared(this.outdated ?? current);
   }
 
   get hasOlder(): boolean {
@@ -121,7 +120,8 @@ export class Copy {
 
   /** An id that precedes all messages that are published from now on. */
   get position(): string {
-    return later(later(this.data.joined, this.data.latest), this.data.range?.cursor);
+    const { joined, latest, range } = this.data;
+    return later(later(joined, latest), range?.cursor);
   }
 
   get summary(): ChatSummary {
@@ -139,30 +139,26 @@ export class Copy {
 
   /** The time at which `expire` has something to do. */
   get nextExpiry(): number {
-    return nextExpiry(
-      [this.data.newest, this.data.range?.entries ?? [], this.outdated ?? []].flat(),
-    );
+    const { newest, range } = this.data;
+    return nextExpiry([...newest, ...(range?.entries ?? []), ...(this.outdated ?? [])]);
   }
 
-  /** A tab of 0.5.0 needs `unsent`. */
+  /** The record for the store. It has no cleared message. */
   get stored(): CopyData {
     const { range, newest, cleared = '' } = this.data;
     const hasCleared = [...newest, ...(range?.entries ?? [])].some((entry) => entry.id <= cleared);
-    return {
-      ...this.data,
-      unsent: {},
-      ...(hasCleared
-        ? { range: undefined, newest: [], isUncertain: true }
-        : { range: range && trimmed(range, KEPT) }),
-    };
+    // A tab that runs 0.5.0 needs `unsent`.
+    const stored = { ...this.data, unsent: {} };
+    if (hasCleared) return { ...stored, range: undefined, newest: [], isUncertain: true };
+    return { ...stored, range: range && trimmed(range, KEPT) };
   }
 
   /** Takes a row with the same `joined` and `scope`. */
   takeRow(row: Row): void {
     const { data } = this;
     const newest = [row.newest, row.newest_edit].filter((message) => message !== null).map(toEntry);
-    const { read, unread, mentions, more } = row;
-    const known = data.read;
+    const { read, unread, mentions, more, upto, incomplete } = row;
+    const knownMarker = data.read;
     Object.assign(data, {
       latest: row.latest ?? '',
       read,
@@ -175,19 +171,14 @@ export class Copy {
     // A row does not tell when its mentions expire, but their messages do.
     data.isUncertain = !!mentions;
     // Without history, nothing tells what the device has missed.
-    if (row.upto === null && !row.incomplete) data.range = undefined;
+    if (upto === null && !incomplete) data.range = undefined;
     // A range that costs no request keeps the messages that follow, so the chat can be opened offline.
-    if (
-      !data.range &&
-      row.upto !== null &&
-      row.upto >= data.latest &&
-      !row.incomplete &&
-      newest.every(hasPayload)
-    ) {
-      data.range = { entries: newest, cursor: row.upto, older: row.newest?.id ?? null };
+    const isRowCurrent = upto !== null && upto >= data.latest && !incomplete;
+    if (!data.range && isRowCurrent && newest.every(hasPayload)) {
+      data.range = { entries: newest, cursor: upto, older: row.newest?.id ?? null };
     }
     // The answer to a later marker can overtake the list.
-    this.takeMarks({ read: known });
+    this.takeMarks({ read: knownMarker });
   }
 
   /** Takes all of the user's own marks that the broker has not confirmed. */
@@ -202,14 +193,20 @@ export class Copy {
     const { data, unsent } = this;
     const { muted_until_ms: mutedUntil } = { ...marks, ...unsent };
     if (mutedUntil !== undefined) data.mutedUntil = mutedUntil || undefined;
+    const unsentRead = later(unsent.read ?? '', unsent.clear);
+    let read = later(data.read, marks.read);
     // An id that the device does not know yet may be a mistake, and the marker never moves back.
-    const own = later(unsent.read ?? '', unsent.clear);
-    const read = later(later(data.read, marks.read), own <= this.position ? own : '');
+    if (unsentRead <= this.position) read = later(read, unsentRead);
     if (read > data.read) {
       data.read = read;
-      if (read >= (data.newest[0]?.id ?? data.latest))
-        Object.assign(data, { unread: 0, mentions: 0, more: false });
-      else data.isUncertain = true;
+      const hasReadAll = read >= (data.newest[0]?.id ?? data.latest);
+      if (hasReadAll) {
+        data.unread = 0;
+        data.mentions = 0;
+        data.more = false;
+      } else {
+        data.isUncertain = true;
+      }
     }
     this.#settle();
   }
@@ -227,14 +224,11 @@ export class Copy {
     this.#replaceNewest(merge(data.newest, [entry]));
     data.isUncertain ||= isRemoval(entry) && data.unread > 0;
     if (this.#isUnread(entry)) {
-      const more = data.more || data.unread === COUNT_MAX;
+      data.more ||= data.unread === COUNT_MAX;
       // The oldest of the counted messages drops out, and may have been a mention.
-      data.isUncertain ||= more && !!data.mentions;
-      Object.assign(data, {
-        unread: Math.min(data.unread + 1, COUNT_MAX),
-        mentions: (data.mentions ?? 0) + this.#countMentions([entry]),
-        more,
-      });
+      data.isUncertain ||= data.more && !!data.mentions;
+      data.unread = Math.min(data.unread + 1, COUNT_MAX);
+      data.mentions = (data.mentions ?? 0) + this.#countMentions([entry]);
     }
     this.#settle();
   }
@@ -245,8 +239,8 @@ export class Copy {
     if (!range) return isUncertain || this.wanted > 0 ? { limit: PAGE } : undefined;
     if (range.cursor < latest) return { limit: CATCH_UP, after: range.cursor };
     const shown = range.entries.filter(isVisible).length;
-    if (range.older === null || this.#isFull(range) || (!isUncertain && shown >= this.wanted))
-      return undefined;
+    const hasEnough = !isUncertain && shown >= this.wanted;
+    if (range.older === null || this.#isFull(range) || hasEnough) return undefined;
     // Pages grow while they are full of reactions.
     return { limit: Math.min(PAGE + range.entries.length - shown, 1000), before: range.older };
   }
@@ -257,7 +251,8 @@ export class Copy {
     const { range } = data;
     const added = page.messages.map(toEntry);
     const entries = merge(range?.entries ?? [], added);
-    this.#replaceNewest(merge(data.newest, added.filter(isRemoval)));
+    const removals = added.filter(isRemoval);
+    this.#replaceNewest(merge(data.newest, removals));
     if (!range) {
       if (!request.after && !request.before)
         data.range = { entries, cursor: page.upto ?? data.latest, older: page.next };
@@ -265,19 +260,19 @@ export class Copy {
       data.range = { ...range, entries, older: page.next };
     } else if (request.after === range.cursor) {
       const isShown = this.wanted > 0 && range.entries.some(isVisible);
-      const isLost =
-        page.gap ||
-        (page.next !== null &&
-          page.messages.length >= request.limit &&
-          (!isShown || this.#isFull({ ...range, entries })));
-      if (isLost && isShown) this.outdated ??= merge(range.entries, added.filter(isRemoval));
-      data.range = isLost
-        ? undefined
-        : { ...range, entries, cursor: later(range.cursor, page.next ?? page.upto) };
-      data.isUncertain ||= isLost;
+      const hasMore = page.next !== null && page.messages.length >= request.limit;
+      const isTooFarBehind = hasMore && (!isShown || this.#isFull({ ...range, entries }));
+      if (page.gap || isTooFarBehind) {
+        if (isShown) this.outdated ??= merge(range.entries, removals);
+        data.range = undefined;
+        data.isUncertain = true;
+      } else {
+        data.range = { ...range, entries, cursor: later(range.cursor, page.next ?? page.upto) };
+      }
     }
     // Some of the messages that the row has counted may have expired since.
-    data.isUncertain ||= data.unread > 0 && !request.after && (page.next ?? '') <= data.read;
+    const reachesMarker = !request.after && (page.next ?? '') <= data.read;
+    data.isUncertain ||= data.unread > 0 && reachesMarker;
     this.#settle();
   }
 
@@ -301,13 +296,10 @@ export class Copy {
     if (this.wanted > 0) return this.wanted + KEPT_OPEN;
     // Own messages must not displace those that the row counts.
     const { range, read } = this.data;
-    return Math.min(
-      KEPT +
-        (range?.entries.filter(
-          (entry) => entry.id > read && entry.sender === this.user && isVisible(entry),
-        ).length ?? 0),
-      KEPT_OPEN,
+    const ownAfterMarker = (range?.entries ?? []).filter(
+      (entry) => entry.id > read && entry.sender === this.user && isVisible(entry),
     );
+    return Math.min(KEPT + ownAfterMarker.length, KEPT_OPEN);
   }
 
   /** If the newest message or its edit is gone without a successor, only the range can tell what precedes it. */
@@ -342,27 +334,28 @@ export class Copy {
     const { data } = this;
     const { range } = data;
     if (!range) return;
-    if (data.isUncertain && range.cursor >= data.latest) {
-      const counted = range.entries.filter((entry) => this.#isUnread(entry));
-      const [unread, mentions] = [counted.length, this.#countMentions(counted.slice(-COUNT_MAX))];
-      const reachesMarker = range.older === null || range.older <= data.read;
-      const newest = newestOf(range.entries);
-      const isComplete =
-        range.older === null || (newest.length > 0 && (reachesMarker || unread > COUNT_MAX));
-      if (isComplete || this.#isFull(range)) {
-        // A page can be ahead of the live messages, which must not count again.
-        data.latest = later(data.latest, range.entries.at(-1)?.id);
-        Object.assign(data, {
-          unread: Math.min(unread, COUNT_MAX),
-          mentions,
-          more: !reachesMarker || unread > COUNT_MAX,
-          isUncertain: false,
-        });
-        if (isComplete || newest.length > 0) data.newest = newest;
-      }
-    }
+    if (data.isUncertain && range.cursor >= data.latest) this.#correctRow(range);
     data.range = trimmed(range, this.#limit);
     if (!this.nextRequest) this.outdated = undefined;
+  }
+
+  /** Does nothing while the range is too short for that and can still grow. */
+  #correctRow(range: Range): void {
+    const { data } = this;
+    const unread = range.entries.filter((entry) => this.#isUnread(entry));
+    const reachesMarker = range.older === null || range.older <= data.read;
+    const exceedsCount = unread.length > COUNT_MAX;
+    const newest = newestOf(range.entries);
+    const hasNewest = newest.length > 0;
+    const isComplete = range.older === null || (hasNewest && (reachesMarker || exceedsCount));
+    if (!isComplete && !this.#isFull(range)) return;
+    // A page can be ahead of the live messages, which must not count again.
+    data.latest = later(data.latest, range.entries.at(-1)?.id);
+    data.unread = Math.min(unread.length, COUNT_MAX);
+    data.mentions = this.#countMentions(unread.slice(-COUNT_MAX));
+    data.more = !reachesMarker || exceedsCount;
+    data.isUncertain = false;
+    if (isComplete || hasNewest) data.newest = newest;
   }
 }
 
@@ -373,7 +366,6 @@ function trimmed(range: Range, messages: number): Range {
     range.entries.length - messages * ENTRIES_PER_MESSAGE,
   );
   const oldest = range.entries[start];
-  return start > 0 && oldest
-    ? { ...range, entries: range.entries.slice(start), older: oldest.id }
-    : range;
+  if (start === 0 || !oldest) return range;
+  return { ...range, entries: range.entries.slice(start), older: oldest.id };
 }

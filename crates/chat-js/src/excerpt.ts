@@ -1,7 +1,7 @@
 // An unbroken part of a chat's history, with the later entries that amend it. It is immutable, and has no I/O and no clock.
 
-import { DELETES, EDITS, type Entry, ERASED, EVENT_TARGET, REACTS_TO } from './protocol.js';
-import { isVisible, merge } from './timeline.js';
+import { EDITS, type Entry, EVENT_TARGET, REACTS_TO } from './protocol.js';
+import { isRemoval, isVisible, merge } from './timeline.js';
 
 /** Loading more at one end drops as many at the other. */
 const MESSAGES_MAX = 1000;
@@ -24,11 +24,9 @@ export function follow(
   cursor: string,
   max = MESSAGES_MAX,
 ): Excerpt {
-  const { newer } = excerpt;
-  const entries = merge(
-    excerpt.entries,
-    added.filter((entry) => newer === null || !isVisible(entry)),
-  );
+  const takesMessages = excerpt.newer === null;
+  const taken = added.filter((entry) => takesMessages || !isVisible(entry));
+  const entries = merge(excerpt.entries, taken);
   return keepOldest({ ...excerpt, entries, cursor }, max);
 }
 
@@ -55,9 +53,12 @@ export function keepNewest(excerpt: Excerpt, max = MESSAGES_MAX): Excerpt {
 /** Keeps each message's latest edit whatever the flood of reactions. Removals have been applied, and no page is on its way. */
 function withAmendments(shown: readonly Entry[], entries: readonly Entry[]): Entry[] {
   const ids = new Set<string | undefined>(shown.map((entry) => entry.id));
-  const isAmendment = ({ properties: of }: Entry): boolean =>
-    !(DELETES in of || ERASED in of) && ids.has(of[EDITS] ?? of[REACTS_TO] ?? of[EVENT_TARGET]);
-  const amendments = entries.filter((entry) => !isVisible(entry) && isAmendment(entry));
+  const isAmendment = (entry: Entry): boolean => {
+    const { properties } = entry;
+    const target = properties[EDITS] ?? properties[REACTS_TO] ?? properties[EVENT_TARGET];
+    return !isVisible(entry) && !isRemoval(entry) && ids.has(target);
+  };
+  const amendments = entries.filter(isAmendment);
   const latestEdits = new Map(amendments.map((entry) => [entry.properties[EDITS], entry]));
   return merge(shown, [...latestEdits.values(), ...amendments.slice(-AMENDMENTS_MAX)]);
 }

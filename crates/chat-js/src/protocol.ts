@@ -120,7 +120,8 @@ export function toEntry(message: HistoryMessage): Entry {
     text: message.payload,
     base64: message.payload_base64,
     mentions: pairs
-      .flatMap(([name, value]) => (name === MENTION ? value : []))
+      .filter(([name]) => name === MENTION)
+      .map(([, value]) => value)
       .slice(0, MENTIONS_MAX),
     properties,
     expires:

@@ -4,13 +4,7 @@ let pool = '';
 
 /** 16 hexadecimal digits, for keys and client ids. React Native has no `crypto`: the digest then hides the state of `Math.random`. */
 export function randomName(): string {
-  pool = sha256(
-    [
-      pool,
-      Date.now(),
-      Math.random(),
-      globalThis.crypto?.getRandomValues?.(new Uint8Array(8)),
-    ].join(),
-  );
+  const secureBytes = globalThis.crypto?.getRandomValues?.(new Uint8Array(8));
+  pool = sha256([pool, Date.now(), Math.random(), secureBytes].join());
   return pool.slice(0, 16);
 }

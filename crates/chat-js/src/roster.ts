@@ -39,11 +39,8 @@ export class Roster {
 
   /** The next time at which a member stops typing. */
   nextChange(now: number): number {
-    return Math.min(
-      ...[...this.#members.values()].map(({ typingUntil = 0 }) =>
-        typingUntil > now ? typingUntil : Infinity,
-      ),
-    );
+    const ends = [...this.#members.values()].map(({ typingUntil = 0 }) => typingUntil);
+    return Math.min(...ends.filter((end) => end > now));
   }
 
   takeAnswer({ members, more }: WatchAnswer): void {

@@ -66,29 +66,35 @@ export const isRemoval = ({ properties }: Entry): boolean =>
 
 /** Joins entries in any order and with duplicates, and leaves out those that are removed. The removals stay, for pages that are on their way. */
 export function merge(entries: readonly Entry[], added: readonly Entry[]): Entry[] {
-  const all = [...new Map([...added, ...entries].map((entry) => [entry.id, entry])).values()].sort(
-    (a, b) => (a.id < b.id ? -1 : 1),
-  );
-  const removed = new Set<string | undefined>();
+  const byId = new Map([...added, ...entries].map((entry) => [entry.id, entry]));
+  const all = [...byId.values()].sort((a, b) => (a.id < b.id ? -1 : 1));
+  const removedIds = new Set<string | undefined>();
+  /** For `topic` and for each `user:DIGEST`, the id below which the messages are erased. */
   const erasedUpto = new Map<string, string>();
   for (const { properties } of all) {
-    const [deleted, erased] = [properties[DELETES], properties[ERASED]];
-    if (deleted) removed.add(deleted);
-    if (erased?.startsWith('message:')) removed.add(erased.slice('message:'.length));
+    const deleted = properties[DELETES];
+    const erased = properties[ERASED];
+    if (deleted) removedIds.add(deleted);
+    if (erased?.startsWith('message:')) removedIds.add(erased.slice('message:'.length));
     else if (erased) erasedUpto.set(erased, properties[ERASED_UPTO] ?? '');
   }
-  const names = new Map<string, string>();
+
+  const digests = new Map<string, string>();
   const hasErasedSender = ({ id, sender }: Entry): boolean => {
     if (sender === undefined || erasedUpto.size === 0) return false;
-    const name = names.get(sender) ?? `user:${sha256(sender).slice(0, 32)}`;
-    names.set(sender, name);
-    return id < (erasedUpto.get(name) ?? '');
+    const digest = digests.get(sender) ?? sha256(sender).slice(0, 32);
+    digests.set(sender, digest);
+    return id < (erasedUpto.get(`user:${digest}`) ?? '');
   };
+
   return all.flatMap((entry) => {
     const { id, properties } = entry;
-    if (id < (erasedUpto.get('topic') ?? '') || removed.has(properties[EDITS])) return [];
-    if (ERASED in properties || !(removed.has(id) || hasErasedSender(entry))) return [entry];
-    return remainsOf(entry, DELETES in properties || removed.has(id) ? DELETES : EDITS);
+    const isTopicErased = id < (erasedUpto.get('topic') ?? '');
+    if (isTopicErased || removedIds.has(properties[EDITS])) return [];
+    if (ERASED in properties) return [entry];
+    if (removedIds.has(id)) return remainsOf(entry, DELETES);
+    if (hasErasedSender(entry)) return remainsOf(entry, DELETES in properties ? DELETES : EDITS);
+    return [entry];
   });
 }
 
@@ -111,29 +117,33 @@ function remainsOf(entry: Entry, property: string): Entry[] {
 /** Takes entries that `merge` has returned. Edits and reactions whose original is missing show nothing. */
 export function toMessages(entries: readonly Entry[]): Message[] {
   const edits = new Map<string, Entry>();
+  /** The users who have reacted, by message id and emoji. */
   const reactions = new Map<string, Map<string, Set<string>>>();
   for (const entry of entries) {
     const { sender, text, properties } = entry;
-    const [edited, target] = [properties[EDITS], properties[REACTS_TO]];
+    const edited = properties[EDITS];
+    const target = properties[REACTS_TO];
     if (edited) {
       edits.set(edited, entry);
     } else if (target && sender && text && !isVisible(entry)) {
-      const ofTarget = reactions.get(target) ?? new Map<string, Set<string>>();
-      const users = ofTarget.get(text) ?? new Set();
+      const usersByEmoji = reactions.get(target) ?? new Map<string, Set<string>>();
+      const users = usersByEmoji.get(text) ?? new Set();
       if (REACTS_OFF in properties) users.delete(sender);
       else users.add(sender);
-      reactions.set(target, ofTarget.set(text, users));
+      usersByEmoji.set(text, users);
+      reactions.set(target, usersByEmoji);
     }
   }
-  return entries
-    .filter(isVisible)
-    .map(({ id, sender, time, text, base64, mentions = [], properties }) => ({
+  return entries.filter(isVisible).map((entry) => {
+    const { id, sender, time, mentions = [], properties } = entry;
+    const { text, base64 } = edits.get(id) ?? entry;
+    return {
       id,
       key: properties[KEY],
       sender,
       time,
-      text: edits.has(id) ? edits.get(id)?.text : text,
-      base64: edits.has(id) ? edits.get(id)?.base64 : base64,
+      text,
+      base64,
       mentions,
       edited: edits.has(id),
       replyTo: properties[REPLIES_TO],
@@ -141,24 +151,16 @@ export function toMessages(entries: readonly Entry[]): Message[] {
         .filter(([, users]) => users.size > 0)
         .map(([emoji, users]) => ({ emoji, users: [...users].sort() })),
       properties: ownProperties(properties),
-    }));
+    };
+  });
 }
 
 export function toEvents(entries: readonly Entry[]): ChatEvent[] {
   return entries.flatMap(({ id, sender, time, text, base64, properties }) => {
     const type = properties[EVENT_TYPE];
-    return type && QUIET in properties
-      ? {
-          id,
-          key: properties[KEY],
-          sender,
-          time,
-          text,
-          base64,
-          type,
-          target: properties[EVENT_TARGET],
-        }
-      : [];
+    if (!type || !(QUIET in properties)) return [];
+    const target = properties[EVENT_TARGET];
+    return { id, key: properties[KEY], sender, time, text, base64, type, target };
   });
 }
 
@@ -177,7 +179,6 @@ export const nextExpiry = (entries: readonly Entry[]): number =>
 /** The newest visible entry and its edits. */
 export function newestOf(entries: readonly Entry[]): Entry[] {
   const id = entries.findLast(isVisible)?.id;
-  return id === undefined
-    ? []
-    : entries.filter((entry) => entry.id === id || entry.properties[EDITS] === id);
+  if (id === undefined) return [];
+  return entries.filter((entry) => entry.id === id || entry.properties[EDITS] === id);
 }
