@@ -147,28 +147,7 @@ export class ChatHandle implements Chat {
 
   async send(payload: Payload, options?: SendOptions): Promise<Sending> {
     const { replyTo, properties = {}, mentions = [], expiresIn } = options ?? {};
-    const pairs = Object.entries(properties ?? {});
-    const isValid = ([name, value]: [string, unknown]): boolean =>
-      isMqttString(name) && isMqttString(value) && !isReserved(name);
-    if (typeof properties !== 'object' || pairs.length > PROPERTIES_MAX || !pairs.every(isValid)) {
-      throw new ChatError(
-        'bad_request',
-        `properties takes up to ${PROPERTIES_MAX} strings of up to 65,535 bytes, without U+0000 or a reserved name`,
-      );
-    }
-    if (
-      expiresIn !== undefined &&
-      !(Number.isInteger(expiresIn) && expiresIn > 0 && expiresIn < 2 ** 32)
-    ) {
-      throw new ChatError('bad_request', 'expiresIn must be a positive whole number of seconds');
-    }
-    if (
-      !Array.isArray(mentions) ||
-      mentions.length > MENTIONS_MAX ||
-      !mentions.every(isMqttString)
-    ) {
-      throw new ChatError('bad_request', `mentions takes up to ${MENTIONS_MAX} strings`);
-    }
+    checkSendOptions(properties, expiresIn, mentions);
     return this.enqueue(
       payload,
       { ...properties, ...(replyTo && { [REPLIES_TO]: checked(replyTo) }) },
@@ -194,11 +173,10 @@ export class ChatHandle implements Chat {
 
   async loadOlder(): Promise<void> {
     const link = this.host.link();
-    if (!link)
-      throw new ChatError(
-        this.host.signal.aborted ? 'closed' : 'offline',
-        'older messages need a connection',
-      );
+    if (!link) {
+      const code = this.host.signal.aborted ? 'closed' : 'offline';
+      throw new ChatError(code, 'older messages need a connection');
+    }
     if (!this.#copy)
       throw new ChatError('not_authorized', `the user is no member of ${this.topic}`);
     this.#refusal = undefined;
@@ -224,7 +202,8 @@ export class ChatHandle implements Chat {
   }
 
   mute(until: number | null): void {
-    if (until !== null && !(Number.isSafeInteger(until) && until >= 0))
+    const isValid = until === null || (Number.isSafeInteger(until) && until >= 0);
+    if (!isValid)
       throw new ChatError('bad_request', 'mute takes a time in Unix milliseconds, or null');
     this.host.outbox.mark(this.topic, { muted_until_ms: until });
   }
@@ -237,7 +216,8 @@ export class ChatHandle implements Chat {
 
   /** The client calls this after every change of the copy, the outbox or the connection. */
   update(): void {
-    const [link, copy] = [this.host.link(), this.#copy];
+    const link = this.host.link();
+    const copy = this.#copy;
     if (this.#refusal && (this.#refusal.copy !== copy || this.#refusal.link !== link))
       this.#refusal = undefined;
     if (this.#refusedMark?.copy !== copy) this.#refusedMark = undefined;
@@ -245,7 +225,9 @@ export class ChatHandle implements Chat {
       copy.wanted = this.#wanted;
       copy.mark(this.host.outbox.marks(this.topic));
       const request = copy.nextRequest;
-      if (link && request && !this.#refusal) this.#loading ??= this.#load(link, copy, request);
+      if (link && request && !this.#refusal && !this.#loading) {
+        this.#loading = this.#load(link, copy, request);
+      }
     }
     this.#expiry.set((copy?.nextExpiry ?? Infinity) - this.host.cache.skew);
     this.watch.update();
@@ -301,10 +283,8 @@ export class ChatHandle implements Chat {
 
   async #load(link: Link, copy: Copy, request: PageRequest): Promise<void> {
     try {
-      copy.takePage(
-        request,
-        await link.request<Page>(`$history/${this.topic}`, request, this.#priority),
-      );
+      const page = await link.request<Page>(`$history/${this.topic}`, request, this.#priority);
+      copy.takePage(request, page);
     } catch (error) {
       if (!(error instanceof ChatError)) throw error;
       if (link.isRefusal(error)) {
@@ -314,6 +294,35 @@ export class ChatHandle implements Chat {
     }
     this.#loading = undefined;
     this.host.changed(this.topic);
+  }
+}
+
+function checkSendOptions(
+  properties: Properties,
+  expiresIn: number | undefined,
+  mentions: readonly string[],
+): void {
+  const pairs = Object.entries(properties ?? {});
+  const isValidPair = ([name, value]: [string, unknown]): boolean =>
+    isMqttString(name) && isMqttString(value) && !isReserved(name);
+  const arePropertiesValid =
+    typeof properties === 'object' && pairs.length <= PROPERTIES_MAX && pairs.every(isValidPair);
+  if (!arePropertiesValid) {
+    throw new ChatError(
+      'bad_request',
+      `properties takes up to ${PROPERTIES_MAX} strings of up to 65,535 bytes, without U+0000 or a reserved name`,
+    );
+  }
+  const isExpiryValid =
+    expiresIn === undefined ||
+    (Number.isInteger(expiresIn) && expiresIn > 0 && expiresIn < 2 ** 32);
+  if (!isExpiryValid) {
+    throw new ChatError('bad_request', 'expiresIn must be a positive whole number of seconds');
+  }
+  const areMentionsValid =
+    Array.isArray(mentions) && mentions.length <= MENTIONS_MAX && mentions.every(isMqttString);
+  if (!areMentionsValid) {
+    throw new ChatError('bad_request', `mentions takes up to ${MENTIONS_MAX} strings`);
   }
 }
 

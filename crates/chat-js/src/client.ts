@@ -65,7 +65,22 @@ export interface Client {
 
 /** Resolves when the store is read, so that the application can show its chats offline. The connection follows, and `status` reports it. */
 export async function connect(options: Options): Promise<Client> {
-  const { urls, user, getToken, maxAge = MAX_AGE_MS, store = memoryStore() } = { ...options };
+  // The spread lets `connect()` without options fail with a `ChatError`.
+  const { maxAge = MAX_AGE_MS, store = memoryStore() } = { ...options };
+  const settings = { ...options, maxAge, store };
+  checkOptions(settings);
+  checkGlobals();
+  const client = new ChatClient(settings);
+  try {
+    await client.start();
+  } catch (error) {
+    await client.close();
+    throw toChatError(error, 'storage', 'cannot read the store');
+  }
+  return client;
+}
+
+function checkOptions({ urls, user, getToken, store, maxAge }: Options & { maxAge: number }): void {
   const isUrl = (url: unknown): boolean =>
     typeof url === 'string' && /^(wss?|mqtts?):\/\/[^/\s]/.test(url);
   if (!Array.isArray(urls) || urls.length === 0 || !urls.every(isUrl)) {
@@ -83,21 +98,16 @@ export async function connect(options: Options): Promise<Client> {
     );
   if (!store?.onClear)
     throw new ChatError('bad_request', 'store must be a Store, such as memoryStore()');
+  // The negation also refuses NaN.
   if (!(maxAge >= 1000))
     throw new ChatError('bad_request', 'maxAge must be at least 1,000 milliseconds');
-  const missing = ['TextEncoder', 'AbortController', 'atob', 'btoa', 'queueMicrotask'].filter(
-    (name) => !(name in globalThis),
-  );
+}
+
+function checkGlobals(): void {
+  const needed = ['TextEncoder', 'AbortController', 'atob', 'btoa', 'queueMicrotask'];
+  const missing = needed.filter((name) => !(name in globalThis));
   if (missing.length > 0)
     throw new ChatError('bad_request', `the client needs a polyfill for ${missing.join()}`);
-  const client = new ChatClient({ ...options, maxAge, store });
-  try {
-    await client.start();
-  } catch (error) {
-    await client.close();
-    throw toChatError(error, 'storage', 'cannot read the store');
-  }
-  return client;
 }
 
 export class ChatClient implements Client {
@@ -137,10 +147,8 @@ export class ChatClient implements Client {
     const { user, store } = options;
     const prefix = `${FORMAT}/${encodeURIComponent(user)}/`;
     const report = (error?: unknown): void => {
-      this.#storeError =
-        error === undefined
-          ? undefined
-          : toChatError(error, 'storage', 'cannot write to the store');
+      if (error === undefined) this.#storeError = undefined;
+      else this.#storeError = toChatError(error, 'storage', 'cannot write to the store');
       this.status.invalidate();
     };
     store.onClear(() => this.#logOut(), this.#locks.signal);
@@ -169,7 +177,9 @@ export class ChatClient implements Client {
       link: () => (this.#link?.isOpen ? this.#link : undefined),
       copy: (topic) => this.#cache.copies.get(topic),
       changed: (topic) => this.#changed([topic]),
-      refresh: () => this.host.link() && this.#session?.refresh(),
+      refresh: () => {
+        if (this.host.link()) this.#session?.refresh();
+      },
     };
     this.#dialer = new Dialer(options, {
       clientId: () => {
@@ -210,7 +220,8 @@ export class ChatClient implements Client {
         `${JSON.stringify(topic)} is not the topic of a chat: it must not be empty, begin with $, or contain + or #`,
       );
     }
-    this.#handles.set(topic, (handle = new ChatHandle(topic, this.host)));
+    handle = new ChatHandle(topic, this.host);
+    this.#handles.set(topic, handle);
     return handle;
   }
 
@@ -230,16 +241,23 @@ export class ChatClient implements Client {
     if (this.#state === 'closed') return;
     this.#draining?.abort();
     this.#draining = undefined;
-    if (this.#running) return this.#dialer.wake();
-    const { signal } = (this.#running = new AbortController());
+    if (this.#running) {
+      this.#dialer.wake();
+      return;
+    }
+    this.#running = new AbortController();
+    const { signal } = this.#running;
     this.#setState('connecting');
-    void this.#dialer.run(signal);
-    void this.#tick(signal);
+    // Both loops run in the background until the next pause.
+    this.#dialer.run(signal);
+    this.#tick(signal);
   }
 
   async pause(): Promise<void> {
-    const draining = (this.#draining ??= new AbortController());
+    this.#draining ??= new AbortController();
+    const draining = this.#draining;
     if (this.host.link() && !this.#outbox.isDrained) await sleep(DRAIN_WITHIN_MS, draining.signal);
+    // A call of `reconnect` during the wait cancels the pause.
     if (this.#draining !== draining) return;
     this.#running?.abort();
     this.#running = undefined;
@@ -256,7 +274,7 @@ export class ChatClient implements Client {
 
   /** Closes at once, and empties all states, since another tab may still show them. */
   #logOut(): void {
-    void this.close();
+    this.close();
     this.#running?.abort();
     this.#draining?.abort();
     this.#locks.abort();
@@ -270,25 +288,27 @@ export class ChatClient implements Client {
     while (!signal.aborted) {
       // A store does not announce the records of other tabs.
       this.#outbox.claimOthers();
-      const [due, [awaited = '']] = [Date.now() + TICK_MS, this.#outbox.awaited];
+      const due = Date.now() + TICK_MS;
+      const oldestAwaited = this.#outbox.awaited[0] ?? '';
       await sleep(TICK_MS, signal);
       const hasJumped = Math.abs(Date.now() - due) >= JUMP_MS;
       if (hasJumped) this.#dialer.wake();
       // The list has the broker's time, and tells whether a published message will still arrive.
-      if (hasJumped || this.#outbox.awaited.includes(awaited)) this.host.refresh();
+      if (hasJumped || this.#outbox.awaited.includes(oldestAwaited)) this.host.refresh();
     }
   }
 
   #takeLink(link: Link): void {
-    let { skew } = this.#cache;
+    let appliedSkew = this.#cache.skew;
     const session = new Session(link, this.#cache, this.#outbox, (changed) => {
       const isFirst = this.#link !== link && link.isOpen;
       this.#link = link;
       this.#aging.set(this.#cache.created + this.#maxAge);
       this.#changed(changed);
-      // This visits every chat, which a later list needs only to move their expiry.
-      if (isFirst || (link.isOpen && Math.abs(this.#cache.skew - skew) >= JUMP_MS)) {
-        skew = this.#cache.skew;
+      const hasClockJumped = Math.abs(this.#cache.skew - appliedSkew) >= JUMP_MS;
+      // `#setState` updates every chat. A later list needs that only to move their expiry times.
+      if (isFirst || (link.isOpen && hasClockJumped)) {
+        appliedSkew = this.#cache.skew;
         this.#setState('online');
       }
       if (isFirst) this.#outbox.connect(link);
@@ -333,7 +353,10 @@ export class ChatClient implements Client {
   #dropCache(): void {
     this.#cache.sync = undefined;
     // Online, the list replaces the chats without a moment in which there are none.
-    if (this.host.link()) return this.#session?.refresh();
+    if (this.host.link()) {
+      this.#session?.refresh();
+      return;
+    }
     const topics = [...this.#cache.copies.keys()];
     this.#cache.copies.clear();
     this.#cache.created = Infinity;
@@ -361,11 +384,8 @@ export class ChatClient implements Client {
 
   #show(topic: string): void {
     const copy = this.#cache.copies.get(topic);
-    this.#outbox.confirm(
-      topic,
-      copy?.entries ?? [],
-      copy && (copy.data.range?.cursor ?? copy.position),
-    );
+    const upto = copy?.data.range?.cursor ?? copy?.position;
+    this.#outbox.confirm(topic, copy?.entries ?? [], upto);
     this.chat(topic).update();
     this.outbox.invalidate();
   }

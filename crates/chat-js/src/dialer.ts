@@ -48,11 +48,9 @@ export class Dialer {
     const { urls } = this.#access;
     // Browsers report a change of the network long before a socket fails.
     globalThis.addEventListener?.('online', () => this.wake(), { signal });
-    globalThis.addEventListener?.(
-      'offline',
-      () => this.#link?.close(new ChatError('offline', 'the device is offline')),
-      { signal },
-    );
+    const onOffline = (): void =>
+      this.#link?.close(new ChatError('offline', 'the device is offline'));
+    globalThis.addEventListener?.('offline', onOffline, { signal });
     listenersOf(signal).add(() => {
       this.#link?.close(new ChatError('closed', 'the client is closed'));
       this.wake();
@@ -61,24 +59,23 @@ export class Dialer {
     for (let turn = Math.floor(Math.random() * urls.length); !signal.aborted; turn++) {
       this.#pause = new AbortController();
       const hadToken = this.#token !== undefined;
-      const { reason, lasted } = await this.#dial(urls[turn % urls.length] ?? '', signal);
+      const url = urls[turn % urls.length] ?? '';
+      const { reason, lasted } = await this.#dial(url, signal);
       if (signal.aborted) return;
       if (reason.code === 'not_authorized' || reason.code === 'token') this.#token = undefined;
       // An old token has probably expired. If the cause is a ban, the next attempt reports it.
-      this.#events.lost(
-        reason.code === 'not_authorized' && (hadToken || lasted >= 0)
-          ? new ChatError('offline', reason.message)
-          : reason,
-      );
+      const mayHaveExpired = reason.code === 'not_authorized' && (hadToken || lasted >= 0);
+      this.#events.lost(mayHaveExpired ? new ChatError('offline', reason.message) : reason);
       failures = lasted > STABLE_MS ? 0 : failures + 1;
-      await sleep(backoff(Math.floor(failures / urls.length)), this.#pause.signal);
+      const failedRounds = Math.floor(failures / urls.length);
+      await sleep(backoff(failedRounds), this.#pause.signal);
     }
   }
 
   /** Ends the wait before the next attempt, or checks the open connection. */
   wake(): void {
     this.#pause.abort();
-    void this.#link?.probe();
+    this.#link?.probe();
   }
 
   /** Resolves when the connection has ended, with the milliseconds that it was open, or -1. */
@@ -87,17 +84,17 @@ export class Dialer {
     if (clientId !== this.#clientId) this.#token = undefined;
     this.#clientId = clientId;
     try {
-      const password = (this.#token ??= await this.#getToken(clientId, signal));
+      this.#token ??= await this.#getToken(clientId, signal);
       throwIfAborted(signal);
-      const link = (this.#link = new Link(
-        url,
-        { ...this.#access.mqtt, clientId, username: this.#access.user, password },
-        this.#events,
-      ));
+      const { mqtt, user } = this.#access;
+      const options = { ...mqtt, clientId, username: user, password: this.#token };
+      const link = new Link(url, options, this.#events);
+      this.#link = link;
       this.#events.dialing(link);
       await link.opened;
-      const opened = Date.now();
-      return { reason: await link.closed, lasted: Date.now() - opened };
+      const openedAt = Date.now();
+      const reason = await link.closed;
+      return { reason, lasted: Date.now() - openedAt };
     } catch (error) {
       return { reason: toChatError(error, 'offline', url), lasted: -1 };
     }

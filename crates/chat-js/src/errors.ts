@@ -35,11 +35,8 @@ export class ChatError extends Error {
 /** Returns a `ChatError` as it is, and wraps any other error. */
 export function toChatError(error: unknown, code: ErrorCode, context: string): ChatError {
   if (error instanceof ChatError) return error;
-  return new ChatError(
-    code,
-    `${context}: ${error instanceof Error ? error.message : String(error)}`,
-    { cause: error },
-  );
+  const message = error instanceof Error ? error.message : String(error);
+  return new ChatError(code, `${context}: ${message}`, { cause: error });
 }
 
 /** Whether the same request can succeed later on the same connection. */

@@ -110,13 +110,10 @@ export class Link {
       if (packet.cmd === 'disconnect') this.#takeDisconnect(url, packet);
       if (packet.cmd === 'publish' && this.isOpen) this.#takePublish(packet, receiver);
     });
-    this.#client.on('error', (cause) =>
-      this.close(
-        new ChatError('offline', `${url}: ${cause.message || 'the connection has failed'}`, {
-          cause,
-        }),
-      ),
-    );
+    this.#client.on('error', (cause) => {
+      const message = cause.message || 'the connection has failed';
+      this.close(new ChatError('offline', `${url}: ${message}`, { cause }));
+    });
     this.#client.on('close', () =>
       this.close(new ChatError('offline', `${url}: the connection is closed`)),
     );
@@ -191,7 +188,8 @@ export class Link {
     body: object,
     { take, isMarker }: RequestOptions<T>,
   ): Promise<T> {
-    const id = ++this.#requests;
+    this.#requests++;
+    const id = this.#requests;
     const timer = setTimeout(
       () => this.close(new ChatError('offline', `no answer on ${topic}`)),
       ANSWER_WITHIN_MS,
@@ -205,12 +203,11 @@ export class Link {
     try {
       const request = { ...body, request_id: id };
       // Markers that wait must leave slots for messages.
-      const isLazy = isMarker && this.#freeSlots > IN_FLIGHT_MAX / 2;
-      if (isLazy) this.notify(topic, request);
-      const [answer] = await Promise.all([
-        answered,
-        isLazy || this.#publish({ topic, text: JSON.stringify(request), properties: {} }),
-      ]);
+      const usesQos0 = isMarker && this.#freeSlots > IN_FLIGHT_MAX / 2;
+      let acknowledged: Promise<unknown> | undefined;
+      if (usesQos0) this.notify(topic, request);
+      else acknowledged = this.#publish({ topic, text: JSON.stringify(request), properties: {} });
+      const [answer] = await Promise.all([answered, acknowledged]);
       if (answer.error)
         throw new ChatError(answer.code ?? 'bad_request', `${topic}: ${answer.error}`);
       return answer as T;
@@ -236,35 +233,19 @@ export class Link {
         'too_large',
         `the message has ${size} bytes, and the broker accepts ${this.#packetMax}`,
       );
-    const options = {
+    const packetProperties = {
       ...(Object.keys(properties).length > 0 && { userProperties: properties }),
       ...(expiresIn !== undefined && { messageExpiryInterval: expiresIn }),
     };
-    const { reasonCode = 0, properties: told } = await this.#until<Puback>((resolve) =>
-      this.#client.publish(
-        topic,
-        payload as Buffer,
-        { qos: 1, properties: options },
-        (_error, packet) => {
-          const ack = this.#acks.get(packet?.messageId);
-          this.#acks.delete(packet?.messageId);
-          if (ack) resolve(ack);
-        },
-      ),
-    );
-    const { 'magpie-id': id, 'magpie-final': final } = firstValues(told?.userProperties);
-    if (reasonCode < 0x80) return id;
-    const cause =
-      reasonCode === QUOTA_EXCEEDED
-        ? 'quota_exceeded'
-        : NOT_AUTHORIZED.includes(reasonCode)
-          ? 'not_authorized'
-          : 'bad_request';
-    const code = final === undefined ? 'unavailable' : cause;
-    throw new ChatError(
-      code,
-      told?.reasonString ?? `the broker refused the message with ${hex(reasonCode)}`,
-    );
+    const options = { qos: 1, properties: packetProperties } as const;
+    const puback = await this.#until<Puback>((resolve) => {
+      this.#client.publish(topic, payload as Buffer, options, (_error, packet) => {
+        const ack = this.#acks.get(packet?.messageId);
+        this.#acks.delete(packet?.messageId);
+        if (ack) resolve(ack);
+      });
+    });
+    return publishedId(puback);
   }
 
   /** MQTT.js ignores the broker's Receive Maximum. */
@@ -274,8 +255,8 @@ export class Link {
     try {
       return await task();
     } finally {
-      const urgent = this.#queue.findIndex((waiting) => !waiting.canWait?.());
-      const [next] = this.#queue.splice(Math.max(urgent, 0), 1);
+      const firstUrgent = this.#queue.findIndex((waiting) => !waiting.canWait?.());
+      const [next] = this.#queue.splice(firstUrgent < 0 ? 0 : firstUrgent, 1);
       if (next) next.start();
       else this.#freeSlots++;
     }
@@ -296,24 +277,12 @@ export class Link {
   #takeConnack(url: string, { reasonCode = 0, properties = {} }: IConnackPacket): void {
     const granted = [properties.userProperties?.['magpie-want']].flat();
     if (reasonCode !== 0) {
-      const code = NOT_AUTHORIZED.includes(reasonCode) ? 'not_authorized' : 'offline';
-      const reason =
-        properties.reasonString ??
-        (reasonCode === BANNED
-          ? 'banned'
-          : code === 'offline'
-            ? 'not available now'
-            : 'check the user and the token');
-      this.close(
-        new ChatError(code, `${url} refused the connection with ${hex(reasonCode)}: ${reason}`),
-      );
+      const reason = properties.reasonString ?? explainRefusal(reasonCode);
+      const message = `${url} refused the connection with ${hex(reasonCode)}: ${reason}`;
+      this.close(new ChatError(connectionErrorCode(reasonCode), message));
     } else if (!WANTED.every((name) => granted.includes(name))) {
-      this.close(
-        new ChatError(
-          'not_enabled',
-          `${url} sends no message ids or senders: it must be MagpieMQ with data format 6`,
-        ),
-      );
+      const message = `${url} sends no message ids or senders: it must be MagpieMQ with data format 6`;
+      this.close(new ChatError('not_enabled', message));
     }
     this.#freeSlots = Math.min(IN_FLIGHT_MAX, properties.receiveMaximum ?? Infinity);
     this.#packetMax = properties.maximumPacketSize ?? Infinity;
@@ -322,12 +291,11 @@ export class Link {
   }
 
   #takeDisconnect(url: string, { reasonCode = 0, properties }: IDisconnectPacket): void {
-    const text = `${url} closed the connection with ${hex(reasonCode)}${properties?.reasonString ? `: ${properties.reasonString}` : ''}`;
-    const blamed = BAD_PACKET[reasonCode];
-    if (blamed) this.#blame = new ChatError(blamed, text);
-    this.close(
-      new ChatError(NOT_AUTHORIZED.includes(reasonCode) ? 'not_authorized' : 'offline', text),
-    );
+    const reason = properties?.reasonString ? `: ${properties.reasonString}` : '';
+    const message = `${url} closed the connection with ${hex(reasonCode)}${reason}`;
+    const packetError = BAD_PACKET[reasonCode];
+    if (packetError) this.#blame = new ChatError(packetError, message);
+    this.close(new ChatError(connectionErrorCode(reasonCode), message));
   }
 
   #takePublish({ topic, payload, properties }: IPublishPacket, receiver: Receiver): void {
@@ -344,24 +312,48 @@ export class Link {
       'magpie-sender': sender,
       ...rest
     } = firstValues(properties?.userProperties);
+    // A message without an id was published at QoS 0, and is not part of the chat's history.
+    if (!id) return;
     const remaining = properties?.messageExpiryInterval;
     // The packet may have waited in the socket of a frozen device.
     const expires = remaining === undefined ? undefined : Number(time) + remaining * 1000;
     const base64 = text === undefined ? payload.toString('base64') : undefined;
     const mentions = [properties?.userProperties?.[MENTION] ?? []].flat().slice(0, MENTIONS_MAX);
-    // A message without an id was published at QoS 0, and is not part of the chat's history.
-    if (id)
-      receiver.message(topic, {
-        id,
-        time: Number(time),
-        sender,
-        text,
-        base64,
-        mentions,
-        properties: rest,
-        expires,
-      });
+    receiver.message(topic, {
+      id,
+      time: Number(time),
+      sender,
+      text,
+      base64,
+      mentions,
+      properties: rest,
+      expires,
+    });
   }
+}
+
+/** Returns the message id in a PUBACK, or throws the broker's refusal. */
+function publishedId({ reasonCode = 0, properties }: Puback): string | undefined {
+  const { 'magpie-id': id, 'magpie-final': final } = firstValues(properties?.userProperties);
+  if (reasonCode < 0x80) return id;
+  let code: ErrorCode = 'bad_request';
+  if (final === undefined) code = 'unavailable';
+  else if (reasonCode === QUOTA_EXCEEDED) code = 'quota_exceeded';
+  else if (NOT_AUTHORIZED.includes(reasonCode)) code = 'not_authorized';
+  throw new ChatError(
+    code,
+    properties?.reasonString ?? `the broker refused the message with ${hex(reasonCode)}`,
+  );
+}
+
+/** The error code for the reason code of a CONNACK or a DISCONNECT. */
+const connectionErrorCode = (reasonCode: number): ErrorCode =>
+  NOT_AUTHORIZED.includes(reasonCode) ? 'not_authorized' : 'offline';
+
+/** Explains a CONNACK that has no reason string. */
+function explainRefusal(reasonCode: number): string {
+  if (reasonCode === BANNED) return 'banned';
+  return NOT_AUTHORIZED.includes(reasonCode) ? 'check the user and the token' : 'not available now';
 }
 
 const hex = (code: number): string => `0x${code.toString(16).toUpperCase()}`;
@@ -378,9 +370,10 @@ function firstValues(properties: Record<string, string | string[]> = {}): Proper
 /** Undefined unless it is UTF-8. React Native has no `TextDecoder`. */
 function decode(payload: Buffer): string | undefined {
   const text = payload.toString();
-  return text.includes('\ufffd') && toUtf8(text).some((byte, index) => byte !== payload[index])
-    ? undefined
-    : text;
+  // Invalid bytes decode to U+FFFD, but a valid text may contain that character too.
+  const isInvalid =
+    text.includes('\ufffd') && toUtf8(text).some((byte, index) => byte !== payload[index]);
+  return isInvalid ? undefined : text;
 }
 
 function parse(text = ''): Answer | null | undefined {
@@ -398,23 +391,18 @@ function packetSize(
   properties: Record<string, string | string[]>,
   expiresIn?: number,
 ): number {
-  const withLength = (size: number): number =>
-    size + [0, 2 ** 7, 2 ** 14, 2 ** 21].filter((bound) => size >= bound).length;
-  const pairs = Object.entries(properties).flatMap(([name, values]) =>
-    [values].flat().map((value) => name + value),
-  );
-  const propertyBytes = pairs.reduce(
-    (sum, pair) => sum + 5 + byteLength(pair),
-    expiresIn === undefined ? 0 : 5,
-  );
-  return (
-    1 +
-    withLength(
-      2 +
-        byteLength(topic) +
-        2 +
-        withLength(propertyBytes) +
-        (typeof payload === 'string' ? byteLength(payload) : payload.length),
-    )
-  );
+  let propertyBytes = expiresIn === undefined ? 0 : 5;
+  for (const [name, values] of Object.entries(properties)) {
+    // A user property has an identifier, and two strings with their lengths.
+    for (const value of [values].flat()) propertyBytes += 5 + byteLength(name + value);
+  }
+  // The variable header has the topic with its length, the packet identifier, and the properties.
+  const headerBytes = 2 + byteLength(topic) + 2 + withLength(propertyBytes);
+  const payloadBytes = typeof payload === 'string' ? byteLength(payload) : payload.length;
+  return 1 + withLength(headerBytes + payloadBytes);
+}
+
+/** Adds the size of the Variable Byte Integer that precedes so many bytes. */
+function withLength(size: number): number {
+  return size + [0, 2 ** 7, 2 ** 14, 2 ** 21].filter((bound) => size >= bound).length;
 }

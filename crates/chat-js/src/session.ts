@@ -30,34 +30,38 @@ export class Session {
 
   /** Runs the handler of a message or a notice, now or after the list. */
   handle(event: () => void): void {
-    if (!this.#held) event();
-    else if (this.#held.push(event) > HELD_MAX)
+    if (!this.#held) {
+      event();
+      return;
+    }
+    this.#held.push(event);
+    if (this.#held.length > HELD_MAX)
       this.#link.close(new ChatError('offline', 'too many messages arrived before the chat list'));
   }
 
   /** Requests the changes of the list. If a list is on its way, another follows it. */
   refresh(): void {
     this.#isStale = true;
-    if (!this.#isListing)
-      this.#list().catch((error: unknown) =>
-        this.#link.close(toChatError(error, 'bad_request', 'cannot read the chat list')),
-      );
+    if (this.#isListing) return;
+    this.#list().catch((error: unknown) =>
+      this.#link.close(toChatError(error, 'bad_request', 'cannot read the chat list')),
+    );
   }
 
   async #list(): Promise<void> {
     this.#isListing = true;
     while (this.#isStale) {
       this.#isStale = false;
-      const held = (this.#held ??= []);
+      this.#held ??= [];
+      const held = this.#held;
       const since = this.#cache.sync;
       const { awaited } = this.#outbox;
       const pages = await this.#pages(since);
-      // The cache has reached its maximum age meanwhile, the broker has refused its `sync`, or it lacks messages.
-      if (
-        !pages ||
-        since !== this.#cache.sync ||
-        (since && this.#cache.hasExpiredEarly(pages.at(-1)?.now_ms))
-      ) {
+      // The cache may have reached its maximum age during the request.
+      const wasDropped = since !== this.#cache.sync;
+      const lacksMessages = since && this.#cache.hasExpiredEarly(pages?.at(-1)?.now_ms);
+      if (!pages || wasDropped || lacksMessages) {
+        // Start over with a whole list.
         this.#cache.sync = undefined;
         this.#isStale = true;
         continue;
@@ -66,7 +70,9 @@ export class Session {
       this.#listed(this.#cache.takeList(pages, Date.now()));
       for (const event of held) event();
       // The list covers all that was published before its request.
-      for (const key of this.#outbox.awaited) if (awaited.includes(key)) this.#outbox.discard(key);
+      for (const key of this.#outbox.awaited) {
+        if (awaited.includes(key)) this.#outbox.discard(key);
+      }
     }
     this.#isListing = false;
   }
@@ -75,15 +81,13 @@ export class Session {
   async #pages(since: string | undefined): Promise<ListPage[] | undefined> {
     const pages: ListPage[] = [];
     try {
-      do
-        pages.push(
-          await this.#link.request<ListPage>('$chats/', {
-            count_max: COUNT_MAX,
-            since,
-            after: pages.at(-1)?.next ?? undefined,
-          }),
-        );
-      while (pages.at(-1)?.next);
+      let after: string | undefined;
+      do {
+        const request = { count_max: COUNT_MAX, since, after };
+        const page = await this.#link.request<ListPage>('$chats/', request);
+        pages.push(page);
+        after = page.next ?? undefined;
+      } while (after);
     } catch (error) {
       if (since && error instanceof ChatError && error.code === 'bad_request') return undefined;
       throw error;

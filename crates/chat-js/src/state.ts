@@ -30,10 +30,13 @@ export class Derived<T> implements State<T> {
 
   readonly get = (): T => {
     if (!this.#isCurrent) {
-      const [value, before] = [this.#compute(), this.#parts];
+      const value = this.#compute();
+      const oldParts = this.#parts;
       const reuse = (part: unknown): unknown => {
         const json = JSON.stringify(part);
-        return this.#parts.set(json, before.get(json) ?? part).get(json);
+        const reused = oldParts.get(json) ?? part;
+        this.#parts.set(json, reused);
+        return reused;
       };
       this.#parts = new Map();
       this.#snapshot = reuse(Array.isArray(value) ? value.map(reuse) : value) as T;
@@ -57,8 +60,11 @@ export class Derived<T> implements State<T> {
     // Each listener has its own microtask, so one that throws disturbs neither the library nor the others.
     for (const subscriber of this.#subscribers) {
       queueMicrotask(() => {
-        if (this.#subscribers.has(subscriber) && subscriber.seen !== this.get())
-          subscriber.listener((subscriber.seen = this.get()));
+        if (!this.#subscribers.has(subscriber)) return;
+        const snapshot = this.get();
+        if (snapshot === subscriber.seen) return;
+        subscriber.seen = snapshot;
+        subscriber.listener(snapshot);
       });
     }
   }

@@ -59,9 +59,10 @@ export class Alarm {
     listenersOf(this.#signal).delete(this.#cancel);
     if (time === Infinity || this.#signal.aborted) return;
     listenersOf(this.#signal).add(this.#cancel);
-    this.#timer = setTimeout(
-      () => (Date.now() >= time ? this.#ring() : this.set(time)),
-      Math.max(0, Math.min(time - Date.now(), RECHECK_MS)),
-    );
+    const delay = Math.max(0, Math.min(time - Date.now(), RECHECK_MS));
+    this.#timer = setTimeout(() => {
+      if (Date.now() >= time) this.#ring();
+      else this.set(time);
+    }, delay);
   }
 }

@@ -33,19 +33,16 @@ export class Watch {
 
   /** Starts or ends the watch, whichever is due. */
   update(): void {
-    const [link, copy] = [this.#host.link(), this.#host.copy(this.#topic)];
-    if (!copy || (this.#active && (this.#active.link !== link || this.#active.copy !== copy)))
-      this.#end();
-    if (
-      this.#isRequesting ||
-      !link ||
-      !copy ||
-      this.members.isUsed === (this.#active !== undefined)
-    )
-      return;
-    if (this.#active) this.#end();
+    const link = this.#host.link();
+    const copy = this.#host.copy(this.#topic);
+    const isOutdated = this.#active && (this.#active.link !== link || this.#active.copy !== copy);
+    if (!copy || isOutdated) this.#end();
+    if (this.#isRequesting || !link || !copy) return;
+    const isActive = this.#active !== undefined;
+    if (isActive === this.members.isUsed) return;
+    if (isActive) this.#end();
     else this.#active = { link, copy };
-    void this.#request(link, this.members.isUsed);
+    this.#request(link, this.members.isUsed);
   }
 
   takeNotice(notice: MemberNotice): void {
@@ -68,12 +65,11 @@ export class Watch {
 
   async #request(link: Link, watch: boolean): Promise<void> {
     this.#isRequesting = true;
+    const take = (answer: WatchAnswer): void => {
+      if (this.#active) this.roster.takeAnswer(answer);
+    };
     try {
-      await link.request<WatchAnswer>(
-        `$chats/${this.#topic}`,
-        { watch },
-        { take: (answer) => this.#active && this.roster.takeAnswer(answer) },
-      );
+      await link.request(`$chats/${this.#topic}`, { watch }, { take });
     } catch (error) {
       if (!(error instanceof ChatError)) throw error;
       if (this.#active && link.isRefusal(error)) this.error = error;
@@ -84,7 +80,8 @@ export class Watch {
   }
 
   #end(): void {
-    this.#active = this.error = undefined;
+    this.#active = undefined;
+    this.error = undefined;
     if (this.#host.copy(this.#topic)) this.roster.takeEnd();
     else this.roster = new Roster();
     this.#show();
