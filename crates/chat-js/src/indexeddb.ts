@@ -25,7 +25,7 @@ export function indexedDbStore(name = 'magpiemq-chat'): Store {
     // The deletion in `clear` waits until every tab has handled this.
     database.onversionchange = () => {
       clears++;
-      void announceClear();
+      announceClear();
       opened = undefined;
       database.close();
     };
@@ -38,9 +38,12 @@ export function indexedDbStore(name = 'magpiemq-chat'): Store {
     work: (records: IDBObjectStore) => T,
     isRetry = false,
   ): Promise<T> {
-    const [used, clearsBefore] = [(opened ??= open()), clears];
+    opened ??= open();
+    const used = opened;
+    const clearsBefore = clears;
     try {
-      const transaction = (await used).transaction(RECORDS, mode, { durability: 'strict' });
+      const database = await used;
+      const transaction = database.transaction(RECORDS, mode, { durability: 'strict' });
       const result = work(transaction.objectStore(RECORDS));
       return await new Promise((resolve, reject) => {
         transaction.oncomplete = () => resolve(result);
@@ -65,19 +68,20 @@ export function indexedDbStore(name = 'magpiemq-chat'): Store {
       return new Map(keys.result.map((key, index) => [key as string, values.result[index]]));
     },
     save: (changes) =>
-      transact('readwrite', (records) =>
-        changes.forEach((value, key) =>
-          value === undefined ? records.delete(key) : records.put(value, key),
-        ),
-      ),
-    lock: (lock, signal) =>
+      transact('readwrite', (records) => {
+        changes.forEach((value, key) => {
+          if (value === undefined) records.delete(key);
+          else records.put(value, key);
+        });
+      }),
+    lock: (lockName, signal) =>
       new Promise((resolve, reject) => {
         const hold = (): Promise<unknown> => {
           throwIfAborted(signal);
           resolve();
           return new Promise<void>((release) => listenersOf(signal).add(release));
         };
-        navigator.locks.request(`${name}/${lock}`, { signal }, hold).catch(reject);
+        navigator.locks.request(`${name}/${lockName}`, { signal }, hold).catch(reject);
       }),
     async clear() {
       await resultOf(indexedDB.deleteDatabase(name));

@@ -46,12 +46,12 @@ export class Mirror {
   async start(): Promise<void> {
     const { list, chats } = await this.#load();
     for (const data of chats) this.#cache.copies.set(data.topic, new Copy(this.#cache.user, data));
-    Object.assign(this.#cache, {
-      sync: list?.count === chats.length ? list.sync : undefined,
-      created: list?.created ?? Infinity,
-    });
+    this.#cache.sync = list?.count === chats.length ? list.sync : undefined;
+    this.#cache.created = list?.created ?? Infinity;
     this.#revision = list?.revision;
-    this.#takeOver().catch((error: unknown) => this.#signal.aborted || this.#report(error));
+    this.#takeOver().catch((error: unknown) => {
+      if (!this.#signal.aborted) this.#report(error);
+    });
   }
 
   /** Writes these chats and the list's `sync` in one transaction. Changes that come during a write share the next one. */
@@ -72,9 +72,8 @@ export class Mirror {
     const { list, chats } = await this.#load();
     this.#isWriter = true;
     const isUnchanged = list?.revision === this.#revision;
-    this.write(
-      isUnchanged ? [] : [...chats.map((data) => data.topic), ...this.#cache.copies.keys()],
-    );
+    const storedTopics = chats.map((data) => data.topic);
+    this.write(isUnchanged ? [] : [...storedTopics, ...this.#cache.copies.keys()]);
   }
 
   async #load(): Promise<{ list: ListRecord | undefined; chats: CopyData[] }> {
@@ -90,14 +89,13 @@ export class Mirror {
     const topics = this.#changed;
     this.#changed = new Set();
     this.#isQueued = false;
-    const records = new Map<string, unknown>(
-      [...topics].map((topic) => [`${this.#prefix}chat/${topic}`, copies.get(topic)?.stored]),
-    );
+    const records = new Map<string, unknown>();
+    for (const topic of topics)
+      records.set(`${this.#prefix}chat/${topic}`, copies.get(topic)?.stored);
     const list: ListRecord = { sync, created, count: copies.size, revision: randomName() };
+    records.set(`${this.#prefix}list`, created === Infinity ? undefined : list);
     try {
-      await this.#store.save(
-        records.set(`${this.#prefix}list`, created === Infinity ? undefined : list),
-      );
+      await this.#store.save(records);
       this.#report();
     } catch (error) {
       // The next write must include them, or its `sync` would skip their changes.

@@ -107,15 +107,14 @@ export class Outbox {
 
   /** Oldest first. */
   list(topic?: string): Outgoing[] {
-    return this.#items
-      .filter((item) => !item.marks && (topic ?? item.topic) === item.topic)
-      .map(toOutgoing);
+    const messages = this.#items.filter((item) => !item.marks);
+    return messages.filter((item) => topic === undefined || item.topic === topic).map(toOutgoing);
   }
 
   /** The chat's edits, deletes and reactions as entries that follow all others, so that they show at once. */
   amendments(topic: string): Entry[] {
     const items = this.#items.filter(
-      (item) => item.topic === topic && !item.error && toOutgoing(item).kind !== 'message',
+      (item) => item.topic === topic && !item.error && kindOf(item.properties) !== 'message',
     );
     return items.map((item) => ({
       ...item,
@@ -127,10 +126,8 @@ export class Outbox {
   }
 
   marks(topic: string): Marks {
-    return Object.assign(
-      {},
-      ...this.#items.filter((item) => item.topic === topic).map((item) => item.marks),
-    ) as Marks;
+    const items = this.#items.filter((item) => item.topic === topic);
+    return Object.assign({}, ...items.map((item) => item.marks)) as Marks;
   }
 
   get isDrained(): boolean {
@@ -183,7 +180,7 @@ export class Outbox {
   }
 
   retry(key: string): void {
-    const item = this.#items.find((one) => one.key === key);
+    const item = this.#items.find((item) => item.key === key);
     if (!item?.error) return;
     if (item.error.code === 'unknown_outcome') delete item.attempt;
     delete item.error;
@@ -192,30 +189,28 @@ export class Outbox {
   }
 
   discard(key: string): void {
-    const item = this.#items.find((one) => one.key === key);
+    const item = this.#items.find((item) => item.key === key);
     if (item) this.#remove(item, new ChatError('closed', 'the message was discarded'));
   }
 
   /** Removes the items that the chat shows by now: those among its entries, and those that were published up to the id. */
   confirm(topic: string, entries: readonly Entry[], upto: string | undefined): void {
-    for (const item of this.#items.filter((one) => one.topic === topic && one.attempt)) {
-      const id = entries.findLast(
+    const attempted = this.#items.filter((item) => item.topic === topic && item.attempt);
+    for (const item of attempted) {
+      const shownId = entries.findLast(
         (entry) => entry.properties[KEY] === item.key && entry.sender === this.#environment.user,
       )?.id;
-      const published = this.#published.get(item.key);
-      if (id || (published && published <= (upto ?? published)))
-        this.#remove(item, id ?? published);
+      const publishedId = this.#published.get(item.key);
+      const isCovered = publishedId && (upto === undefined || publishedId <= upto);
+      if (shownId || isCovered) this.#remove(item, shownId ?? publishedId);
     }
   }
 
   /** The keys of the published items that are newer than their chat. One may never arrive: it may be erased, or edit a cleared message. */
   get awaited(): string[] {
-    return this.#items
-      .filter(
-        ({ key, topic }) =>
-          (this.#published.get(key) ?? '') > (this.#environment.position(topic) ?? ''),
-      )
-      .map((item) => item.key);
+    const isAwaited = ({ key, topic }: Item): boolean =>
+      (this.#published.get(key) ?? '') > (this.#environment.position(topic) ?? '');
+    return this.#items.filter(isAwaited).map((item) => item.key);
   }
 
   /** Sends over this connection until it ends. */
@@ -231,20 +226,17 @@ export class Outbox {
 
   async countStored(): Promise<number> {
     try {
-      return [...(await this.#environment.store.load(this.#environment.prefix)).values()].filter(
-        (item) => !(item as Item).marks,
-      ).length;
+      const records = await this.#environment.store.load(this.#environment.prefix);
+      const items = [...records.values()] as Item[];
+      return items.filter((item) => !item.marks).length;
     } catch (error) {
       throw toChatError(error, 'storage', 'cannot read the store');
     }
   }
 
   #append(content: Omit<Item, 'key' | 'time'>): Item {
-    const item = {
-      ...content,
-      key: randomName(),
-      time: (this.#lastTime = Math.max(Date.now(), this.#lastTime + 1)),
-    };
+    this.#lastTime = Math.max(Date.now(), this.#lastTime + 1);
+    const item = { ...content, key: randomName(), time: this.#lastTime };
     this.#items.push(item);
     return item;
   }
@@ -252,29 +244,34 @@ export class Outbox {
   /** The next item of each queue. */
   get #firsts(): Item[] {
     const waiting = this.#items.filter((item) => !item.error && !this.#published.has(item.key));
-    return [...new Map(waiting.reverse().map((item) => [queueOf(item), item])).values()].reverse();
+    // A map keeps the last value of each key, which in reverse order is the oldest item.
+    const oldestByQueue = new Map(waiting.reverse().map((item) => [queueOf(item), item]));
+    return [...oldestByQueue.values()].reverse();
   }
 
   #sendAll(): void {
     if (!this.#connection?.link.isOpen) return;
     const { link, busy } = this.#connection;
-    const needed = this.clientId ?? link.clientId;
-    if (needed !== link.clientId)
-      return link.close(
+    const neededId = this.clientId ?? link.clientId;
+    if (neededId !== link.clientId) {
+      link.close(
         new ChatError('offline', 'reconnecting to resend the messages of an earlier page'),
       );
+      return;
+    }
+    const needsOtherId = ({ attempt }: Item): boolean =>
+      !!attempt && attempt.clientId !== link.clientId;
     // While a message waits for another client id, no new one starts, or it might wait for ever.
-    const isDraining = this.#firsts.some(
-      (item) => item.attempt && item.attempt.clientId !== link.clientId,
-    );
+    const holdsNewItems = this.#firsts.some(needsOtherId);
     for (const item of this.#firsts) {
-      if (
-        busy.has(queueOf(item)) ||
-        (item.attempt ? item.attempt.clientId !== link.clientId : isDraining)
-      )
-        continue;
-      busy.add(queueOf(item));
-      void this.#send(link, item).then(() => busy.delete(queueOf(item)) && this.#changed(item));
+      const queue = queueOf(item);
+      const mustWait = item.attempt ? needsOtherId(item) : holdsNewItems;
+      if (busy.has(queue) || mustWait) continue;
+      busy.add(queue);
+      this.#send(link, item).then(() => {
+        busy.delete(queue);
+        this.#changed(item);
+      });
     }
   }
 
@@ -283,10 +280,13 @@ export class Outbox {
     try {
       if (item.marks) {
         await this.#environment.sendMarks(link, topic, item.marks);
-        return this.#remove(item, undefined);
+        this.#remove(item, undefined);
+        return;
       }
-      let id = earlier && (await findPublished(link, this.#environment.user, item, earlier));
-      if (!earlier) {
+      let id: string | undefined;
+      if (earlier) {
+        id = await findPublished(link, this.#environment.user, item, earlier);
+      } else {
         item.attempt = {
           clientId: link.clientId,
           time: Date.now(),
@@ -294,12 +294,15 @@ export class Outbox {
         };
         await this.#save(item);
       }
-      const publish = async (): Promise<string | undefined> =>
-        this.#items.includes(item)
-          ? link.publish({ ...item, properties: { ...item.properties, [KEY]: key } })
-          : undefined;
-      id ??= await link.retry(publish);
-      if (!id || !this.#items.includes(item)) return this.#remove(item, id);
+      id ??= await link.retry(async () => {
+        // The item may have been discarded or confirmed meanwhile.
+        if (!this.#items.includes(item)) return undefined;
+        return link.publish({ ...item, properties: { ...item.properties, [KEY]: key } });
+      });
+      if (!id || !this.#items.includes(item)) {
+        this.#remove(item, id);
+        return;
+      }
       this.#published.set(key, id);
       this.#promises.get(key)?.resolve(id);
     } catch (error) {
@@ -315,11 +318,13 @@ export class Outbox {
 
   #remove(item: Item, outcome: ChatError | string | undefined): void {
     if (!this.#items.includes(item)) return;
-    this.#items = this.#items.filter((one) => one !== item);
+    this.#items = this.#items.filter((other) => other !== item);
     if (outcome instanceof ChatError) this.#promises.get(item.key)?.reject(outcome);
     else this.#promises.get(item.key)?.resolve(outcome);
     this.#promises.delete(item.key);
-    if (!this.#published.delete(item.key)) this.#saveLater(item);
+    // The record of a published item is already deleted.
+    const wasPublished = this.#published.delete(item.key);
+    if (!wasPublished) this.#saveLater(item);
     this.#changed(item);
   }
 
@@ -330,11 +335,10 @@ export class Outbox {
 
   /** Writes the item's record, or deletes it if the item is done. After the close, the records belong to the next client. */
   async #save(item: Item): Promise<void> {
+    if (this.#environment.signal.aborted) return;
     const isKept = this.#items.includes(item) && !this.#published.has(item.key);
-    if (!this.#environment.signal.aborted)
-      await this.#environment.store.save(
-        new Map([[this.#owner + item.key, isKept ? item : undefined]]),
-      );
+    const record = isKept ? item : undefined;
+    await this.#environment.store.save(new Map([[this.#owner + item.key, record]]));
   }
 
   /** A record that is out of date costs a search, but never a duplicate. */
@@ -344,14 +348,20 @@ export class Outbox {
 
   async #claimOthers(): Promise<void> {
     const { store, prefix, signal, report } = this.#environment;
-    for (const key of (await store.load(prefix)).keys()) {
+    const records = await store.load(prefix);
+    for (const key of records.keys()) {
       const owner = key.replace(/\w+$/, '');
       if (owner === this.#owner || this.#claims.has(owner) || signal.aborted) continue;
       const claim = new AbortController();
       this.#claims.set(owner, claim);
-      void this.#adopt(owner, claim.signal)
-        .catch((error: unknown) => signal.aborted || report(error))
-        .finally(() => this.#claims.delete(owner) && claim.abort());
+      this.#adopt(owner, claim.signal)
+        .catch((error: unknown) => {
+          if (!signal.aborted) report(error);
+        })
+        .finally(() => {
+          this.#claims.delete(owner);
+          claim.abort();
+        });
     }
   }
 
@@ -362,7 +372,8 @@ export class Outbox {
     if (this.#environment.isPaused()) return;
     const records = await store.load(owner);
     const items = [...records.values()] as Item[];
-    const moves = new Map<string, unknown>([...records.keys()].map((key) => [key, undefined]));
+    const moves = new Map<string, unknown>();
+    for (const key of records.keys()) moves.set(key, undefined);
     for (const item of items) moves.set(this.#owner + item.key, item);
     throwIfAborted(signal);
     await store.save(moves);
@@ -377,23 +388,21 @@ export class Outbox {
 
 const queueOf = ({ topic, marks }: Item): string => (marks ? `$chats/${topic}` : topic);
 
+function kindOf(properties: Properties): Outgoing['kind'] {
+  if (EDITS in properties) return 'edit';
+  if (DELETES in properties) return 'delete';
+  if (REACTS_TO in properties) return 'reaction';
+  if (QUIET in properties) return 'event';
+  return 'message';
+}
+
 function toOutgoing({ key, topic, text, base64, properties, time, error }: Item): Outgoing {
-  const kind =
-    EDITS in properties
-      ? 'edit'
-      : DELETES in properties
-        ? 'delete'
-        : REACTS_TO in properties
-          ? 'reaction'
-          : QUIET in properties
-            ? 'event'
-            : 'message';
   const target =
     properties[EDITS] ?? properties[DELETES] ?? properties[REACTS_TO] ?? properties[REPLIES_TO];
   return {
     key,
     topic,
-    kind,
+    kind: kindOf(properties),
     target,
     text,
     base64,

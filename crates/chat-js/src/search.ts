@@ -34,27 +34,20 @@ export async function findPublished(
   message: Publication & { key: string },
   attempt: Attempt,
 ): Promise<string | undefined> {
-  const age = (): number => Date.now() - attempt.time;
   let mayBeGone = false;
   try {
-    for (let { after } = attempt; ;) {
-      const page = await link.request<Page>(
-        `$history/${message.topic}`,
-        after ? { after, limit: 1000 } : { from: 0, limit: 1000 },
-      );
+    let { after } = attempt;
+    while (true) {
+      const request = after ? { after, limit: 1000 } : { from: 0, limit: 1000 };
+      const page = await link.request<Page>(`$history/${message.topic}`, request);
       const entries = page.messages.map(toEntry);
-      const found = entries.find(
-        (entry) => entry.sender === user && entry.properties[KEY] === message.key,
-      );
+      const own = entries.filter((entry) => entry.sender === user);
+      const found = own.find((entry) => entry.properties[KEY] === message.key);
       if (found) return found.id;
+      const mayBeRemoved = entries.some((entry) => removesAfter(entry, attempt.after ?? ''));
       // A message that is too large for a page comes without its key.
-      mayBeGone ||=
-        page.gap ||
-        entries.some(
-          (entry) =>
-            removesAfter(entry, attempt.after ?? '') ||
-            (entry.sender === user && !hasPayload(entry)),
-        );
+      const mayLackKey = !own.every(hasPayload);
+      mayBeGone ||= page.gap || mayBeRemoved || mayLackKey;
       if (!page.next) break;
       after = page.next;
     }
@@ -62,8 +55,11 @@ export async function findPublished(
     if (!link.isRefusal(error)) throw error;
     mayBeGone = true;
   }
-  mayBeGone ||= age() >= (message.expiresIn ?? Infinity) * 1000;
-  if (!mayBeGone || (age() >= 0 && age() < KEY_LASTS_MS)) return undefined;
+  const age = Date.now() - attempt.time;
+  const hasExpired = age >= (message.expiresIn ?? Infinity) * 1000;
+  const isKeyRemembered = age >= 0 && age < KEY_LASTS_MS;
+  mayBeGone ||= hasExpired;
+  if (!mayBeGone || isKeyRemembered) return undefined;
   throw new ChatError(
     'unknown_outcome',
     'the message may have been sent and removed while this device was offline',
@@ -71,10 +67,7 @@ export async function findPublished(
 }
 
 function removesAfter({ properties }: Entry, id: string): boolean {
-  return (
-    (properties[DELETES] ??
-      properties[ERASED_UPTO] ??
-      properties[ERASED]?.slice('message:'.length) ??
-      '') > id
-  );
+  const erasedId = properties[ERASED_UPTO] ?? properties[ERASED]?.slice('message:'.length);
+  const removedId = properties[DELETES] ?? erasedId ?? '';
+  return removedId > id;
 }

@@ -16,6 +16,11 @@ export interface NodeDatabase {
   prepare(sql: string): { run(parameter: string): unknown; all(parameter: string): unknown[] };
 }
 
+interface StoredRow {
+  key: string;
+  value: string;
+}
+
 // A write-ahead log would keep deleted text, and under an exclusive lock so would the default journal.
 // The trigger makes a save one statement, so no transaction stays open while a phone suspends JavaScript.
 const SETUP = `
@@ -73,10 +78,7 @@ export function sqliteStore(database: ExpoDatabase | NodeDatabase): Store {
 
   const store: Store = {
     async load(prefix) {
-      const rows = (await inTurn(() => driver.getAllAsync(LOAD, prefix))) as {
-        key: string;
-        value: string;
-      }[];
+      const rows = (await inTurn(() => driver.getAllAsync(LOAD, prefix))) as StoredRow[];
       return new Map(rows.map(({ key, value }) => [key, JSON.parse(value)]));
     },
     async save(changes) {

@@ -24,11 +24,8 @@ export function memoryStore(): Store {
   const listeners = new Set<() => void>();
   return {
     async load(prefix) {
-      return new Map(
-        [...records]
-          .filter(([key]) => key.startsWith(prefix))
-          .map(([key, json]) => [key, JSON.parse(json)]),
-      );
+      const matching = [...records].filter(([key]) => key.startsWith(prefix));
+      return new Map(matching.map(([key, json]) => [key, JSON.parse(json)]));
     },
     async save(changes) {
       for (const [key, value] of changes) {
@@ -40,9 +37,9 @@ export function memoryStore(): Store {
       throwIfAborted(signal);
       const previous = released.get(name);
       const aborted = new Promise<void>((resolve) => listenersOf(signal).add(resolve));
-      const own: Promise<unknown> = Promise.all([previous, aborted]).then(
-        () => released.get(name) === own && released.delete(name),
-      );
+      const own: Promise<unknown> = Promise.all([previous, aborted]).then(() => {
+        if (released.get(name) === own) released.delete(name);
+      });
       released.set(name, own);
       await Promise.race([previous, aborted]);
       throwIfAborted(signal);
