@@ -5,7 +5,7 @@ import type { ChatClient, Client } from './client.js';
 import { ChatError } from './errors.js';
 import { Feed } from './feed.js';
 import type { Sending } from './outbox.js';
-import { EVENT_TARGET, EVENT_TYPE, QUIET } from './protocol.js';
+import { type Entry, EVENT_TARGET, EVENT_TYPE, QUIET } from './protocol.js';
 import { Derived, type State } from './state.js';
 import { type ChatEvent, type Message, toEvents, toMessages } from './timeline.js';
 
@@ -21,12 +21,9 @@ export function onMessage(
   client: Client,
   listener: (message: Message, chat: Chat) => void,
 ): () => void {
-  return new Feed(
-    client as ChatClient,
-    'messages',
-    (entries) => toMessages(entries).filter(({ sender }) => sender !== client.user),
-    listener,
-  ).stop;
+  const fromOthers = (entries: Entry[]): Message[] =>
+    toMessages(entries).filter(({ sender }) => sender !== client.user);
+  return new Feed(client as ChatClient, 'messages', fromOthers, listener).stop;
 }
 
 /** Like `onMessage` for events, including the user's own. */
@@ -64,9 +61,13 @@ export function eventsOf(chat: Chat): State<readonly ChatEvent[]> {
   const { host, topic } = chat as ChatHandle;
   const state = new Derived<readonly ChatEvent[]>(() => {
     const copy = host.copy(topic);
-    return toEvents(copy?.uncleared(copy.outdated ?? copy.data.range?.entries ?? []) ?? []);
+    if (!copy) return [];
+    const entries = copy.outdated ?? copy.data.range?.entries ?? [];
+    return toEvents(copy.uncleared(entries));
   });
-  host.observers.add((changed) => changed === chat && state.invalidate());
+  host.observers.add((changed) => {
+    if (changed === chat) state.invalidate();
+  });
   states.set(chat, state);
   return state;
 }

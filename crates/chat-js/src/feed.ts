@@ -40,9 +40,11 @@ export class Feed<T extends { readonly id: string }> {
     const stored = [...cursors.ids].filter(([key]) => key.startsWith(this.#prefix));
     this.#hasList = cache.sync !== undefined || stored.length > 0;
     for (const [key, cursor] of stored) this.#chats.set(key.slice(this.#prefix.length), { cursor });
-    for (const [topic, copy] of cache.copies)
-      if (!this.#chats.has(topic))
-        this.#begin(topic, stored.length > 0 ? copy.data.joined : copy.position);
+    for (const [topic, copy] of cache.copies) {
+      if (this.#chats.has(topic)) continue;
+      // If an earlier listener has left cursors, the user has joined this chat since then.
+      this.#begin(topic, stored.length > 0 ? copy.data.joined : copy.position);
+    }
     observers.add(this.#update);
     this.#unsubscribe = client.status.subscribe(({ state }) => {
       this.#hasList ||= state === 'online';
@@ -66,24 +68,21 @@ export class Feed<T extends { readonly id: string }> {
     if (!host.link() || !this.#isActive) return;
     if (!copy) {
       this.#chats.delete(topic);
-      return host.cursors.set(this.#prefix + topic);
+      host.cursors.set(this.#prefix + topic);
+      return;
     }
     const { joined, latest, range } = copy.data;
     const progress =
       this.#chats.get(topic) ?? this.#begin(topic, this.#hasList ? joined : copy.position);
     // The last characters of an id name its cluster, which may have been replaced.
-    progress.cursor =
-      progress.cursor > copy.position && progress.cursor.slice(-4) !== joined.slice(-4)
-        ? joined
-        : later(progress.cursor, joined);
-    if (
-      progress.isReading ||
-      (progress.cursor >= latest && progress.cursor >= (range?.entries.at(-1)?.id ?? ''))
-    )
-      return;
+    const isFromOtherCluster =
+      progress.cursor > copy.position && progress.cursor.slice(-4) !== joined.slice(-4);
+    progress.cursor = isFromOtherCluster ? joined : later(progress.cursor, joined);
+    const newestId = later(latest, range?.entries.at(-1)?.id);
+    if (progress.isReading || progress.cursor >= newestId) return;
     const part = readCopy(copy, progress.cursor);
     if (part) this.#pass(chat, progress, part);
-    else void this.#read(chat, copy, progress);
+    else this.#read(chat, copy, progress);
   };
 
   #begin(topic: string, cursor: string): Progress {
@@ -97,26 +96,34 @@ export class Feed<T extends { readonly id: string }> {
     const after = progress.cursor;
     progress.isReading = true;
     try {
-      this.#pass(chat, progress, await readPage(chat, { after, limit: LIMIT }));
+      const part = await readPage(chat, { after, limit: LIMIT });
+      this.#pass(chat, progress, part);
     } catch (error) {
-      // Without history, only the live messages are known.
-      const entries = copy.data.range?.entries.filter((entry) => entry.id > after) ?? [];
-      if (!isInterruption(error))
+      if (!isInterruption(error)) {
+        // Without history, only the live messages are known.
+        const entries = copy.data.range?.entries.filter((entry) => entry.id > after) ?? [];
         this.#pass(chat, progress, { entries, next: null, cursor: copy.position });
+      }
     }
     progress.isReading = false;
     if (progress.cursor !== after) this.#update(chat);
   }
 
   #pass(chat: ChatHandle, progress: Progress, { entries, cursor }: Part): void {
+    const { cursors } = chat.host;
+    const key = this.#prefix + chat.topic;
     progress.cursor = cursor;
     // Each call has its own microtask, so one that throws disturbs neither the library nor the others.
-    for (const item of [...this.#select(entries), undefined]) {
+    for (const item of this.#select(entries)) {
       queueMicrotask(() => {
         if (!this.#isActive) return;
-        chat.host.cursors.set(this.#prefix + chat.topic, item?.id ?? cursor);
-        if (item) this.#listener(item, chat);
+        cursors.set(key, item.id);
+        this.#listener(item, chat);
       });
     }
+    // The stored cursor moves to the end of the part only after the listener has got every item.
+    queueMicrotask(() => {
+      if (this.#isActive) cursors.set(key, cursor);
+    });
   }
 }

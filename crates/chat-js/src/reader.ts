@@ -18,18 +18,18 @@ export async function readPage(
   request: PageRequest & { from?: number; amends_upto?: string },
 ): Promise<Part> {
   const link = chat.host.link();
-  if (!link)
-    throw new ChatError(
-      chat.host.signal.aborted ? 'closed' : 'offline',
-      `${chat.topic}: these messages need a connection`,
-    );
+  if (!link) {
+    const code = chat.host.signal.aborted ? 'closed' : 'offline';
+    throw new ChatError(code, `${chat.topic}: these messages need a connection`);
+  }
   const { messages, next, upto } = await link
     .request<Page>(`$history/${chat.topic}`, request)
     .catch((error: ChatError) => {
       throw link.isRefusal(error) ? error : new ChatError('offline', error.message);
     });
+  if (request.before) messages.reverse();
   return {
-    entries: (request.before ? messages.reverse() : messages).map(toEntry),
+    entries: messages.map(toEntry),
     next,
     cursor: later(request.after ?? '', next ?? upto),
   };

@@ -44,11 +44,8 @@ export class Viewer {
   /** Without those that have expired or were cleared. */
   get entries(): Entry[] {
     const { host, topic } = this.#chat;
-    return (
-      host
-        .copy(topic)
-        ?.uncleared(unexpired(this.excerpt?.entries ?? [], Date.now() + host.cache.skew)) ?? []
-    );
+    const entries = unexpired(this.excerpt?.entries ?? [], Date.now() + host.cache.skew);
+    return host.copy(topic)?.uncleared(entries) ?? [];
   }
 
   /** An unused viewer keeps nothing, since it would miss deletes. It waits for a microtask, because React may resubscribe at each render. */
@@ -56,21 +53,24 @@ export class Viewer {
     const { observers } = this.#chat.host;
     observers.add(this.#update);
     this.#update(this.#chat);
-    queueMicrotask(() => isUsed() || (observers.delete(this.#update) && this.#update(this.#chat)));
+    queueMicrotask(() => {
+      if (isUsed() || !this.#isActive) return;
+      observers.delete(this.#update);
+      this.#update(this.#chat);
+    });
   }
 
   async load(side: 'older' | 'newer'): Promise<void> {
     while (this.#reading) await this.#reading;
-    const [excerpt, copy] = [this.excerpt, this.#copy];
-    if (excerpt && copy)
-      await this.#read(copy, async () =>
-        this.#amend(
-          copy,
-          await (side === 'older'
-            ? this.#prepend(copy, excerpt, PAGE)
-            : this.#append(excerpt, PAGE)),
-        ),
-      );
+    const { excerpt } = this;
+    const copy = this.#copy;
+    if (excerpt && copy) {
+      await this.#read(copy, async () => {
+        const extending =
+          side === 'older' ? this.#prepend(copy, excerpt, PAGE) : this.#append(excerpt, PAGE);
+        return this.#amend(copy, await extending);
+      });
+    }
     if (this.error) throw this.error;
   }
 
@@ -83,10 +83,13 @@ export class Viewer {
     const { host, topic } = chat;
     const copy = this.#isActive ? host.copy(topic) : undefined;
     const known = this.#copy?.data;
-    if (!copy || copy.data.joined !== known?.joined || copy.data.scope !== known.scope)
-      this.excerpt = this.#copy = undefined;
-    if (this.#failed?.copy !== copy || this.#failed?.link !== host.link())
-      this.error = this.#failed = undefined;
+    const isSameMembership =
+      copy && copy.data.joined === known?.joined && copy.data.scope === known.scope;
+    if (!isSameMembership) {
+      this.excerpt = undefined;
+      this.#copy = undefined;
+    }
+    if (this.#failed?.copy !== copy || this.#failed?.link !== host.link()) this.#forgetFailure();
     if (!copy && this.#isActive && host.link())
       this.error = new ChatError('not_authorized', `the user is no member of ${topic}`);
     if (copy && !this.#reading) this.#advance(copy);
@@ -98,34 +101,38 @@ export class Viewer {
     const { host } = this.#chat;
     // At a start, the stored marker and range may be outdated.
     if (!this.excerpt && !this.#max && host.status.get().state === 'connecting') return;
-    const anchor = (this.anchor ??= copy.data.read);
+    this.anchor ??= copy.data.read;
+    const { anchor } = this;
     const { range, latest } = copy.data;
     const excerpt = this.#copy === copy ? this.excerpt : undefined;
     const part = readCopy(copy, excerpt?.cursor ?? anchor);
     if (excerpt && part) {
       this.excerpt = follow(excerpt, part.entries, part.cursor, this.#max);
-    } else if (
-      !this.excerpt &&
-      part &&
-      range &&
-      anchor <= later(range.cursor, copy.data.read) &&
-      (range.cursor >= latest || !host.link())
-    ) {
-      // The copy has it, so it also opens offline.
-      const start = range.entries
-        .filter((entry) => entry.id <= anchor && isVisible(entry))
-        .at(-(this.#max ?? PAGE))?.id;
-      const entries = range.entries.filter((entry) => entry.id >= (start ?? ''));
-      this.excerpt = keepOldest(
-        { entries, older: start ?? range.older, newer: null, cursor: range.cursor },
-        this.#max,
-      );
-      this.#copy = copy;
-    } else if (!this.#failed && (!excerpt || excerpt.cursor < latest)) {
-      void this.#read(copy, async () =>
-        this.#amend(copy, excerpt ?? (await this.#open(copy, anchor))),
-      );
+      return;
     }
+    const reachesAnchor = part && range && anchor <= later(range.cursor, copy.data.read);
+    // The range of the copy needs no request, so the viewer also opens offline.
+    if (!this.excerpt && reachesAnchor && (range.cursor >= latest || !host.link())) {
+      const upToAnchor = range.entries.filter((entry) => entry.id <= anchor && isVisible(entry));
+      const start = upToAnchor.at(-(this.#max ?? PAGE))?.id;
+      const entries = range.entries.filter((entry) => entry.id >= (start ?? ''));
+      const older = start ?? range.older;
+      this.excerpt = keepOldest({ entries, older, newer: null, cursor: range.cursor }, this.#max);
+      this.#copy = copy;
+      return;
+    }
+    const isBehind = !excerpt || excerpt.cursor < latest;
+    if (isBehind && !this.#failed) {
+      this.#read(copy, async () => {
+        const opened = excerpt ?? (await this.#open(copy, anchor));
+        return this.#amend(copy, opened);
+      });
+    }
+  }
+
+  #forgetFailure(): void {
+    this.#failed = undefined;
+    this.error = undefined;
   }
 
   #read(copy: Copy, read: () => Promise<Excerpt>): Promise<void> {
@@ -134,7 +141,7 @@ export class Viewer {
       try {
         this.excerpt = await read();
         this.#copy = copy;
-        this.error = this.#failed = undefined;
+        this.#forgetFailure();
       } catch (error) {
         if (!(error instanceof ChatError)) throw error;
         this.error = error;
@@ -144,7 +151,8 @@ export class Viewer {
       this.#update(this.#chat);
     };
     this.#changed();
-    return (this.#reading = run());
+    this.#reading = run();
+    return this.#reading;
   }
 
   /** Reads the messages around the anchor, or again those that are shown. */
@@ -154,72 +162,66 @@ export class Viewer {
     // `after` excludes its id, so the page must begin at the preceding entry.
     const { entries, next } = await readPage(this.#chat, { before: start, limit: 1 });
     const newer = entries[0]?.id ?? next ?? '';
-    const excerpt = await this.#append(
-      { entries: [], older: newer ? start : null, newer, cursor: newer },
-      this.#max ?? Math.max(shown.length, PAGE),
-    );
-    return this.#max || shown.length > 0 ? excerpt : this.#prepend(copy, excerpt, PAGE / 2);
+    const empty = { entries: [], older: newer ? start : null, newer, cursor: newer };
+    const excerpt = await this.#append(empty, this.#max ?? Math.max(shown.length, PAGE));
+    if (this.#max || shown.length > 0) return excerpt;
+    // A new window also shows some messages before its anchor.
+    return this.#prepend(copy, excerpt, PAGE / 2);
   }
 
   async #prepend(copy: Copy, excerpt: Excerpt, count: number): Promise<Excerpt> {
     let added: Entry[] = [];
     let { older } = excerpt;
-    for (
-      let limit = count;
-      older !== null && added.length < count && this.#isActive;
-      limit = Math.min(limit * 2, LIMIT_MAX)
-    ) {
+    let limit = count;
+    while (older !== null && added.length < count && this.#isActive) {
       const page = await readPage(this.#chat, { before: older, limit });
       added = [...page.entries.filter(isVisible), ...added];
       older = page.next;
+      limit = Math.min(limit * 2, LIMIT_MAX);
     }
-    const [first, last] = [added[0], added.at(-1)];
-    const amended =
-      first &&
-      last &&
-      (await this.#amend(copy, { entries: added, older, newer: last.id, cursor: first.id }));
-    return keepOldest({
-      ...excerpt,
-      entries: merge(excerpt.entries, amended?.entries ?? []),
-      older,
-    });
+    const first = added[0];
+    const last = added.at(-1);
+    let amended: Excerpt | undefined;
+    if (first && last) {
+      amended = await this.#amend(copy, {
+        entries: added,
+        older,
+        newer: last.id,
+        cursor: first.id,
+      });
+    }
+    const entries = merge(excerpt.entries, amended?.entries ?? []);
+    return keepOldest({ ...excerpt, entries, older });
   }
 
   async #append(excerpt: Excerpt, count: number): Promise<Excerpt> {
     let result = excerpt;
-    // Pages grow while they are full of reactions.
-    for (
-      let limit = count, added = 0;
-      result.newer !== null && added < count && this.#isActive;
-      limit = Math.min(limit * 2, LIMIT_MAX)
-    ) {
-      const { entries, next, cursor } = await readPage(
-        this.#chat,
-        result.newer ? { after: result.newer, limit } : { from: 0, limit },
-      );
-      added += entries.filter(isVisible).length;
-      result = keepNewest({
-        ...result,
-        entries: merge(result.entries, entries),
-        newer: next,
-        cursor,
-      });
+    let added = 0;
+    let limit = count;
+    while (result.newer !== null && added < count && this.#isActive) {
+      const request = result.newer ? { after: result.newer, limit } : { from: 0, limit };
+      const page = await readPage(this.#chat, request);
+      added += page.entries.filter(isVisible).length;
+      const entries = merge(result.entries, page.entries);
+      result = keepNewest({ ...result, entries, newer: page.next, cursor: page.cursor });
+      // Pages grow while they are full of reactions.
+      limit = Math.min(limit * 2, LIMIT_MAX);
     }
     return keepOldest(result, this.#max);
   }
 
   /** Reads what follows the cursor, until the copy has the rest. */
   async #amend(copy: Copy, excerpt: Excerpt): Promise<Excerpt> {
-    for (let result = excerpt; ;) {
+    let result = excerpt;
+    while (true) {
       const { latest, range } = copy.data;
-      const cached = range && range.cursor >= latest ? readCopy(copy, result.cursor) : undefined;
-      const part =
-        cached ??
-        (await readPage(this.#chat, {
-          after: result.cursor,
-          amends_upto: result.newer ?? undefined,
-          limit: LIMIT_MAX,
-        }));
+      const isCopyCurrent = range && range.cursor >= latest;
+      let part = isCopyCurrent ? readCopy(copy, result.cursor) : undefined;
+      part ??= await readPage(this.#chat, {
+        after: result.cursor,
+        amends_upto: result.newer ?? undefined,
+        limit: LIMIT_MAX,
+      });
       result = follow(result, part.entries, part.next ?? later(part.cursor, latest), this.#max);
       if (!part.next || !this.#isActive) return result;
     }

@@ -48,9 +48,9 @@ export function windowAt(chat: Chat, at: string): ChatWindow {
     const { anchor = '', entries, excerpt } = viewer;
     const shown = entries.filter(isVisible);
     if (id) return shown.find((entry) => entry.id === id)?.id;
-    return (excerpt?.older ?? '') > anchor
-      ? undefined
-      : shown.find((entry) => entry.id > anchor && entry.sender !== handle.host.cache.user)?.id;
+    const startsAfterMarker = (excerpt?.older ?? '') > anchor;
+    if (startsAfterMarker) return undefined;
+    return shown.find((entry) => entry.id > anchor && entry.sender !== handle.host.cache.user)?.id;
   };
   const messages = new Derived<readonly Message[]>(() => messagesOf(handle, viewer), onUse);
   const events = new Derived<readonly ChatEvent[]>(() => toEvents(viewer.entries), onUse);
@@ -81,12 +81,14 @@ export function quote(chat: Chat, id: string): State<Message | null | undefined>
   // The id comes from another member, so an invalid one is no error of the program.
   if (!/^\w{20}$/.test(id)) return new Derived(() => null);
   const viewer = new Viewer(handle, id, () => state.invalidate(), 1);
-  const state: Derived<Message | null | undefined> = new Derived(
-    () =>
-      messagesOf(handle, viewer).find((message) => message.id === id) ??
-      (viewer.excerpt || (viewer.error && !isInterruption(viewer.error)) ? null : undefined),
-    () => viewer.takeUse(() => state.isUsed),
-  );
+  const find = (): Message | null | undefined => {
+    const found = messagesOf(handle, viewer).find((message) => message.id === id);
+    if (found) return found;
+    const isRefused = viewer.error && !isInterruption(viewer.error);
+    return viewer.excerpt || isRefused ? null : undefined;
+  };
+  const onUse = (): void => viewer.takeUse(() => state.isUsed);
+  const state = new Derived(find, onUse);
   return state;
 }
 
