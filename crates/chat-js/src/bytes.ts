@@ -1,4 +1,4 @@
-// Conversions of bytes, with only those globals that React Native has too.
+// Conversions of bytes. They use only globals that React Native also has.
 
 export const toUtf8 = (text: string): Uint8Array => new TextEncoder().encode(text);
 
@@ -8,7 +8,10 @@ export const fromBase64 = (text: string): Uint8Array =>
 export const toBase64 = (bytes: Uint8Array): string =>
   btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));
 
-/** The payload of a message, an event or an outbox entry. It is undefined if that was too large for the list or a page. */
+/**
+ * Returns the payload of a message, an event or an outbox entry, or undefined if the payload was
+ * too large for the list or a page.
+ */
 export function bytesOf({
   text,
   base64,

@@ -1,4 +1,5 @@
-// All that a device keeps of its chats, and how a list changes it. There is no I/O and no clock.
+// The cache holds a device's copies of its chats, and applies each chat list to them. It has no I/O
+// and no clock.
 
 import { type ChatSummary, Copy } from './copy.js';
 import type { ListPage } from './protocol.js';
@@ -8,7 +9,7 @@ const SKEW_MAX_MS = 5000;
 
 export class Cache {
   readonly copies = new Map<string, Copy>();
-  /** The `since` of the next list. */
+  /** The next list request sends this as `since`, to get only the changes. */
   sync: string | undefined;
   /** When the oldest part was fetched, in Unix milliseconds. */
   created = Infinity;
@@ -30,7 +31,9 @@ export class Cache {
     return [...this.copies.values()].some(({ data }) => (data.expired ?? 0) > now + SKEW_MAX_MS);
   }
 
-  /** Takes all pages of a list that was requested with `sync`. Returns the topics that have changed. */
+  /**
+   * Takes all pages of a list that was requested with `sync`. Returns the topics that have changed.
+   */
   takeList(pages: readonly ListPage[], now: number): Set<string> {
     const rows = pages.flatMap((page) => page.chats);
     const changed = new Set(rows.map((row) => row.topic));
@@ -45,7 +48,8 @@ export class Cache {
         changed.add(topic);
       }
     }
-    // A row has no time of its join, but its place in the list follows from that.
+    // The broker orders a chat without messages by the time of the join, which its row lacks. Such
+    // a chat gets a time just before that of the previous row, and so keeps its place.
     let time = now;
     for (const row of rows) {
       time = row.newest?.published_ms ?? time - 1;
@@ -55,7 +59,7 @@ export class Cache {
         known.takeRow(row);
         continue;
       }
-      // A new object tells that the pages on their way belong to the old one.
+      // The copy is replaced, so that a page that is still in flight changes only the old one.
       const copy = Copy.of(this.user, row, time);
       if (isSameMembership) {
         copy.mark(known.unsent);

@@ -1,4 +1,5 @@
-// One chat as the application sees it. It requests the pages that its copy needs, sends its markers, and watches its members.
+// One chat as the application sees it. It requests the pages that its copy needs, sends its
+// markers, and watches its members.
 
 import { toBase64 } from './bytes.js';
 import type { Cache } from './cache.js';
@@ -37,7 +38,10 @@ export type Payload = string | Uint8Array;
 export interface SendOptions {
   /** The id of the message that this one answers. */
   readonly replyTo?: string;
-  /** Up to 50 user names. A mention counts in that member's chat list, and causes a push despite a mute. */
+  /**
+   * Up to 50 user names. A mention counts in that member's chat list, and causes a push despite a
+   * mute.
+   */
   readonly mentions?: readonly string[];
   /** User properties, for example of an attachment. */
   readonly properties?: Properties;
@@ -48,7 +52,7 @@ export interface SendOptions {
 export interface ChatStatus {
   /** Whether the chat is in the user's list. */
   readonly isMember: boolean;
-  /** Whether a page is on its way. */
+  /** Whether a page is being loaded. */
   readonly isLoading: boolean;
   /** Whether `loadOlder` may find further messages. */
   readonly hasOlder: boolean;
@@ -58,14 +62,26 @@ export interface ChatStatus {
   readonly error: ChatError | undefined;
 }
 
-/** The methods that return `Sending` resolve when the outbox has stored their message, also offline. If they reject, nothing is stored. */
+/**
+ * The methods that return `Sending` resolve when the outbox has stored their message, also offline.
+ * If they reject, nothing is stored.
+ */
 export interface Chat {
   readonly topic: string;
-  /** Oldest first. The chat is open while this has a subscriber: it then loads 50 messages, if there are so many. */
+  /**
+   * Oldest first. The chat is open while this state has a subscriber, and then loads up to 50
+   * messages.
+   */
   readonly messages: State<readonly Message[]>;
-  /** This chat's part of the client's outbox. Its edits, deletes and reactions already show in `messages`, unless they have failed. */
+  /**
+   * This chat's part of the client's outbox. Its edits, deletes and reactions already show in
+   * `messages`, unless they have failed.
+   */
   readonly outbox: State<readonly Outgoing[]>;
-  /** The members that have `receipts`. The client watches the chat while this has a subscriber, which the broker allows for 16 chats. */
+  /**
+   * The members that have `receipts`. The client watches the chat while this has a subscriber,
+   * which the broker allows for 16 chats.
+   */
   readonly members: State<readonly Member[]>;
   readonly status: State<ChatStatus>;
   send(payload: Payload, options?: SendOptions): Promise<Sending>;
@@ -73,19 +89,25 @@ export interface Chat {
   delete(id: string): Promise<Sending>;
   /** Adds the user's reaction, or with `false` takes it back. */
   react(id: string, emoji: string, isOn?: boolean): Promise<Sending>;
-  /** Loads 50 further messages, if there are so many. */
+  /** Loads up to 50 older messages. */
   loadOlder(): Promise<void>;
-  /** Moves the marker forward to a message, by default the newest in `messages`. Call it for what the user has seen. */
+  /**
+   * Moves the marker forward to a message, by default the newest in `messages`. Call it for what
+   * the user has seen.
+   */
   markRead(id?: string): void;
   /** Mutes push notifications until a time in Unix milliseconds, or with null unmutes. */
   mute(until: number | null): void;
-  /** Hides the messages that this device knows of, and all before them, on every device of this user. It cannot be undone. */
+  /**
+   * Hides the messages that this device knows of, and all before them, on every device of this
+   * user. It cannot be undone.
+   */
   clear(): void;
-  /** Tells the other members that the user is typing. Call it at every key. */
+  /** Tells the other members that the user is typing. Call it at every keystroke. */
   typing(): void;
 }
 
-/** What a chat needs of its client. */
+/** The parts of the client that a chat uses. */
 export interface Host {
   readonly outbox: Outbox;
   readonly cache: Cache;
@@ -95,7 +117,7 @@ export interface Host {
   readonly observers: Set<(chat: ChatHandle) => void>;
   /** Aborted when the client closes. */
   readonly signal: AbortSignal;
-  /** The connection, once it has the chat list. */
+  /** Returns the open connection, once that has received the chat list. */
   link(): Link | undefined;
   copy(topic: string): Copy | undefined;
   changed(topic: string): void;
@@ -104,7 +126,7 @@ export interface Host {
 }
 
 export class ChatHandle implements Chat {
-  /** Vue wraps no object with a tag in a proxy, which would break the private fields. */
+  /** The tag keeps Vue from wrapping this object in a proxy, which would break private fields. */
   readonly [Symbol.toStringTag] = 'Chat';
   readonly messages: Derived<readonly Message[]>;
   readonly outbox: Derived<readonly Outgoing[]>;
@@ -112,11 +134,16 @@ export class ChatHandle implements Chat {
   readonly status: Derived<ChatStatus>;
   readonly watch: Watch;
   readonly #expiry: Alarm;
-  /** After a long time offline, hundreds of closed chats may catch up. */
+  /**
+   * The requests of a closed chat can wait, because hundreds of such chats may catch up after a
+   * long time offline.
+   */
   readonly #priority = { canWait: (): boolean => this.#wanted === 0 };
   #wanted = 0;
   #loading?: Promise<void>;
-  /** A refused page is not requested again for the same connection and copy, except by `loadOlder`. */
+  /**
+   * A refused page is not requested again for the same connection and copy, except by `loadOlder`.
+   */
   #refusal?: { link: Link; copy: Copy; error: ChatError };
   #refusedMark?: { copy?: Copy; error: ChatError };
   #typedAt = -Infinity;
@@ -245,7 +272,7 @@ export class ChatHandle implements Chat {
       });
       copy?.takeMarks({ read });
       this.#refusedMark = undefined;
-      // A list that was on its way may have the earlier mute.
+      // A list that was in flight may still have the earlier mute.
       if (!marks.read) this.host.refresh();
     } catch (error) {
       if (!link.isRefusal(error)) throw error;
@@ -276,7 +303,7 @@ export class ChatHandle implements Chat {
       throw new ChatError('bad_request', 'a text must be a string or a Uint8Array');
     const content =
       typeof payload === 'string' ? { text: payload } : { text: '', base64: toBase64(payload) };
-    // The message ends the typing at its receivers, so the next key must tell them again.
+    // A message ends the typing indicator, so the next keystroke must send a new notice.
     this.#typedAt = -Infinity;
     return this.host.outbox.add({ topic: this.topic, properties, ...content, ...options });
   }

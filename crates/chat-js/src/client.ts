@@ -29,14 +29,20 @@ const DRAIN_WITHIN_MS = 2000;
 export interface Options extends Access {
   /** By default in memory. */
   readonly store?: Store;
-  /** After this many milliseconds, by default 30 days, the cache is dropped and fetched again. It bounds how long a message outlives its history. */
+  /**
+   * After this many milliseconds, by default 30 days, the cache is dropped and fetched again. It
+   * bounds how long a message outlives its history.
+   */
   readonly maxAge?: number;
 }
 
 export interface Status {
-  /** `online` begins when the chat list is current. The client reconnects until it is paused or closed. */
+  /**
+   * The state becomes `online` when the chat list is current. The client reconnects until it is
+   * paused or closed.
+   */
   readonly state: 'connecting' | 'online' | 'offline' | 'paused' | 'closed';
-  /** Why it is offline, or else why the store has failed. */
+  /** Why the client is offline, or else why the store has failed. */
   readonly error: ChatError | undefined;
 }
 
@@ -45,25 +51,40 @@ export interface Client {
   readonly status: State<Status>;
   /** Latest activity first. */
   readonly chats: State<readonly ChatSummary[]>;
-  /** All that the broker has not confirmed, oldest first, also of chats that the user has left. */
+  /**
+   * The messages that the broker has not confirmed, oldest first. They include those of chats that
+   * the user has left.
+   */
   readonly outbox: State<readonly Outgoing[]>;
   /** Returns the same object for the same topic. */
   chat(topic: string): Chat;
-  /** Counts the user's outbox entries in the store, including those of other tabs. Ask before a logout, which deletes them. */
+  /**
+   * Counts the user's outbox entries in the store, including those of other tabs. Call it before a
+   * logout, which deletes them.
+   */
   countUnsent(): Promise<number>;
   /** Sends a failed message of the outbox again. */
   retry(key: string): void;
   /** Removes a message from the outbox. One that has not failed may be published nevertheless. */
   discard(key: string): void;
-  /** Ends a pause, connects now, or checks that the open connection works. Call it when the application returns to the foreground. */
+  /**
+   * Ends a pause, connects now, or checks that the open connection works. Call it when the
+   * application returns to the foreground.
+   */
   reconnect(): void;
-  /** Disconnects until `reconnect`, so that push notifications begin at once. The outbox first gets up to two seconds. */
+  /**
+   * Disconnects until `reconnect`, so that push notifications begin at once. The outbox first gets
+   * up to two seconds.
+   */
   pause(): Promise<void>;
   /** Like `pause`, but final. The rest of the outbox stays in the store, for the next client. */
   close(): Promise<void>;
 }
 
-/** Resolves when the store is read, so that the application can show its chats offline. The connection follows, and `status` reports it. */
+/**
+ * Resolves when the store is read, so that the application can show its chats offline. The
+ * connection follows, and `status` reports it.
+ */
 export async function connect(options: Options): Promise<Client> {
   // The spread lets `connect()` without options fail with a `ChatError`.
   const { maxAge = MAX_AGE_MS, store = memoryStore() } = { ...options };
@@ -111,7 +132,7 @@ function checkGlobals(): void {
 }
 
 export class ChatClient implements Client {
-  /** For Vue, as in `ChatHandle`. */
+  /** The tag keeps Vue from wrapping this object in a proxy, as in `ChatHandle`. */
   readonly [Symbol.toStringTag] = 'Client';
   readonly user: string;
   readonly status = new Derived<Status>(() => ({
@@ -127,11 +148,14 @@ export class ChatClient implements Client {
   readonly #dialer: Dialer;
   readonly host: Host;
   readonly #handles = new Map<string, ChatHandle>();
-  /** Topics that have sent this connection a message, and have caused a list already. A membership with a wildcard has no row. */
+  /**
+   * The topics without a row whose messages have already caused a list request on this connection.
+   * A membership with a wildcard never gets a row, so each topic causes only one request.
+   */
   readonly #strangers = new Set<string>();
   readonly #connection = new AbortController();
   readonly #aging = new Alarm(this.#connection.signal, () => this.#dropCache());
-  /** Aborted after the last write. */
+  /** Aborted after the last write, which releases the locks in the store. */
   readonly #locks = new AbortController();
   #state: Status['state'] = 'connecting';
   #offlineError?: ChatError;
@@ -183,7 +207,7 @@ export class ChatClient implements Client {
     };
     this.#dialer = new Dialer(options, {
       clientId: () => {
-        // The messages of a closed tab then have their place in the queues when the connection opens.
+        // Adopt the messages of closed tabs now, so that they are queued when the connection opens.
         this.#outbox.claimOthers();
         return this.#outbox.clientId;
       },
@@ -213,7 +237,7 @@ export class ChatClient implements Client {
   chat(topic: string): ChatHandle {
     let handle = this.#handles.get(topic);
     if (handle) return handle;
-    // The broker would close the connection, or take the message for a request.
+    // For such a topic, the broker would close the connection, or treat a message as a request.
     if (!isMqttString(topic) || !/^[^$#+][^#+]*$/.test(topic)) {
       throw new ChatError(
         'bad_request',
@@ -352,7 +376,7 @@ export class ChatClient implements Client {
 
   #dropCache(): void {
     this.#cache.sync = undefined;
-    // Online, the list replaces the chats without a moment in which there are none.
+    // While the client is online, the old chats stay visible until the new list replaces them.
     if (this.host.link()) {
       this.#session?.refresh();
       return;
@@ -373,7 +397,7 @@ export class ChatClient implements Client {
       for (const handle of this.#handles.values()) handle.update();
   }
 
-  /** The copies of these chats have changed. */
+  /** Stores and shows the chats whose copies have changed. */
   #changed(topics: Iterable<string>): void {
     if (this.#draining && this.#outbox.isDrained) this.#draining.abort();
     if (this.#state === 'closed') return;

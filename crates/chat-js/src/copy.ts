@@ -1,4 +1,5 @@
-// A device's copy of one chat: its row of the list, and one unbroken range of its history. It says which page it needs next, and has no I/O and no clock.
+// A device's copy of one chat: its row of the list, and one unbroken range of its history. It says
+// which page it needs next, and has no I/O and no clock.
 
 import {
   type Entry,
@@ -23,23 +24,29 @@ import {
 
 /** Unread counts stop here. */
 export const COUNT_MAX = 99;
-/** The messages that opening a chat, or a call of `loadOlder`, loads. */
+/** The number of messages to load when a chat opens, and at each call of `loadOlder`. */
 export const PAGE = 50;
-/** The messages that a closed chat keeps, and the store. It exceeds `COUNT_MAX`, so that the range can tell that there are more. */
+/**
+ * The number of messages that the store and a closed chat keep. It exceeds `COUNT_MAX`, so that the
+ * range shows whether more messages are unread than are counted.
+ */
 const KEPT = 100;
-/** The messages that an open chat keeps beyond those that were asked for. */
+/** The number of messages that an open chat keeps beyond the requested ones. */
 const KEPT_OPEN = 1000;
 /** Bounds the edits, deletes and reactions of a range. */
 const ENTRIES_PER_MESSAGE = 20;
-/** A closed chat that has missed more than this begins again with the newest page. An open one continues until its range is full. */
+/**
+ * A closed chat that has missed more entries than this begins again with the newest page. An open
+ * one continues until its range is full.
+ */
 const CATCH_UP = 200;
 
 /** A row of the chat list. */
 export interface ChatSummary {
   readonly topic: string;
-  /** Without its reactions. */
+  /** The newest message, without its reactions. */
   readonly newest: Message | undefined;
-  /** The messages of others after the marker, up to 99. */
+  /** The number of messages from others after the marker, up to 99. */
   readonly unread: number;
   /** How many of those mention the user. */
   readonly mentions: number;
@@ -64,7 +71,10 @@ export interface CopyData {
   topic: string;
   joined: string;
   scope: string;
-  /** The newest entry that `unread` and `newest` reflect. A range whose cursor is lower must catch up. */
+  /**
+   * The newest entry that `unread` and `newest` reflect. A range whose cursor is lower must catch
+   * up.
+   */
   latest: string;
   read: string;
   unread: number;
@@ -77,7 +87,10 @@ export interface CopyData {
   time: number;
   /** Whether `unread` or `newest` may be wrong until the range is long enough to correct them. */
   isUncertain: boolean;
-  /** The user has cleared the chat up to this id on this device. It hides messages until the list replaces the copy. */
+  /**
+   * The user has cleared the chat up to this id on this device. It hides messages until the list
+   * replaces the copy.
+   */
   cleared?: string;
   /** The latest time at which messages were removed for their expiry. */
   expired?: number;
@@ -91,7 +104,10 @@ export class Copy {
   wanted = 0;
   /** The marks that the broker has not confirmed. */
   unsent: Marks = {};
-  /** What an open chat shows while its range is fetched again, so that the screen changes only once. */
+  /**
+   * An open chat shows these entries while its range is fetched again, so that the screen changes
+   * only once.
+   */
   outdated?: readonly Entry[];
 
   constructor(
@@ -168,11 +184,12 @@ export class Copy {
       mutedUntil: row.muted_until_ms ?? undefined,
       newest,
     });
-    // A row does not tell when its mentions expire, but their messages do.
+    // A row does not say when its mentions expire, so their messages must be loaded.
     data.isUncertain = !!mentions;
-    // Without history, nothing tells what the device has missed.
+    // Without history, the device cannot find out what it has missed.
     if (upto === null && !incomplete) data.range = undefined;
-    // A range that costs no request keeps the messages that follow, so the chat can be opened offline.
+    // The row can start a range without a request. That range collects the later messages, so the
+    // chat can be opened offline.
     const isRowCurrent = upto !== null && upto >= data.latest && !incomplete;
     if (!data.range && isRowCurrent && newest.every(hasPayload)) {
       data.range = { entries: newest, cursor: upto, older: row.newest?.id ?? null };
@@ -233,7 +250,7 @@ export class Copy {
     this.#settle();
   }
 
-  /** The page to request, if any. Only one may be on its way. */
+  /** The page to request, if any. Only one request may be in flight. */
   get nextRequest(): PageRequest | undefined {
     const { range, latest, isUncertain } = this.data;
     if (!range) return isUncertain || this.wanted > 0 ? { limit: PAGE } : undefined;
@@ -276,7 +293,7 @@ export class Copy {
     this.#settle();
   }
 
-  /** The broker has refused a page for good. */
+  /** Takes the broker's final refusal of a page. */
   takeRefusal(request: PageRequest): void {
     this.outdated = undefined;
     if (request.after) this.data.range = undefined;
@@ -302,7 +319,10 @@ export class Copy {
     return Math.min(KEPT + ownAfterMarker.length, KEPT_OPEN);
   }
 
-  /** If the newest message or its edit is gone without a successor, only the range can tell what precedes it. */
+  /**
+   * If the newest message or its edit is gone without a successor, only the range can tell what
+   * precedes it.
+   */
   #replaceNewest(entries: Entry[]): void {
     const { data } = this;
     const before = data.newest.at(-1)?.id ?? '';
@@ -339,7 +359,7 @@ export class Copy {
     if (!this.nextRequest) this.outdated = undefined;
   }
 
-  /** Does nothing while the range is too short for that and can still grow. */
+  /** Recounts the row from the range, unless that is too short and can still grow. */
   #correctRow(range: Range): void {
     const { data } = this;
     const unread = range.entries.filter((entry) => this.#isUnread(entry));

@@ -1,4 +1,5 @@
-// How far the listeners have got in each chat. These records are apart from the cache, which is ahead of them, and can be dropped.
+// The position of the listeners in each chat. These records are separate from the cache, because
+// the cache is ahead of the listeners and can be dropped.
 
 import type { Store } from './store.js';
 

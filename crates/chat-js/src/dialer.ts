@@ -11,18 +11,27 @@ const TOKEN_WITHIN_MS = 30_000;
 const STABLE_MS = 5000;
 
 export interface Access {
-  /** The addresses of the nodes or of their load balancer, such as `wss://chat.example.com/mqtt`. Node also takes `mqtt://` and `mqtts://`. */
+  /**
+   * The addresses of the nodes or of their load balancer, such as `wss://chat.example.com/mqtt`.
+   * Node also takes `mqtt://` and `mqtts://`.
+   */
   readonly urls: readonly string[];
   /** The MQTT user name, which must be the one that the token names. */
   readonly user: string;
-  /** Returns a token or a password for the client id, which is the user's name, a hyphen and 16 hexadecimal digits. It is called again when the broker refuses that. */
+  /**
+   * Returns a token or a password for the client id, which is the user's name, a hyphen and 16
+   * hexadecimal digits. It is called again when the broker refuses the token.
+   */
   readonly getToken: (clientId: string) => string | Promise<string>;
   /** Further options of MQTT.js, such as `ca` or `keepalive`. */
   readonly mqtt?: IClientOptions;
 }
 
 export interface Events extends Receiver {
-  /** Called first in each attempt. Returns the client id to connect with, if it matters. */
+  /**
+   * Called first in each attempt. Returns the client id to connect with, or undefined if any will
+   * do.
+   */
   clientId(): string | undefined;
   /** Called before the link has opened. */
   dialing(link: Link): void;
@@ -78,7 +87,10 @@ export class Dialer {
     this.#link?.probe();
   }
 
-  /** Resolves when the connection has ended, with the milliseconds that it was open, or -1. */
+  /**
+   * Resolves when the connection has ended. `lasted` is the number of milliseconds that it was
+   * open, or -1 if it never opened.
+   */
   async #dial(url: string, signal: AbortSignal): Promise<{ reason: ChatError; lasted: number }> {
     const clientId = this.#events.clientId() ?? this.#clientId;
     if (clientId !== this.#clientId) this.#token = undefined;

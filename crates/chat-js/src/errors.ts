@@ -1,4 +1,7 @@
-/** The README says what to do about each. `rate_limited` and `unavailable` are retried, and never reach the application. */
+/**
+ * The README says what to do about each. `rate_limited` and `unavailable` are retried, and never
+ * reach the application.
+ */
 export type ErrorCode =
   | 'bad_request'
   | 'closed'

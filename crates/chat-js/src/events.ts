@@ -14,8 +14,8 @@ export type { ChatEvent };
 const states = new WeakMap<Chat, State<readonly ChatEvent[]>>();
 
 /**
- * Calls the listener once for each new message of another sender, in the order of its chat. That includes those that the client has missed offline.
- * Returns the function that ends it.
+ * Calls the listener once for each new message of another sender, in the order of its chat. That
+ * includes those that the client has missed offline. Returns the function that ends it.
  */
 export function onMessage(
   client: Client,
@@ -34,7 +34,10 @@ export function onEvent(
   return new Feed(client as ChatClient, 'events', toEvents, listener).stop;
 }
 
-/** Like `send`, but an event is never unread, and causes no push. `target` is the id of the message that it concerns. */
+/**
+ * Like `send`, but an event is never unread, and causes no push. `target` is the id of the message
+ * that it concerns.
+ */
 export async function sendEvent(
   chat: Chat,
   type: string,
@@ -54,7 +57,10 @@ export async function sendEvent(
   });
 }
 
-/** The published events since the oldest of `chat.messages`, oldest first. Returns the same object for the same chat. */
+/**
+ * The published events since the oldest of `chat.messages`, oldest first. Returns the same object
+ * for the same chat.
+ */
 export function eventsOf(chat: Chat): State<readonly ChatEvent[]> {
   const known = states.get(chat);
   if (known) return known;

@@ -1,9 +1,10 @@
-// An unbroken part of a chat's history, with the later entries that amend it. It is immutable, and has no I/O and no clock.
+// An unbroken part of a chat's history, with the later entries that amend it. It is immutable, and
+// has no I/O and no clock.
 
 import { EDITS, type Entry, EVENT_TARGET, REACTS_TO } from './protocol.js';
 import { isRemoval, isVisible, merge } from './timeline.js';
 
-/** Loading more at one end drops as many at the other. */
+/** Beyond this, loading messages at one end drops as many at the other. */
 const MESSAGES_MAX = 1000;
 const AMENDMENTS_MAX = 20_000;
 
@@ -11,13 +12,19 @@ export interface Excerpt {
   readonly entries: readonly Entry[];
   /** History continues before this id. It is null if the excerpt has the oldest message. */
   readonly older: string | null;
-  /** History continues after this id. It is null if the excerpt reaches its cursor, and takes new messages. */
+  /**
+   * History continues after this id. It is null if the excerpt reaches its cursor, and takes new
+   * messages.
+   */
   readonly newer: string | null;
   /** No amendment is missing up to this id. */
   readonly cursor: string;
 }
 
-/** Takes the entries that follow the cursor, up to a new one. A full excerpt stops taking new messages, because the user may be reading its oldest. */
+/**
+ * Takes the entries that follow the cursor, up to a new one. A full excerpt stops taking new
+ * messages, because the user may be reading its oldest.
+ */
 export function follow(
   excerpt: Excerpt,
   added: readonly Entry[],
@@ -50,7 +57,10 @@ export function keepNewest(excerpt: Excerpt, max = MESSAGES_MAX): Excerpt {
   };
 }
 
-/** Keeps each message's latest edit whatever the flood of reactions. Removals have been applied, and no page is on its way. */
+/**
+ * Adds the entries that amend the shown messages. Each message keeps its latest edit, however many
+ * reactions follow. Removals are dropped, because they have been applied and no page is in flight.
+ */
 function withAmendments(shown: readonly Entry[], entries: readonly Entry[]): Entry[] {
   const ids = new Set<string | undefined>(shown.map((entry) => entry.id));
   const isAmendment = (entry: Entry): boolean => {

@@ -1,4 +1,5 @@
-// Passes each new entry of every chat to a listener. It keeps a cursor per chat, and reads from history what the copy has skipped.
+// Passes each new entry of every chat to a listener. It keeps a cursor per chat, and reads from
+// history what the copy has skipped.
 
 import type { Chat, ChatHandle } from './chat.js';
 import type { ChatClient } from './client.js';
@@ -20,7 +21,7 @@ export class Feed<T extends { readonly id: string }> {
   readonly #select: (entries: Entry[]) => T[];
   readonly #listener: (item: T, chat: Chat) => void;
   readonly #chats = new Map<string, Progress>();
-  /** What precedes a device's first list is not new. */
+  /** Whether the device has had a chat list. The messages before its first list are not new. */
   #hasList: boolean;
   readonly #unsubscribe: () => void;
 
@@ -113,7 +114,8 @@ export class Feed<T extends { readonly id: string }> {
     const { cursors } = chat.host;
     const key = this.#prefix + chat.topic;
     progress.cursor = cursor;
-    // Each call has its own microtask, so one that throws disturbs neither the library nor the others.
+    // Each call has its own microtask, so one that throws disturbs neither the library nor the
+    // others.
     for (const item of this.#select(entries)) {
       queueMicrotask(() => {
         if (!this.#isActive) return;

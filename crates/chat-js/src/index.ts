@@ -1,4 +1,5 @@
-// The main entry point. `timeline`, `copy`, `cache`, `roster` and `excerpt` have the rules and no I/O; the other modules connect them to the broker and the store.
+// The main entry point. `timeline`, `copy`, `cache`, `roster` and `excerpt` have the rules and no
+// I/O; the other modules connect them to the broker and the store.
 
 export { bytesOf } from './bytes.js';
 export type { Chat, ChatStatus, Payload, SendOptions } from './chat.js';

@@ -6,7 +6,10 @@ import { listenersOf, throwIfAborted } from './time.js';
 
 const RECORDS = 'records';
 
-/** A store that survives reloads, and that the tabs of an origin share. It needs HTTPS or localhost, as Web Locks do. */
+/**
+ * A store that survives reloads, and that the tabs of an origin share. It needs HTTPS or localhost,
+ * as Web Locks do.
+ */
 export function indexedDbStore(name = 'magpiemq-chat'): Store {
   if (typeof indexedDB === 'undefined' || !navigator.locks) {
     throw new ChatError(
@@ -51,7 +54,8 @@ export function indexedDbStore(name = 'magpiemq-chat'): Store {
       });
     } catch (error) {
       if (isRetry || clears !== clearsBefore) throw error;
-      // Browsers close the database when the user clears the site's data, and some when a page was in the background.
+      // Browsers close the database when the user clears the site's data, and some also close it
+      // while a page is in the background.
       if (opened === used) opened = undefined;
       used.then((database) => database.close()).catch(() => undefined);
       return transact(mode, work, true);

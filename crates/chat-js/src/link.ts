@@ -14,10 +14,13 @@ import { type Entry, MENTION, MENTIONS_MAX, type Notice, type Properties } from 
 import { backoff, sleep } from './time.js';
 
 const CONNECT_WITHIN_MS = 10_000;
-/** Answers come at QoS 0. Without one, the device cannot know what else it has missed, so it reconnects. */
+/**
+ * Answers come at QoS 0. If one is lost, the device cannot know what else it has missed, so it
+ * reconnects.
+ */
 const ANSWER_WITHIN_MS = 60_000;
 const PONG_WITHIN_MS = 3000;
-/** Below the broker's default of 32 unanswered requests. */
+/** This stays below the broker's default limit of 32 unanswered requests. */
 const IN_FLIGHT_MAX = 16;
 const WANTED = ['id', 'sender'];
 const QUOTA_EXCEEDED = 0x97;
@@ -123,7 +126,7 @@ export class Link {
     return !this.#reason;
   }
 
-  /** Rejects all that waits with this reason. */
+  /** Closes the connection, and rejects every pending operation with this reason. */
   close(reason: ChatError): void {
     if (!this.isOpen) return;
     this.#reason = reason;
@@ -132,7 +135,10 @@ export class Link {
     this.#client.end(true);
   }
 
-  /** Closes the connection unless the broker responds soon. A socket can die unnoticed while the device sleeps. */
+  /**
+   * Closes the connection unless the broker responds soon. A socket can die unnoticed while the
+   * device sleeps.
+   */
   async probe(): Promise<void> {
     const packets = this.#packets;
     if (!this.isOpen || packets === 0) return;
@@ -171,7 +177,7 @@ export class Link {
     });
   }
 
-  /** Requests until there is an answer or a final error. */
+  /** Repeats a request until it gets an answer or a final error. */
   request<T>(topic: string, body: object, options: RequestOptions<T> = {}): Promise<T> {
     return this.retry(() =>
       this.#withSlot(() => this.#request(topic, body, options), options.canWait),
@@ -202,7 +208,7 @@ export class Link {
     );
     try {
       const request = { ...body, request_id: id };
-      // Markers that wait must leave slots for messages.
+      // A marker at QoS 0 holds its slot for longer, so such markers get only half of the slots.
       const usesQos0 = isMarker && this.#freeSlots > IN_FLIGHT_MAX / 2;
       let acknowledged: Promise<unknown> | undefined;
       if (usesQos0) this.notify(topic, request);
@@ -226,7 +232,7 @@ export class Link {
       ...publication.properties,
       ...(mentions.length > 0 && { [MENTION]: [...mentions] }),
     };
-    // The broker would close the connection.
+    // The broker would close the connection for a packet that is too large.
     const size = packetSize(topic, payload, properties, expiresIn);
     if (size > this.#packetMax)
       throw new ChatError(
@@ -248,7 +254,7 @@ export class Link {
     return publishedId(puback);
   }
 
-  /** MQTT.js ignores the broker's Receive Maximum. */
+  /** Limits the tasks in flight, because MQTT.js ignores the broker's Receive Maximum. */
   async #withSlot<T>(task: () => Promise<T>, canWait?: () => boolean): Promise<T> {
     if (this.#freeSlots > 0) this.#freeSlots--;
     else await this.#until((start) => this.#queue.push({ start, canWait }));
@@ -262,7 +268,7 @@ export class Link {
     }
   }
 
-  /** A promise that the end of the connection rejects. */
+  /** Returns a promise that `start` resolves. It is rejected if the connection ends first. */
   #until<T = void>(start: (resolve: (value: T) => void) => unknown): Promise<T> {
     return new Promise((resolve, reject) => {
       if (!this.isOpen) throw this.#reason;
@@ -286,7 +292,8 @@ export class Link {
     }
     this.#freeSlots = Math.min(IN_FLIGHT_MAX, properties.receiveMaximum ?? Infinity);
     this.#packetMax = properties.maximumPacketSize ?? Infinity;
-    // MQTT.js would apply the broker's limit to the packets that it receives, and a page may be larger.
+    // MQTT.js would apply the broker's limit to the packets that it receives, and a page may be
+    // larger.
     delete properties.maximumPacketSize;
   }
 
@@ -315,7 +322,8 @@ export class Link {
     // A message without an id was published at QoS 0, and is not part of the chat's history.
     if (!id) return;
     const remaining = properties?.messageExpiryInterval;
-    // The packet may have waited in the socket of a frozen device.
+    // The expiry counts from the publication, because the packet may have waited in the socket of a
+    // frozen device.
     const expires = remaining === undefined ? undefined : Number(time) + remaining * 1000;
     const base64 = text === undefined ? payload.toString('base64') : undefined;
     const mentions = [properties?.userProperties?.[MENTION] ?? []].flat().slice(0, MENTIONS_MAX);
@@ -360,14 +368,14 @@ const hex = (code: number): string => `0x${code.toString(16).toUpperCase()}`;
 
 export const byteLength = (text: string): number => toUtf8(text).length;
 
-/** MQTT.js turns a repeated property into an array. */
+/** Keeps the first value of a repeated property, which MQTT.js turns into an array. */
 function firstValues(properties: Record<string, string | string[]> = {}): Properties {
   return Object.fromEntries(
     Object.entries(properties).map(([name, value]) => [name, [value].flat()[0] ?? '']),
   );
 }
 
-/** Undefined unless it is UTF-8. React Native has no `TextDecoder`. */
+/** Returns undefined unless the payload is UTF-8. React Native has no `TextDecoder`. */
 function decode(payload: Buffer): string | undefined {
   const text = payload.toString();
   // Invalid bytes decode to U+FFFD, but a valid text may contain that character too.

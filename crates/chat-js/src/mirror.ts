@@ -1,4 +1,5 @@
-// Keeps the cache in the store. Each tab has its own cache in memory, and only the one that holds the lock writes, so the stored one is always consistent.
+// Keeps the cache in the store. Each tab has its own cache in memory, and only the tab that holds
+// the lock writes, so the stored cache is always consistent.
 
 import type { Cache } from './cache.js';
 import { Copy, type CopyData } from './copy.js';
@@ -8,7 +9,10 @@ import type { Store } from './store.js';
 interface ListRecord {
   sync?: string;
   created: number;
-  /** The number of chats. A browser may delete the records while a client continues to write its changes. */
+  /**
+   * The number of chats, which reveals missing records. A browser may delete them while a client
+   * continues to write its changes.
+   */
   count: number;
   /** Changes with every write. */
   revision: string;
@@ -42,7 +46,10 @@ export class Mirror {
     this.#report = report;
   }
 
-  /** Fills the cache, and writes from when the lock is free until the signal is aborted. */
+  /**
+   * Fills the cache from the store. Writing begins when this tab gets the lock, and ends when the
+   * signal is aborted.
+   */
   async start(): Promise<void> {
     const { list, chats } = await this.#load();
     for (const data of chats) this.#cache.copies.set(data.topic, new Copy(this.#cache.user, data));
@@ -54,7 +61,10 @@ export class Mirror {
     });
   }
 
-  /** Writes these chats and the list's `sync` in one transaction. Changes that come during a write share the next one. */
+  /**
+   * Writes these chats and the list's `sync` in one transaction. Changes that come during a write
+   * share the next one.
+   */
   write(topics: Iterable<string>): void {
     for (const topic of topics) this.#changed.add(topic);
     if (!this.#isWriter || this.#isQueued) return;
@@ -98,7 +108,7 @@ export class Mirror {
       await this.#store.save(records);
       this.#report();
     } catch (error) {
-      // The next write must include them, or its `sync` would skip their changes.
+      // The next write must include these chats, or its `sync` would skip their changes.
       for (const topic of topics) this.#changed.add(topic);
       this.#report(error);
     }

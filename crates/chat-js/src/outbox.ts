@@ -1,6 +1,8 @@
-// The messages and marks that the broker has not confirmed. Each message is stored before it is sent, and published once.
+// The messages and marks that the broker has not confirmed. Each message is stored before it is
+// sent, and published once.
 //
-// Each chat has a queue for messages, and one for marks. A client owns its records under a lock, and adopts those of another client when that one's lock is free.
+// Each chat has a queue for messages, and one for marks. A client owns its records under a lock,
+// and adopts those of another client when that client's lock is free.
 
 import { ChatError, type ErrorCode, toChatError } from './errors.js';
 import type { Link, Publication } from './link.js';
@@ -35,13 +37,18 @@ export interface Outgoing {
   readonly properties: Properties;
   /** When it was written, in Unix milliseconds. */
   readonly time: number;
-  /** Set if it has failed. It then stays until `retry` or `discard`, and does not delay the others. */
+  /**
+   * Set if it has failed. It then stays until `retry` or `discard`, and does not delay the others.
+   */
   readonly error: ChatError | undefined;
 }
 
 export interface Sending {
   readonly key: string;
-  /** Resolves with the message id, which a delete may lack. Rejects if it fails or is discarded, or if the client is closed first. */
+  /**
+   * Resolves with the message id, which a delete may lack. Rejects if it fails or is discarded, or
+   * if the client is closed first.
+   */
   readonly published: Promise<string | undefined>;
 }
 
@@ -50,7 +57,9 @@ interface Item extends Publication {
   readonly key: string;
   /** Increases within an outbox. */
   readonly time: number;
-  /** Set if the item is a request to `$chats/`. It has one mark, so that a refusal loses no other. */
+  /**
+   * Set if the item is a request to `$chats/`. It has one mark, so that a refusal loses no other.
+   */
   readonly marks?: Marks;
   /** Set before the first PUBLISH. From then on, the message may have been published. */
   attempt?: Attempt;
@@ -79,7 +88,10 @@ export class Outbox {
   /** Resolves when the writes so far have ended. */
   saved?: Promise<unknown>;
   #items: Item[] = [];
-  /** The ids of the items that are published, by key. They are no longer stored, and are shown until the chat has them. */
+  /**
+   * The ids of the items that are published, by key. They are no longer stored, and are shown until
+   * the chat has them.
+   */
   readonly #published = new Map<string, string>();
   readonly #promises = new Map<
     string,
@@ -92,7 +104,8 @@ export class Outbox {
 
   constructor(environment: Environment) {
     this.#environment = environment;
-    // 0.5.0 reads only `outbox/`. It would publish marks and binary messages as empty texts.
+    // The prefix is `outbox2/` because 0.5.0 reads `outbox/`, and would publish marks and binary
+    // messages as empty texts.
     this.#owner = `${environment.prefix}2/${randomName()}/`;
     listenersOf(environment.signal).add(() => {
       for (const claim of this.#claims.values()) claim.abort();
@@ -111,7 +124,10 @@ export class Outbox {
     return messages.filter((item) => topic === undefined || item.topic === topic).map(toOutgoing);
   }
 
-  /** The chat's edits, deletes and reactions as entries that follow all others, so that they show at once. */
+  /**
+   * The chat's edits, deletes and reactions as entries that follow all others, so that they show at
+   * once.
+   */
   amendments(topic: string): Entry[] {
     const items = this.#items.filter(
       (item) => item.topic === topic && !item.error && kindOf(item.properties) !== 'message',
@@ -147,7 +163,10 @@ export class Outbox {
     }
   }
 
-  /** Idempotency keys belong to a client id, so a message whose outcome is unknown is resent under the id of its first attempt. */
+  /**
+   * Idempotency keys belong to a client id, so a message whose outcome is unknown is resent under
+   * the id of its first attempt.
+   */
   get clientId(): string | undefined {
     const ids = this.#firsts.flatMap((item) => item.attempt?.clientId ?? []);
     return ids.find((id) => id === this.#connection?.link.clientId) ?? ids[0];
@@ -166,7 +185,7 @@ export class Outbox {
     const published = new Promise<string | undefined>((resolve, reject) =>
       this.#promises.set(item.key, { resolve, reject }),
     );
-    // Most callers watch the outbox instead.
+    // Most callers watch the outbox and ignore this promise, so its rejection counts as handled.
     published.catch(() => undefined);
     try {
       await this.#save(item);
@@ -193,7 +212,10 @@ export class Outbox {
     if (item) this.#remove(item, new ChatError('closed', 'the message was discarded'));
   }
 
-  /** Removes the items that the chat shows by now: those among its entries, and those that were published up to the id. */
+  /**
+   * Removes the items that have reached the chat: those among its entries, and those that were
+   * published with an id up to `upto`.
+   */
   confirm(topic: string, entries: readonly Entry[], upto: string | undefined): void {
     const attempted = this.#items.filter((item) => item.topic === topic && item.attempt);
     for (const item of attempted) {
@@ -206,7 +228,10 @@ export class Outbox {
     }
   }
 
-  /** The keys of the published items that are newer than their chat. One may never arrive: it may be erased, or edit a cleared message. */
+  /**
+   * The keys of the published items that their chat has not received yet. Such an item may never
+   * arrive, for example if it is erased, or edits a cleared message.
+   */
   get awaited(): string[] {
     const isAwaited = ({ key, topic }: Item): boolean =>
       (this.#published.get(key) ?? '') > (this.#environment.position(topic) ?? '');
@@ -219,7 +244,10 @@ export class Outbox {
     this.#sendAll();
   }
 
-  /** Waits for the locks of the other outboxes in the store, to adopt each when its client has ended. */
+  /**
+   * Waits for the locks of the other outboxes in the store, to adopt each when its client has
+   * ended.
+   */
   claimOthers(): void {
     this.#claimOthers().catch(this.#environment.report);
   }
@@ -261,7 +289,8 @@ export class Outbox {
     }
     const needsOtherId = ({ attempt }: Item): boolean =>
       !!attempt && attempt.clientId !== link.clientId;
-    // While a message waits for another client id, no new one starts, or it might wait for ever.
+    // While a message needs another client id, no new message starts. Otherwise the client might
+    // never get to change its id.
     const holdsNewItems = this.#firsts.some(needsOtherId);
     for (const item of this.#firsts) {
       const queue = queueOf(item);
@@ -333,7 +362,10 @@ export class Outbox {
     this.#sendAll();
   }
 
-  /** Writes the item's record, or deletes it if the item is done. After the close, the records belong to the next client. */
+  /**
+   * Writes the item's record, or deletes it if the item is done. After the close, the records
+   * belong to the next client.
+   */
   async #save(item: Item): Promise<void> {
     if (this.#environment.signal.aborted) return;
     const isKept = this.#items.includes(item) && !this.#published.has(item.key);
@@ -341,7 +373,7 @@ export class Outbox {
     await this.#environment.store.save(new Map([[this.#owner + item.key, record]]));
   }
 
-  /** A record that is out of date costs a search, but never a duplicate. */
+  /** Writes in the background. An outdated record costs a search, but never causes a duplicate. */
   #saveLater(item: Item): void {
     this.saved = this.#save(item).catch(this.#environment.report);
   }
@@ -368,7 +400,7 @@ export class Outbox {
   async #adopt(owner: string, signal: AbortSignal): Promise<void> {
     const { store } = this.#environment;
     await store.lock(owner, signal);
-    // Another tab may be online.
+    // A paused client leaves the records to another tab, which may be online.
     if (this.#environment.isPaused()) return;
     const records = await store.load(owner);
     const items = [...records.values()] as Item[];

@@ -109,7 +109,8 @@ export interface Entry {
 
 export function toEntry(message: HistoryMessage): Entry {
   const pairs = message.user_properties ?? [];
-  // The first of repeated properties counts. A message that is too large for a page has none, but still has `edits` or `deletes`.
+  // The first of repeated properties counts. A message that is too large for a page has none, but
+  // still has `edits` or `deletes`.
   const properties = Object.fromEntries([...pairs].reverse());
   if (message.edits) properties[EDITS] = message.edits;
   if (message.deletes) properties[DELETES] = message.deletes;

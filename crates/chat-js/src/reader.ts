@@ -1,4 +1,4 @@
-// Reads a chat's history beside its copy, for windows and listeners.
+// Reads a chat's history for windows and listeners, without changing the chat's copy.
 
 import type { ChatHandle } from './chat.js';
 import type { Copy } from './copy.js';

@@ -26,7 +26,7 @@ export class Roster {
   more = false;
   #members = new Map<string, Known>();
 
-  /** By name. */
+  /** Returns the members, sorted by name. */
   members(now: number): Member[] {
     const sorted = [...this.#members].sort(([a], [b]) => (a < b ? -1 : 1));
     return sorted.map(([user, { read, online, typingUntil = 0 }]) => ({
@@ -67,7 +67,7 @@ export class Roster {
     delete this.#members.get(sender)?.typingUntil;
   }
 
-  /** The watch has ended. The receipts stay true, but presence does not. */
+  /** Takes the end of the watch. The receipts stay valid, but presence and typing do not. */
   takeEnd(): void {
     for (const [user, { read }] of this.#members) this.#members.set(user, { read });
   }

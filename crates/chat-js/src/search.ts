@@ -25,8 +25,9 @@ export interface Attempt {
 }
 
 /**
- * Returns the message's id, or undefined if it is safe to send it again with its key.
- * Throws `unknown_outcome` if it may have been published and removed since, because sending it again would bring back a deleted text.
+ * Returns the message's id, or undefined if it is safe to send it again with its key. Throws
+ * `unknown_outcome` if it may have been published and removed since, because sending it again would
+ * bring back a deleted text.
  */
 export async function findPublished(
   link: Link,

@@ -1,4 +1,5 @@
-// The catch-up of one connection: it requests the chat list, and holds back what arrives meanwhile, which may be newer than the list.
+// The catch-up of one connection: it requests the chat list, and holds back the messages and
+// notices that arrive meanwhile, because they may be newer than the list.
 
 import type { Cache } from './cache.js';
 import { COUNT_MAX } from './copy.js';
@@ -7,7 +8,7 @@ import type { Link } from './link.js';
 import type { Outbox } from './outbox.js';
 import type { ListPage } from './protocol.js';
 
-/** Beyond this, the client reconnects, and gets the messages from history. */
+/** Beyond this many held events, the client reconnects, and gets the messages from history. */
 const HELD_MAX = 10_000;
 
 export class Session {
@@ -15,7 +16,7 @@ export class Session {
   readonly #cache: Cache;
   readonly #outbox: Outbox;
   readonly #listed: (changed: Set<string>) => void;
-  /** Defined while a list is on its way, and before the first one. */
+  /** Defined while a list is in flight, and before the first one. */
   #held: (() => void)[] | undefined = [];
   #isListing = false;
   #isStale = false;
@@ -39,7 +40,7 @@ export class Session {
       this.#link.close(new ChatError('offline', 'too many messages arrived before the chat list'));
   }
 
-  /** Requests the changes of the list. If a list is on its way, another follows it. */
+  /** Requests the changes of the list. If a list is in flight, another follows it. */
   refresh(): void {
     this.#isStale = true;
     if (this.#isListing) return;
@@ -69,7 +70,8 @@ export class Session {
       this.#held = undefined;
       this.#listed(this.#cache.takeList(pages, Date.now()));
       for (const event of held) event();
-      // The list covers all that was published before its request.
+      // The list covers everything that was published before its request, so an item that was
+      // awaited then will not arrive any more.
       for (const key of this.#outbox.awaited) {
         if (awaited.includes(key)) this.#outbox.discard(key);
       }
@@ -77,7 +79,7 @@ export class Session {
     this.#isListing = false;
   }
 
-  /** Returns undefined if `since` is of another cluster. */
+  /** Returns undefined if the broker refuses `since`, because it comes from another cluster. */
   async #pages(since: string | undefined): Promise<ListPage[] | undefined> {
     const pages: ListPage[] = [];
     try {

@@ -1,4 +1,4 @@
-// SHA-256 (FIPS 180-4) for short names. ADR 61 says why this is no library.
+// SHA-256 (FIPS 180-4) for short names. ADR 61 explains why it is not a dependency.
 
 import { toUtf8 } from './bytes.js';
 
@@ -18,7 +18,7 @@ const rotate = (word: number, bits: number): number => (word >>> bits) | (word <
 const mix = (word: number, first: number, second: number): number =>
   rotate(word, first) ^ rotate(word, second);
 
-/** In hexadecimal. */
+/** Returns the digest in hexadecimal. */
 export function sha256(text: string): string {
   // The padding is a 1 bit, zeros, and the length in bits as 8 bytes.
   const bytes = [...toUtf8(text), 0x80];

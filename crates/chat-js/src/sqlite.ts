@@ -1,4 +1,5 @@
-// `@magpiemq/chat/sqlite`: the store of phones and of Node. The application opens the database, so the library depends on no driver.
+// `@magpiemq/chat/sqlite`: the store of phones and of Node. The application opens the database, so
+// the library depends on no driver.
 
 import { ChatError, toChatError } from './errors.js';
 import { memoryStore, type Store } from './store.js';
@@ -21,8 +22,9 @@ interface StoredRow {
   value: string;
 }
 
-// A write-ahead log would keep deleted text, and under an exclusive lock so would the default journal.
-// The trigger makes a save one statement, so no transaction stays open while a phone suspends JavaScript.
+// A write-ahead log would keep deleted text, and under an exclusive lock so would the default
+// journal. The trigger makes a save one statement, so no transaction stays open while a phone
+// suspends JavaScript.
 const SETUP = `
   PRAGMA journal_mode = TRUNCATE;
   PRAGMA synchronous = FULL;
@@ -37,15 +39,17 @@ const SETUP = `
 // The byte FF sorts after every character of UTF-8.
 const LOAD =
   "SELECT key, value FROM (SELECT ? AS prefix), magpiemq_records WHERE key >= prefix AND key < prefix || x'ff'";
-// `secure_delete` misses the copies that remain when SQLite rebalances a page. The padding moves each value to overflow pages, which it does erase.
+// `secure_delete` misses the copies that remain when SQLite rebalances a page. The padding moves
+// each value to overflow pages, which it does erase.
 const SAVE =
   'REPLACE INTO magpiemq_records SELECT key, zeroblob(page_size), value FROM pragma_page_size, json_each(?)';
 
 const stores = new WeakMap<object, Store>();
 
 /**
- * A store that survives restarts. Give it a file of its own, and open that once: the store locks the file until the database is closed.
- * Returns the same store for the same database, and several clients may share it.
+ * A store that survives restarts. Give it a file of its own, and open that once: the store locks
+ * the file until the database is closed. Returns the same store for the same database, and several
+ * clients may share it.
  */
 export function sqliteStore(database: ExpoDatabase | NodeDatabase): Store {
   const known = stores.get(database);
@@ -56,7 +60,7 @@ export function sqliteStore(database: ExpoDatabase | NodeDatabase): Store {
   let last: Promise<unknown> = Promise.resolve();
   let isSetUp = false;
 
-  /** Expo runs concurrent statements in any order. */
+  /** Runs one task at a time, because Expo runs concurrent statements in any order. */
   function inTurn<T>(work: () => Promise<T>): Promise<T> {
     const result = last.then(async () => {
       try {

@@ -1,6 +1,9 @@
 // Snapshots that a user interface subscribes to.
 
-/** An immutable snapshot that changes over time. It is a Svelte store, and fits React's `useSyncExternalStore(state.subscribe, state.get)`. */
+/**
+ * An immutable snapshot that changes over time. It is a Svelte store, and fits React's
+ * `useSyncExternalStore(state.subscribe, state.get)`.
+ */
 export interface State<T> {
   /** Returns the same object until the content changes. So do the elements of a list. */
   readonly get: () => T;
@@ -57,7 +60,8 @@ export class Derived<T> implements State<T> {
 
   invalidate(): void {
     this.#isCurrent = false;
-    // Each listener has its own microtask, so one that throws disturbs neither the library nor the others.
+    // Each listener has its own microtask, so one that throws disturbs neither the library nor the
+    // others.
     for (const subscriber of this.#subscribers) {
       queueMicrotask(() => {
         if (!this.#subscribers.has(subscriber)) return;

@@ -2,24 +2,36 @@
 
 import { listenersOf, throwIfAborted } from './time.js';
 
-/** A key-value store with locks. Several clients, such as the tabs of a browser, may share one. Values are plain data that JSON can hold. */
+/**
+ * A key-value store with locks. Several clients, such as the tabs of a browser, may share one.
+ * Values are plain data that JSON can hold.
+ */
 export interface Store {
   /** Returns the records whose keys begin with the prefix. */
   load(prefix: string): Promise<Map<string, unknown>>;
-  /** Writes all records or none, and resolves when they are durable. `undefined` deletes a record. Calls take effect in their order. */
+  /**
+   * Writes all records or none, and resolves when they are durable. `undefined` deletes a record.
+   * Calls take effect in their order.
+   */
   save(records: ReadonlyMap<string, unknown>): Promise<void>;
-  /** Resolves when the caller holds the lock, which it does until the signal is aborted or its process ends. Rejects if the signal is aborted first. */
+  /**
+   * Resolves when the caller holds the lock. The caller keeps it until the signal is aborted or its
+   * process ends. Rejects if the signal is aborted first.
+   */
   lock(name: string, signal: AbortSignal): Promise<void>;
   /** Deletes the records of all users, and closes every client of the store, also in other tabs. */
   clear(): Promise<void>;
-  /** Until the signal is aborted, calls the listener before a `clear` takes effect. A client would otherwise write its records again. */
+  /**
+   * Until the signal is aborted, calls the listener before a `clear` takes effect. A client would
+   * otherwise write its records again.
+   */
   onClear(listener: () => void, signal: AbortSignal): void;
 }
 
 /** A store that ends with the page or the process. */
 export function memoryStore(): Store {
   const records = new Map<string, string>();
-  /** For each lock, the promise that its last claimant has released it. */
+  /** For each lock, a promise that resolves when its last claimant has released it. */
   const released = new Map<string, Promise<unknown>>();
   const listeners = new Set<() => void>();
   return {

@@ -1,4 +1,5 @@
-// What a list of entries shows, with edits, deletes, erasures and reactions applied. Each list is ordered by id. There is no I/O and no clock.
+// Turns a list of entries into messages, with edits, deletes, erasures and reactions applied. Each
+// list is ordered by id. There is no I/O and no clock.
 
 import {
   DELETES,
@@ -26,9 +27,15 @@ export interface Message {
   readonly sender: string | undefined;
   /** The time of publication, in Unix milliseconds. */
   readonly time: number;
-  /** The text of the latest edit. It is undefined if the payload is not UTF-8, or too large for the list or a page. */
+  /**
+   * The text of the latest edit. It is undefined if the payload is not UTF-8, or too large for the
+   * list or a page.
+   */
   readonly text: string | undefined;
-  /** The payload if it is not UTF-8. Read binary messages with `bytesOf`, since some are UTF-8 by chance. */
+  /**
+   * The payload if it is not UTF-8. Read binary messages with `bytesOf`, since some are UTF-8 by
+   * chance.
+   */
   readonly base64?: string;
   /** The users whom the sender has mentioned. */
   readonly mentions: readonly string[];
@@ -43,11 +50,14 @@ export interface Message {
 export interface Reaction {
   /** Any text that a member has sent. */
   readonly emoji: string;
-  /** By name. */
+  /** Sorted by name. */
   readonly users: readonly string[];
 }
 
-/** A quiet message of the application, such as a pin or a vote. Any member can send any event, so check its `sender`. */
+/**
+ * A quiet message of the application, such as a pin or a vote. Any member can send any event, so
+ * check its `sender`.
+ */
 export interface ChatEvent extends Pick<
   Message,
   'id' | 'key' | 'sender' | 'time' | 'text' | 'base64'
@@ -64,7 +74,10 @@ export const isVisible = ({ properties }: Entry): boolean =>
 export const isRemoval = ({ properties }: Entry): boolean =>
   DELETES in properties || ERASED in properties;
 
-/** Joins entries in any order and with duplicates, and leaves out those that are removed. The removals stay, for pages that are on their way. */
+/**
+ * Joins entries in any order and with duplicates, and leaves out those that are removed. The
+ * removals themselves stay, because they also apply to pages that are still in flight.
+ */
 export function merge(entries: readonly Entry[], added: readonly Entry[]): Entry[] {
   const byId = new Map([...added, ...entries].map((entry) => [entry.id, entry]));
   const all = [...byId.values()].sort((a, b) => (a.id < b.id ? -1 : 1));
@@ -114,7 +127,10 @@ function remainsOf(entry: Entry, property: string): Entry[] {
   ];
 }
 
-/** Takes entries that `merge` has returned. Edits and reactions whose original is missing show nothing. */
+/**
+ * Takes entries that `merge` has returned. Edits and reactions whose original is missing show
+ * nothing.
+ */
 export function toMessages(entries: readonly Entry[]): Message[] {
   const edits = new Map<string, Entry>();
   /** The users who have reacted, by message id and emoji. */

@@ -1,4 +1,5 @@
-// Loads an excerpt around a message, and keeps it current. Its reads run one at a time, and a result is shown only with its later edits.
+// Loads an excerpt around a message, and keeps it current. Its reads run one at a time, and a
+// result is shown only with its later edits.
 
 import type { ChatHandle } from './chat.js';
 import { type Copy, PAGE } from './copy.js';
@@ -10,20 +11,23 @@ import { readCopy, readPage } from './reader.js';
 import { Alarm } from './time.js';
 import { isVisible, merge, nextExpiry, unexpired } from './timeline.js';
 
-/** With the messages of earlier pages, it must fit into an excerpt. */
+/** The largest page. Together with the earlier pages, it must fit into an excerpt. */
 const LIMIT_MAX = 500;
 
 export class Viewer {
   excerpt?: Excerpt;
   error?: ChatError;
-  /** The id around which it opens. By default it is the marker, once that is known. */
+  /** The id around which the viewer opens. By default it is the marker, once that is known. */
   anchor: string | undefined;
   readonly #chat: ChatHandle;
-  /** 1 for a quote, which needs no neighbours. */
+  /** The number of messages to keep. It is 1 for a quote, and undefined for a window. */
   readonly #max: number | undefined;
   readonly #changed: () => void;
   readonly #expiry: Alarm;
-  /** The copy for which the excerpt was read. A new one means that it may be outdated in any way. */
+  /**
+   * The copy for which the excerpt was read. Once the copy is replaced, any part of the excerpt may
+   * be outdated.
+   */
   #copy?: Copy;
   /** A failed read is not repeated for the same connection and copy. */
   #failed?: { link: Link | undefined; copy: Copy };
@@ -41,14 +45,17 @@ export class Viewer {
     return this.#reading !== undefined;
   }
 
-  /** Without those that have expired or were cleared. */
+  /** The excerpt's entries, without those that have expired or were cleared. */
   get entries(): Entry[] {
     const { host, topic } = this.#chat;
     const entries = unexpired(this.excerpt?.entries ?? [], Date.now() + host.cache.skew);
     return host.copy(topic)?.uncleared(entries) ?? [];
   }
 
-  /** An unused viewer keeps nothing, since it would miss deletes. It waits for a microtask, because React may resubscribe at each render. */
+  /**
+   * Called when a subscriber comes or goes. An unused viewer drops its excerpt, since it would miss
+   * deletes. It first waits for a microtask, because React may resubscribe at each render.
+   */
   takeUse(isUsed: () => boolean): void {
     const { observers } = this.#chat.host;
     observers.add(this.#update);
@@ -99,7 +106,7 @@ export class Viewer {
 
   #advance(copy: Copy): void {
     const { host } = this.#chat;
-    // At a start, the stored marker and range may be outdated.
+    // A window waits for the chat list, because the stored marker and range may be outdated.
     if (!this.excerpt && !this.#max && host.status.get().state === 'connecting') return;
     this.anchor ??= copy.data.read;
     const { anchor } = this;
@@ -155,7 +162,7 @@ export class Viewer {
     return this.#reading;
   }
 
-  /** Reads the messages around the anchor, or again those that are shown. */
+  /** Reads the messages around the anchor, or reads the shown messages again. */
   async #open(copy: Copy, anchor: string): Promise<Excerpt> {
     const shown = this.excerpt?.entries.filter(isVisible) ?? [];
     const start = shown[0]?.id ?? anchor;

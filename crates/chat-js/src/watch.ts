@@ -57,7 +57,7 @@ export class Watch {
     this.#show();
   }
 
-  /** The broker has ended the watch. */
+  /** Requests the watch again after the broker has ended it. */
   takeStale(): void {
     this.#end();
     this.update();

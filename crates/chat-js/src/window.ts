@@ -1,4 +1,5 @@
-// `@magpiemq/chat/window`: any part of a chat's history, for the first unread message and for quotes.
+// `@magpiemq/chat/window`: any part of a chat's history, for the first unread message and for
+// quotes.
 
 import { type Chat, type ChatHandle, checked } from './chat.js';
 import type { ChatError } from './errors.js';
@@ -21,9 +22,15 @@ export interface WindowStatus {
   readonly hasOlder: boolean;
   /** While this is false, new messages join the window. */
   readonly hasNewer: boolean;
-  /** The message to scroll to: the given one, or the first unread one. It is undefined if the window has no such message. */
+  /**
+   * The message to scroll to: the given one, or the first unread one. It is undefined if the window
+   * has no such message.
+   */
   readonly target: string | undefined;
-  /** Why the last read has failed. After `offline`, the window opens or catches up with the next connection. */
+  /**
+   * Why the last read has failed. After `offline`, the window opens or catches up with the next
+   * connection.
+   */
   readonly error: ChatError | undefined;
 }
 
@@ -38,7 +45,9 @@ export interface ChatWindow {
   loadNewer(): Promise<void>;
 }
 
-/** Returns a new window around a message, or around the marker as it is when the window first opens. */
+/**
+ * Returns a new window around a message, or around the marker as it is when the window first opens.
+ */
 export function windowAt(chat: Chat, at: string): ChatWindow {
   const handle = chat as ChatHandle;
   const id = at === 'unread' ? undefined : checked(at);
@@ -75,10 +84,13 @@ export function windowAt(chat: Chat, at: string): ChatWindow {
   };
 }
 
-/** Returns a new state of one message, which is loaded while it has a subscriber. It is undefined until then, and null if the user has no such message. */
+/**
+ * Returns a new state of one message, which is loaded while it has a subscriber. It is undefined
+ * until then, and null if the user has no such message.
+ */
 export function quote(chat: Chat, id: string): State<Message | null | undefined> {
   const handle = chat as ChatHandle;
-  // The id comes from another member, so an invalid one is no error of the program.
+  // The id comes from another member, so an invalid one is not a programming error.
   if (!/^\w{20}$/.test(id)) return new Derived(() => null);
   const viewer = new Viewer(handle, id, () => state.invalidate(), 1);
   const find = (): Message | null | undefined => {

@@ -1,4 +1,5 @@
-// A client against a mock broker, for the orders of packets that a real one produces only by chance.
+// A client against a mock broker, for the orders of packets that a real one produces only by
+// chance.
 
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
@@ -24,7 +25,10 @@ const ROW = {
 const ROWS = Array.from({ length: 100 }, (_, index) => ({ ...ROW, topic: `chat/${index}` }));
 const ACCEPTED = { cmd: 'puback', properties: { userProperties: { 'magpie-id': ID } } };
 
-/** The broker answers each message with the next list of packets, in one write. Returns the client, and the topics and QoS of its messages. */
+/**
+ * The broker answers each message with the next list of packets, in one write. Returns the client,
+ * and the topics and QoS of its messages.
+ */
 async function start(context, ...replies) {
   const [topics, levels] = [[], []];
   const server = createServer((socket) => {

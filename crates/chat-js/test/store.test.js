@@ -133,7 +133,8 @@ test('SQLite: deleted, replaced and cleared text leaves the file and its journal
 
 test('SQLite: a process locks its file, and its confirmed saves survive a kill', async (context) => {
   const file = newFile();
-  // The WebAssembly build never rolls a journal back, so only a native driver is killed while it writes.
+  // The WebAssembly build never rolls a journal back, so only a native driver is killed while it
+  // writes.
   const writer = `
     import { sqliteStore } from '../dist/sqlite.js';
     import { openDatabase } from './stores.js';

@@ -16,8 +16,8 @@ export const STORES = {
 };
 
 /**
- * `SQLITE` names a native driver, as in the suite `expo`. The default needs neither a compiler nor Node 22:
- * it is SQLite in WebAssembly, behind Expo's methods.
+ * `SQLITE` names a native driver, as in the suite `expo`. The default needs neither a compiler nor
+ * Node 22: it is SQLite in WebAssembly, behind Expo's methods.
  */
 export function openDatabase(file) {
   const driver = createRequire(import.meta.url)(process.env.SQLITE ?? 'node-sqlite3-wasm');
@@ -40,7 +40,8 @@ export function openDatabase(file) {
   };
 }
 
-// Node 20 has no Web Locks. This suffices for a holder that keeps its lock until the signal is aborted.
+// Node 20 has no Web Locks. This suffices for a holder that keeps its lock until the signal is
+// aborted.
 const { lock } = memoryStore();
 globalThis.navigator ??= {};
 navigator.locks ??= { request: (name, { signal }, hold) => lock(name, signal).then(hold) };

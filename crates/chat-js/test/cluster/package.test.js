@@ -1,4 +1,5 @@
-// The packed package, installed outside the checkout, runs the commands and the example of its README.
+// The packed package, installed outside the checkout, runs the commands and the example of its
+// README.
 
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';

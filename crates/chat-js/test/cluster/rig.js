@@ -1,4 +1,5 @@
-// A cluster of real processes, and devices whose connections pass through a proxy that can cut them. The proxy checks all traffic against the schemas.
+// A cluster of real processes, and devices whose connections pass through a proxy that can cut
+// them. The proxy checks all traffic against the schemas.
 
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';

@@ -1,5 +1,6 @@
-// Seeded random schedules against three nodes. After each round, every device equals a fresh read, and each message was published once.
-// SEED chooses the operations, but not their timing. ROUNDS makes it longer.
+// Seeded random schedules against three nodes. After each round, every device equals a fresh read,
+// and each message was published once. SEED chooses the operations, but not their timing. ROUNDS
+// makes it longer.
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

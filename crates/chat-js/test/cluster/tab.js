@@ -13,7 +13,10 @@ globalThis.setTimeout = (callback, ms, ...rest) => {
 };
 
 export class Tab {
-  /** While the tab is frozen, the promise that it wakes. Its timers and the results of its store wait for that. */
+  /**
+   * While the tab is frozen, the promise that it wakes. Its timers and the results of its store
+   * wait for that.
+   */
   frozen = undefined;
   #wake;
   #isKilled = false;
