@@ -1,4 +1,7 @@
-"""A paho client that records its messages on a thread of its own. Unlike `clients.Paho`, it reconnects to its node."""
+"""A paho client for tests that do other things while messages arrive.
+
+On a thread of its own, it acknowledges and records each message, sends keep-alives, and reconnects to its node, which `clients.Paho` does not.
+"""
 
 import queue
 from typing import Any
@@ -31,7 +34,7 @@ class Recorder:
         self.client.on_subscribe = lambda _client, _data, _mid, codes, _properties: answers.put(codes)
         self.client.subscribe([(it, 1) for it in filters])
         codes = answers.get(timeout=30)
-        check(not any(code.is_failure for code in codes), f"{self.name}: SUBACK {codes}")
+        check(codes == [1] * len(filters), f"{self.name}: SUBACK {codes}")
 
     def publish(self, topic: str, payload: str) -> str | None:
         """Publishes at QoS 1, and returns the message id."""

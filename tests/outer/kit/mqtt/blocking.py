@@ -48,6 +48,12 @@ class Client(packets.Raw):
             self.send(b"".join(packets.publish(*message, 1, number, self.version) for number, message in enumerate(batch, 1)))
             self.await_acknowledgements(len(batch), 20)
 
+    def disconnect(self) -> None:
+        """Sends DISCONNECT, and waits until the node has closed the connection, so that no delivery is on its way."""
+        self.send(packets.GOODBYE)
+        self.until_closed(2)
+        self.close()
+
     def await_acknowledgements(self, count: int, seconds: float = 60) -> None:
         """The next packets must be successful PUBACKs of four bytes. They are not decoded, because benchmarks read millions."""
         self.socket.settimeout(seconds)
