@@ -25,23 +25,28 @@ function project(value, pattern) {
 }
 
 function device() {
-  const [cache, roster] = [new Cache('ann'), new Roster()];
+  const cache = new Cache('ann');
+  const roster = new Roster();
   const copy = () => cache.copies.get('chat/1');
-  let [now, request, outcome, excerpt] = [0];
+  let now = 0;
+  let request;
+  let outcome;
+  let excerpt;
   return {
     list: (pages) => cache.takeList(pages, now),
     live(message) {
       copy().takeLive(toEntry(message));
       roster.takeMessage(message.sender);
     },
-    notice: (notice) =>
-      notice.user
-        ? roster.takeNotice(notice, now)
-        : notice.event === 'stale'
-          ? roster.takeEnd()
-          : copy().takeMarks(notice),
+    notice(notice) {
+      if (notice.user) roster.takeNotice(notice, now);
+      else if (notice.event === 'stale') roster.takeEnd();
+      else copy().takeMarks(notice);
+    },
     watch: (answer) => roster.takeAnswer(answer),
-    open: () => (copy().wanted = PAGE),
+    open() {
+      copy().wanted = PAGE;
+    },
     mark: (marks) => copy().mark({ ...copy().unsent, ...marks }),
     request({ before, after }) {
       request = copy().nextRequest;
@@ -69,10 +74,15 @@ function device() {
       );
       assert.deepEqual(pages, []);
     },
-    window: ({ messages, older, newer, cursor }) =>
-      (excerpt = { entries: messages.map(toEntry), older, newer, cursor }),
-    later: ({ messages, upto }) => (excerpt = follow(excerpt, messages.map(toEntry), upto)),
-    broker_time: (time) => (outcome = cache.hasExpiredEarly(time) ? 'start_over' : 'keep'),
+    window({ messages, older, newer, cursor }) {
+      excerpt = { entries: messages.map(toEntry), older, newer, cursor };
+    },
+    later({ messages, upto }) {
+      excerpt = follow(excerpt, messages.map(toEntry), upto);
+    },
+    broker_time(time) {
+      outcome = cache.hasExpiredEarly(time) ? 'start_over' : 'keep';
+    },
     expect(expected) {
       const { newest = [], range } = copy()?.stored ?? {};
       const state = {

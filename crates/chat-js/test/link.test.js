@@ -23,6 +23,11 @@ const ROW = {
   upto: UPTO,
 };
 const ROWS = Array.from({ length: 100 }, (_, index) => ({ ...ROW, topic: `chat/${index}` }));
+const CONNACK = {
+  cmd: 'connack',
+  reasonCode: 0,
+  properties: { userProperties: { 'magpie-want': ['id', 'sender'] } },
+};
 const ACCEPTED = { cmd: 'puback', properties: { userProperties: { 'magpie-id': ID } } };
 
 /**
@@ -30,21 +35,15 @@ const ACCEPTED = { cmd: 'puback', properties: { userProperties: { 'magpie-id': I
  * and the topics and QoS of its messages.
  */
 async function start(context, ...replies) {
-  const [topics, levels] = [[], []];
+  const topics = [];
+  const levels = [];
   const server = createServer((socket) => {
     const write = (packets, messageId) =>
       socket.write(
         Buffer.concat(packets.map((packet) => mqttPacket.generate({ messageId, ...packet }, V5))),
       );
     const parser = mqttPacket.parser(V5).on('packet', ({ cmd, topic, payload, qos, messageId }) => {
-      if (cmd === 'connect')
-        write([
-          {
-            cmd: 'connack',
-            reasonCode: 0,
-            properties: { userProperties: { 'magpie-want': ['id', 'sender'] } },
-          },
-        ]);
+      if (cmd === 'connect') write([CONNACK]);
       if (cmd !== 'publish') return;
       topics.push(topic);
       levels.push(qos);
@@ -57,13 +56,8 @@ async function start(context, ...replies) {
         gap: false,
         next: null,
       };
-      write(
-        [
-          ...(qos ? [{ cmd: 'puback' }] : []),
-          { cmd: 'publish', topic, payload: JSON.stringify(answer) },
-        ],
-        messageId,
-      );
+      const response = { cmd: 'publish', topic, payload: JSON.stringify(answer) };
+      write(qos ? [{ cmd: 'puback' }, response] : [response], messageId);
     });
     socket.on('data', (bytes) => parser.parse(bytes)).on('error', () => {});
   });
@@ -132,9 +126,8 @@ test('a message overtakes the requests of closed chats', async (context) => {
     client.status.subscribe(({ state }) => state === 'online' && resolve()),
   );
   for (const { topic } of ROWS) client.chat(topic).mute(1);
-  await (
-    await client.chat('chat/1').send('hi')
-  ).published;
+  const { published } = await client.chat('chat/1').send('hi');
+  await published;
   // The list, and the 16 requests that are in flight.
   assert.equal(topics.indexOf('chat/1'), 17);
 });
@@ -145,8 +138,7 @@ test('markers go at QoS 0 until they take half of the slots', async (context) =>
     client.status.subscribe(({ state }) => state === 'online' && resolve()),
   );
   for (const { topic } of ROWS.slice(0, 9)) client.chat(topic).markRead(UPTO);
-  await (
-    await client.chat('chat/1').send('hi')
-  ).published;
+  const { published } = await client.chat('chat/1').send('hi');
+  await published;
   assert.deepEqual(levels.slice(1, 10), [0, 0, 0, 0, 0, 0, 0, 1, 1]);
 });

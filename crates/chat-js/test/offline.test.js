@@ -13,6 +13,18 @@ const OPTIONS = {
   getToken: () => Promise.reject(new Error('no network')),
 };
 
+const EMPTY_ROW = {
+  topic: 'chat/1',
+  joined: '0',
+  latest: null,
+  read: '0',
+  unread: 0,
+  more: false,
+  newest: null,
+  newest_edit: null,
+  upto: '0',
+};
+
 async function open(context, options) {
   const client = await connect({ ...OPTIONS, ...options });
   context.after(() => client.close());
@@ -58,8 +70,10 @@ test('what would close the connection is refused', async (context) => {
     { properties: { a: 1 } },
     { properties: 'ab' },
     { expiresIn: 0.5 },
+    { mentions: 'ben' },
+    { mentions: ['a\0'] },
+    { mentions: Array(51).fill('ben') },
   ];
-  wrong.push({ mentions: 'ben' }, { mentions: ['a\0'] }, { mentions: Array(51).fill('ben') });
   for (const options of wrong)
     await assert.rejects(chat.send('hi', options), { code: 'bad_request' });
   for (const sent of [chat.delete(undefined), chat.react('👍', '0'.repeat(20))])
@@ -79,11 +93,9 @@ test('a tab adopts the outbox of a closed tab, in order, and not that of an open
   const store = memoryStore();
   const first = await open(context, { store });
   const sent = await Promise.all(['a', 'b'].map((text) => first.chat('chat/1').send(text)));
-  const [second, third, ben] = [
-    await open(context, { store }),
-    await open(context, { store }),
-    await open(context, { store, user: 'ben' }),
-  ];
+  const second = await open(context, { store });
+  const third = await open(context, { store });
+  const ben = await open(context, { store, user: 'ben' });
   assert.deepEqual([first, second, third].map(texts), [['a', 'b'], [], []]);
   assert.deepEqual([await second.countUnsent(), await ben.countUnsent()], [2, 0]);
   await first.close();
@@ -100,7 +112,8 @@ test('a paused tab leaves the outbox of a closed tab to the others, until it res
   const store = memoryStore();
   const first = await open(context, { store });
   await first.chat('chat/1').send('a');
-  const [paused, running] = [await open(context, { store }), await open(context, { store })];
+  const paused = await open(context, { store });
+  const running = await open(context, { store });
   await paused.pause();
   await first.close();
   await turn();
@@ -113,7 +126,8 @@ test('a paused tab leaves the outbox of a closed tab to the others, until it res
 
 test('clearing the store closes all its clients, and none writes again', async (context) => {
   const store = memoryStore();
-  const [first, second] = [await open(context, { store }), await open(context, { store })];
+  const first = await open(context, { store });
+  const second = await open(context, { store });
   await second.chat('chat/1').send('a');
   await store.clear();
   await turn();
@@ -134,7 +148,9 @@ test('a message that cannot be stored is rejected, and so is one beyond the limi
 
 test('a snapshot keeps its identity until it changes, and a listener gets each change', async (context) => {
   const client = await open(context);
-  const [one, other, seen] = [client.chat('chat/1'), client.chat('chat/2'), []];
+  const one = client.chat('chat/1');
+  const other = client.chat('chat/2');
+  const seen = [];
   const unsubscribe = one.outbox.subscribe((items) => seen.push(items.length));
   const before = one.outbox.get();
   await other.send('elsewhere');
@@ -154,31 +170,14 @@ test("a client and its chats work inside Vue's ref", async (context) => {
 });
 
 test('a copy is bounded, and reactions do not displace its messages before that bound', () => {
-  const copy = Copy.of(
-    'ann',
-    {
-      topic: 'chat/1',
-      joined: '0',
-      latest: null,
-      read: '0',
-      unread: 0,
-      more: false,
-      newest: null,
-      newest_edit: null,
-      upto: '0',
-    },
-    0,
-  );
-  let last = 0;
+  const copy = Copy.of('ann', EMPTY_ROW, 0);
+  let time = 0;
   const receive = (count, properties) => {
-    for (const end = last + count; last < end;)
-      copy.takeLive({
-        id: String(++last).padStart(6, '0'),
-        time: last,
-        sender: 'ben',
-        text: 'x',
-        properties,
-      });
+    for (let index = 0; index < count; index++) {
+      time++;
+      const id = String(time).padStart(6, '0');
+      copy.takeLive({ id, time, sender: 'ben', text: 'x', properties });
+    }
   };
   receive(150, {});
   receive(1900, { 'magpie-quiet': '1' });
@@ -194,21 +193,7 @@ test('a copy is bounded, and reactions do not displace its messages before that 
 });
 
 test('own messages do not displace the unread ones that a row counts', () => {
-  const copy = Copy.of(
-    'ann',
-    {
-      topic: 'chat/1',
-      joined: '0',
-      latest: null,
-      read: '0',
-      unread: 0,
-      more: false,
-      newest: null,
-      newest_edit: null,
-      upto: '0',
-    },
-    0,
-  );
+  const copy = Copy.of('ann', EMPTY_ROW, 0);
   for (let id = 100; id < 400; id++)
     copy.takeLive({
       id: String(id),

@@ -118,10 +118,16 @@ test('SQLite: deleted, replaced and cleared text leaves the file and its journal
     );
   // Records of many sizes make SQLite move them between pages.
   let seed = 1;
-  const random = (bound) => (seed = (seed * 48_271) % 2_147_483_647) % bound;
+  const random = (bound) => {
+    seed = (seed * 48_271) % 2_147_483_647;
+    return seed % bound;
+  };
   for (let round = 0; round < 100; round++) {
-    const text = (index) =>
-      random(3) ? `<text ${round}${index}>`.repeat(2 + random(random(20) ? 40 : 1000)) : undefined;
+    const text = (index) => {
+      if (random(3) === 0) return undefined;
+      const repeatsMax = random(20) === 0 ? 1000 : 40;
+      return `<text ${round}${index}>`.repeat(2 + random(repeatsMax));
+    };
     await store.save(
       new Map(Array.from({ length: 10 }, (_, index) => [`key${random(300)}`, text(index)])),
     );

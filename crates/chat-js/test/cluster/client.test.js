@@ -7,18 +7,13 @@ import { json } from 'node:stream/consumers';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { becomes, cluster, member, numbers, payloads, publish, texts, useNode } from './node.js';
-import { hasMessageId } from './rig.js';
 
 let isCheckDown = false;
 const checker = createServer(async (request, response) => {
   const { payload } = await json(request);
-  response
-    .writeHead(isCheckDown ? 503 : 200)
-    .end(
-      JSON.stringify(
-        payload === 'darn' ? { result: 'deny', reason: 'be polite' } : { result: 'allow' },
-      ),
-    );
+  const verdict =
+    payload === 'darn' ? { result: 'deny', reason: 'be polite' } : { result: 'allow' };
+  response.writeHead(isCheckDown ? 503 : 200).end(JSON.stringify(verdict));
 });
 
 after(() => checker.close());
@@ -53,9 +48,8 @@ test('a message waits while its check is down, and other chats do not', async ()
   const [device, chat] = await member('patient', 'chat/checked');
   isCheckDown = true;
   const waiting = await chat.send('later');
-  await (
-    await device.client.chat('chat/free').send('now')
-  ).published;
+  const { published } = await device.client.chat('chat/free').send('now');
+  await published;
   assert.deepEqual(
     chat.outbox.get().map(({ text, error }) => [text, error]),
     [['later', undefined]],
@@ -87,7 +81,7 @@ test('after a lost PUBACK and a forgotten key, a message is neither published ag
     ['regret', true],
   ]) {
     const [device, chat] = await member(user);
-    device.cutAt = (packet) => (device.isOffline = hasMessageId(packet));
+    device.goOfflineAtMessageId();
     const { key } = await chat.send('once');
     await becomes(() => device.isOffline, true);
     await device.client.close();
@@ -97,17 +91,8 @@ test('after a lost PUBACK and a forgotten key, a message is neither published ag
     const [[name, item]] = [...(await device.store.load(''))].filter(([name]) =>
       name.endsWith(key),
     );
-    await device.store.save(
-      new Map([
-        [
-          name,
-          {
-            ...item,
-            attempt: { ...item.attempt, clientId: 'forgotten', time: Date.now() - 25 * 60_000 },
-          },
-        ],
-      ]),
-    );
+    const attempt = { ...item.attempt, clientId: 'forgotten', time: Date.now() - 25 * 60_000 };
+    await device.store.save(new Map([[name, { ...item, attempt }]]));
     await device.reload();
     await device.online();
     await becomes(
@@ -242,9 +227,8 @@ test('a store that has lost records while a client was running is not trusted', 
   await device.store.save(
     new Map([...(await device.store.load('')).keys()].map((key) => [key, undefined])),
   );
-  await (
-    await chat.send('afterwards')
-  ).published;
+  const { published } = await chat.send('afterwards');
+  await published;
   await becomes(() => texts(chat.messages), ['afterwards']);
   await device.reload();
   await device.online();

@@ -15,9 +15,13 @@ test('a window opens at the first unread message, never shows a replaced text, a
   await publish('chat/behind', numbers(100));
   await cluster.join('chat/behind', ['behind']);
   await publish('chat/behind', numbers(400).slice(100));
-  const [ids, expected, seen] = [await idsOf('chat/behind'), numbers(400), new Set()];
-  const edit = (index) =>
-    publish('chat/behind', [(expected[index] = `edit ${index}`)], { edits: ids[index] });
+  const ids = await idsOf('chat/behind');
+  const expected = numbers(400);
+  const seen = new Set();
+  const edit = (index) => {
+    expected[index] = `edit ${index}`;
+    return publish('chat/behind', [expected[index]], { edits: ids[index] });
+  };
   for (const index of [3, 99, 101, 250]) await edit(index);
   const [device, chat] = await member('behind');
   const window = windowAt(chat, 'unread');
@@ -68,7 +72,8 @@ test('a window keeps 1,000 messages without a hole', async () => {
 
 test('a quote follows its edit and its delete, and an invented one is null', async () => {
   await publish('chat/quoting', numbers(5));
-  const [ids, [, chat]] = [await idsOf('chat/quoting'), await member('quoting')];
+  const ids = await idsOf('chat/quoting');
+  const [, chat] = await member('quoting');
   const quotes = [ids[0], ids[2], ids[4], 'z'.repeat(20), '<b>'].map((id) => quote(chat, id));
   for (const state of quotes) state.subscribe(() => {});
   const shown = () => quotes.map((state) => state.get() && state.get().text);
@@ -85,9 +90,8 @@ test('a listener gets each new message once, also after an absence and in a new 
   const received = { 'chat/bot': [], 'chat/joined': [], 'no-history': [] };
   const stop = onMessage(device.client, ({ text }, { topic }) => received[topic].push(text));
   await device.online();
-  await (
-    await device.client.chat('chat/bot').send('own')
-  ).published;
+  const { published } = await device.client.chat('chat/bot').send('own');
+  await published;
   await publish('chat/bot', ['live']);
   await device.offline();
   await publish('chat/bot', numbers(450));
@@ -128,16 +132,14 @@ test('bytes arrive unchanged from a stored outbox, live and in a page', async ()
 
 test('an event reaches listeners and windows, and is neither a message nor unread', async () => {
   await publish('chat/poll', ['Lunch?', 'later']);
-  const [[target], [device, chat], [, ofVoter]] = [
-    await idsOf('chat/poll'),
-    await member('poll'),
-    await member('voter', 'chat/poll'),
-  ];
-  const [received, [before]] = [[], chat.messages.get()];
+  const [target] = await idsOf('chat/poll');
+  const [device, chat] = await member('poll');
+  const [, ofVoter] = await member('voter', 'chat/poll');
+  const received = [];
+  const [before] = chat.messages.get();
   onEvent(device.client, (event) => received.push(event));
-  await (
-    await sendEvent(ofVoter, 'vote', 'yes', { target })
-  ).published;
+  const { published } = await sendEvent(ofVoter, 'vote', 'yes', { target });
+  await published;
   const { events } = windowAt(chat, target);
   events.subscribe(() => {});
   const all = () =>
@@ -153,11 +155,9 @@ test('an event reaches listeners and windows, and is neither a message nor unrea
 
 test("clearing shows at once offline, and then reaches only the user's devices", async () => {
   await publish('chat/tidy', ['embarrassing']);
-  const [[phone, chat], [tablet, onTablet], [, ofOther]] = [
-    await member('tidy'),
-    await member('tidy'),
-    await member('witness', 'chat/tidy'),
-  ];
+  const [phone, chat] = await member('tidy');
+  const [tablet, onTablet] = await member('tidy');
+  const [, ofOther] = await member('witness', 'chat/tidy');
   await phone.offline();
   chat.clear();
   assert.deepEqual([texts(chat.messages), phone.client.chats.get()[0].newest], [[], undefined]);
@@ -179,7 +179,8 @@ test("clearing shows at once offline, and then reaches only the user's devices",
 });
 
 test('an edit of a message that another device has cleared leaves the outbox', async () => {
-  const [[phone, chat], [, onTablet]] = [await member('late'), await member('late')];
+  const [phone, chat] = await member('late');
+  const [, onTablet] = await member('late');
   const id = await (await chat.send('tpyo')).published;
   await becomes(() => texts(onTablet.messages), ['tpyo']);
   await phone.offline();
@@ -194,12 +195,13 @@ test('an edit of a message that another device has cleared leaves the outbox', a
 });
 
 test('a listener continues after a close during its catch-up, also without the cache', async () => {
-  const [[device, chat], received] = [await member('restarted'), []];
+  const [device, chat] = await member('restarted');
+  const received = [];
   const listen = () =>
-    onMessage(
-      device.client,
-      ({ text }) => received.push(text) % 100 === 0 && device.client.close(),
-    );
+    onMessage(device.client, ({ text }) => {
+      received.push(text);
+      if (received.length % 100 === 0) device.client.close();
+    });
   listen();
   await device.client.close();
   await publish(chat.topic, numbers(300));
@@ -208,15 +210,10 @@ test('a listener continues after a close during its catch-up, also without the c
     listen();
     await becomes(() => received, numbers(count));
     await device.client.close();
-    if (count === 200)
-      await device.store.save(
-        new Map(
-          [...(await device.store.load('1/restarted/cache/')).keys()].map((key) => [
-            key,
-            undefined,
-          ]),
-        ),
-      );
+    if (count === 200) {
+      const cache = await device.store.load('1/restarted/cache/');
+      await device.store.save(new Map([...cache.keys()].map((key) => [key, undefined])));
+    }
   }
 });
 
@@ -227,7 +224,8 @@ test('at a start, a window waits for the current marker, and a new subscription 
   const ids = await idsOf(topic);
   await cluster.call('PUT', '/users/returning/chats/chat%2Freturning', { read: ids[99] });
   await device.reload();
-  const [{ status }, targets] = [windowAt(device.client.chat(topic), 'unread'), new Set()];
+  const { status } = windowAt(device.client.chat(topic), 'unread');
+  const targets = new Set();
   const unsubscribe = status.subscribe(({ isReady, target }) => isReady && targets.add(target));
   await becomes(() => [...targets], [ids[100]]);
   unsubscribe();
@@ -262,9 +260,8 @@ test('the time in the socket of a frozen device does not prolong a message', asy
 test('a logout empties every state, also offline', async () => {
   const [device, chat] = await member('leaver', 'chat/secret');
   const target = await (await chat.send('secret')).published;
-  await (
-    await sendEvent(chat, 'vote', 'secret', { target })
-  ).published;
+  const { published } = await sendEvent(chat, 'vote', 'secret', { target });
+  await published;
   const { client } = device;
   const states = [
     client.chats,
@@ -276,7 +273,11 @@ test('a logout empties every state, also offline', async () => {
     windowAt(chat, target).messages,
   ];
   const lengths = [];
-  states.forEach((state, index) => state.subscribe(({ length }) => (lengths[index] = length)));
+  for (const [index, state] of states.entries()) {
+    state.subscribe(({ length }) => {
+      lengths[index] = length;
+    });
+  }
   await becomes(() => lengths, [1, 0, 1, 0, 1, 1, 1]);
   await device.offline();
   await chat.send('unsent');

@@ -14,7 +14,6 @@ import {
   useNode,
 } from './node.js';
 import { importRelease, lacksRelease } from './released.js';
-import { hasMessageId } from './rig.js';
 
 useNode();
 
@@ -125,7 +124,8 @@ test("another user's token neither publishes nor fills the cache", async () => {
 });
 
 test("a token's expiry is no refusal", async () => {
-  const [lifetimes, errors] = [[4, 3600], new Set()];
+  const lifetimes = [4, 3600];
+  const errors = new Set();
   const [device] = await member('expiring', undefined, {
     getToken: () => cluster.token('expiring', lifetimes.shift()),
   });
@@ -174,7 +174,7 @@ test(
     const [old, chat] = await member('upgraded', undefined, { connect });
     await publish(chat.topic, ['cached']);
     await becomes(() => texts(chat.messages), ['cached']);
-    old.cutAt = (packet) => (old.isOffline = hasMessageId(packet));
+    old.goOfflineAtMessageId();
     await chat.send('unacknowledged');
     await becomes(() => old.isOffline, true);
     await chat.send('unsent');
@@ -193,9 +193,8 @@ test(
     await device.client.close();
     await old.reload();
     await old.online();
-    await (
-      await old.client.chat(chat.topic).send('of 0.5.0')
-    ).published;
+    const { published } = await old.client.chat(chat.topic).send('of 0.5.0');
+    await published;
     await device.reload();
     await device.online();
     await becomes(

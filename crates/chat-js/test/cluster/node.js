@@ -7,7 +7,9 @@ import { Cluster, eventually } from './rig.js';
 export let cluster;
 
 export function useNode(settings = () => '') {
-  before(async () => (cluster = await Cluster.start(1, await settings())));
+  before(async () => {
+    cluster = await Cluster.start(1, await settings());
+  });
   after(async () => {
     await cluster?.stop();
     assert.deepEqual(cluster.violations, []);

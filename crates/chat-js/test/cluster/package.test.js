@@ -28,13 +28,9 @@ test("the packed package runs its README's example, and has its types", async (c
   const cwd = join(cluster.home, 'project');
   mkdirSync(cwd);
   writeFileSync(join(cwd, 'package.json'), '{}');
-  const [{ filename }] = JSON.parse(
-    (
-      await run('npm', ['pack', '--json', '--ignore-scripts', '--pack-destination', cwd], {
-        cwd: PACKAGE,
-      })
-    ).stdout,
-  );
+  const packFlags = ['--json', '--ignore-scripts', '--pack-destination', cwd];
+  const packed = await run('npm', ['pack', ...packFlags], { cwd: PACKAGE });
+  const [{ filename }] = JSON.parse(packed.stdout);
   await run(
     'npm',
     ['install', '--prefix', cwd, '--prefer-offline', '--no-audit', '--no-fund', filename],
@@ -54,7 +50,9 @@ test("the packed package runs its README's example, and has its types", async (c
     }),
   );
   let shown = '';
-  ben.child.stdout.on('data', (text) => (shown += text));
+  ben.child.stdout.on('data', (text) => {
+    shown += text;
+  });
   ann.child.stdin.end('안녕, Ben\n');
   await eventually(() => assert.match(shown, /^ann: 안녕, Ben$/m));
   ben.child.stdin.end();

@@ -29,12 +29,14 @@ export const hasMessageId = (packet) =>
 
 /** Repeats the check until it does not throw. */
 export async function eventually(check, seconds = 60) {
-  for (const until = performance.now() + seconds * 1000; ; await sleep(50)) {
+  const deadline = performance.now() + seconds * 1000;
+  while (true) {
     try {
       return await check();
     } catch (error) {
-      if (performance.now() > until) throw error;
+      if (performance.now() > deadline) throw error;
     }
+    await sleep(50);
   }
 }
 
@@ -250,7 +252,7 @@ class Device {
     this.tab.kill();
     this.cut();
     // This only ends its timers.
-    void this.client.close();
+    this.client.close();
     this.client = undefined;
   }
 
@@ -262,6 +264,14 @@ class Device {
   wake() {
     this.tab?.wake();
     for (const socket of this.sockets) socket.resume();
+  }
+
+  /** Goes offline in place of the next packet with a message id, such as a PUBACK. */
+  goOfflineAtMessageId() {
+    this.cutAt = (packet) => {
+      this.isOffline = hasMessageId(packet);
+      return this.isOffline;
+    };
   }
 
   silence() {
@@ -325,22 +335,22 @@ class Device {
   }
 
   inspect({ topic, payload, properties }, requests, isFromDevice) {
-    const note = (key, id) =>
-      key && id && this.cluster.ids.set(key, new Set(this.cluster.ids.get(key)).add(id));
-    if (!topic.startsWith('$'))
-      return note(
-        properties?.userProperties?.['magpie-key'],
-        properties?.userProperties?.['magpie-id'],
-      );
+    const note = (key, id) => {
+      if (key && id) this.cluster.ids.set(key, new Set(this.cluster.ids.get(key)).add(id));
+    };
+    if (!topic.startsWith('$')) {
+      const userProperties = properties?.userProperties ?? {};
+      note(userProperties['magpie-key'], userProperties['magpie-id']);
+      return;
+    }
     const body = JSON.parse(payload);
     for (const { id, user_properties } of body.messages ?? [])
       note(Object.fromEntries(user_properties ?? [])['magpie-key'], id);
     if (isFromDevice) requests.set(body.request_id, schemasOf(topic, body));
-    const name = body.event
-      ? 'notice'
-      : body.error
-        ? 'error'
-        : requests.get(body.request_id ?? undefined)[isFromDevice ? 0 : 1];
+    let name;
+    if (body.event) name = 'notice';
+    else if (body.error) name = 'error';
+    else name = requests.get(body.request_id ?? undefined)[isFromDevice ? 0 : 1];
     if (!ajv.validate(`chat#/$defs/${name}`, body))
       this.cluster.violations.push(`${name}: ${ajv.errorsText()}: ${payload.subarray(0, 500)}`);
   }

@@ -15,6 +15,37 @@ const ROUNDS = Number(process.env.ROUNDS ?? 3);
 const STEPS = 120;
 const USERS = ['ann', 'ben', '지민'];
 const TOPICS = ['chat/1', 'chat/2', 'chat/가족'];
+/** How often each operation is picked, relative to the others. */
+const WEIGHTS = {
+  send: 30,
+  burst: 2,
+  edit: 8,
+  delete: 8,
+  react: 8,
+  read: 8,
+  mute: 2,
+  open: 4,
+  older: 2,
+  eraseMessage: 2,
+  eraseTopic: 1,
+  eraseUser: 1,
+  rejoin: 1,
+  jump: 6,
+  scroll: 3,
+  clear: 1,
+  reload: 2,
+  kill: 3,
+  freeze: 4,
+  silence: 2,
+  pause: 2,
+  cut: 3,
+  loseAck: 6,
+  offline: 2,
+  online: 6,
+};
+const WEIGHTED_NAMES = Object.entries(WEIGHTS).flatMap(([name, weight]) =>
+  Array(weight).fill(name),
+);
 
 const propertyOf = (message, name) =>
   message.user_properties?.find((pair) => pair[0] === name)?.[1];
@@ -81,108 +112,127 @@ class Schedule {
     return items[this.below(items.length)];
   }
 
-  /** Each operation has a weight. */
+  /** The operations on one chat of a device. The test waits for the promise that one returns. */
   operations(device, topic) {
     const { cluster } = this;
     const { user } = device;
     const chat = device.client.chat(topic);
     const recent = chat.messages.get().slice(-8);
-    const [any, own] = [
-      this.pick(recent),
-      this.pick(recent.filter((message) => message.sender === user)),
-    ];
-    const [path, text] = [`/messages/${encodeURIComponent(topic)}`, `text ${++this.texts};`];
+    const any = this.pick(recent);
+    const own = this.pick(recent.filter((message) => message.sender === user));
+    const path = `/messages/${encodeURIComponent(topic)}`;
+    this.texts++;
+    const text = `text ${this.texts};`;
     const mentions = USERS.filter(() => this.below(4) === 0);
-    const restart = () => device.reload().then(() => this.listen(device));
-    const jump = async () => {
-      this.windows.get(chat)?.close();
-      const window = windowAt(
-        chat,
-        this.pick(['unread', this.pick(await cluster.history(topic))?.id ?? 'unread']),
-      );
-      this.windows.set(chat, { ...window, close: window.messages.subscribe(() => {}) });
+    const restart = async () => {
+      await device.reload();
+      this.listen(device);
     };
-    const send = async (content) =>
-      this.written.push({
-        key: (await chat.send(content, { mentions })).key,
-        topic,
-        user,
-        text: content,
-      });
+    const send = async (content) => {
+      const { key } = await chat.send(content, { mentions });
+      this.written.push({ key, topic, user, text: content });
+    };
     const erase = async (request, isCovered) => {
       await cluster.call('DELETE', request);
       for (const message of this.written.filter(isCovered)) message.mayBeErased = true;
     };
     return {
-      send: [30, () => send(text)],
-      burst: [
-        2,
-        () => Promise.all(Array.from({ length: 30 }, (_, index) => send(`${text} ${index};`))),
-      ],
-      edit: [8, () => own && chat.edit(own.id, text)],
-      delete: [8, () => own && this.removedIds.add(own.id) && chat.delete(own.id)],
-      react: [8, () => any && chat.react(any.id, this.pick(['👍', '🎉']), this.below(3) > 0)],
-      read: [8, () => any && chat.markRead(any.id)],
-      mute: [2, () => chat.mute(this.pick([null, 4e12 + this.texts]))],
-      open: [4, () => chat.messages.subscribe(() => {}) && chat.members.subscribe(() => {})],
-      older: [2, () => void chat.loadOlder().catch(() => {})],
-      eraseMessage: [
-        2,
-        () => any && this.removedIds.add(any.id) && cluster.call('DELETE', `${path}/${any.id}`),
-      ],
-      eraseTopic: [1, () => erase(path, (message) => message.topic === topic)],
-      eraseUser: [
-        1,
-        () =>
-          erase(
-            `/users/${encodeURIComponent(user)}/data?messages=true`,
-            (message) => message.user === user,
-          ).then(() => cluster.join(TOPICS, [user])),
-      ],
-      rejoin: [1, () => cluster.leave(topic, user).then(() => cluster.join(topic, [user]))],
-      jump: [6, jump],
-      scroll: [
-        3,
-        () =>
-          void this.windows
-            .get(chat)
-            ?.[this.pick(['loadOlder', 'loadNewer'])]()
-            .catch(() => {}),
-      ],
-      clear: [1, () => chat.clear()],
-      reload: [2, restart],
-      kill: [
-        3,
-        () =>
-          send(text)
-            .then(() => sleep(this.below(10)))
-            .then(() => device.kill())
-            .then(restart),
-      ],
-      freeze: [4, () => send(text).then(() => device.freeze())],
-      silence: [2, () => device.silence()],
-      pause: [2, () => void device.client.pause()],
-      cut: [3, () => device.cut()],
-      loseAck: [6, () => Object.assign(device, { cutAt: hasMessageId }) && send(text)],
-      offline: [2, () => device.offline()],
-      online: [6, () => Object.assign(device, { isOffline: false }).client.reconnect()],
+      send: () => send(text),
+      burst: () => Promise.all(Array.from({ length: 30 }, (_, index) => send(`${text} ${index};`))),
+      edit: async () => {
+        if (own) await chat.edit(own.id, text);
+      },
+      delete: async () => {
+        if (!own) return;
+        this.removedIds.add(own.id);
+        await chat.delete(own.id);
+      },
+      react: async () => {
+        if (any) await chat.react(any.id, this.pick(['👍', '🎉']), this.below(3) > 0);
+      },
+      read: () => {
+        if (any) chat.markRead(any.id);
+      },
+      mute: () => chat.mute(this.pick([null, 4e12 + this.texts])),
+      open: () => {
+        chat.messages.subscribe(() => {});
+        chat.members.subscribe(() => {});
+      },
+      older: () => {
+        chat.loadOlder().catch(() => {});
+      },
+      eraseMessage: async () => {
+        if (!any) return;
+        this.removedIds.add(any.id);
+        await cluster.call('DELETE', `${path}/${any.id}`);
+      },
+      eraseTopic: () => erase(path, (message) => message.topic === topic),
+      eraseUser: async () => {
+        const request = `/users/${encodeURIComponent(user)}/data?messages=true`;
+        await erase(request, (message) => message.user === user);
+        await cluster.join(TOPICS, [user]);
+      },
+      rejoin: async () => {
+        await cluster.leave(topic, user);
+        await cluster.join(topic, [user]);
+      },
+      jump: async () => {
+        this.windows.get(chat)?.close();
+        const message = this.pick(await cluster.history(topic));
+        const window = windowAt(chat, this.pick(['unread', message?.id ?? 'unread']));
+        this.windows.set(chat, { ...window, close: window.messages.subscribe(() => {}) });
+      },
+      scroll: () => {
+        const window = this.windows.get(chat);
+        if (!window) return;
+        const load = this.pick([window.loadOlder, window.loadNewer]);
+        load().catch(() => {});
+      },
+      clear: () => chat.clear(),
+      reload: restart,
+      kill: async () => {
+        await send(text);
+        await sleep(this.below(10));
+        device.kill();
+        await restart();
+      },
+      freeze: async () => {
+        await send(text);
+        device.freeze();
+      },
+      silence: () => device.silence(),
+      pause: () => {
+        device.client.pause();
+      },
+      cut: () => device.cut(),
+      loseAck: () => {
+        device.cutAt = hasMessageId;
+        return send(text);
+      },
+      offline: () => device.offline(),
+      online: () => {
+        device.isOffline = false;
+        device.client.reconnect();
+      },
     };
   }
 
   async step() {
     const device = this.pick(this.devices);
-    if (device.tab.frozen) return this.below(2) === 0 && device.wake();
-    const operations = Object.entries(this.operations(device, this.pick(TOPICS)));
-    const [name, [, run]] = this.pick(
-      operations.flatMap((operation) => Array(operation[1][0]).fill(operation)),
-    );
+    if (device.tab.frozen) {
+      if (this.below(2) === 0) device.wake();
+      return;
+    }
+    const operations = this.operations(device, this.pick(TOPICS));
+    const name = this.pick(WEIGHTED_NAMES);
     this.counts[name] = (this.counts[name] ?? 0) + 1;
-    await run();
+    await operations[name]();
     await sleep(this.below(40));
   }
 
   async round() {
-    const [victim, killAt] = [this.pick(this.cluster.nodes), this.below(STEPS / 2)];
+    const victim = this.pick(this.cluster.nodes);
+    const killAt = this.below(STEPS / 2);
     for (let step = 0; step < STEPS; step++) {
       if (step === killAt) await this.cluster.kill(victim);
       if (step === killAt + STEPS / 4) this.cluster.run(victim);
@@ -264,10 +314,8 @@ class Schedule {
     );
     for (const [topic, history] of histories) {
       const { cleared = '', joined } = chats.find((row) => row.topic === topic);
-      const [chat, expected] = [
-        client.chat(topic),
-        expectedMessages(history).filter(({ id }) => id > cleared),
-      ];
+      const chat = client.chat(topic);
+      const expected = expectedMessages(history).filter(({ id }) => id > cleared);
       this.checkWindow(this.windows.get(chat), expected);
       this.checkHeard(
         this.heard.get(chat) ?? [],
@@ -302,10 +350,8 @@ class Schedule {
 
   checkWindow(window, expected) {
     if (!window) return;
-    const [shown, { isReady, hasOlder, hasNewer, error }] = [
-      shownMessages(window),
-      window.status.get(),
-    ];
+    const shown = shownMessages(window);
+    const { isReady, hasOlder, hasNewer, error } = window.status.get();
     assert.deepEqual([isReady, error], [true, undefined]);
     const isInside = ({ id }) =>
       (!hasOlder || id >= shown[0]?.id) && (!hasNewer || id <= shown.at(-1)?.id);

@@ -48,7 +48,9 @@ export class Tab {
   }
 
   freeze() {
-    this.frozen ??= new Promise((resolve) => (this.#wake = resolve));
+    this.frozen ??= new Promise((resolve) => {
+      this.#wake = resolve;
+    });
   }
 
   wake() {
