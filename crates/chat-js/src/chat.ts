@@ -204,8 +204,9 @@ export class ChatHandle implements Chat {
       const code = this.host.signal.aborted ? 'closed' : 'offline';
       throw new ChatError(code, 'older messages need a connection');
     }
-    if (!this.#copy)
+    if (!this.#copy) {
       throw new ChatError('not_authorized', `the user is no member of ${this.topic}`);
+    }
     this.#refusal = undefined;
     this.#want(this.#copy.entries.filter(isVisible).length + PAGE);
     while (this.#loading) await this.#loading;
@@ -219,19 +220,21 @@ export class ChatHandle implements Chat {
   }
 
   clear(): void {
-    if (!this.#copy)
+    if (!this.#copy) {
       throw new ChatError(
         'bad_request',
         `cannot clear ${this.topic}: wait until it is in client.chats`,
       );
+    }
     const clear = this.#copy.data.latest;
     if (clear) this.host.outbox.mark(this.topic, { clear });
   }
 
   mute(until: number | null): void {
     const isValid = until === null || (Number.isSafeInteger(until) && until >= 0);
-    if (!isValid)
+    if (!isValid) {
       throw new ChatError('bad_request', 'mute takes a time in Unix milliseconds, or null');
+    }
     this.host.outbox.mark(this.topic, { muted_until_ms: until });
   }
 
@@ -245,8 +248,9 @@ export class ChatHandle implements Chat {
   update(): void {
     const link = this.host.link();
     const copy = this.#copy;
-    if (this.#refusal && (this.#refusal.copy !== copy || this.#refusal.link !== link))
+    if (this.#refusal && (this.#refusal.copy !== copy || this.#refusal.link !== link)) {
       this.#refusal = undefined;
+    }
     if (this.#refusedMark?.copy !== copy) this.#refusedMark = undefined;
     if (copy) {
       copy.wanted = this.#wanted;
@@ -299,8 +303,9 @@ export class ChatHandle implements Chat {
     properties: Properties,
     options?: Partial<Publication>,
   ): Promise<Sending> {
-    if (typeof payload !== 'string' && !(payload instanceof Uint8Array))
+    if (typeof payload !== 'string' && !(payload instanceof Uint8Array)) {
       throw new ChatError('bad_request', 'a text must be a string or a Uint8Array');
+    }
     const content =
       typeof payload === 'string' ? { text: payload } : { text: '', base64: toBase64(payload) };
     // A message ends the typing indicator, so the next keystroke must send a new notice.

@@ -110,25 +110,30 @@ function checkOptions({ urls, user, getToken, store, maxAge }: Options & { maxAg
       'urls must be a list of addresses that begin with ws://, wss://, mqtt:// or mqtts://',
     );
   }
-  if (!user || !isMqttString(user))
+  if (!user || !isMqttString(user)) {
     throw new ChatError('bad_request', "user must be the user's name");
-  if (typeof getToken !== 'function')
+  }
+  if (typeof getToken !== 'function') {
     throw new ChatError(
       'bad_request',
       'getToken must be a function that returns a token or a password',
     );
-  if (!store?.onClear)
+  }
+  if (!store?.onClear) {
     throw new ChatError('bad_request', 'store must be a Store, such as memoryStore()');
+  }
   // The negation also refuses NaN.
-  if (!(maxAge >= 1000))
+  if (!(maxAge >= 1000)) {
     throw new ChatError('bad_request', 'maxAge must be at least 1,000 milliseconds');
+  }
 }
 
 function checkGlobals(): void {
   const needed = ['TextEncoder', 'AbortController', 'atob', 'btoa', 'queueMicrotask'];
   const missing = needed.filter((name) => !(name in globalThis));
-  if (missing.length > 0)
+  if (missing.length > 0) {
     throw new ChatError('bad_request', `the client needs a polyfill for ${missing.join()}`);
+  }
 }
 
 export class ChatClient implements Client {
@@ -348,8 +353,9 @@ export class ChatClient implements Client {
     if (copy) {
       this.#strangers.delete(topic);
       copy.takeLive(entry);
-      if (entry.sender && isVisible(entry))
+      if (entry.sender && isVisible(entry)) {
         this.#handles.get(topic)?.watch.takeMessage(entry.sender);
+      }
       this.#changed([topic]);
     } else if (!this.#strangers.has(topic) && this.#strangers.size < STRANGERS_MAX) {
       // The notice of the join may be late or lost.
@@ -393,8 +399,9 @@ export class ChatClient implements Client {
     this.#state = state;
     this.#offlineError = error;
     this.status.invalidate();
-    if (isChange || state === 'online')
+    if (isChange || state === 'online') {
       for (const handle of this.#handles.values()) handle.update();
+    }
   }
 
   /** Stores and shows the chats whose copies have changed. */

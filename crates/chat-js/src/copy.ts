@@ -271,8 +271,9 @@ export class Copy {
     const removals = added.filter(isRemoval);
     this.#replaceNewest(merge(data.newest, removals));
     if (!range) {
-      if (!request.after && !request.before)
+      if (!request.after && !request.before) {
         data.range = { entries, cursor: page.upto ?? data.latest, older: page.next };
+      }
     } else if (request.before === range.older) {
       data.range = { ...range, entries, older: page.next };
     } else if (request.after === range.cursor) {

@@ -27,8 +27,9 @@ export class Cursors {
   }
 
   async start(): Promise<void> {
-    for (const [key, id] of await this.#store.load(this.#prefix))
+    for (const [key, id] of await this.#store.load(this.#prefix)) {
       this.ids.set(key.slice(this.#prefix.length), id as string);
+    }
   }
 
   /** Without an id, it deletes the cursor. Changes that come during a write share the next one. */

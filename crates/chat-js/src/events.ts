@@ -44,11 +44,12 @@ export async function sendEvent(
   payload: Payload = '',
   options?: { readonly target?: string },
 ): Promise<Sending> {
-  if (!type || !isMqttString(type))
+  if (!type || !isMqttString(type)) {
     throw new ChatError(
       'bad_request',
       "an event's type must be a string of 1 to 65,535 bytes, without U+0000",
     );
+  }
   const target = options?.target;
   return (chat as ChatHandle).enqueue(payload, {
     [QUIET]: '1',

@@ -31,8 +31,9 @@ export class Feed<T extends { readonly id: string }> {
     select: (entries: Entry[]) => T[],
     listener: (item: T, chat: Chat) => void,
   ) {
-    if (typeof listener !== 'function')
+    if (typeof listener !== 'function') {
       throw new ChatError('bad_request', 'the listener must be a function');
+    }
     const { cache, cursors, observers } = client.host;
     this.#client = client;
     this.#prefix = `${kind}/`;

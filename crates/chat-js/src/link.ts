@@ -214,8 +214,9 @@ export class Link {
       if (usesQos0) this.notify(topic, request);
       else acknowledged = this.#publish({ topic, text: JSON.stringify(request), properties: {} });
       const [answer] = await Promise.all([answered, acknowledged]);
-      if (answer.error)
+      if (answer.error) {
         throw new ChatError(answer.code ?? 'bad_request', `${topic}: ${answer.error}`);
+      }
       return answer as T;
     } finally {
       clearTimeout(timer);
@@ -234,11 +235,12 @@ export class Link {
     };
     // The broker would close the connection for a packet that is too large.
     const size = packetSize(topic, payload, properties, expiresIn);
-    if (size > this.#packetMax)
+    if (size > this.#packetMax) {
       throw new ChatError(
         'too_large',
         `the message has ${size} bytes, and the broker accepts ${this.#packetMax}`,
       );
+    }
     const packetProperties = {
       ...(Object.keys(properties).length > 0 && { userProperties: properties }),
       ...(expiresIn !== undefined && { messageExpiryInterval: expiresIn }),

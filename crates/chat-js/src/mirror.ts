@@ -100,8 +100,9 @@ export class Mirror {
     this.#changed = new Set();
     this.#isQueued = false;
     const records = new Map<string, unknown>();
-    for (const topic of topics)
+    for (const topic of topics) {
       records.set(`${this.#prefix}chat/${topic}`, copies.get(topic)?.stored);
+    }
     const list: ListRecord = { sync, created, count: copies.size, revision: randomName() };
     records.set(`${this.#prefix}list`, created === Infinity ? undefined : list);
     try {

@@ -109,8 +109,9 @@ export class Outbox {
     this.#owner = `${environment.prefix}2/${randomName()}/`;
     listenersOf(environment.signal).add(() => {
       for (const claim of this.#claims.values()) claim.abort();
-      for (const { reject } of this.#promises.values())
+      for (const { reject } of this.#promises.values()) {
         reject(new ChatError('closed', 'the client is closed; the message stays in the store'));
+      }
     });
   }
 
@@ -174,11 +175,12 @@ export class Outbox {
 
   async add(publication: Publication): Promise<Sending> {
     throwIfAborted(this.#environment.signal);
-    if (this.#items.filter((item) => !item.marks).length >= OUTBOX_MAX)
+    if (this.#items.filter((item) => !item.marks).length >= OUTBOX_MAX) {
       throw new ChatError(
         'outbox_full',
         `the outbox has ${OUTBOX_MAX} messages: wait, or discard the failed ones`,
       );
+    }
     // A tab that has closed may have left earlier messages.
     if (this.#items.length === 0) this.claimOthers();
     const item = this.#append(publication);

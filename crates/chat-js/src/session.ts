@@ -36,8 +36,9 @@ export class Session {
       return;
     }
     this.#held.push(event);
-    if (this.#held.length > HELD_MAX)
+    if (this.#held.length > HELD_MAX) {
       this.#link.close(new ChatError('offline', 'too many messages arrived before the chat list'));
+    }
   }
 
   /** Requests the changes of the list. If a list is in flight, another follows it. */
@@ -94,11 +95,12 @@ export class Session {
       if (since && error instanceof ChatError && error.code === 'bad_request') return undefined;
       throw error;
     }
-    if (!pages[0]?.sync)
+    if (!pages[0]?.sync) {
       throw new ChatError(
         'not_enabled',
         'the chat list has no sync: the cluster needs data format 6',
       );
+    }
     const { user = this.#cache.user } = pages[0];
     if (user !== this.#cache.user) throw new ChatError('token', `the token is of the user ${user}`);
     return pages;

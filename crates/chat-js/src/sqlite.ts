@@ -107,11 +107,12 @@ export function sqliteStore(database: ExpoDatabase | NodeDatabase): Store {
 function driverOf(database: ExpoDatabase | NodeDatabase): ExpoDatabase {
   if ('execAsync' in Object(database)) return database as ExpoDatabase;
   const node = database as NodeDatabase;
-  if (!node?.prepare)
+  if (!node?.prepare) {
     throw new ChatError(
       'bad_request',
       'sqliteStore needs an open database of expo-sqlite, node:sqlite or better-sqlite3',
     );
+  }
   return {
     execAsync: async (sql) => node.exec(sql),
     runAsync: async (sql, parameter) => node.prepare(sql).run(parameter),

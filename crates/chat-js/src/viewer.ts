@@ -97,8 +97,9 @@ export class Viewer {
       this.#copy = undefined;
     }
     if (this.#failed?.copy !== copy || this.#failed?.link !== host.link()) this.#forgetFailure();
-    if (!copy && this.#isActive && host.link())
+    if (!copy && this.#isActive && host.link()) {
       this.error = new ChatError('not_authorized', `the user is no member of ${topic}`);
+    }
     if (copy && !this.#reading) this.#advance(copy);
     this.#expiry.set(nextExpiry(this.entries) - host.cache.skew);
     this.#changed();

@@ -16,8 +16,9 @@ const DIRECTORY = new URL('../cases/', import.meta.url);
 
 /** The parts of `value` that `pattern` names. */
 function project(value, pattern) {
-  if (Array.isArray(value))
+  if (Array.isArray(value)) {
     return value.map((element, index) => project(element, pattern?.[index]));
+  }
   if (!value || !pattern || typeof value !== 'object') return value ?? null;
   return Object.fromEntries(
     Object.keys(pattern).map((name) => [name, project(value[name], pattern[name])]),

@@ -61,8 +61,9 @@ test('the status has the reason why there is no token', async (context) => {
 
 test('what would close the connection is refused', async (context) => {
   const client = await open(context);
-  for (const topic of ['', 'chat/#', 'chat/+/x', '$chats/', 'a\0', undefined])
+  for (const topic of ['', 'chat/#', 'chat/+/x', '$chats/', 'a\0', undefined]) {
     assert.throws(() => client.chat(topic), { code: 'bad_request' });
+  }
   const chat = client.chat('chat/1');
   const wrong = [
     { properties: { 'magpie-id': '1' } },
@@ -74,10 +75,12 @@ test('what would close the connection is refused', async (context) => {
     { mentions: ['a\0'] },
     { mentions: Array(51).fill('ben') },
   ];
-  for (const options of wrong)
+  for (const options of wrong) {
     await assert.rejects(chat.send('hi', options), { code: 'bad_request' });
-  for (const sent of [chat.delete(undefined), chat.react('👍', '0'.repeat(20))])
+  }
+  for (const sent of [chat.delete(undefined), chat.react('👍', '0'.repeat(20))]) {
     await assert.rejects(sent, { code: 'bad_request', message: /not a message id/ });
+  }
   assert.deepEqual(texts(client), []);
 });
 
@@ -194,7 +197,7 @@ test('a copy is bounded, and reactions do not displace its messages before that 
 
 test('own messages do not displace the unread ones that a row counts', () => {
   const copy = Copy.of('ann', EMPTY_ROW, 0);
-  for (let id = 100; id < 400; id++)
+  for (let id = 100; id < 400; id++) {
     copy.takeLive({
       id: String(id),
       time: id,
@@ -203,6 +206,7 @@ test('own messages do not displace the unread ones that a row counts', () => {
       mentions: ['ann'],
       properties: {},
     });
+  }
   assert.deepEqual(
     [copy.summary.unread, copy.summary.mentions, copy.nextRequest],
     [99, 99, undefined],

@@ -8,6 +8,7 @@ test("the digest equals OpenSSL's at every length of the padding, and for the lo
     'x'.repeat(length),
     '지민😀é'.repeat(length),
   ]).flat();
-  for (const text of [...texts, 'y'.repeat(65_535)])
+  for (const text of [...texts, 'y'.repeat(65_535)]) {
     assert.equal(sha256(text), createHash('sha256').update(text).digest('hex'));
+  }
 });

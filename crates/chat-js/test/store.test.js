@@ -75,8 +75,9 @@ for (const [name, create] of Object.entries(STORES)) {
 }
 
 test('SQLite: a file name or a promise is not a database', () => {
-  for (const wrong of [undefined, 'chat.db', Promise.resolve()])
+  for (const wrong of [undefined, 'chat.db', Promise.resolve()]) {
     assert.throws(() => sqliteStore(wrong), { code: 'bad_request' });
+  }
 });
 
 test('SQLite: a second connection is refused until the first has closed', async () => {

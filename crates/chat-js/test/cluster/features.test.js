@@ -171,11 +171,12 @@ test("clearing shows at once offline, and then reaches only the user's devices",
     () => [chat, onTablet, ofOther].map(({ messages }) => texts(messages)),
     [['unseen'], ['unseen'], ['embarrassing', 'unseen']],
   );
-  for (const { store } of [phone, tablet])
+  for (const { store } of [phone, tablet]) {
     await becomes(
       async () => JSON.stringify([...(await store.load(''))]).includes('embarrassing'),
       false,
     );
+  }
 });
 
 test('an edit of a message that another device has cleared leaves the outbox', async () => {

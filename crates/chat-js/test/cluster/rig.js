@@ -131,10 +131,11 @@ export class Cluster {
   ready() {
     const isReady = async ({ name, http }) => {
       const response = await fetch(`http://127.0.0.1:${http}/readyz`).catch(() => {});
-      if (!response?.ok)
+      if (!response?.ok) {
         assert.fail(
           `${name} is not ready:\n${readFileSync(join(this.home, `${name}.log`), 'utf8').slice(-2000)}`,
         );
+      }
     };
     return eventually(() => Promise.all(this.nodes.map(isReady)));
   }
@@ -344,15 +345,17 @@ class Device {
       return;
     }
     const body = JSON.parse(payload);
-    for (const { id, user_properties } of body.messages ?? [])
+    for (const { id, user_properties } of body.messages ?? []) {
       note(Object.fromEntries(user_properties ?? [])['magpie-key'], id);
+    }
     if (isFromDevice) requests.set(body.request_id, schemasOf(topic, body));
     let name;
     if (body.event) name = 'notice';
     else if (body.error) name = 'error';
     else name = requests.get(body.request_id ?? undefined)[isFromDevice ? 0 : 1];
-    if (!ajv.validate(`chat#/$defs/${name}`, body))
+    if (!ajv.validate(`chat#/$defs/${name}`, body)) {
       this.cluster.violations.push(`${name}: ${ajv.errorsText()}: ${payload.subarray(0, 500)}`);
+    }
   }
 }
 

@@ -325,8 +325,9 @@ class Schedule {
       assert.equal(chat.status.get().error, undefined);
       assert.ok(shown.length >= Math.min(expected.length, 1), `${user} sees nothing in ${topic}`);
       // A closed chat may have only the row's message, which lacks its reactions.
-      if (shown.length === 1 && !chat.messages.isUsed)
+      if (shown.length === 1 && !chat.messages.isUsed) {
         shown[0].reactions = expected.at(-1)?.reactions;
+      }
       assert.deepEqual(
         shown,
         chat.status.get().hasOlder ? expected.slice(expected.length - shown.length) : expected,
