@@ -3,13 +3,17 @@
 import contextlib
 import threading
 from collections.abc import Callable, Iterator
+from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 
-@contextlib.contextmanager
-def receiving(take: Callable[[bytes], int]) -> Iterator[str]:
+def receiving(take: Callable[[bytes], int]) -> contextlib.AbstractContextManager[str]:
     """Yields its URL. `take` gets the body of each request, on one of several threads, and returns the status."""
+    return receiving_with_headers(lambda _, body: take(body))
 
+
+@contextlib.contextmanager
+def receiving_with_headers(take: Callable[[Message, bytes], int]) -> Iterator[str]:
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
 
@@ -21,7 +25,7 @@ def receiving(take: Callable[[bytes], int]) -> Iterator[str]:
         def do_POST(self) -> None:
             length = int(self.headers["Content-Length"])
             if len(body := self.rfile.read(length)) == length:
-                self.send_response(take(body))
+                self.send_response(take(self.headers, body))
                 self.send_header("Content-Length", "0")
                 self.end_headers()
 
