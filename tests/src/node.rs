@@ -241,6 +241,13 @@ impl Node {
         self.try_ctl(line, "").expect(line)
     }
 
+    /// Whether `ctl alarms` lists an alarm of this kind.
+    pub fn has_alarm(&self, kind: &str) -> bool {
+        let listed = self.ctl("alarms");
+        let alarms = listed["alarms"].as_array().expect("a list of alarms");
+        alarms.iter().any(|alarm| alarm["kind"] == kind)
+    }
+
     /// Runs `ctl --json` with a short standard input. Returns its result, or its standard error if it fails.
     pub fn try_ctl(&self, line: &str, input: &str) -> Result<Value, String> {
         let (reader, mut writer) = std::io::pipe().unwrap();

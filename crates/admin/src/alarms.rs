@@ -1,6 +1,7 @@
 //! Alarms: what is wrong now and what to do, for operators who watch the dashboard and not Prometheus.
 //!
-//! They cover the same conditions as `deploy/monitoring/alerts.yml`. A counter raises an alarm if it has risen in the last ten minutes.
+//! `docs/reference/alarms.md` lists their kinds beside the rules of `deploy/monitoring/alerts.yml`.
+//! A counter raises an alarm if it has risen in the last ten minutes.
 
 use std::collections::VecDeque;
 use std::time::{Duration, UNIX_EPOCH};
@@ -13,8 +14,10 @@ use serde::{Deserialize, Serialize};
 
 mod counters;
 mod history;
+mod kind;
 mod limits;
 mod nodes;
+mod received;
 mod resources;
 mod settings;
 mod sinks;
@@ -24,6 +27,7 @@ mod zones;
 pub(crate) use counters::Counts;
 use counters::{CERTIFICATE, CLUSTER_CERTIFICATE, RISING};
 pub(crate) use history::of_history;
+pub(crate) use kind::Kind;
 pub(crate) use limits::of_access_limits;
 pub(crate) use resources::resource_of;
 pub use settings::export_digest;
@@ -43,12 +47,6 @@ const DAY_S: u64 = 86_400;
 /// A certificate raises a warning this many days before it expires.
 const CERTIFICATE_DAYS: u64 = 14;
 
-const NOT_READY: &str = "accepts no clients:";
-const UNREACHABLE: &str =
-    "does not answer other nodes: start it again, or check the network between the nodes";
-const BEHIND: &str =
-    "log entries behind, and its subscribers get messages late: check its disk and CPU";
-
 /// How urgent an alarm is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -61,7 +59,7 @@ pub enum Severity {
 }
 
 /// One thing that is wrong.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Alarm {
     /// How urgent it is.
@@ -70,6 +68,40 @@ pub struct Alarm {
     pub node: Option<String>,
     /// What is wrong, and what to do. It may be phrased to follow the name of the node.
     pub text: String,
+    /// A stable identifier of the condition, such as `node_down`. Later releases add kinds.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub(crate) kind: Kind,
+    /// The other node of `link_relayed`, or the setting of `limit_nearly_reached`; otherwise null.
+    pub(crate) subject: Option<String>,
+}
+
+impl Alarm {
+    fn about_cluster(kind: Kind, severity: Severity, text: impl Into<String>) -> Self {
+        Self {
+            severity,
+            node: None,
+            text: text.into(),
+            kind,
+            subject: None,
+        }
+    }
+
+    pub(crate) fn about_node(
+        node: &str,
+        kind: Kind,
+        severity: Severity,
+        text: impl Into<String>,
+    ) -> Self {
+        Self {
+            node: Some(node.to_owned()),
+            ..Self::about_cluster(kind, severity, text)
+        }
+    }
+
+    fn with_subject(mut self, subject: &str) -> Self {
+        self.subject = Some(subject.to_owned());
+        self
+    }
 }
 
 /// The values of the counters in the last minutes.
@@ -109,30 +141,30 @@ pub(crate) fn of_node(
     alarms.extend(nodes::of_secrets(status));
     alarms.extend(nodes::of_relays(status));
     alarms.extend(limits::of_limits(&status.groups));
-    let mut raise = |severity, text: String| {
-        alarms.push(Alarm {
-            severity,
-            node: Some(status.node_name.clone()),
-            text,
-        });
+    let mut raise = |kind, severity, text: &str| {
+        alarms.push(Alarm::about_node(&status.node_name, kind, severity, text));
     };
     match readiness {
-        _ if is_draining => raise(
-            Severity::Warning,
-            "accepts no clients because it is draining: after the maintenance, restart it or run magpie ctl undrain".into(),
-        ),
-        Readiness::NotReady(why) => raise(Severity::Critical, format!("{NOT_READY} {why}")),
+        _ if is_draining => {
+            let what = "accepts no clients because it is draining: after the maintenance, restart it or run magpie ctl undrain";
+            raise(Kind::NodeDraining, Severity::Warning, what);
+        }
+        Readiness::NotReady(why) => {
+            let what = format!("accepts no clients: {why}");
+            raise(Kind::NodeNotReady, Severity::Critical, &what);
+        }
         Readiness::Ready => {}
     }
     // A cluster of one reports a split as the reason why it is not ready.
     if let Some(split) =
         ForeignSeed::problem(&status.foreign_seeds).filter(|_| status.members.len() > 1)
     {
-        raise(Severity::Critical, format!("is part of a {split}"));
+        let what = format!("is part of a {split}");
+        raise(Kind::SplitCluster, Severity::Critical, &what);
     }
     if status.log.space != "ok" {
         let what = "The disk is nearly full, and QoS 1 and 2 messages are refused: free up space for the data directory";
-        raise(Severity::Critical, what.into());
+        raise(Kind::DiskFull, Severity::Critical, what);
     }
     let behind = status.groups.iter().map(|group| {
         let to_apply = group.committed.saturating_sub(group.applied);
@@ -143,7 +175,10 @@ pub(crate) fn of_node(
     });
     let behind = behind.max().unwrap_or(0);
     if behind > BEHIND_MAX {
-        raise(Severity::Warning, format!("is {behind} {BEHIND}"));
+        let what = format!(
+            "is {behind} log entries behind, and its subscribers get messages late: check its disk and CPU"
+        );
+        raise(Kind::NodeBehind, Severity::Warning, &what);
     }
     let differs = |group: &&GroupStatus| group.compared.is_some_and(|compared| !compared.equal);
     for group in status.groups.iter().filter(differs) {
@@ -152,26 +187,27 @@ pub(crate) fn of_node(
              machines",
             group.group
         );
-        raise(Severity::Critical, what);
+        raise(Kind::ReplicasDiffer, Severity::Critical, &what);
     }
     let before = watched.before();
     for (at, rising) in RISING.iter().enumerate() {
         let more = now.risen(&before, at);
         if more > 0 {
-            raise(rising.severity, format!("{more} {}", rising.text));
+            let what = format!("{more} {}", rising.text);
+            raise(rising.kind.clone(), rising.severity, &what);
         }
     }
     for setting in &now.failed_reloads {
         let what = format!(
             "could not reload {setting}, and still uses its previous value: its log has the cause. Correct the file or URL, then run magpie ctl reload on this node"
         );
-        raise(Severity::Warning, what);
+        raise(Kind::ReloadFailed, Severity::Warning, &what);
     }
     if now.history_stalled_s > HISTORY_STALLED_S_MAX {
         let what = "lacks a part of the history and cannot copy it from another replica: start the nodes that are down, and check that this node has free \
                     disk space. If files are missing from history/, put them back and restart the \
                     node, or run magpie ctl give-up-files";
-        raise(Severity::Warning, what.into());
+        raise(Kind::HistoryNotRepaired, Severity::Warning, what);
     }
     if now.damaged_files > 0 {
         let what = "has queued messages that it cannot read, and is waiting for intact copies: start the nodes that are down, put back \
@@ -184,7 +220,7 @@ pub(crate) fn of_node(
         } else {
             Severity::Warning
         };
-        raise(severity, what.into());
+        raise(Kind::PayloadFileDamaged, severity, what);
     }
     // Every replica counts these, so only the leader reports them.
     let led = status.groups.iter().filter(|group| group.leading);
@@ -195,7 +231,7 @@ pub(crate) fn of_node(
             let what = format!(
                 "{count} messages were not retained, because retained_max or retained_bytes_max is reached: raise the limit, or delete retained messages"
             );
-            raise(Severity::Warning, what);
+            raise(Kind::MessagesNotRetained, Severity::Warning, &what);
         }
     }
     for (at, name, others, key) in [
@@ -214,11 +250,11 @@ pub(crate) fn of_node(
         match expires_s.checked_sub(now_s) {
             None => {
                 let what = format!("{name} has expired, and {others} refuse it: {remedy}");
-                raise(Severity::Critical, what);
+                raise(Kind::CertificateExpired, Severity::Critical, &what);
             }
             Some(left_s) if left_s < CERTIFICATE_DAYS * DAY_S => {
                 let what = format!("{name} expires in {} days: {remedy}", left_s / DAY_S);
-                raise(Severity::Warning, what);
+                raise(Kind::CertificateExpires, Severity::Warning, &what);
             }
             Some(_) => {}
         }
@@ -233,28 +269,24 @@ pub(crate) fn of_stalled_members(node: &str, clients: &[ClientId]) -> Option<Ala
     if clients.len() > NAMED_MAX {
         names.push(format!("and {} more", clients.len() - NAMED_MAX));
     }
-    (!names.is_empty()).then(|| Alarm {
-        severity: Severity::Warning,
-        node: Some(node.to_owned()),
-        text: format!(
-            "has members of shared subscriptions that have acknowledged nothing for 30 s ({}): restart or kick them, so that other members get their messages",
-            names.join(", ")
-        ),
-    })
+    let text = format!(
+        "has members of shared subscriptions that have acknowledged nothing for 30 s ({}): restart or kick them, so that other members get their messages",
+        names.join(", ")
+    );
+    let alarm = Alarm::about_node(node, Kind::ShareMemberStalled, Severity::Warning, text);
+    (!names.is_empty()).then_some(alarm)
 }
 
 /// The alarm for an API key that expires soon. Its text does not depend on the node's clock, so that the nodes' alarms are equal.
 pub(crate) fn of_api_key(key: &ApiKey, now_ms: u64) -> Option<Alarm> {
     key.expires_soon_in_ms(now_ms)?;
     let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(key.expires_ms?));
-    Some(Alarm {
-        severity: Severity::Warning,
-        node: None,
-        text: format!(
-            "The API key {} expires at {at}: add a new key, give it to the programs that use this one, and remove this one",
-            key.name
-        ),
-    })
+    let text = format!(
+        "The API key {} expires at {at}: add a new key, give it to the programs that use this one, and remove this one",
+        key.name
+    );
+    let alarm = Alarm::about_cluster(Kind::ApiKeyExpires, Severity::Warning, text);
+    Some(alarm)
 }
 
 /// The alarms that every node raises with the same text.
@@ -266,28 +298,31 @@ fn of_cluster(status: &Status) -> Vec<Alarm> {
         }
         false => "is down: start it again",
     };
-    let missing = status.members.iter().filter_map(|member| {
-        let text = match (member.state.as_str(), member.reachable) {
-            ("down", _) => down,
-            (_, false) => UNREACHABLE,
-            (_, true) => return None,
+    let unreachable =
+        "does not answer other nodes: start it again, or check the network between the nodes";
+    let mut alarms = Vec::new();
+    for member in &status.members {
+        let (kind, text) = match (member.state.as_str(), member.reachable) {
+            ("down", _) => (Kind::NodeDown, down),
+            (_, false) => (Kind::NodeUnreachable, unreachable),
+            (_, true) => continue,
         };
-        Some(Alarm {
-            severity: Severity::Critical,
-            node: Some(member.name.clone()),
-            text: text.into(),
-        })
-    });
-    let mut alarms: Vec<Alarm> = missing.collect();
-    let leaderless = status.groups.iter().filter(|group| !is_led(group));
-    alarms.extend(leaderless.map(|group| Alarm {
-        severity: Severity::Critical,
-        node: None,
-        text: match group.group.as_str() {
-            "control" => "The control group has no leader: subscribing and administrative changes are not possible. Start the nodes that are down".into(),
-            partition => format!("Partition {partition} has no leader, and accepts no QoS 1 or 2 messages: start the nodes that are down"),
-        },
-    }));
+        let alarm = Alarm::about_node(&member.name, kind, Severity::Critical, text);
+        alarms.push(alarm);
+    }
+    for group in status.groups.iter().filter(|group| !is_led(group)) {
+        let (kind, text) = match group.group.as_str() {
+            "control" => (
+                Kind::ControlNoLeader,
+                "The control group has no leader: subscribing and administrative changes are not possible. Start the nodes that are down".to_owned(),
+            ),
+            partition => (
+                Kind::PartitionNoLeader,
+                format!("Partition {partition} has no leader, and accepts no QoS 1 or 2 messages: start the nodes that are down"),
+            ),
+        };
+        alarms.push(Alarm::about_cluster(kind, Severity::Critical, text));
+    }
     alarms.extend(nodes::of_replicas(&status.under_replicated));
     alarms.extend(zones::of_zones(status));
     alarms
@@ -300,6 +335,7 @@ mod tests {
     };
     use magpie_state::control::Slowness;
 
+    use super::received::tests::assert_recognized;
     use super::*;
     use crate::peer_query::Gathered;
 
@@ -381,6 +417,7 @@ mod tests {
                 && alarm.node.as_deref().unwrap_or_default() == *node
                 && alarm.text.contains(text);
             assert!(is_it, "{alarm:?} is not {node:?} {text:?}");
+            assert_recognized(alarm);
         }
     }
 
@@ -396,6 +433,7 @@ mod tests {
         let report = |status: &Status, readiness: Readiness| {
             let counts = Counts::default();
             let alarms = of_node(status, &readiness, false, &Watched::default(), &counts, 0);
+            alarms.iter().for_each(assert_recognized);
             (status.node_name.clone(), Ok(alarms))
         };
         let mut sick = status();
@@ -428,8 +466,8 @@ mod tests {
         assert_eq!(alarm.node.as_deref(), Some("node1"));
         assert!(alarm.text.contains("slow network, and is set aside"));
         let left = gathered.answers.iter().flat_map(|(_, alarms)| alarms);
-        let left = Vec::from_iter(left.map(|it| &it.text[..11]));
-        assert_eq!(left, ["The disk is", "Partition 3"]);
+        let left = Vec::from_iter(left.map(|it| it.kind.clone()));
+        assert_eq!(left, [Kind::DiskFull, Kind::UnderReplicated]);
         let missing = Vec::from_iter(gathered.missing.into_iter().map(|it| it.node));
         assert_eq!(missing, ["node3"]);
     }
@@ -441,7 +479,9 @@ mod tests {
             status.node_name = from.into();
             status.members[1].name = to.into();
             status.members[1].relay = Some("node5".into());
-            let alarms = Vec::from_iter(nodes::of_relays(&status));
+            let mut alarms = Vec::from_iter(nodes::of_relays(&status));
+            assert_recognized(&alarms[0]);
+            alarms[0].text = "has a text of a later release".into();
             (status.node_name, Ok(alarms))
         };
         let mut gathered: Gathered<Vec<Alarm>> = Gathered::from_iter([
@@ -453,8 +493,8 @@ mod tests {
         member.slow = Some(Slowness::Network);
         assert!(of_slow_node(&member, &mut gathered).is_some());
         let left = gathered.answers.iter().flat_map(|(_, alarms)| alarms);
-        let left = Vec::from_iter(left.map(|it| &it.text[..14]));
-        assert_eq!(left, ["reaches node10"]);
+        let left = Vec::from_iter(left.map(|it| it.subject.as_deref()));
+        assert_eq!(left, [Some("node10")]);
     }
 
     #[test]

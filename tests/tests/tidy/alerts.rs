@@ -1,11 +1,13 @@
-//! Generates `docs/reference/alerts.md` from `deploy/monitoring/alerts.yml`.
+//! Generates `docs/reference/alerts.md` from `deploy/monitoring/alerts.yml`, and checks that
+//! `docs/reference/alarms.md` ties those rules to the kinds of alarms.
 //!
 //! It reads only the subset of YAML that the file uses. A rule without a summary, a severity or an
 //! expression fails the test.
 
+use std::collections::BTreeSet;
 use std::fs;
 
-use super::tree::root;
+use super::tree::{fail_on, root};
 
 const COMMAND: &str = "MAGPIE_WRITE_DOCS=1 cargo test -p magpie-tests --test tidy alerts";
 
@@ -21,6 +23,55 @@ fn the_reference_page_is_current() {
         fs::read_to_string(&path).unwrap_or_default() == page,
         "run: {COMMAND}"
     );
+}
+
+#[test]
+fn the_manual_lists_every_kind_of_alarm_and_every_alert() {
+    let read = |path| fs::read_to_string(root().join(path)).expect(path);
+    let page = read("docs/reference/alarms.md");
+
+    let source = read("crates/admin/src/alarms/kind.rs");
+    let variants = source.lines().filter_map(|line| line.strip_suffix(','));
+    let variants = variants.map(str::trim).filter(|it| !it.contains('('));
+    let kinds: BTreeSet<String> = variants.map(snake_case).collect();
+    let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
+    let listed = rows.filter_map(|row| Some(row.split_once('`')?.0.to_owned()));
+    assert!(kinds.contains("node_down"), "the kinds were not found");
+    fail_on(
+        &Vec::from_iter(kinds.symmetric_difference(&listed.collect()).cloned()),
+        "these kinds are in only one of kind.rs and docs/reference/alarms.md",
+    );
+
+    let rules = read("deploy/monitoring/alerts.yml");
+    let alerts = names_after(&rules, "- alert: Magpie");
+    let (table, rest) = page.split_once("## Alerts without").expect("the section");
+    let with_alarm = names_after(table, "[Magpie");
+    let without_alarm = names_after(rest, "[Magpie");
+    fail_on(
+        &Vec::from_iter(&alerts ^ &(&with_alarm ^ &without_alarm)),
+        "docs/reference/alarms.md must list each alert of alerts.yml, with or without an alarm",
+    );
+}
+
+fn snake_case(variant: &str) -> String {
+    let mut name = String::new();
+    for letter in variant.chars() {
+        if letter.is_uppercase() && !name.is_empty() {
+            name.push('_');
+        }
+        name.push(letter.to_ascii_lowercase());
+    }
+    name
+}
+
+/// The word that follows each occurrence of `prefix`.
+fn names_after(text: &str, prefix: &str) -> BTreeSet<String> {
+    let word = |rest: &str| -> String {
+        rest.chars()
+            .take_while(char::is_ascii_alphanumeric)
+            .collect()
+    };
+    text.split(prefix).skip(1).map(word).collect()
 }
 
 fn page(rules: &str) -> String {

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use magpie_cluster::GroupStatus;
 
+use super::Kind;
 use super::Severity::{self, Critical, Warning};
 
 /// A counter that should not rise.
 pub(super) struct Rising {
+    pub(super) kind: Kind,
     metric: &'static str,
     /// Only the rows with this label; empty: all.
     label: &'static str,
@@ -17,12 +19,14 @@ pub(super) struct Rising {
 }
 
 const fn rising(
+    kind: Kind,
     severity: Severity,
     metric: &'static str,
     label: &'static str,
     text: &'static str,
 ) -> Rising {
     Rising {
+        kind,
         metric,
         label,
         severity,
@@ -30,140 +34,163 @@ const fn rising(
     }
 }
 
-pub(super) const RISING: [Rising; 23] = [
+pub(super) const RISING: &[Rising] = &[
     rising(
+        Kind::PublishCheckFailing,
         Critical,
         "magpie_publish_checks_total",
         "result=\"failed\"",
         "messages got no valid answer from the service of publish_check, and were treated as on_failure says: the node's log has the cause",
     ),
     rising(
+        Kind::MessagesLost,
         Critical,
         "magpie_messages_lost_total",
         "limit=\"room\"",
         "queued messages were dropped because message_hold_bytes is reached: raise it, or delete abandoned sessions",
     ),
     rising(
+        Kind::MessagesDamaged,
         Critical,
         "magpie_messages_lost_total",
         "limit=\"damage\"",
         "queued messages were lost because no replica has an intact copy: the nodes' logs name the files; check the disks",
     ),
     rising(
+        Kind::MessagesRepaired,
         Warning,
         "magpie_messages_repaired_total",
         "",
         "queued messages were damaged or missing, and have been recovered: the node's log names the files; check its disk",
     ),
     rising(
+        Kind::ReplicaRolledBack,
         Critical,
         "magpie_replicas_rolled_back_total",
         "",
         "replicas were rolled back, and copy what they had acknowledged from their leaders: stop no node until magpie health --synced passes here, and find out whether a volume snapshot was restored or the disk ignores fsync",
     ),
     rising(
+        Kind::HistoryLost,
         Critical,
         "magpie_history_losses_total",
         "",
         "ranges of history were lost because no replica has an intact copy: the log names the rules; check the disks, and keep the last backup",
     ),
     rising(
+        Kind::HistoryDamaged,
         Warning,
         "magpie_history_damaged_files_total",
         "",
         "history files were found damaged, and are copied from another replica: the node's log names the files; check its disk",
     ),
     rising(
+        Kind::HistoryNotWritten,
         Critical,
         "magpie_history_write_errors_total",
         "",
         "attempts to write history failed, and the Raft log grows until one succeeds: the node's log has the cause; check the free space and the disk",
     ),
     rising(
+        Kind::FilesDeleted,
         Critical,
         "magpie_files_deleted_total",
         "",
         "times, a file that the node needs was found deleted or replaced: its log names the files; stop the program that does this",
     ),
     rising(
+        Kind::FilesUnsaved,
         Critical,
         "magpie_files_unsaved_total",
         "",
         "attempts to save a missing file failed, and a restart may lose its data: keep the node running, take a backup, and correct the cause that its log names",
     ),
     rising(
+        Kind::HistoryOverBudget,
         Warning,
         "magpie_history_budget_drops_total",
         "",
         "times, history was dropped before the end of its retention period because a rule's budget is reached: find the rule with magpie ctl history list, and raise --bytes or shorten --for",
     ),
     rising(
+        Kind::SessionMessagesLost,
         Warning,
         "magpie_session_messages_lost_total",
         "",
         "messages were dropped from sessions whose queue exceeded session_bytes_max: look for clients that stay offline or read too slowly",
     ),
     rising(
+        Kind::MailboxFull,
         Warning,
         "magpie_messages_dropped_total",
         "reason=\"mailbox_full\"",
         "QoS 0 messages were dropped because their subscribers read too slowly: check the clients with the most queued messages",
     ),
     rising(
+        Kind::LinkFull,
         Warning,
         "magpie_messages_dropped_total",
         "reason=\"link_full\"",
         "messages were dropped on their way to another node: check the network between the nodes",
     ),
     rising(
+        Kind::SinkDeadLetters,
         Warning,
         "magpie_sink_dead_letters_total",
         "",
         "messages of sinks were rejected by a receiver or skipped by an operator: read the dead-letter topics, and the last errors in magpie ctl sink list",
     ),
     rising(
+        Kind::SlowClientsDisconnected,
         Warning,
         "magpie_mailbox_overflows_total",
         "",
         "clients were disconnected because they read too slowly: check the clients with the most queued messages",
     ),
     rising(
+        Kind::ConnectionsRefused,
         Warning,
         "magpie_connections_refused_total",
         "reason=\"connection_limit\"",
         "connections were refused because max_connections is reached: raise it and the open file limit, or add a node",
     ),
     rising(
+        Kind::AcceptErrors,
         Warning,
         "magpie_accept_errors_total",
         "",
         "connections could not be accepted: raise the open file limit",
     ),
     rising(
+        Kind::SessionsRefused,
         Warning,
         "magpie_sessions_refused_total",
         "",
         "clients could not start a session: sessions_max is reached, or a partition has no leader",
     ),
     rising(
+        Kind::RoutesRefused,
         Warning,
         "magpie_routes_refused_total",
         "",
         "subscriptions were refused because the cluster has too many topic filters: use fewer or wider ones",
     ),
     rising(
+        Kind::AuthServiceUnreachable,
         Warning,
         "magpie_auth_http_errors_total",
         "",
         "clients were refused because the HTTP authenticator did not respond: check it, and auth.http_url",
     ),
     rising(
+        Kind::AuditGap,
         Warning,
         "magpie_audit_lost_total",
         "",
         "lines are missing from the audit log: check its disk",
     ),
     rising(
+        Kind::HttpRefused,
         Warning,
         "magpie_http_refused_total",
         "",

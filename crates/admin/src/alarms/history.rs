@@ -2,7 +2,7 @@
 
 use magpie_cluster::Cluster;
 
-use super::{Alarm, Severity};
+use super::{Alarm, Kind, Severity};
 
 /// The share of the record of erasures at which the alarm begins.
 const RECORD_PERCENT_MAX: u64 = 80;
@@ -20,21 +20,19 @@ pub(crate) fn of_history(cluster: &Cluster) -> impl Iterator<Item = Alarm> {
         }
     };
     let conditions = [
-        (erasures.has_overdue(), overdue),
+        (erasures.has_overdue(), Kind::ErasureOverdue, overdue),
         (
             erasures.record_unsaved_percent() >= RECORD_PERCENT_MAX,
+            Kind::ErasureRecordNearlyFull,
             "The erasures since the last backup nearly fill their record, or exceed it. Beyond it, the next backup must be a full one, and a restore of an older \
              one brings deleted messages back: take a backup now, and take them more often or raise cluster.erasure_record_bytes",
         ),
         (
             cluster.history.is_awaited(),
+            Kind::HistoryAwaited,
             "History is still to be restored from a backup, and cannot be read or backed up: run magpie ctl restore-history SOURCE until it succeeds",
         ),
     ];
-    let raised = conditions.into_iter().filter(|(is_raised, _)| *is_raised);
-    raised.map(|(_, text)| Alarm {
-        severity: Severity::Warning,
-        node: None,
-        text: text.to_owned(),
-    })
+    let raised = conditions.into_iter().filter(|(is_raised, ..)| *is_raised);
+    raised.map(|(_, kind, text)| Alarm::about_cluster(kind, Severity::Warning, text))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use magpie_access::{API_KEYS_MAX, BANS_MAX, RULES_MAX, Snapshot, USERS_MAX};
 use magpie_cluster::GroupStatus;
 
-use super::{Alarm, Severity};
+use super::{Alarm, Kind, Severity};
 
 /// A limit raises an alarm when this part of a partition's share is used.
 const USED_MAX: f64 = 0.8;
@@ -19,10 +19,10 @@ pub(super) fn of_limits(groups: &[GroupStatus]) -> impl Iterator<Item = Alarm> {
     let full = led
         .flat_map(|it| &it.limits_used)
         .filter(|(_, used)| *used >= USED_MAX);
-    BTreeSet::from_iter(full.map(|(setting, _)| *setting)).into_iter().map(|setting| Alarm {
-        severity: Severity::Warning,
-        node: None,
-        text: format!("A partition has used 80 % or more of its share of cluster.{setting}, and refuses requests at 100 %: raise that limit with magpie ctl settings set"),
+    let settings = BTreeSet::from_iter(full.map(|(name, _)| format!("cluster.{name}")));
+    settings.into_iter().map(|setting| {
+        let text = format!("A partition has used 80 % or more of its share of {setting}, and refuses requests at 100 %: raise that limit with magpie ctl settings set");
+        Alarm::about_cluster(Kind::LimitNearlyReached, Severity::Warning, text).with_subject(&setting)
     })
 }
 
@@ -57,10 +57,10 @@ fn of_counts<const N: usize>(
     let full = counts
         .into_iter()
         .filter(|(_, count, max, _)| *count as f64 / *max as f64 >= USED_MAX);
-    full.map(|(what, _, max, remedy)| Alarm {
-        severity: Severity::Warning,
-        node: None,
-        text: format!("The cluster has 80 % or more of the {max} {what} that it allows: {remedy}"),
+    full.map(|(what, _, max, remedy)| {
+        let text =
+            format!("The cluster has 80 % or more of the {max} {what} that it allows: {remedy}");
+        Alarm::about_cluster(Kind::AccessLimitNearlyReached, Severity::Warning, text)
     })
 }
 

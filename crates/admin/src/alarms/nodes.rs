@@ -2,7 +2,7 @@
 
 use magpie_cluster::{SecretMatch, Status};
 
-use super::{Alarm, NAMED_MAX, Severity};
+use super::{Alarm, Kind, NAMED_MAX, Severity};
 
 /// The alarm for under-replicated partitions, if there are any.
 pub(super) fn of_replicas(partitions: &[u16]) -> Option<Alarm> {
@@ -11,14 +11,12 @@ pub(super) fn of_replicas(partitions: &[u16]) -> Option<Alarm> {
         [one] => format!("Partition {one} has"),
         several => format!("Partitions {} have", list(several)),
     };
-    Some(Alarm {
-        severity: Severity::Warning,
-        node: None,
-        text: format!(
-            "{subject} fewer replicas than the cluster's members allow, so the loss of a disk may lose messages: unless replicas are still being \
-             copied, start the nodes that are down, and check their free disk space"
-        ),
-    })
+    let text = format!(
+        "{subject} fewer replicas than the cluster's members allow, so the loss of a disk may lose messages: unless replicas are still being \
+         copied, start the nodes that are down, and check their free disk space"
+    );
+    let alarm = Alarm::about_cluster(Kind::UnderReplicated, Severity::Warning, text);
+    Some(alarm)
 }
 
 /// The reporting node's alarms about the members that it reaches only through another node.
@@ -28,23 +26,14 @@ pub(super) fn of_relays(status: &Status) -> impl Iterator<Item = Alarm> {
         let name = &member.name;
         let address = &member.cluster_addr;
         let relay = member.relay.as_ref()?;
-        Some(Alarm {
-            severity: Severity::Warning,
-            node: Some(status.node_name.clone()),
-            text: format!(
-                "reaches {name} only through {relay}: check the network and the firewall between it \
-                 and {address}, and do not stop {relay} meanwhile"
-            ),
-        })
+        let text = format!(
+            "reaches {name} only through {relay}: check the network and the firewall between it \
+             and {address}, and do not stop {relay} meanwhile"
+        );
+        let reporter = &status.node_name;
+        let alarm = Alarm::about_node(reporter, Kind::LinkRelayed, Severity::Warning, text);
+        Some(alarm.with_subject(name))
     })
-}
-
-/// The member at the other end of the link, if the text is that of an alarm of [`of_relays`].
-pub(super) fn relayed_member(text: &str) -> Option<&str> {
-    let (name, _) = text
-        .strip_prefix("reaches ")?
-        .split_once(" only through ")?;
-    Some(name)
 }
 
 /// The reporting node's alarms about the nodes whose cluster secret is not its own.
@@ -54,28 +43,28 @@ pub(super) fn of_secrets(status: &Status) -> impl Iterator<Item = Alarm> {
         let matching = members.filter(|it| it.cluster_secret == Some(wanted));
         matching.map(|it| it.name.clone()).collect()
     };
-    let alarm = |severity, what: &str, nodes: &[String], remedy: &str| {
-        (!nodes.is_empty()).then(|| Alarm {
-            severity,
-            node: Some(status.node_name.clone()),
-            text: format!("{what} {}: {remedy}", list(nodes)),
-        })
+    let alarm = |kind, severity, what: &str, nodes: &[String], remedy: &str| {
+        let text = format!("{what} {}: {remedy}", list(nodes));
+        (!nodes.is_empty()).then(|| Alarm::about_node(&status.node_name, kind, severity, text))
     };
     let refusals = &status.secret_refusals;
     let alarms = [
         alarm(
+            Kind::SecretRefused,
             Severity::Critical,
             "has no cluster secret in common with",
             &[members(SecretMatch::Refused), refusals.seeds.clone()].concat(),
             "these nodes refuse it. Give all nodes the same secret, and reload them",
         ),
         alarm(
+            Kind::SecretWrongCaller,
             Severity::Warning,
             "refuses calls with a wrong cluster secret from",
             &refusals.callers,
             "if that node should join, give it this cluster's secret; otherwise correct its seeds",
         ),
         alarm(
+            Kind::SecretsDiffer,
             Severity::Warning,
             "has another first cluster secret than",
             &members(SecretMatch::Different),

@@ -1,40 +1,56 @@
 //! Finds the shared resource that an alarm is about.
-//!
-//! It goes by the text, which is all that nodes of older releases send.
 
 use magpie_cluster::SharedResource::{self, Counted, QueuedBytes};
 use magpie_state::partition::SharedLimit;
 
-/// The limits, as alarms name them.
-const LIMITS: &[(&str, SharedResource)] = &[
-    ("a rule's budget", Counted(SharedLimit::HistoryBytes)),
-    ("keys_max", Counted(SharedLimit::Keys)),
-    ("sessions_max", Counted(SharedLimit::Sessions)),
-    ("memberships_max", Counted(SharedLimit::Memberships)),
-    ("retained_max", Counted(SharedLimit::Retained)),
-    ("retained_bytes_max", Counted(SharedLimit::RetainedBytes)),
-    ("delayed_max", Counted(SharedLimit::Scheduled)),
-    ("delayed_bytes_max", Counted(SharedLimit::ScheduledBytes)),
-    ("message_hold_bytes", QueuedBytes),
-];
+use super::{Alarm, Kind};
 
-pub(crate) fn resource_of(text: &str) -> Option<SharedResource> {
-    let found = LIMITS.iter().find(|(name, _)| {
-        text.contains(&format!(" {name} is reached"))
-            || text.contains(&format!("share of cluster.{name},"))
-    });
-    found.map(|(_, resource)| *resource)
+pub(crate) fn resource_of(alarm: &Alarm) -> Option<SharedResource> {
+    match alarm.kind {
+        Kind::MessagesLost => Some(QueuedBytes),
+        Kind::HistoryOverBudget => Some(Counted(SharedLimit::HistoryBytes)),
+        Kind::MessagesNotRetained => Some(Counted(SharedLimit::RetainedBytes)),
+        Kind::SessionsRefused => Some(Counted(SharedLimit::Sessions)),
+        Kind::LimitNearlyReached => limit_of(alarm.subject.as_deref()?).map(Counted),
+        _ => None,
+    }
+}
+
+fn limit_of(setting: &str) -> Option<SharedLimit> {
+    match setting {
+        "cluster.keys_max" => Some(SharedLimit::Keys),
+        "cluster.sessions_max" => Some(SharedLimit::Sessions),
+        "cluster.memberships_max" => Some(SharedLimit::Memberships),
+        "cluster.retained_max" => Some(SharedLimit::Retained),
+        "cluster.retained_bytes_max" => Some(SharedLimit::RetainedBytes),
+        "cluster.delayed_max" => Some(SharedLimit::Scheduled),
+        "cluster.delayed_bytes_max" => Some(SharedLimit::ScheduledBytes),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::resource_of;
+    use magpie_cluster::PartitionContents;
+
+    use super::*;
     use crate::alarms::RISING;
 
     #[test]
-    fn the_alarms_of_counters_are_recognized() {
-        let resources = RISING.iter().filter_map(|it| resource_of(it.text));
-        let names = Vec::from_iter(resources.map(super::SharedResource::name));
+    fn the_alarms_of_counters_name_their_resources() {
+        let alarms = RISING
+            .iter()
+            .map(|it| Alarm::about_cluster(it.kind.clone(), it.severity, ""));
+        let resources = alarms.filter_map(|it| resource_of(&it));
+        let names = Vec::from_iter(resources.map(SharedResource::name));
         assert_eq!(names, ["queued_bytes", "history_bytes", "sessions"]);
+    }
+
+    #[test]
+    fn every_limit_of_a_partition_has_a_resource() {
+        let contents = PartitionContents::of(&Default::default(), &Default::default(), 1);
+        for (name, _) in contents.limits_used {
+            assert!(limit_of(&format!("cluster.{name}")).is_some(), "{name}");
+        }
     }
 }

@@ -7,7 +7,7 @@ use magpie_cluster::{Cluster, SharedSettings};
 use serde_json::Value;
 
 use super::nodes::list;
-use super::{Alarm, Severity};
+use super::{Alarm, Kind, Severity};
 
 const VALUE_BYTES_MAX: usize = 200;
 
@@ -30,17 +30,17 @@ pub(crate) fn of_settings(nodes: &[(String, BTreeMap<String, String>)]) -> Vec<A
         values.iter_mut().for_each(|it| it.1.sort_unstable());
         values.sort_by_key(|it| Reverse(it.1.len()));
         let (usual, most) = &values[0];
-        alarms.extend(values[1..].iter().map(|(value, nodes)| Alarm {
-            severity: Severity::Critical,
-            node: None,
-            text: format!(
+        for (value, nodes) in &values[1..] {
+            let text = format!(
                 "The setting {key} is {} on {}, but {} on {}: give all nodes the same value, and restart those that change",
                 shortened(value),
                 list(nodes),
                 shortened(usual),
                 list(most)
-            ),
-        }));
+            );
+            let alarm = Alarm::about_cluster(Kind::SettingsDiffer, Severity::Critical, text);
+            alarms.push(alarm);
+        }
     }
     alarms
 }
@@ -81,11 +81,7 @@ pub(crate) fn of_files(
         let text = format!(
             "The setting {key} is {value} in the configuration of {nodes}, but all nodes use {effective}, {remedy}"
         );
-        Alarm {
-            severity,
-            node: None,
-            text,
-        }
+        Alarm::about_cluster(Kind::SettingNotInEffect, severity, text)
     };
     values.into_iter().map(alarm).collect()
 }

@@ -6,7 +6,7 @@ use magpie_cluster::{BlockingMessage, Cluster, SinkStatus, Status};
 use magpie_failpoint::wall_ms;
 use magpie_state::{Sink, SinkPause};
 
-use super::{Alarm, Severity};
+use super::{Alarm, Kind, Severity};
 
 /// After this time, the alarms that need the partitions' reports are left out.
 const REPORTS_WITHIN: Duration = Duration::from_millis(2200);
@@ -31,12 +31,9 @@ pub(crate) async fn of_sinks(cluster: &Cluster, status: &Status) -> Vec<Alarm> {
 
 fn of_sink(sink: &Sink, report: Option<&SinkStatus>) -> Vec<Alarm> {
     let (name, mut alarms) = (&sink.name, Vec::new());
-    let mut raise = |severity, text: String| {
-        alarms.push(Alarm {
-            severity,
-            node: None,
-            text: format!("Sink {name} {text}"),
-        });
+    let mut raise = |kind, severity, text: String| {
+        let text = format!("Sink {name} {text}");
+        alarms.push(Alarm::about_cluster(kind, severity, text));
     };
     let resume = format!("run magpie ctl sink resume {name}");
     if sink.is_suspended {
@@ -44,7 +41,7 @@ fn of_sink(sink: &Sink, report: Option<&SinkStatus>) -> Vec<Alarm> {
         let text = format!(
             "is suspended because its backlog exceeded the budget, and has missed {missed} messages: repair the receiver or raise the budget, then {resume}"
         );
-        raise(Severity::Critical, text);
+        raise(Kind::SinkSuspended, Severity::Critical, text);
     }
     let lag_ms = report.map_or(0, |it| it.lag_ms);
     let refusal = report
@@ -58,32 +55,40 @@ fn of_sink(sink: &Sink, report: Option<&SinkStatus>) -> Vec<Alarm> {
             id, topic, error, ..
         }) = blocking =>
         {
-            let (severity, state) = match refusal {
-                Some(_) => (Severity::Critical, "is refused by its receiver"),
-                None => (Severity::Warning, "is blocked"),
+            let (kind, severity, state) = match refusal {
+                Some(_) => (
+                    Kind::SinkRefused,
+                    Severity::Critical,
+                    "is refused by its receiver",
+                ),
+                None => (Kind::SinkBlocked, Severity::Warning, "is blocked"),
             };
             let text = format!(
                 "{state} at message {id} on topic {topic:?} ({error}): it keeps retrying, and continues when the cause is gone. If the receiver will never take that message, run magpie ctl sink skip {name} {id}"
             );
-            raise(severity, text);
+            raise(kind, severity, text);
         }
         None if let Some((_, why)) = refusal => raise(
+            Kind::SinkRefused,
             Severity::Critical,
             format!(
                 "is refused by its receiver ({why}): it keeps retrying, and continues when the cause is gone"
             ),
         ),
         Some(SinkPause::Failed(why)) => raise(
+            Kind::SinkPaused,
             Severity::Critical,
             format!("is paused ({why}): remove the cause, then {resume}"),
         ),
         Some(SinkPause::Restored) => raise(
+            Kind::SinkPaused,
             Severity::Warning,
             format!(
                 "is paused after a restore: if this cluster should write to its receiver, {resume}"
             ),
         ),
         Some(SinkPause::Operator) if lag_ms > LAG_MS_MAX => raise(
+            Kind::SinkPaused,
             Severity::Warning,
             format!(
                 "is paused and {} s behind: {resume} before its budget is used up",
@@ -91,6 +96,7 @@ fn of_sink(sink: &Sink, report: Option<&SinkStatus>) -> Vec<Alarm> {
             ),
         ),
         None if lag_ms > LAG_MS_MAX => raise(
+            Kind::SinkBehind,
             Severity::Warning,
             format!(
                 "is {} s behind: magpie ctl sink list shows the last error of its receiver",
@@ -107,6 +113,7 @@ mod tests {
     use magpie_state::{SinkDestination, SinkStart};
 
     use super::*;
+    use crate::alarms::received::tests::assert_recognized;
 
     fn texts(change: impl FnOnce(&mut SinkStatus)) -> Vec<String> {
         let mut status = SinkStatus {
@@ -139,6 +146,7 @@ mod tests {
         };
         change(&mut status);
         let alarms = of_sink(&status.sink, Some(&status));
+        alarms.iter().for_each(assert_recognized);
         alarms.into_iter().map(|it| it.text).collect()
     }
 

@@ -5,8 +5,7 @@
 use magpie_cluster::MemberStatus;
 use magpie_state::control::Slowness;
 
-use super::nodes::relayed_member;
-use super::{Alarm, BEHIND, NOT_READY, Severity, UNREACHABLE};
+use super::{Alarm, Kind, Severity};
 use crate::peer_query::Gathered;
 
 /// Returns the alarm for a member that is slow, and removes its symptoms from `gathered`.
@@ -27,9 +26,11 @@ pub(crate) fn of_slow_node(
         let is_reliable = !member.set_aside || *reporter != member.name;
         alarms.retain(|alarm| {
             if alarm.node.as_ref() == Some(&member.name) {
-                !is_symptom(&alarm.text)
+                !is_symptom(&alarm.kind)
             } else {
-                is_reliable && relayed_member(&alarm.text) != Some(&member.name)
+                let is_its_link =
+                    alarm.kind == Kind::LinkRelayed && alarm.subject.as_ref() == Some(&member.name);
+                is_reliable && !is_its_link
             }
         });
     }
@@ -41,16 +42,15 @@ pub(crate) fn of_slow_node(
             "may delay all clients, because it is not set aside, which needs three nodes in service and data format 7 (magpie ctl upgrade)",
         )
     };
-    Some(Alarm {
-        severity,
-        node: Some(member.name.clone()),
-        text: format!("{cause}, and {effect}: check {remedy}, and keep all other nodes in service"),
-    })
+    let text =
+        format!("{cause}, and {effect}: check {remedy}, and keep all other nodes in service");
+    let alarm = Alarm::about_node(&member.name, Kind::NodeSlow, severity, text);
+    Some(alarm)
 }
 
-fn is_symptom(text: &str) -> bool {
-    text.starts_with(NOT_READY)
-        || text == UNREACHABLE
-        || text.ends_with(BEHIND)
-        || relayed_member(text).is_some()
+const fn is_symptom(kind: &Kind) -> bool {
+    matches!(
+        kind,
+        Kind::NodeNotReady | Kind::NodeUnreachable | Kind::NodeBehind | Kind::LinkRelayed
+    )
 }

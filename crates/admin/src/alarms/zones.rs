@@ -2,21 +2,20 @@
 
 use magpie_cluster::{Status, ZoneStatus};
 
-use super::{Alarm, NAMED_MAX, Severity};
+use super::{Alarm, Kind, NAMED_MAX, Severity};
 
 /// An alarm for each zone whose loss would stop a group, and for each node that lacks a zone while others have one.
 pub(super) fn of_zones(status: &Status) -> Vec<Alarm> {
-    let warning = |node, text| Alarm {
-        severity: Severity::Warning,
-        node,
-        text,
-    };
     let risks = status.zones.iter().filter_map(risk);
-    let mut alarms: Vec<Alarm> = risks.map(|text| warning(None, text)).collect();
+    let mut alarms: Vec<Alarm> = risks
+        .map(|text| Alarm::about_cluster(Kind::ZoneCritical, Severity::Warning, text))
+        .collect();
     if !status.zones.is_empty() {
         let text = "has no zone, so its replicas may share a zone with others unnoticed: restart it with --zone";
         let unzoned = status.members.iter().filter(|member| member.zone.is_none());
-        alarms.extend(unzoned.map(|member| warning(Some(member.name.clone()), text.into())));
+        alarms.extend(unzoned.map(|member| {
+            Alarm::about_node(&member.name, Kind::ZoneMissing, Severity::Warning, text)
+        }));
     }
     alarms
 }

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::alarms::{Alarm, Severity};
 use crate::alarms::{
-    Counts, of_access_limits, of_api_key, of_files, of_history, of_node, of_settings, of_sinks,
-    of_slow_node, of_stalled_members,
+    Counts, Kind, of_access_limits, of_api_key, of_files, of_history, of_node, of_settings,
+    of_sinks, of_slow_node, of_stalled_members,
 };
 use crate::error::ApiError;
 use crate::peer_query::{self, MissingNode, PeerQuery};
@@ -69,11 +69,14 @@ impl PeerQuery for AlarmsQuery {
         );
         alarms.extend(of_access_limits(policy.tables()));
         alarms.extend(of_history(state.cluster()?));
-        alarms.extend(state.cluster()?.disk.disk_shortfall().map(|text| Alarm {
-            severity: Severity::Warning,
-            node: Some(status.node_name.clone()),
-            text,
-        }));
+        if let Some(text) = state.cluster()?.disk.disk_shortfall() {
+            alarms.push(Alarm::about_node(
+                &status.node_name,
+                Kind::LimitsExceedDisk,
+                Severity::Warning,
+                text,
+            ));
+        }
         if let Ok(node) = state.node() {
             alarms.extend(of_stalled_members(
                 &status.node_name,

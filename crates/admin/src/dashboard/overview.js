@@ -146,7 +146,7 @@ function lastBackup({ last_backup_ms: at }) {
 function folded(alarms) {
   const kinds = new Map();
   for (const it of alarms) {
-    const kind = it.node ? it : it.text.replace(/^Partition \d+/, '');
+    const kind = it.kind === 'partition_no_leader' ? it.kind : it;
     if (kinds.has(kind)) kinds.get(kind).more += 1;
     else kinds.set(kind, { ...it, more: 0 });
   }

@@ -99,8 +99,7 @@ fn a_deleted_directory_is_saved_and_an_older_log_is_only_restored() {
     node.thaw();
     node.prints("pub -q 1 -r -t a -m second");
     node.wait_for("the deleted files are saved");
-    let alarms = node.sh("magpie ctl alarms").1;
-    assert!(alarms.contains("found deleted or replaced"), "{alarms}");
+    assert!(node.has_alarm("files_deleted"));
     assert_eq!(sh(home, "rm data/log/*.log").0, 0);
     node.stop();
 

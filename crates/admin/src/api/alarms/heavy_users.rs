@@ -12,7 +12,7 @@ pub(super) async fn name_heavy_users(cluster: &Cluster, alarms: &mut [Alarm]) {
     let mut concerned = Vec::new();
     let mut resources = Vec::new();
     for alarm in alarms {
-        if let Some(resource) = resource_of(&alarm.text) {
+        if let Some(resource) = resource_of(alarm) {
             concerned.push(alarm);
             resources.push(resource);
         }

@@ -302,8 +302,6 @@ async fn without_history_or_force_the_deadline_holds_or_raises_an_alarm() {
     cluster.nodes[2].kill();
     let one = &cluster.nodes[0];
     change(one, "erasure topic chat/1");
-    until("the alarm", || {
-        get(one, "/alarms").to_string().contains("erase_within")
-    });
+    until("the alarm", || one.has_alarm("erasure_overdue"));
     assert_eq!(get(one, "/erasures")["overdue"], true);
 }

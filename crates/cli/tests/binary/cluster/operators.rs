@@ -263,9 +263,7 @@ async fn what_has_expired_makes_room_and_what_has_none_is_an_alarm() {
 
     retain("one too many", QoS::AtMostOnce, None).await.unwrap();
     within(PATIENCE, "the alarm", || {
-        let told = node.http.get("/alarms");
-        let alarms = column(&told, "alarms", "text");
-        alarms.iter().any(|it| it.contains("were not retained"))
+        node.has_alarm("messages_not_retained")
     });
 }
 

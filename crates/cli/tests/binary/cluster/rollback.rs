@@ -53,8 +53,7 @@ fn a_rolled_back_follower_raises_an_alarm_and_catches_up() {
     roll_back(b);
     b.start();
     wait_synced(b);
-    let alarms = b.http.get("/alarms").to_string();
-    assert!(alarms.contains("replicas were rolled back"), "{alarms}");
+    assert!(b.has_alarm("replica_rolled_back"));
     c.kill();
     publish(a, 10..20);
     assert_queued(b, 20);
