@@ -5,7 +5,7 @@ Whoever finds one that has to wait names it here, with a test that takes no othe
 
 from collections.abc import Callable
 
-from compare_steps import Conversation
+from protocol.compare.steps import Conversation
 
 # Takes one line of a difference, and the conversation.
 Test = Callable[[str, Conversation], bool]

@@ -2,7 +2,7 @@
 
 from random import Random
 
-from compare_steps import AT_ONCE, QUIET, SAME_SEGMENT, Conversation, Step, lasts, legal
+from protocol.compare.steps import AT_ONCE, QUIET, SAME_SEGMENT, Conversation, Step, lasts, legal
 
 TOPICS = ("t/1", "t/2", "t/2/x")
 FILTERS = ("t/1", "t/2", "t/+", "t/#", "t/2/+", "t/2/#")
@@ -14,9 +14,9 @@ SHARED_FILTERS = ("$share/g/s/1", "$share/g/s/+", "$share/h/s/#")
 MANNERS = {"quiet": (0.0, 0.0), "at-once": (0.8, 0.0), "segments": (0.7, 0.9), "mixed": (0.7, 0.5)}
 
 
-def make(seed: str, manner: str = "") -> Conversation:
+def make(seed: str) -> Conversation:
     random = Random(seed)
-    return _Maker(random, *MANNERS[manner or random.choice(list(MANNERS))]).make()
+    return _Maker(random, *MANNERS[random.choice(list(MANNERS))]).make()
 
 
 class _Maker:

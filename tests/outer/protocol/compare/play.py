@@ -7,11 +7,11 @@ from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-import compare_wire as wire
 import packets
-from compare_steps import AT_ONCE, CLOSING, QUIET, SAME_SEGMENT, Conversation, Step, lasts
 from kit.mqtt.asynchronous import Connection
 from kit.mqtt.decoding import Packet
+from protocol.compare import wire
+from protocol.compare.steps import AT_ONCE, CLOSING, QUIET, SAME_SEGMENT, Conversation, Step, lasts
 
 ROOT = "compare/"
 # Longer than any answer takes on a machine that is busy.

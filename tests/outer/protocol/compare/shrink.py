@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
-from compare_steps import AT_ONCE, QUIET, SAME_SEGMENT, Conversation, Step, legal, show
+from protocol.compare.steps import AT_ONCE, QUIET, SAME_SEGMENT, Conversation, Step, legal, show
 
 # How many are tried at the same time.
 WIDTH = 12

@@ -6,12 +6,12 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from compare_known import known
-from compare_play import Broker, Different, Period, Play
-from compare_shrink import shrink
-from compare_steps import Conversation, show
-from compare_view import differences
-from nodes import Cluster
+from kit.cluster import Cluster
+from protocol.compare.known import known
+from protocol.compare.play import Broker, Different, Period, Play
+from protocol.compare.shrink import shrink
+from protocol.compare.steps import Conversation, show
+from protocol.compare.view import differences
 
 # While a conversation is made shorter, nobody waits long for what does not come.
 SHORT_PATIENCE_S = 2.5

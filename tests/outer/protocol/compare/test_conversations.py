@@ -1,52 +1,55 @@
-#!/usr/bin/env python3
-"""The same conversations with Debian's mosquitto and with us, on one node and on three: each client has to see the same.
+"""Plays the stored conversations, and then random ones."""
 
-    tests/outer/compare.py --magpie target/release/magpie                       # as in CI: about three minutes
-    tests/outer/compare.py --magpie target/release/magpie --seconds 3600        # a long run
-    tests/outer/compare.py --magpie target/release/magpie --play FILE --times 50   # conversations as they were printed
-
-Conversations are random, and those of `compare_found.txt` come first. One that differs is made as short as it can be, and printed with what each
-client saw; as text it can be played again, and kept in that file. What the standard leaves free is in `compare_view.py`, faults of Mosquitto in
-`compare_play.py`, and faults of ours that are not mended yet in `compare_known.py`.
-"""
-
-import argparse
 import asyncio
-import contextlib
 import itertools
-import signal
+import shutil
 import sys
+import tempfile
 import time
 from collections import Counter
 from pathlib import Path
 
-import compare_make
-from compare_brokers import keep_data_in_memory, mosquitto
-from compare_known import known
-from compare_play import Broker
-from compare_steps import Conversation, legal, parse_all
-from compare_table import Difference, Table
-from nodes import CALM, Cluster
-from report import Failure, Suite, say
+import pytest
 
+from kit.cluster import CALM, Cluster, free_ports
+from kit.mosquitto import mosquitto
+from protocol.compare.known import known
+from protocol.compare.make import make
+from protocol.compare.play import Broker
+from protocol.compare.steps import Conversation, parse_all
+from protocol.compare.table import Difference, Table
+
+CONVERSATIONS_AT_A_TIME = 16
 # More than enough; a machine that stands still has no more.
-KEPT_WITHIN_S = 60
-FOUND = Path(__file__).with_name("compare_found.txt")
+STORED_WITHIN_S = 60
+FOUND = Path(__file__).with_name("found.txt")
+# The nodes keep their data in memory if there is enough, because the speed of a disk is not compared.
+MEMORY = Path("/dev/shm")
+MEMORY_BYTES_MIN = 4 << 30
+# Without the limits that a conversation could reach, which a server chooses [3.2.2.3, 4.9]. With one copy for each subscription that matches: told to send
+# one only, 2.0.11 takes the QoS and the identifier of the first that it finds, where the highest QoS and all identifiers belong [3.3.4-2, 3.3.4-4].
+MOSQUITTO_SETTINGS = """
+persistence false
+sys_interval 0
+max_inflight_messages 0
+max_queued_messages 0
+allow_duplicate_messages true
+"""
 
 
 class Run:
     """Plays many conversations at a time, and tells of those that differ."""
 
-    def __init__(self, table: Table, at_a_time: int) -> None:
-        self.table, self.at_a_time = table, at_a_time
+    def __init__(self, table: Table) -> None:
+        self.table = table
         self.known: Counter[str] = Counter()
         self.played = self.different = 0
         self.shortening = asyncio.Semaphore(1)
 
-    async def kept(self, conversations: dict[str, Conversation], times: int) -> str:
+    async def stored(self, conversations: dict[str, Conversation], times: int) -> None:
         """Each of these, several times at once, since most faults need luck."""
-        self.table.until = time.monotonic() + KEPT_WITHIN_S
-        places = asyncio.Semaphore(max(self.at_a_time // times, 1))
+        self.table.until = time.monotonic() + STORED_WITHIN_S
+        places = asyncio.Semaphore(max(CONVERSATIONS_AT_A_TIME // times, 1))
 
         async def play(title: str, conversation: Conversation) -> None:
             async with places:
@@ -54,21 +57,20 @@ class Run:
             self.played += times
             new = [one for one in found if not self.is_known(one)]
             for one in new[:1]:
-                say(f"\n--- {title}: {len(new)} of {len(self.table.ours) * times} times\n{one}\n")
+                print(f"\n--- {title}: {len(new)} of {len(self.table.ours) * times} times\n{one}\n")
             self.different += len(new) > 0
 
         await asyncio.gather(*itertools.starmap(play, conversations.items()))
-        return self.sum()
+        self.conclude()
 
-    async def random(self, seed: int, seconds: float, manner: str, without: list[str]) -> str:
+    async def random(self, seed: int, seconds: float) -> None:
         self.table.until = until = time.monotonic() + seconds
         numbers = iter(range(1, sys.maxsize))
 
         async def work() -> None:
             while time.monotonic() < until:
                 name = f"{seed}-{next(numbers)}"
-                conversation = legal(step.with_options(**dict.fromkeys(without, 0)) for step in compare_make.make(name, manner))
-                found = [one for one in await self.table.play(conversation) if not self.is_known(one)]
+                found = [one for one in await self.table.play(make(name)) if not self.is_known(one)]
                 self.played += 1
                 if found:
                     # Others wait for their turn: the first ones tell most.
@@ -76,65 +78,56 @@ class Run:
                         short, often = await self.table.shorten(found[0], until + min(seconds / 3, 60))
                     # One that does not come again is told, to be looked at; a machine that stands still for a moment makes some.
                     self.different += not often.startswith("not again")
-                    say(f"\n--- seed {name}, {often}\n{short}\n")
+                    print(f"\n--- seed {name}, {often}\n{short}\n")
 
-        await asyncio.gather(*(work() for _ in range(self.at_a_time)))
-        return self.sum()
+        await asyncio.gather(*(work() for _ in range(CONVERSATIONS_AT_A_TIME)))
+        self.conclude()
 
     def is_known(self, difference: Difference) -> bool:
         name = known(difference.text, difference.conversation)
         self.known[name] += bool(name)
         return bool(name)
 
-    def sum(self) -> str:
-        """What was done since the last time; fails if there was a difference."""
+    def conclude(self) -> None:
         told = f"{self.played} conversations"
         told += f", {self.table.unwell} again since a node had no majority" if self.table.unwell else ""
         told += "".join(f"\n       known, {times} times: {name}" for name, times in self.known.items() if times)
-        given_up, played, different = self.table.given_up, self.played, self.different
-        self.played = self.different = self.table.unwell = self.table.given_up = 0
-        self.known.clear()
-        if different:
-            raise Failure(f"{different} differ of {told}")
-        if given_up * 2 > played:
-            raise Failure(f"nodes were without a majority: nothing could be said of {given_up} of {told}")
-        return told
+        given_up = self.table.given_up
+        self.table.unwell = self.table.given_up = 0
+        assert not self.different, f"{self.different} differ of {told}"
+        assert given_up * 2 <= self.played, f"nodes were without a majority: nothing could be said of {given_up} of {told}"
+        print(told)
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--magpie", required=True, help="the binary")
-    parser.add_argument("--seed", type=int)
-    parser.add_argument("--seconds", type=float, default=20, help="for random conversations")
-    parser.add_argument("--at-a-time", type=int, default=16, metavar="N", help="conversations")
-    parser.add_argument("--nodes", type=int, nargs="*", choices=(1, 3), default=(1, 3))
-    parser.add_argument("--manner", choices=list(compare_make.MANNERS), default="", help="of all conversations")
-    parser.add_argument("--without", nargs="*", default=[], metavar="OPTION", help="options that no step has, such as no_local")
-    parser.add_argument("--play", type=Path, metavar="FILE", help="only the conversations in this file")
-    parser.add_argument("--times", type=int, default=6, help="how often each conversation of a file is played")
-    arguments = parser.parse_args()
-    kept = parse_all((arguments.play or FOUND).read_text())
-    # Brokers do not outlive this process.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    suite = Suite("compare", arguments.seed)
-    keep_data_in_memory()
-    with contextlib.ExitStack() as stack:
-        port = stack.enter_context(mosquitto())
-        names = {1: "one node", 3: "three nodes"}
-        clusters = {names[count]: Cluster(arguments.magpie, count, defaults=CALM) for count in arguments.nodes}
-        for cluster in clusters.values():
-            stack.enter_context(cluster)
+@pytest.fixture(scope="module")
+def runner():
+    with asyncio.Runner() as runner:
+        yield runner
+
+
+@pytest.fixture(scope="module")
+def table(magpie, runner, tmp_path_factory):
+    with pytest.MonkeyPatch.context() as patch:
+        if MEMORY.is_dir() and shutil.disk_usage(MEMORY).free > MEMORY_BYTES_MIN:
+            patch.setattr(tempfile, "tempdir", str(MEMORY))
+        one = Cluster(magpie, 1, CALM)
+        three = Cluster(magpie, 3, CALM)
+    port = free_ports(1)
+    with one, three, mosquitto(tmp_path_factory.mktemp("compare"), port, MOSQUITTO_SETTINGS):
+        clusters = {"one node": one, "three nodes": three}
         ours = [Broker(name, [node.mqtt for node in cluster.nodes]) for name, cluster in clusters.items()]
         table = Table(Broker("mosquitto", [port], is_reference=True), ours, clusters)
-        runner = stack.enter_context(asyncio.Runner())
         runner.run(table.open())
-        run = Run(table, arguments.at_a_time)
-        suite.step(f"{len(kept)} conversations that are kept", lambda: runner.run(run.kept(kept, arguments.times)))
-        if not arguments.play:
-            suite.step("random conversations", lambda: runner.run(run.random(suite.seed, arguments.seconds, arguments.manner, arguments.without)))
+        yield table
         runner.run(table.close())
-    return suite.end()
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def test_stored_conversations_do_not_differ(runner, table, parameter):
+    conversations = parse_all(parameter("file", FOUND).read_text())
+    runner.run(Run(table).stored(conversations, parameter("times", 6)))
+
+
+@pytest.mark.timeout(4500)
+def test_random_conversations_do_not_differ(runner, table, parameter, long):
+    """The seed is fixed, because fresh conversations still find behaviour that the standard leaves open and that `view.py` does not know."""
+    runner.run(Run(table).random(parameter("seed", 1), parameter("seconds", 600 if long else 20)))

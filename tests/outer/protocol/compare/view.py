@@ -8,8 +8,8 @@ from collections import Counter, defaultdict
 from collections.abc import Callable
 from typing import NamedTuple
 
-from compare_play import Period, Seen
-from compare_steps import CLOSING, QUIET, Conversation, Step, is_shared, matches
+from protocol.compare.play import Period, Seen
+from protocol.compare.steps import CLOSING, QUIET, Conversation, Step, is_shared, matches
 
 # The text of an empty payload, and the QoS of messages with the same text and another one each.
 EMPTY = ""

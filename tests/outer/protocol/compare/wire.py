@@ -4,8 +4,8 @@ import struct
 from dataclasses import dataclass
 
 import packets
-from compare_steps import Step
 from kit.mqtt.decoding import EXPIRY, PACKET_SIZE, RECEIVE_MAXIMUM, SESSION_EXPIRY, SUBSCRIPTION_ID, TOPIC_ALIAS, TOPIC_ALIAS_MAXIMUM, Packet
+from protocol.compare.steps import Step
 
 # Properties of a PUBLISH that a broker passes on as they are [3.3.2.3], as any one client may set them.
 PASSED_ON = (

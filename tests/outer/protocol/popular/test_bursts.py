@@ -4,12 +4,15 @@ from collections.abc import Sequence
 from contextlib import closing
 
 import paho.mqtt.client as paho
-from link import Link
-from marker import END, before_end
-from programs import mqttjs
+import pytest
 
 from clients import ANSWER_S, Paho
-from report import check, wait_until
+from protocol.popular.link import Link
+from protocol.popular.marker import END, before_end
+from protocol.popular.programs import mqttjs
+from report import wait_until
+
+pytestmark = pytest.mark.default
 
 # About twice the default Receive Maximum.
 COUNT = 500
@@ -20,18 +23,18 @@ def check_received(subscriber: Paho, port: int, topic: str, disconnects: Sequenc
         publisher.publish(topic, END, 1)
     numbers = [int(message.payload) for message in before_end(subscriber)]
     found = f"{len(set(numbers))} of {COUNT} messages and {len(numbers) - len(set(numbers))} duplicates arrived"
-    check(not disconnects, f"the publisher was disconnected: {disconnects}; {found}")
-    check(numbers == list(range(COUNT)), f"not each once and in order: {found}")
+    assert not disconnects, f"the publisher was disconnected: {disconnects}; {found}"
+    assert numbers == list(range(COUNT)), f"not each once and in order: {found}"
 
 
-def mqttjs_loop(ports: Sequence[int]) -> None:
+def test_mqttjs_publishes_in_a_loop(ports: Sequence[int]) -> None:
     with closing(Paho(ports[1], 5)) as subscriber, closing(Link(ports[0], burst=COUNT)) as link:
         subscriber.subscribe(("burst/js", 1))
         disconnects = mqttjs("burst", port=link.port, topic="burst/js", count=COUNT)
         check_received(subscriber, ports[0], "burst/js", disconnects)
 
 
-def paho_after_outage(ports: Sequence[int]) -> None:
+def test_paho_sends_its_queue_after_an_outage(ports: Sequence[int]) -> None:
     """paho queues messages while it is offline, and sends them all at once after CONNACK."""
     disconnects: list[str] = []
     acknowledged: set[int] = set()
@@ -55,9 +58,3 @@ def paho_after_outage(ports: Sequence[int]) -> None:
         finally:
             client.disconnect()
             client.loop_stop()
-
-
-PORTABLE = {
-    "burst: MQTT.js publishes in a loop": mqttjs_loop,
-    "burst: paho sends its queue after an outage": paho_after_outage,
-}

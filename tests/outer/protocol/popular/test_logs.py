@@ -3,19 +3,19 @@
 import re
 from contextlib import closing
 
+import pytest
+
 from clients import ANSWER_S, Paho
-from nodes import Cluster, Node
-from report import check, wait_until
+from kit.cluster import Cluster
+from report import wait_until
+
+pytestmark = pytest.mark.default
 
 ATTEMPTS = 10
 TOO_LARGE = re.compile(r"0x95|too ?large|max_packet_size", re.IGNORECASE)
 
 
-def lines_with(node: Node, *texts: str) -> list[str]:
-    return [line for line in node.log.read_text().splitlines() if all(text in line for text in texts)]
-
-
-def oversized_message(cluster: Cluster) -> str:
+def test_a_disconnect_for_an_oversized_message_is_logged(cluster: Cluster) -> None:
     """paho ignores the broker's Maximum Packet Size, and sends the message again after each reconnect."""
     node = cluster.nodes[1]
     for _ in range(ATTEMPTS):
@@ -24,11 +24,8 @@ def oversized_message(cluster: Cluster) -> str:
             camera.wait_end()
 
     def lines() -> list[str]:
-        return [line for line in lines_with(node, "camera-7", "127.0.0.1") if TOO_LARGE.search(line)]
+        return [line for line in node.log.read_text().splitlines() if "camera-7" in line and "127.0.0.1" in line and TOO_LARGE.search(line)]
 
     wait_until("a log line with the client id, its address and the reason", ANSWER_S, lines)
-    check(len(lines()) < ATTEMPTS, f"each of the {ATTEMPTS} attempts is logged")
-    return lines()[0]
-
-
-MAGPIE_ONLY = {"log: paho is disconnected for an oversized message": oversized_message}
+    assert len(lines()) < ATTEMPTS, f"each of the {ATTEMPTS} attempts is logged"
+    print(lines()[0])

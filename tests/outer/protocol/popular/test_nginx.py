@@ -8,24 +8,25 @@ import functools
 import http.client
 import http.server
 import json
-import re
 import ssl
-import subprocess
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 import paho.mqtt.client as paho
-from logs import lines_with
-from programs import Program
+import pytest
 
 from clients import ANSWER_S
-from doors import Door, make_certificate
-from nodes import CALM, Cluster, free_ports, is_free
-from report import check, wait_until
+from doors import Door
+from kit import manual
+from kit.cluster import CALM, Cluster, free_ports
+from kit.programs import running
+from nodes import is_free
+from report import wait_until
 
-GUIDE = Path(__file__).resolve().parents[3] / "docs/guides/load-balancer.md"
+pytestmark = pytest.mark.default
+
 RATE_PER_ADDRESS = 5
 # Far more than the three nodes together admit from one address.
 BURST = 100
@@ -65,10 +66,9 @@ class Authenticator(http.server.BaseHTTPRequestHandler):
 class Site:
     """Three nodes behind nginx."""
 
-    magpie: Path
     cluster: Cluster
     port: int
-    node_ports: list[int]
+    node_ports: list[Door]
 
     @contextlib.contextmanager
     def client(self, name: str, source: str, headers: Mapping[str, str] | None = None, direct: bool = False,
@@ -105,16 +105,10 @@ class Site:
                 connection.request("GET", path, headers={**UPGRADE, **(headers or {})})
             return [connection.getresponse().status for connection in connections]
 
-    def ctl(self, *arguments: str) -> str:
-        command = [self.magpie, "ctl", "--http", f"127.0.0.1:{self.cluster.nodes[0].http}", "--token-file", self.cluster.home / "token", *arguments]
-        ended = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=3 * ANSWER_S, check=False)
-        check(ended.returncode == 0, f"ctl {arguments}: {ended.stderr}")
-        return ended.stdout
-
     def logged(self, *texts: str) -> list[str]:
         """Waits for log lines, of any node, that contain all the texts."""
         def lines() -> list[str]:
-            return [line for node in self.cluster.nodes for line in lines_with(node, *texts)]
+            return [line for node in self.cluster.nodes for line in node.log.read_text().splitlines() if all(text in line for text in texts)]
 
         wait_until(f"a log line with {texts}", ANSWER_S, lines)
         return lines()
@@ -122,42 +116,42 @@ class Site:
 
 def snippet(language: str, replacements: Mapping[str, object]) -> str:
     """The guide's code block in this language, with the test's addresses and paths."""
-    (text,) = re.findall(rf"^```{language}\n(.*?)^```", GUIDE.read_text(), re.DOTALL | re.MULTILINE)
+    (text,) = manual.blocks("guides/load-balancer.md", language)
     for old, new in replacements.items():
-        check(old in text, f"the guide's {language} block does not contain {old}")
+        assert old in text, f"the guide's {language} block does not contain {old}"
         text = text.replace(old, str(new))
     return text
 
 
-@contextlib.contextmanager
+@pytest.fixture(scope="module")
 def site(magpie: Path) -> Iterator[Site]:
-    cluster, port = Cluster(magpie, defaults=CALM), free_ports(4)
-    home, node_ports = cluster.home, [port + 1, port + 2, port + 3]
-    make_certificate(home)
+    cluster = Cluster(magpie, defaults=CALM)
+    home = cluster.home
+    node_ports = cluster.listen("ws")
+    port = free_ports(1)
     authenticator = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Authenticator)
     threading.Thread(target=authenticator.serve_forever, daemon=True).start()
+    cluster.configure({"auth.http_url": f"http://127.0.0.1:{authenticator.server_port}/"})
     (home / "magpie.toml").write_text(snippet("toml", {"10.0.0.5": "127.0.0.1"}))
     replacements = {"listen 443": f"listen 127.0.0.1:{port}", "/etc/nginx/tls": home}
     for node, node_port in zip(cluster.nodes, node_ports, strict=True):
-        node.arguments += ["--config", str(home / "magpie.toml"), "--ws-listen", f"127.0.0.1:{node_port}",
-                           "--max-connect-rate-per-address", str(RATE_PER_ADDRESS)]
-        node.environment = {"MAGPIE_AUTH__HTTP_URL": f"http://127.0.0.1:{authenticator.server_port}/"}
+        node.arguments += ["--config", str(home / "magpie.toml"), "--max-connect-rate-per-address", str(RATE_PER_ADDRESS)]
         replacements[f"{node.name}:8083"] = f"127.0.0.1:{node_port}"
     (home / "mqtt.conf").write_text(snippet("nginx", replacements))
     (home / "nginx.conf").write_text(MAIN)
-    command = ["/usr/sbin/nginx", "-e", "stderr", "-p", str(home), "-c", "nginx.conf"]
-    with authenticator, cluster, contextlib.closing(Program(command, home / "nginx.log")) as nginx:
+    command = ["/usr/sbin/nginx", "-e", "stderr", "-p", home, "-c", "nginx.conf"]
+    with authenticator, cluster, running(command, home / "nginx.log") as nginx:
         nginx.wait_until("nginx listens", lambda: not is_free(port))
-        yield Site(magpie, cluster, port, node_ports)
+        yield Site(cluster, port, node_ports)
 
 
-def addresses(site: Site) -> None:
+def test_clients_have_their_own_addresses_and_cannot_forge_them(site: Site) -> None:
     forged = {"X-Forwarded-For": "192.0.2.1, 127.0.0.1"}
     with (site.client("a", "127.0.1.1") as subscriber, site.client("b", "127.0.1.2") as publisher, site.client("forger", "127.0.1.3", forged),
           site.client("direct", "127.0.1.4", forged, direct=True)):
-        clients = json.loads(site.ctl("--json", "clients", "--all-nodes"))["clients"]
+        clients = site.cluster.nodes[0].ctl_json("clients", "--all-nodes")["clients"]
         found = {client["id"]: client["remote"].rsplit(":", 1)[0] for client in clients}
-        check(found == {"a": "127.0.1.1", "b": "127.0.1.2", "forger": "127.0.1.3", "direct": "127.0.1.4"}, f"ctl clients shows {found}")
+        assert found == {"a": "127.0.1.1", "b": "127.0.1.2", "forger": "127.0.1.3", "direct": "127.0.1.4"}, f"ctl clients shows {found}"
         payloads = []
         subscriber.on_message = lambda _client, _data, message: payloads.append(message.payload)
         subscriber.subscribe("proxied", 1)
@@ -165,50 +159,41 @@ def addresses(site: Site) -> None:
         wait_until("a message passes through nginx", ANSWER_S, lambda: b"hello" in payloads)
 
 
-def ban(site: Site) -> None:
+def test_a_ban_hits_one_client(site: Site) -> None:
     with site.client("banned", "127.0.2.1") as banned, site.client("neighbour", "127.0.2.2") as neighbour:
-        check(banned.is_connected(), "the client is refused before the ban")
-        site.ctl("ban", "add", "address:127.0.2.1")
+        assert banned.is_connected(), "the client is refused before the ban"
+        site.cluster.nodes[0].ctl("ban", "add", "address:127.0.2.1")
         wait_until("the ban disconnects the client", ANSWER_S, lambda: banned.socket() is None)
         wait_until("the client cannot return", ANSWER_S, lambda: site.statuses(["127.0.2.1"], {"X-Forwarded-For": "127.0.2.2"}) == [403])
-        check(neighbour.socket() is not None, "the ban disconnected another client")
-        check(site.statuses(["127.0.2.3"]) == [101], "another client is refused")
+        assert neighbour.socket() is not None, "the ban disconnected another client"
+        assert site.statuses(["127.0.2.3"]) == [101], "another client is refused"
 
 
-def connection_rate(site: Site) -> None:
+def test_the_rate_limit_hits_one_client(site: Site) -> None:
     statuses = set(site.statuses(["127.0.3.1"] * BURST))
-    check(statuses == {101, 429}, f"one address gets {statuses}")
+    assert statuses == {101, 429}, f"one address gets {statuses}"
     statuses = set(site.statuses([f"127.0.4.{host + 1}" for host in range(BURST)]))
-    check(statuses == {101}, f"other addresses get {statuses}")
+    assert statuses == {101}, f"other addresses get {statuses}"
     failures = [line for line in (site.cluster.home / "nginx.log").read_text().splitlines() if "upstream" in line]
-    check(not failures, f"nginx takes a refusal for a failed node: {failures[:1]}")
+    assert not failures, f"nginx takes a refusal for a failed node: {failures[:1]}"
 
 
-def authenticator_and_audit_log(site: Site) -> None:
+def test_the_http_authenticator_and_the_audit_log_see_the_address(site: Site) -> None:
     with site.client("known", "127.0.5.1", user="127.0.5.1") as known, site.client("unknown", "127.0.5.2", user="127.0.0.1") as unknown:
-        check(known.is_connected() and not unknown.is_connected(), "the authenticator does not see the client's address")
+        assert known.is_connected() and not unknown.is_connected(), "the authenticator does not see the client's address"
     site.logged("audit", '"unknown"', "remote=127.0.5.2:")
 
 
-def refusals(site: Site) -> None:
+def test_a_refused_origin_subprotocol_path_or_frame_is_logged(site: Site) -> None:
     statuses = site.statuses(["127.0.6.1"] * RATE_PER_ADDRESS, {"Origin": "https://other.example\u202e".encode().decode("latin-1")})
-    check(set(statuses) == {403}, f"another origin gets {statuses}")
+    assert set(statuses) == {403}, f"another origin gets {statuses}"
     lines = site.logged("remote=127.0.6.1:", "websocket.origins", r'"https://other.example\u{202e}"')
-    check(len(lines) < len(statuses), "each refusal is logged")
-    check(site.statuses(["127.0.6.2"], {"Sec-WebSocket-Protocol": "chat"}) == [400], "another subprotocol is not refused")
+    assert len(lines) < len(statuses), "each refusal is logged"
+    assert site.statuses(["127.0.6.2"], {"Sec-WebSocket-Protocol": "chat"}) == [400], "another subprotocol is not refused"
     site.logged("remote=127.0.6.2:", "subprotocol")
-    check(site.statuses(["127.0.6.3"], path="/ws?token=secret", direct=True) == [404], "another path is not refused")
+    assert site.statuses(["127.0.6.3"], path="/ws?token=secret", direct=True) == [404], "another path is not refused"
     lines = site.logged("remote=127.0.6.3:", "websocket.path", '"/ws"')
-    check("secret" not in lines[0], "the query is logged")
-    with contextlib.closing(Door(site.node_ports[0], "ws").open()) as websocket:
+    assert "secret" not in lines[0], "the query is logged"
+    with contextlib.closing(site.node_ports[0].open()) as websocket:
         websocket.sendall(b"CONNECT", opcode=1)
         site.logged("remote=127.0.0.1:", "binary frames")
-
-
-CASES = {
-    "nginx: clients have their own addresses, and cannot forge them": addresses,
-    "nginx: a ban hits one client": ban,
-    "nginx: the rate limit hits one client": connection_rate,
-    "nginx: the HTTP authenticator and the audit log see the client's address": authenticator_and_audit_log,
-    "nginx: a refused origin, subprotocol, path or frame is logged": refusals,
-}

@@ -3,12 +3,14 @@
 from collections.abc import Sequence
 from contextlib import closing
 
-from link import Link
-from marker import END, before_end
+import pytest
 
 from clients import ANSWER_S, Paho
-from nodes import Cluster
-from report import check, wait_until
+from protocol.popular.link import Link
+from protocol.popular.marker import END, before_end
+from report import wait_until
+
+pytestmark = pytest.mark.default
 
 QUEUED = 300
 PAYLOAD_BYTES = 2000
@@ -29,8 +31,12 @@ def messages_ahead(phone: Paho, witness: Paho, name: str) -> int:
     return len(phone.all) - start
 
 
-def returning_phone(ports: Sequence[int], after: int = 1) -> str:
-    """An MQTT 3.1.1 client resumes its session, and subscribes and publishes when it has received `after` messages."""
+@pytest.mark.parametrize("after", [1, 40], ids=["after_connack", "later"])
+def test_suback_and_puback_overtake_the_backlog(ports: Sequence[int], after: int) -> None:
+    """An MQTT 3.1.1 client resumes its session, and subscribes and publishes when it has received `after` messages.
+
+    The amount that is written ahead must not grow as the client acknowledges messages. In Mosquitto 2.0.11 it does.
+    """
     name = f"phone-{after}"
     with closing(Paho(ports[0], 4, name, clean=False)) as phone:
         phone.subscribe((f"{name}/inbox", 1))
@@ -42,17 +48,8 @@ def returning_phone(ports: Sequence[int], after: int = 1) -> str:
         with closing(Link(ports[2], BYTES_PER_S)) as link, closing(Paho(link.port, 4, name, clean=False)) as phone:
             wait_until("the backlog begins to arrive", 3 * ANSWER_S, lambda: len(phone.all) >= after)
             ahead = messages_ahead(phone, witness, name)
-            check(ahead <= AHEAD_MAX, f"SUBACK and PUBACK wait behind more than {AHEAD_MAX} messages")
+            assert ahead <= AHEAD_MAX, f"SUBACK and PUBACK wait behind more than {AHEAD_MAX} messages"
             link.bytes_per_s = None
             received = [message.payload for message in before_end(phone)]
-            check(received == payloads, f"{len(received)} messages instead of {QUEUED}, or not in order")
-    return f"behind {ahead} messages"
-
-
-def later_in_the_backlog(cluster: Cluster) -> str:
-    """What is written ahead must not grow as the client acknowledges messages. In Mosquitto 2.0.11 it does."""
-    return returning_phone([node.mqtt for node in cluster.nodes], after=40)
-
-
-PORTABLE = {"slow link: SUBACK and PUBACK overtake the backlog after CONNACK": returning_phone}
-MAGPIE_ONLY = {"slow link: SUBACK and PUBACK overtake the backlog later too": later_in_the_backlog}
+            assert received == payloads, f"{len(received)} messages instead of {QUEUED}, or not in order"
+    print(f"behind {ahead} messages")
