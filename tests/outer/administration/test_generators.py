@@ -1,19 +1,15 @@
-#!/usr/bin/env python3
-"""Clients that openapi-typescript and openapi-python-client generate from the served document pass their type checkers, and work.
+"""Clients that openapi-typescript and openapi-python-client generate from the served document pass their type checkers, and work. It needs Node."""
 
-    tests/outer/generators.py --magpie target/debug/magpie
-"""
-
-import argparse
 import os
 import re
-import subprocess
 import sys
-import tempfile
 from pathlib import Path
 
-from nodes import CALM, Dev, http
-from report import Suite, check
+import pytest
+
+from kit import programs
+from kit.api import Api
+from nodes import CALM, Dev
 
 TYPESCRIPT = """
 import createClient from 'openapi-fetch';
@@ -42,49 +38,47 @@ print(int(added.status_code), int(published.status_code), type(published.parsed)
 """
 
 
+@pytest.fixture(scope="module")
+def api(magpie):
+    with Dev(magpie, CALM) as dev:
+        yield Api("127.0.0.1", dev.http[0])
+
+
+@pytest.fixture
+def url(api):
+    return f"http://{api.host}:{api.port}/api/v1"
+
+
+@pytest.fixture
+def home(api, tmp_path):
+    (tmp_path / "node_modules").symlink_to(os.environ["NODE_PATH"])
+    (tmp_path / "openapi.json").write_bytes(api.attempt("GET", "/openapi.json").body)
+    return tmp_path
+
+
 def run(home, *command):
-    environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{home / 'node_modules/.bin'}:{os.environ['PATH']}"}
-    done = subprocess.run(command, cwd=home, env=environment, capture_output=True, text=True, timeout=200, check=False)
-    check(done.returncode == 0, f"{command[0]}: {done.stdout[-3000:]}{done.stderr[-3000:]}")
+    path = f"{Path(sys.executable).parent}:{home / 'node_modules/.bin'}:{os.environ['PATH']}"
+    done = programs.run(command, 200, cwd=home, variables={"PATH": path})
     return done.stdout + done.stderr
 
 
-def typescript(home, url):
+def test_the_client_of_openapi_typescript_is_typed_and_works(home, url):
     run(home, "openapi-typescript", "openapi.json", "--output", "api.d.ts")
     (home / "backend.mts").write_text(TYPESCRIPT.replace("URL", url))
     run(home, "tsc", "--strict", "--module", "nodenext", "--target", "es2022", "--typeRoots", "none", "backend.mts")
     output = run(home, "node", "backend.mjs")
-    check(output == "200,200,200 hello\n", output)
+    assert output == "200,200,200 hello\n"
 
 
-def python(home, url):
+def test_the_client_of_openapi_python_client_is_typed_and_works(home, url):
     output = run(home, "openapi-python-client", "generate", "--path", "openapi.json", "--meta", "none", "--output-path", "client")
     # The generator supports no stream of JSON lines.
-    check(re.findall(r"(?:WARNING|ERROR) parsing (\w+ \S+)", output) == ["GET /trace"] and output.count("WARNING") == 1, output)
+    assert re.findall(r"(?:WARNING|ERROR) parsing (\w+ \S+)", output) == ["GET /trace"] and output.count("WARNING") == 1, output
     enums = [path.stem for path in (home / "client/models").glob("new_membership_history*")]
-    check(len(enums) == 1, f"a nullable enum has the types {enums}")
+    assert len(enums) == 1, f"a nullable enum has the types {enums}"
     repeated = [path.stem for path in (home / "client/models").iterdir() if re.search(r"type_\d+_type_\d+", path.stem)]
-    check(not repeated, f"types are repeated: {repeated}")
+    assert not repeated, f"types are repeated: {repeated}"
     (home / "backend.py").write_text(PYTHON.replace("URL", url))
     run(home, "mypy", "--strict", "--follow-imports", "silent", "backend.py")
     output = run(home, "python", "backend.py")
-    check(output == "200 200 Published\n", output)
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--magpie", required=True, help="the binary")
-    parser.add_argument("--seed", type=int)
-    arguments = parser.parse_args()
-    suite = Suite("generators", arguments.seed)
-    with Dev(arguments.magpie, CALM) as dev, tempfile.TemporaryDirectory(prefix="magpie-outer-") as directory:
-        home, url = Path(directory), f"http://127.0.0.1:{dev.http[0]}/api/v1"
-        (home / "node_modules").symlink_to(os.environ["NODE_PATH"])
-        (home / "openapi.json").write_text(http(dev.http[0], "/api/v1/openapi.json", seconds=30)[1])
-        suite.step("openapi-typescript", typescript, home, url)
-        suite.step("openapi-python-client", python, home, url)
-    return suite.end()
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    assert output == "200 200 Published\n"

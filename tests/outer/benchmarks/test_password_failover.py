@@ -1,26 +1,21 @@
-"""Measures how long clients with passwords need to return after their node was killed. It is not part of any run, and needs a release build.
+"""Measures how long clients with passwords need to return after their node was killed.
 
-    python -B tests/outer/guards/password_failover.py --magpie target/release/magpie --users 3000 --connections 60000
+    pytest tests/outer/benchmarks -k password_failover --magpie=target/release/magpie --set users=3000 --set connections=60000
 
 All clients have persistent sessions and start on one of three nodes, which use TLS between them.
 """
 
-import argparse
 import asyncio
-import re
 import resource
 import socket
-import subprocess
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+import pytest
 
 import packets
-from nodes import Cluster, Node, http
-from report import check
+from kit.cluster import Cluster, Node
+from kit.programs import run
 
 CONCURRENT_CLIENTS = 500
 RETRY_AFTER_S = 0.2
@@ -32,19 +27,14 @@ def require_tls(cluster: Cluster) -> None:
     make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1"
     leaf = "-CA ca.pem -CAkey ca.key -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
     for command in (f"{make} -subj /CN=ca -keyout ca.key -out ca.pem", f"{make} -subj /CN=node -keyout node.key -out node.pem {leaf}"):
-        subprocess.run(command.split(), cwd=cluster.home, check=True, capture_output=True)
+        run(command.split(), cwd=cluster.home)
     for node in cluster.nodes:
         node.arguments += [f"--cluster-tls-{flag}={cluster.home / name}" for flag, name in (("cert", "node.pem"), ("key", "node.key"), ("ca", "ca.pem"))]
 
 
-def add_users(magpie: str, cluster: Cluster, count: int) -> None:
-    ctl = [magpie, "ctl", "--http", f"127.0.0.1:{cluster.nodes[0].http}", "--token-file", str(cluster.home / "token")]
-
-    def add(user: int) -> None:
-        subprocess.run([*ctl, "user", "add", f"user-{user}"], input=f"secret-{user}".encode(), check=True, capture_output=True)
-
+def add_users(node: Node, count: int) -> None:
     with ThreadPoolExecutor(4) as pool:
-        list(pool.map(add, range(count)))
+        list(pool.map(lambda user: node.ctl("user", "add", f"user-{user}", stdin=f"secret-{user}"), range(count)))
 
 
 async def connect_all(ports: list[int], users: int, connections: int, is_session_present: bool) -> list[socket.socket]:
@@ -67,7 +57,7 @@ async def connect_all(ports: list[int], users: int, connections: int, is_session
         if answer[3:] in (b"", b"\3"):
             client.close()
             return False
-        check(answer[3] == 0 and answer[2] >= is_session_present, f"device-{number} got {answer.hex()}")
+        assert answer[3] == 0 and answer[2] >= is_session_present, f"device-{number} got {answer.hex()}"
         sockets.append(client)
         return True
 
@@ -81,38 +71,30 @@ async def connect_all(ports: list[int], users: int, connections: int, is_session
 
 
 def hashed(node: Node) -> int:
-    found = re.search(r'^magpie_auth_password_checks_total\{by="hash"\} (\d+)', http(node.http, "/metrics", token=node.token)[1], re.MULTILINE)
-    check(found, f"{node.name} does not count its password checks")
-    return int(found[1])
+    return int(node.api.metrics()['magpie_auth_password_checks_total{by="hash"}'])
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--magpie", required=True, help="the binary")
-    parser.add_argument("--users", type=int, default=3000)
-    parser.add_argument("--connections", type=int, default=60_000)
-    options = parser.parse_args()
+@pytest.mark.timeout(0)
+def test_password_failover(magpie, parameter) -> None:
+    users = parameter("users", 3000)
+    connections = parameter("connections", 60_000)
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    check(files_max > options.connections + 1000, f"a process may open only {files_max} files: raise `ulimit -Hn`, or lower --connections")
+    assert files_max > connections + 1000, f"a process may open only {files_max} files: raise `ulimit -Hn`, or lower `connections`"
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    cluster = Cluster(options.magpie)
+    cluster = Cluster(magpie)
     require_tls(cluster)
     with cluster:
         lost, *survivors = cluster.nodes
-        add_users(options.magpie, cluster, options.users)
+        add_users(lost, users)
         started = time.monotonic()
-        clients = asyncio.run(connect_all([lost.mqtt], options.users, options.connections, False))
+        clients = asyncio.run(connect_all([lost.mqtt], users, connections, False))
         print(f"first logins: {time.monotonic() - started:.1f} s, {hashed(lost)} passwords hashed")
         time.sleep(5)
         started = time.monotonic()
         lost.kill()
         for client in clients:
             client.close()
-        clients = asyncio.run(connect_all([node.mqtt for node in survivors], options.users, options.connections, True))
+        clients = asyncio.run(connect_all([node.mqtt for node in survivors], users, connections, True))
         elapsed, slow_checks = time.monotonic() - started, sum(map(hashed, survivors))
         print(f"after the kill: {len(clients)} clients are back in {elapsed:.1f} s, {slow_checks} passwords hashed")
-        check(slow_checks == 0, "the survivors hashed passwords")
-
-
-if __name__ == "__main__":
-    main()
+        assert slow_checks == 0, "the survivors hashed passwords"

@@ -1,12 +1,14 @@
 """The dashboard's page of API keys, and the dashboard as keys of each scope see it."""
 
-import json
+from dataclasses import replace
 
-from dashboard_pages import MARKUP, ctl
-from nodes import http
-from report import check, wait_until
+import pytest
 
-LOGIN = "API key or token"
+from administration.dashboard.actions import MARKUP, sign_in, switch_to
+from report import wait_until
+
+pytestmark = pytest.mark.browser
+
 # Everything that a read-only key may press in the views; none of these changes anything.
 HARMLESS = {"Refresh", "Next", "Previous", "5 minutes", "1 hour", "24 hours", "Check access", "Start"}
 # A text that each view shows once it has loaded. The addresses of the keys, messages and sinks lead to the overview.
@@ -15,16 +17,6 @@ LOADED = {
     "sessions": "phone-00", "users?search=NN": "anna", "user/anna": "chat/", "groups?user=anna": "chat/", "rules": "everybody", "bans": "client:noisy", "keys": "node3",
     "history": "kept/#", "messages": "node3", "sinks": "node3",
 }
-
-
-def sign_in(page, key):
-    page.fill(LOGIN, key)
-    page.press("Sign in")
-
-
-def switch_to(page, key):
-    page.click("#forget")
-    sign_in(page, key)
 
 
 def add_key(page, node, name, scope, topics=None):
@@ -43,17 +35,15 @@ def add_key(page, node, name, scope, topics=None):
     page.see("Copied.")
     page.press("Done")
     page.see(name)
-    check(key not in page.markup(), "the page still holds the key")
-    status, body = http(node.http, "/api/v1/whoami", token=key)
-    check(status == 200, f"the key that was shown gets {status} {body}")
-    return key, json.loads(body)
+    assert key not in page.markup(), "the page still holds the key"
+    return key, replace(node.api, token=key).get("/whoami")
 
 
-def add_and_revoke(page, nodes):
+def test_a_key_is_shown_once_works_and_is_revoked(page, nodes):
     key, known = add_key(page, nodes[0], "sensors", "publish: messages by HTTP", f"chat/#\n\n{MARKUP}/+\n")
-    check((known["name"], known["scope"], known["topics"]) == ("sensors", "publish", ["chat/#", f"{MARKUP}/+"]) and known["expires_ms"], f"the key is {known}")
+    assert (known["name"], known["scope"], known["topics"]) == ("sensors", "publish", ["chat/#", f"{MARKUP}/+"]) and known["expires_ms"], f"the key is {known}"
     page.see(f"chat/#, {MARKUP}/+")
-    check(page.count("img") == 0, "a topic filter became markup")
+    assert page.count("img") == 0, "a topic filter became markup"
     page.press("Add a key")
     page.fill("Name", MARKUP)
     page.press("Add")
@@ -66,32 +56,32 @@ def add_and_revoke(page, nodes):
     page.press("Revoke sensors")
     page.press("Revoke")
     page.see("There are no API keys.")
-    check(http(nodes[0].http, "/api/v1/whoami", token=key)[0] == 401, "a revoked key still works")
+    replace(nodes[0].api, token=key).call("GET", "/whoami", status=401)
 
 
-def read_only(page, nodes):
+def test_a_read_only_key_can_change_nothing_and_is_signed_out_when_revoked(page, nodes):
     """Each list has a row, since rows carry the buttons."""
-    ctl(nodes[0], "user", "add", "anna", given="secret\n")
-    ctl(nodes[0], "acl", "add", "allow", "all", "#", "--yes")
-    ctl(nodes[0], "ban", "add", "client:noisy", "--yes")
+    nodes[0].ctl("user", "add", "anna", stdin="secret\n")
+    nodes[0].ctl("acl", "add", "allow", "all", "#", "--yes")
+    nodes[0].ctl("ban", "add", "client:noisy", "--yes")
     key, _ = add_key(page, nodes[0], "viewer", "read: monitoring and this dashboard")
     switch_to(page, key)
     page.see("Overview")
-    check(page.lines("#who") == ["viewer (read-only)"] and "API keys" not in page.lines("nav a"), f"the frame shows {page.lines('header, nav')}")
+    assert page.lines("#who") == ["viewer (read-only)"] and "API keys" not in page.lines("nav a"), f"the frame shows {page.lines('header, nav')}"
     before = page.forbidden()
     for view, text in LOADED.items():
         page.open(view)
         page.see(text)
         buttons = set(page.lines("main button"))
-        check(buttons <= HARMLESS, f"{view} offers {buttons - HARMLESS}")
+        assert buttons <= HARMLESS, f"{view} offers {buttons - HARMLESS}"
     page.open("trace?topic=%23")
     page.press("Start")
     page.see("Tracing")
-    check("Show payloads" not in page.text(), "the trace offers payloads")
-    check(page.forbidden() == before, f"the node refused {page.forbidden()}")
+    assert "Show payloads" not in page.text(), "the trace offers payloads"
+    assert page.forbidden() == before, f"the node refused {page.forbidden()}"
 
-    check(http(nodes[1].http, "/api/v1/api-keys/viewer", "DELETE", token=nodes[1].token, seconds=15)[0] == 204, "the key is not revoked")
+    nodes[1].api.call("DELETE", "/api-keys/viewer", status=204)
     page.see("You were signed out")
-    check(page.text() == "" and page.count("nav a") == 0, f"behind the login, the page shows {page.text()!r}")
+    assert page.text() == "" and page.count("nav a") == 0, f"behind the login, the page shows {page.text()!r}"
     sign_in(page, nodes[0].token)
     page.see("Show payloads")

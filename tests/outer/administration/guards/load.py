@@ -4,10 +4,15 @@ import itertools
 import threading
 import time
 
+import packets
+from kit.mqtt.blocking import Client
 from report import check, wait_until
-from wire_client import PUBACK, PUBLISH, SUBACK, Lost, Wire
 
 RUNS = itertools.count()
+
+
+def connect(node, client_id):
+    return Client(node.mqtt, client_id, version=4, clean=False)
 
 
 class Load:
@@ -21,9 +26,8 @@ class Load:
         self.publishing = self.receiving = True
 
     def __enter__(self):
-        subscriber = Wire(self.nodes[0], self.topic)
-        subscriber.subscribe(f"{self.topic}/#", 1)
-        subscriber.expect(SUBACK)
+        subscriber = connect(self.nodes[0], self.topic)
+        subscriber.subscribe(f"{self.topic}/#", qos=1)
         self.subscriber = self.start(self.receive, subscriber)
         self.publishers = [self.start(self.publish, number) for number in range(len(self.nodes))]
         self.progress()
@@ -60,33 +64,39 @@ class Load:
         thread.start()
         return thread
 
-    def move(self, wire, lost):
-        check(wire.node in self.restarting, f"{wire.client_id} lost {wire.node.name}: {lost}")
-        wire.close()
-        return Wire(self.nodes[(self.nodes.index(wire.node) + 1) % len(self.nodes)], wire.client_id, seconds=30)
+    def move(self, client, client_id, node, error):
+        """Returns the next node, and a connection to it."""
+        check(node in self.restarting, f"{client_id} lost {node.name}: {error!r}")
+        client.close()
+        following = self.nodes[(self.nodes.index(node) + 1) % len(self.nodes)]
+        return following, connect(following, client_id)
 
     def publish(self, number):
-        wire, done = Wire(self.nodes[number], f"{self.topic}-{number}"), self.acknowledged[number]
+        node = self.nodes[number]
+        client_id = f"{self.topic}-{number}"
+        client = connect(node, client_id)
+        done = self.acknowledged[number]
         while self.publishing:
             payload = f"{number} {len(done)}".encode()
             try:
-                wire.publish(f"{self.topic}/{len(done) % 20}", payload, 1, 1)
-                wire.expect(PUBACK, 30)
+                client.send(packets.publish(f"{self.topic}/{len(done) % 20}", payload, 1, version=4))
+                answer = client.receive(seconds=30)
+                check(answer.kind == packets.PUBACK, f"{client_id} got {answer}")
                 done.append(payload)
-            except Lost as lost:
-                wire = self.move(wire, lost)
+            except (packets.Closed, TimeoutError) as error:
+                node, client = self.move(client, client_id, node, error)
             time.sleep(0.005)
-        wire.close()
+        client.close()
 
-    def receive(self, wire):
+    def receive(self, client):
+        node = self.nodes[0]
         while self.receiving:
             try:
-                packet = wire.take(0.2)
-                if packet.kind == PUBLISH:
-                    self.received.add(packet.payload)
-                    wire.acknowledge(PUBACK, packet.packet_id)
+                packet = client.receive(packets.PUBLISH, 0.2)
+                self.received.add(packet.payload)
+                client.send(packets.acknowledge(packets.PUBACK, packet.packet_id))
             except TimeoutError:
                 continue
-            except Lost as lost:
-                wire = self.move(wire, lost)
-        wire.close()
+            except packets.Closed as error:
+                node, client = self.move(client, self.topic, node, error)
+        client.close()

@@ -1,44 +1,21 @@
-"""Runs the manual's commands and settings for the cluster secret and for TLS between nodes. Each node has its own stand-in for /etc/magpie."""
+"""Runs the manual's commands and settings for the cluster secret and for TLS between nodes."""
 
-import os
-import re
 import secrets
 import shutil
 import signal
 import socket
-import subprocess
 from pathlib import Path
 
-from load import Load
+import pytest
 
+from administration.guards.files import etc, write_settings
+from administration.guards.load import Load
 from doors import make_certificate
-from nodes import http
-from report import check, wait_until
+from kit import manual
+from kit.programs import run
+from report import wait_until
 
-GUIDES = Path(__file__).resolve().parents[3] / "docs" / "guides"
-
-
-def blocks(page, heading, language):
-    section = (GUIDES / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    return re.findall(rf"```{language}\n(.*?)```", section, re.DOTALL)
-
-
-def etc(node):
-    return node.directory.with_name(f"{node.name}-etc")
-
-
-def write_settings(node, *more):
-    text = "".join([*blocks("rotation.md", "Cluster secret", "toml"), *more])
-    (etc(node) / "magpie.toml").write_text(text.replace("/etc/magpie", str(etc(node))))
-
-
-def configure(cluster):
-    for node in cluster.nodes:
-        etc(node).mkdir()
-        shutil.copy(cluster.home / "secret", etc(node) / "cluster-secret")
-        write_settings(node)
-        at = node.arguments.index("--cluster-secret-file")
-        node.arguments[at : at + 2] = ["--config", str(etc(node) / "magpie.toml")]
+pytestmark = pytest.mark.release
 
 
 def logs(node, text, action):
@@ -50,14 +27,13 @@ def logs(node, text, action):
 
 def run_block(node, number):
     """Runs the first or the second block of commands on a node, and returns its exit code. The stand-in for `systemctl reload` waits for the reload."""
-    commands = blocks("rotation.md", "Cluster secret", "sh")[number].replace("/etc/magpie", str(etc(node)))
+    commands = manual.blocks("guides/rotation.md", "sh", "Cluster secret")[number].replace("/etc/magpie", str(etc(node)))
     functions = f"""
-        magpie() {{ '{node.arguments[0]}' "$@"; }}
+        magpie() {{ '{node.magpie}' "$@"; }}
         reloads() {{ grep -c 'reloaded the cluster secret' '{node.log}'; }}
         systemctl() {{ before=$(reloads); kill -HUP {node.process.pid}; while [ "$(reloads)" = "$before" ]; do sleep 0.05; done; }}
     """
-    environment = os.environ | {"MAGPIE_HTTP_LISTEN": f"{node.host}:{node.http}", "MAGPIE_API_TOKEN": node.token}
-    return subprocess.run(["sh", "-c", functions + commands], cwd=etc(node), env=environment, capture_output=True, timeout=90, check=False).returncode
+    return run(["sh", "-c", functions + commands], 90, code=None, variables=node.ctl_variables, cwd=etc(node)).returncode
 
 
 def step(node, number, new=None):
@@ -65,12 +41,12 @@ def step(node, number, new=None):
     if new:
         (etc(node) / "new-secret").write_text(new)
     for _ in range(2):
-        check(run_block(node, number) == 0, f"step {number + 1} fails on {node.name}")
-        check(secret_count(node) == 2 - number, f"{node.name} has {secret_count(node)} secrets")
+        assert run_block(node, number) == 0, f"step {number + 1} fails on {node.name}"
+        assert secret_count(node) == 2 - number, f"{node.name} has {secret_count(node)} secrets"
 
 
 def secret_count(node):
-    return int(re.search(r"^magpie_cluster_secrets (\d)", http(node.http, "/metrics")[1], re.MULTILINE)[1])
+    return node.api.metric("magpie_cluster_secrets")
 
 
 def connections(cluster):
@@ -90,7 +66,7 @@ def restart(cluster, node, load):
     load.restarting.remove(node)
 
 
-def rotation(cluster):
+def test_the_secret_is_rotated_under_load_without_closing_a_connection(cluster):
     new = f"{secrets.token_hex(16)}\n{secrets.token_hex(16)}\n"
     with Load(cluster.nodes) as load:
         # A connection that is still there after some traffic is a pooled one, not a passing query to a seed.
@@ -104,20 +80,20 @@ def rotation(cluster):
             step(node, 0, new)
             load.progress()
         for node in cluster.nodes:
-            check(run_block(node, 1) != 0 and secret_count(node) == 2, f"{node.name} removes the old secret although the new ones differ")
+            assert run_block(node, 1) != 0 and secret_count(node) == 2, f"{node.name} removes the old secret although the new ones differ"
         step(first, 0, new)
         for node in cluster.nodes:
             step(node, 1)
             load.progress()
         run_block(first, 0)
-        check((etc(first) / "cluster-secret").read_text() == new, "the first step, repeated after the end, changes the secret")
+        assert (etc(first) / "cluster-secret").read_text() == new, "the first step, repeated after the end, changes the secret"
         closed = before - connections(cluster)
-        check(len(before) >= 6 and not closed, f"{len(closed)} of {len(before)} connections between nodes were closed")
+        assert len(before) >= 6 and not closed, f"{len(closed)} of {len(before)} connections between nodes were closed"
         restart(cluster, cluster.nodes[0], load)
-    return load.summary()
+    print(load.summary())
 
 
-def bad_files(cluster):
+def test_a_bad_secret_file_changes_nothing(cluster):
     node = cluster.nodes[1]
     first, second = etc(node) / "cluster-secret", etc(node) / "cluster-secret.old"
     good = first.read_bytes()
@@ -130,21 +106,21 @@ def bad_files(cluster):
             second.write_bytes(second_content)
             logs(node, reason, lambda: node.signal(signal.SIGHUP))
             load.progress()
-            check(secret_count(node) == 1 and node.is_ready(), f"the secrets changed although a file {reason}")
+            assert secret_count(node) == 1 and node.is_ready(), f"the secrets changed although a file {reason}"
         first.write_bytes(good)
         second.write_text("x")
         logs(node, "second_cluster_secret_file: the secret is too short", lambda: node.signal(signal.SIGHUP))
         step(node, 1)
 
 
-def left_behind(cluster):
+def test_a_removed_secret_ends_established_streams(cluster):
     """The third node has only the old secret, which is also the first line of the new one."""
     *rotated, behind = cluster.nodes
     new = (etc(behind) / "cluster-secret").read_text().strip() + "\nand another line\n"
     for node in rotated:
         step(node, 0, new)
     for node in rotated:
-        check(run_block(node, 1) != 0, "the check passes although a node lacks the new secret")
+        assert run_block(node, 1) != 0, "the check passes although a node lacks the new secret"
     for node in rotated:
         (etc(node) / "cluster-secret.old").unlink()
         logs(node, "reloaded the cluster secret", lambda node=node: node.signal(signal.SIGHUP))
@@ -157,7 +133,7 @@ def left_behind(cluster):
     frozen = logs_of(behind)
     with Load(rotated):
         pass
-    check(logs_of(behind) == frozen != logs_of(rotated[0]), "replication to the node with the old secret continues")
+    assert logs_of(behind) == frozen != logs_of(rotated[0]), "replication to the node with the old secret continues"
     (etc(behind) / "cluster-secret").write_text(new)
     behind.signal(signal.SIGHUP)
     cluster.wait_ready()
@@ -173,12 +149,12 @@ def speaks_plain_text(node):
             return False
 
 
-def tls(cluster):
+def test_tls_is_enabled_node_by_node_under_load(cluster):
     make_certificate(cluster.home)
     (cluster.home / "extensions").write_text("subjectAltName=IP:127.0.0.1\nextendedKeyUsage=serverAuth,clientAuth\n")
     issue = "openssl x509 -req -in server.csr -CA ca.pem -CAkey ca.key -days 30 -extfile extensions -out server.pem"
-    subprocess.run(issue.split(), cwd=cluster.home, check=True, capture_output=True)
-    files, optional = blocks("tls.md", "Enable TLS between nodes", "toml")
+    run(issue.split(), cwd=cluster.home)
+    files, optional = manual.blocks("guides/tls.md", "toml", "Enable TLS between nodes")
     with Load(cluster.nodes) as load:
         for settings in ((files, optional), (files,)):
             for node in cluster.nodes:
@@ -186,14 +162,6 @@ def tls(cluster):
                     shutil.copy(cluster.home / source, etc(node) / target)
                 write_settings(node, *settings)
                 restart(cluster, node, load)
-                check(speaks_plain_text(node) == (optional in settings), f"plain text on {node.name} with {settings}")
-    check("may connect without TLS" in cluster.nodes[0].log.read_text(), "no warning while TLS was optional")
-    return load.summary()
-
-
-CASES = {
-    "the secret is rotated under load, without closing a connection": rotation,
-    "a bad secret file changes nothing": bad_files,
-    "a removed secret ends established streams": left_behind,
-    "TLS is enabled node by node under load": tls,
-}
+                assert speaks_plain_text(node) == (optional in settings), f"plain text on {node.name} with {settings}"
+    assert "may connect without TLS" in cluster.nodes[0].log.read_text(), "no warning while TLS was optional"
+    print(load.summary())

@@ -7,13 +7,13 @@ import re
 import shlex
 import subprocess
 from collections.abc import Callable
-from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
+from administration.operations.devices import Devices
+from kit.api import Api
+from kit.cluster import STEADY, Cluster, Node
 from kit.haproxy import HAPROXY_CONFIGURATION, Balancer
-from nodes import STEADY, Cluster, Node
-from operations.devices import Devices
 from report import check, wait_until
 
 NAMES = ["node1", "node2", "node3", "node4"]
@@ -24,10 +24,9 @@ OPERATOR = "127.0.0.9"
 
 class Rig:
     def __init__(self, magpie: Path, stack: contextlib.ExitStack) -> None:
-        self.magpie = magpie
         self.commands = list[str]()
-        defaults = {"MAGPIE_PARTITIONS": str(PARTITIONS), "MAGPIE_PROXY_PROTOCOL": "true", "MAGPIE_HTTP__TRUSTED_PROXIES": "127.0.0.1"}
-        self.cluster = Cluster(magpie, len(NAMES), defaults=STEADY | defaults)
+        settings = {"partitions": PARTITIONS, "proxy_protocol": True, "http.trusted_proxies": "127.0.0.1"}
+        self.cluster = Cluster(magpie, len(NAMES), STEADY, settings)
         self.home = self.cluster.home
         self.nodes: list[Node] = list(self.cluster.nodes)
         seeds = ",".join(f"{node.host}:{node.cluster}" for node in self.nodes[:3])
@@ -42,7 +41,8 @@ class Rig:
         text = text.replace("frontend http\n", 'frontend http\n    log-format "%HM %HP %ST"\n')
         self.shipped = Balancer(self.cluster, stack, text)
         self.round_robin = Balancer(self.cluster, stack, re.sub(r" *use_backend first .*\n", "", text))
-        self.balancer = self.shipped
+        # Other load balancers keep no route on one node, as ours does.
+        self.balancer = self.round_robin
         self.cluster.nodes.pop()
         stack.enter_context(self.cluster)
         stack.callback(lambda: [node.kill() for node in self.cluster.nodes])
@@ -60,26 +60,19 @@ class Rig:
         """Runs `magpie ctl` in the cluster's directory, by default through the load balancer."""
         if not port:
             self.commands.append(line)
-        command = [str(self.magpie), "ctl", "--http", f"127.0.0.1:{port or self.balancer.http}", "--token-file", "token", *shlex.split(line)]
-        done = subprocess.run(command, cwd=self.home, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120, check=False)
-        check(done.returncode == code, f"ctl {line} exits with {done.returncode}: {done.stdout[:500]}{done.stderr}")
-        return done
+        return self.nodes[0].ctl("--http", f"127.0.0.1:{port or self.balancer.http}", *shlex.split(line), code=code, cwd=self.home)
 
     def ctl(self, line: str) -> Any:
         return json.loads(self.run(f"{line} --json").stdout)
 
     def refuses(self, line: str, words: str) -> None:
-        contains(self.run(line, 1).stderr, words)
+        error = self.run(line, 1).stderr
+        check(words in error, f"{words!r} is not in {error!r}")
 
     def api(self, request: str, body: Any = None, status: int = 200, port: int = 0, headers: dict[str, str] | None = None) -> Any:
         method, path = request.split()
-        headers = {"Authorization": f"Bearer {self.nodes[0].token}", "Content-Type": "application/json"} | (headers or {})
-        with contextlib.closing(HTTPConnection("127.0.0.1", port or self.balancer.http, 60, (OPERATOR, 0))) as connection:
-            connection.request(method, f"/api/v1{path}", None if body is None else json.dumps(body), headers)
-            response = connection.getresponse()
-            text = response.read().decode()
-        check(response.status == status, f"{request} gets {response.status}: {text[:500]}")
-        return json.loads(text or "null")
+        api = Api("127.0.0.1", port or self.balancer.http, self.nodes[0].token, source_address=OPERATOR)
+        return api.call(method, path, body, status, {"Content-Type": "application/json"} | (headers or {}))
 
     def always(self, request: str, pick: Callable[[Any], Any], expected: Any, **options: Any) -> None:
         """Repeats an API request or a command once for each node, which round robin takes in turn."""
@@ -94,11 +87,3 @@ class Rig:
 
 def column(rows: str, name: str) -> Callable[[Any], list[Any]]:
     return lambda response: sorted(row[name] for row in response[rows])
-
-
-def equal(found: Any, expected: Any) -> None:
-    check(found == expected, f"found {found}, and not {expected}")
-
-
-def contains(text: str, words: str) -> None:
-    check(words in text, f"{words!r} is not in {text!r}")

@@ -3,14 +3,23 @@
 import contextlib
 import json
 
+import pytest
+
 import packets
+from administration.operations.devices import IDS, connect
+from administration.operations.rig import NAMES, PARTITIONS, Rig, column
 from kit.mqtt.blocking import Client
-from operations.devices import IDS, connect
-from operations.rig import NAMES, PARTITIONS, Rig, column, equal
-from report import check, wait_until
+from report import wait_until
+
+pytestmark = pytest.mark.release
 
 
-def raise_limit(rig: Rig) -> None:
+@pytest.fixture(autouse=True)
+def shipped_balancer(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rig, "balancer", rig.shipped)
+
+
+def test_one_command_raises_a_limit_after_its_alarm_without_a_disconnect(rig: Rig) -> None:
     def has_alarm() -> bool:
         return any("share of cluster.sessions_max" in text for text in column("alarms", "text")(rig.ctl("alarms")))
 
@@ -22,17 +31,17 @@ def raise_limit(rig: Rig) -> None:
     wait_until("the alarm ends", 30, lambda: not has_alarm(), every=0.3)
     for number in range(50):
         connect(rig.shipped.port, f"beyond-{number}").close()
-    equal(rig.devices.disconnects, [])
+    assert rig.devices.disconnects == []
 
 
-def enable_chats(rig: Rig) -> None:
+def test_one_command_enables_chats_without_a_disconnect(rig: Rig) -> None:
     rig.api("GET /users/ann/chats", status=409)
     rig.ctl("settings set cluster.chats true")
     rig.always("GET /users/ann/chats", column("chats", "topic"), [])
-    equal(rig.devices.disconnects, [])
+    assert rig.devices.disconnects == []
 
 
-def add_node(rig: Rig) -> None:
+def test_a_fourth_node_without_the_settings_of_the_cluster_loses_no_event(rig: Rig) -> None:
     """The new node lacks `cluster.events`, which concerns the partitions that it leads."""
     new = rig.nodes[3]
     new.start()
@@ -53,26 +62,18 @@ def add_node(rig: Rig) -> None:
         with contextlib.suppress(TimeoutError):
             while awaited:
                 awaited -= set(column("events", "client")(json.loads(backend.receive(packets.PUBLISH, 20).payload)))
-    check(not awaited, f"{len(awaited)} of 40 presence events are lost")
-    equal(rig.devices.disconnects, [])
+    assert not awaited, f"{len(awaited)} of 40 presence events are lost"
+    assert rig.devices.disconnects == []
 
 
-def rebalance(rig: Rig) -> str:
+def test_after_a_rebalance_all_nodes_are_within_a_tenth_of_the_mean(rig: Rig) -> None:
     wait_until("the visitors have left", 30, lambda: sum(map(len, rig.clients().values())) == len(IDS))
-    equal(rig.clients()["node4"], [])
-    check(not rig.ctl("rebalance --dry-run")["balanced"] and not rig.devices.disconnects, "the dry run is wrong")
+    assert rig.clients()["node4"] == []
+    assert not rig.ctl("rebalance --dry-run")["balanced"] and not rig.devices.disconnects, "the dry run is wrong"
     rig.ctl("rebalance --yes")
     rig.devices.await_connected()
     rig.await_serving(rig.nodes)
     counts = [len(ids) for ids in rig.clients().values()]
     mean = len(IDS) / len(NAMES)
-    check(all(abs(count - mean) <= mean / 10 for count in counts), f"the nodes have {counts} clients")
-    return f"{counts} after {len(rig.devices.disconnects)} disconnects"
-
-
-STEPS = {
-    "one command raises a limit after its alarm, without a disconnect": raise_limit,
-    "one command enables chats, without a disconnect": enable_chats,
-    "a fourth node without the cluster's settings loses no event": add_node,
-    "after a rebalance, all nodes are within a tenth of the mean": rebalance,
-}
+    assert all(abs(count - mean) <= mean / 10 for count in counts), f"the nodes have {counts} clients"
+    print(f"{counts} after {len(rig.devices.disconnects)} disconnects")

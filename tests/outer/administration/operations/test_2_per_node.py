@@ -4,15 +4,19 @@ import contextlib
 import json
 from operator import itemgetter
 
+import pytest
+
 import packets
+from administration.operations.devices import IDS
+from administration.operations.rig import NAMES, OPERATOR, PARTITIONS, Rig, column
 from kit.mqtt.blocking import Client
-from operations.devices import IDS
-from operations.rig import NAMES, OPERATOR, PARTITIONS, Rig, column, contains, equal
-from report import check, wait_until
+from report import wait_until
+
+pytestmark = pytest.mark.release
 
 
-def status(rig: Rig) -> None:
-    equal(sorted(rig.api("GET /status")["node_name"] for _ in NAMES), NAMES)
+def test_the_status_is_that_of_the_named_node_or_has_all_partitions(rig: Rig) -> None:
+    assert sorted(rig.api("GET /status")["node_name"] for _ in NAMES) == NAMES
     rig.always("status --node node4", itemgetter("node_name"), "node4")
     groups = [*map(str, range(PARTITIONS)), "control"]
     rig.always("status --all-nodes", lambda it: (it["clients"], it["missing"], column("groups", "group")(it)), (len(IDS), [], groups))
@@ -20,11 +24,11 @@ def status(rig: Rig) -> None:
         rig.refuses(f"{command} --node node9", 'no node "node9"')
 
 
-def clients(rig: Rig) -> None:
+def test_a_client_is_found_and_shown_on_its_own_node(rig: Rig) -> None:
     by_node = rig.clients()
     for _ in NAMES:
         for client in rig.ctl("clients")["clients"]:
-            check(client["id"] in by_node[client["node"]], f"{client['id']} is not on {client['node']}")
+            assert client["id"] in by_node[client["node"]], f"{client['id']} is not on {client['node']}"
     rig.always("clients --all-nodes", column("clients", "id"), IDS)
     rig.always("clients --node node2", column("clients", "id"), by_node["node2"])
     client = by_node["node2"][0]
@@ -43,23 +47,23 @@ def clients(rig: Rig) -> None:
             rig.always(f"POST /acl/preview?node={node}", column("clients", "id"), [it for it in ids if it == "reader"], body=denial)
 
 
-def kick(rig: Rig) -> None:
+def test_a_client_is_disconnected_on_its_node(rig: Rig) -> None:
     for is_named in (False, True):
         with contextlib.closing(Client(rig.shipped.port, "kicked")) as client:
             node = next(name for name, ids in rig.clients().items() if "kicked" in ids)
             kicked = rig.api(f"DELETE /clients/kicked?node={node}") if is_named else rig.ctl("kick kicked")
-            equal((kicked["node"], client.receive(packets.DISCONNECT).code), (node, 0x98))
+            assert (kicked["node"], client.receive(packets.DISCONNECT).code) == (node, 0x98)
 
 
-def reload(rig: Rig) -> None:
+def test_a_reload_reaches_the_named_node_or_all_and_names_one_that_fails(rig: Rig) -> None:
     token = "second-" + rig.nodes[0].token
 
     def accepted_by(names: list[str]) -> None:
         for node in rig.nodes:
             rig.api("GET /whoami", status=200 if node.name in names else 401, port=node.http, headers={"Authorization": f"Bearer {token}"})
 
-    contains(rig.run("reload").stderr, "--all-nodes")
-    equal(rig.run("reload", port=rig.nodes[0].http).stderr.count("--all-nodes"), 0)
+    assert "--all-nodes" in rig.run("reload").stderr
+    assert rig.run("reload", port=rig.nodes[0].http).stderr.count("--all-nodes") == 0
     for name in ("node1", "node2", "node4"):
         (rig.home / f"{name}.token").write_text(token)
     unreadable = rig.home / "node3.token"
@@ -70,11 +74,11 @@ def reload(rig: Rig) -> None:
     accepted_by(["node1", "node2", "node4"])
     unreadable.rmdir()
     unreadable.write_text(token)
-    equal(column("nodes", "node")(rig.ctl("reload --all-nodes")), NAMES)
+    assert column("nodes", "node")(rig.ctl("reload --all-nodes")) == NAMES
     accepted_by(NAMES)
 
 
-def audit(rig: Rig) -> None:
+def test_the_audit_log_has_the_address_of_the_operator_whatever_header_is_sent(rig: Rig) -> None:
     def addresses() -> list[str]:
         lines = [line for file in rig.home.glob("*.audit") for line in file.read_text().splitlines()]
         return [json.loads(line)["remote"].split(":")[0] for line in lines if "audited" in line]
@@ -84,7 +88,7 @@ def audit(rig: Rig) -> None:
         rig.api("DELETE /users/audited", status=404, port=port, headers=forged)
     rig.api("DELETE /users/audited", status=401, headers=forged | {"Authorization": "Bearer " + revoked_key(rig)})
     wait_until("the requests are audited", 30, lambda: len(addresses()) >= 3)
-    equal(set(addresses()), {OPERATOR})
+    assert set(addresses()) == {OPERATOR}
 
 
 def revoked_key(rig: Rig) -> str:
@@ -95,12 +99,3 @@ def revoked_key(rig: Rig) -> str:
     rig.ctl("api-key remove ops")
     rig.always("GET /api-keys", column("keys", "name"), [])
     return key
-
-
-STEPS = {
-    "the status is that of the named node, or has all partitions": status,
-    "a client is found, and shown on its own node": clients,
-    "a client is disconnected on its node": kick,
-    "a reload reaches the named node or all, and names one that fails": reload,
-    "the audit log has the operator's address, whatever header is sent": audit,
-}

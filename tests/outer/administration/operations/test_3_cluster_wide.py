@@ -5,13 +5,17 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 from operator import itemgetter
 
+import pytest
+
+from administration.operations.devices import IDS, connect
+from administration.operations.rig import NAMES, PARTITIONS, Rig, column
 from kit.webhook import receiving
-from operations.devices import IDS, connect
-from operations.rig import NAMES, PARTITIONS, Rig, column, contains, equal
 from report import wait_until
 
+pytestmark = pytest.mark.release
 
-def cluster(rig: Rig) -> None:
+
+def test_all_nodes_agree_on_the_cluster(rig: Rig) -> None:
     rig.always("nodes", column("nodes", "name"), NAMES)
     rig.always("GET /resources", column("nodes", "name"), NAMES)
     rig.always("GET /history", itemgetter("missing"), [])
@@ -20,10 +24,10 @@ def cluster(rig: Rig) -> None:
     rig.always("GET /upgrade", itemgetter("to"), None)
     rig.refuses("upgrade", "no node knows a newer one")
     rig.refuses("upgrade --cancel", "no data format upgrade is prepared")
-    equal(rig.ctl("give-up-files --yes"), {"partitions": [], "missing": []})
+    assert rig.ctl("give-up-files --yes") == {"partitions": [], "missing": []}
 
 
-def access(rig: Rig) -> None:
+def test_all_nodes_agree_on_access(rig: Rig) -> None:
     for _ in NAMES:
         rig.api("PUT /bans/user:eve", {})
         rig.always("GET /bans", column("bans", "target"), ["user:eve"])
@@ -53,7 +57,7 @@ def access(rig: Rig) -> None:
     rig.always("acl list --user ann", lambda it: {"news", "closed"} & set(column("rules", "pattern")(it)), {"news"})
 
 
-def sessions(rig: Rig) -> None:
+def test_all_nodes_agree_on_sessions(rig: Rig) -> None:
     """The user has enough devices for some to be in a partition that the responding node lacks."""
     ids = [f"ann-{number}" for number in range(2 * PARTITIONS)]
     login = {"username": "ann", "password": "correct horse"}
@@ -62,20 +66,20 @@ def sessions(rig: Rig) -> None:
     with contextlib.closing(connect(rig.shipped.port, ids[0], **login)) as phone, ThreadPoolExecutor() as pool:
         rig.always("user devices ann", column("devices", "client"), ids)
         rig.always("POST /online", itemgetter("online"), ["ann"], body={"users": ["ann", "ben"]})
-        equal(rig.ctl("user subscribe ann news --qos 1")["changed"], ids)
+        assert rig.ctl("user subscribe ann news --qos 1")["changed"] == ids
         rig.always("receivers news", column("receivers", "client"), ids)
         rig.always("GET /topics", column("topics", "filter"), ["news"])
         rig.api("POST /publish", {"topic": "news", "payload": "queued"})
         rig.always("sessions show ann-1", itemgetter("waiting_messages"), 1)
-        equal(rig.ctl("user unsubscribe ann news")["changed"], ids)
+        assert rig.ctl("user unsubscribe ann news")["changed"] == ids
         rig.ctl(f"sessions delete {ids.pop()}")
         rig.always(f"sessions list --limit {len(ids) + 1}", column("sessions", "client"), [*ids, "beyond-0"])
         trace = pool.submit(rig.run, "trace --user ann --for 2s")
         wait_until("the trace ends", 60, lambda: phone.publish("traced", b"") and trace.done(), every=0.2)
-        contains(trace.result().stdout, "traced")
+        assert "traced" in trace.result().stdout
 
 
-def messages(rig: Rig) -> None:
+def test_all_nodes_agree_on_messages(rig: Rig) -> None:
     rig.ctl("history set 'chat/#' --for 1d --bytes 64MiB")
     rig.always("GET /messages/chat%2F1", itemgetter("messages"), [])
     rig.always("history list", column("rules", "filter"), ["chat/#"])
@@ -95,34 +99,34 @@ def messages(rig: Rig) -> None:
     rig.always("retained list 'chat/#'", itemgetter("messages"), [])
 
 
-def dumps(rig: Rig) -> None:
+def test_all_nodes_agree_on_dumps(rig: Rig) -> None:
     topics = [f"chat/dumped/{number}" for number in range(2 * PARTITIONS)]
     rig.api("POST /publish", {"messages": [{"topic": topic, "sender": "eve"} for topic in topics]})
     chat = ["chat/1"] * len(NAMES)
     for flags, users, expected in (("", ["ann", "eve"], chat + topics), ("--user eve", ["eve"], topics), ("--topic chat/1", ["ann", "eve"], chat)):
         lines = [json.loads(line) for line in rig.run(f"dump {flags}").stdout.splitlines()]
-        equal(sorted(line["user"] for line in lines if line["type"] == "membership"), users)
-        equal(sorted(line["topic"] for line in lines if line["type"] == "message"), expected)
+        assert sorted(line["user"] for line in lines if line["type"] == "membership") == users
+        assert sorted(line["topic"] for line in lines if line["type"] == "message") == expected
 
 
-def configuration(rig: Rig) -> None:
+def test_all_nodes_agree_on_the_configuration(rig: Rig) -> None:
     rig.ctl("settings set cluster.delayed true --yes")
     scheduled = rig.api("POST /publish", {"topic": "chat/1", "delay_s": 3600})["id"]
     rig.always("GET /delayed", column("messages", "id"), [scheduled])
     rig.api(f"DELETE /delayed/{scheduled}", status=204)
     rig.always("GET /delayed", itemgetter("messages"), [])
     exported = {rig.run("export").stdout for _ in NAMES}
-    equal(len(exported), 1)
+    assert len(exported) == 1
     (rig.home / "cluster.toml").write_text(exported.pop())
     rig.ctl("settings unset cluster.delayed --yes")
     rig.always("settings list", lambda it: column("settings", "source")(it).count("set"), 2)
-    contains(rig.run("diff cluster.toml", 1).stdout, "delayed")
+    assert "delayed" in rig.run("diff cluster.toml", 1).stdout
     rig.run("apply cluster.toml --yes")
     for _ in NAMES:
         rig.run("diff cluster.toml")
 
 
-def sinks(rig: Rig) -> None:
+def test_all_nodes_agree_on_sinks(rig: Rig) -> None:
     bodies = list[bytes]()
     with receiving(lambda body: bodies.append(body) or 200) as url:
         rig.ctl(f"sink add hook --filter orders --url {url} --bytes 64MiB")
@@ -137,16 +141,16 @@ def sinks(rig: Rig) -> None:
         rig.always("GET /sinks", itemgetter("sinks"), [])
 
 
-def backups(rig: Rig) -> None:
+def test_all_nodes_agree_on_backups(rig: Rig) -> None:
     (rig.home / "backups").mkdir()
     started_ms = rig.ctl("backup backups --per-partition")["started_ms"]
     rig.always("GET /backup/last", itemgetter("started_ms"), started_ms)
     rig.always("GET /restore/history", itemgetter("partitions"), [])
     rig.run("restore-history backups")
-    equal(rig.api("DELETE /restore/history")["partitions"], [])
+    assert rig.api("DELETE /restore/history")["partitions"] == []
 
 
-def erasures(rig: Rig) -> None:
+def test_all_nodes_agree_on_erasures(rig: Rig) -> None:
     first, *others = column("messages", "id")(rig.api("GET /messages/chat%2F1"))
     rig.ctl(f"erasure message chat/1 {first}")
     rig.always("GET /messages/chat%2F1", column("messages", "id"), others)
@@ -156,9 +160,6 @@ def erasures(rig: Rig) -> None:
     rig.always("GET /users/ann/devices", itemgetter("devices"), [])
     rig.ctl("erasure flush")
     rig.always("erasure status", itemgetter("pending"), 0)
-    equal(set(column("erasures", "kind")(rig.ctl("erasure export"))) - {"expired"}, {"message", "topic"})
+    assert set(column("erasures", "kind")(rig.ctl("erasure export"))) - {"expired"} == {"message", "topic"}
     rig.ctl("history remove 'chat/#' --yes")
     rig.always("GET /history-rules", itemgetter("rules"), [])
-
-
-STEPS = {f"all nodes agree: {step.__name__}": step for step in (cluster, access, sessions, messages, dumps, configuration, sinks, backups, erasures)}
