@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from kit import CACHE
 from report import Failure, check, wait_until
 
 
@@ -34,6 +35,12 @@ def output_or_none(command: Iterable[object]) -> str | None:
         return output(command, 30).strip()
     except (Failure, OSError):
         return None
+
+
+def from_conda(name: str, *packages: str) -> Path:
+    """Installs packages of conda-forge into a directory of the cache, and returns that directory."""
+    run(["micromamba", "create", "--yes", "--quiet", "--prefix", CACHE / name, "--override-channels", "--channel", "conda-forge", *packages], 900)
+    return CACHE / name
 
 
 @dataclass(frozen=True)
