@@ -6,6 +6,7 @@ import re
 import subprocess
 import time
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Self
 
@@ -64,6 +65,13 @@ class Node(nodes.Node):
     def leads(self) -> set[str]:
         """Returns the names of the Raft groups that the node leads."""
         return {group["group"] for group in self.status()["groups"] if group["leading"]}
+
+    def replicas(self) -> set[str]:
+        """Returns the names of the Raft groups that have a replica on the node."""
+        return {group["group"] for group in self.status()["groups"]}
+
+    def is_synced(self) -> bool:
+        return replace(self.api, token=None, seconds=3).request("GET", "/syncedz").status == 200
 
 
 class Cluster(nodes.Cluster):

@@ -13,14 +13,14 @@ def suite_of(item: pytest.Item) -> str:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leaves out the long tests. `-k NAME` selects exactly that suite, although other tests may have the word in their names."""
+    """Leaves out the long or the short tests. `-k NAME` selects exactly that suite, although other tests may have the word in their names."""
     keyword = config.option.keyword
     is_suite = any(suite_of(item) == keyword for item in items)
     selected, deselected = [], []
     for item in items:
-        is_too_long = item.get_closest_marker("long") and not config.option.long
+        is_other_variant = item.get_closest_marker("short" if config.option.long else "long")
         is_other_suite = is_suite and suite_of(item) != keyword
-        (deselected if is_too_long or is_other_suite else selected).append(item)
+        (deselected if is_other_variant or is_other_suite else selected).append(item)
     config.hook.pytest_deselected(items=deselected)
     items[:] = selected
 
