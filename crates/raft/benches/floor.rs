@@ -1,7 +1,8 @@
 //! The least that a commit can cost here: three processes that replicate one entry at a time over gRPC, and sync it. There are no elections,
 //! heartbeats, clients or state. Each process has one thread for the network and one for the disk. It needs Linux.
 //!
-//! `cargo bench -p magpie-raft --bench floor -- [RATE]`. `tests/outer/commit_path.py` measures the same for MagpieMQ.
+//! `cargo bench -p magpie-raft --bench floor -- [RATE]`. The benchmark `commit_path` in
+//! `tests/outer/benchmarks` measures the same for MagpieMQ.
 
 #![expect(clippy::unwrap_used, reason = "a benchmark")]
 

@@ -1,15 +1,12 @@
-"""Measures what a large backlog costs each node. Not part of any run: it needs a release build, an idle machine, and Linux.
-
-    python -B tests/outer/backlog.py --magpie target/release/magpie [--nodes 3] [--queued-mib 1000] [--payload-bytes 1024]
+"""Measures what a large backlog costs each node. It needs Linux.
 
 Offline sessions get random messages. Then a tenth of them at a time connects and drains, and as many new messages arrive for all. Each session checks
 that it gets all of its messages in order. In the end a node is killed, a topic is erased, and in a cluster a node is replaced.
 """
 
-import argparse
+import dataclasses
 import os
 import random
-import re
 import selectors
 import shutil
 import struct
@@ -19,10 +16,14 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import pytest
+
 import packets
+from kit.cluster import Cluster, Node
 from kit.mqtt.blocking import Client
-from nodes import Cluster, Node, http
-from report import check, say, wait_until
+from report import wait_until
+
+pytestmark = pytest.mark.timeout(0)
 
 MIB = 1 << 20
 SESSIONS = 5000
@@ -84,15 +85,15 @@ class Load:
             # A connection may have read messages together with its CONNACK.
             ready = [(key, False) for key in selector.get_map().values()]
             while selector.get_map():
-                check(ready, "no queued message arrived for a minute")
+                assert ready, "no queued message arrived for a minute"
                 for key, is_readable in ready:
                     session, raw = key.data
                     data = raw.socket.recv(MIB) if is_readable else b""
-                    check(data or not is_readable, f"phone-{session} was disconnected")
+                    assert data or not is_readable, f"phone-{session} was disconnected"
                     received, raw.read = packets.split(raw.read + data)
                     for _, body in received:
                         number = int.from_bytes(body[after_topic + 3 : after_topic + 11])
-                        check(number == self.next[session], f"phone-{session} got message {number}, and not {self.next[session]}")
+                        assert number == self.next[session], f"phone-{session} got message {number}, and not {self.next[session]}"
                         self.next[session] += SESSIONS
                     raw.socket.sendall(b"".join([b"\x40\x02" + body[after_topic : after_topic + 2] for _, body in received]))
                     drained += len(received)
@@ -112,15 +113,6 @@ def disk_bytes(node: Node) -> int:
             with suppress(FileNotFoundError):
                 total += os.stat(os.path.join(directory, name)).st_blocks * 512
     return total
-
-
-def memory_bytes(node: Node, field: str) -> int:
-    return int(re.findall(rf"{field}:\s*(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())[0]) << 10
-
-
-def cpu_s(nodes: list[Node]) -> float:
-    """Per node. The ids are those of `clock_getcpuclockid`."""
-    return sum(time.clock_gettime((~node.process.pid << 3) | 2) for node in nodes) / len(nodes)
 
 
 def device_bytes(directory: Path) -> int:
@@ -153,15 +145,15 @@ def churn(cluster: Cluster, load: Load, messages: int) -> None:
     with sampled(lambda: max(map(disk_bytes, nodes)), 0.5) as disk:
         began = time.monotonic()
         load.publish(messages)
-        filled, cpu = time.monotonic(), cpu_s(nodes)
+        filled, cpu = time.monotonic(), cluster.cpu_s()
         for tenth in range(ROUNDS):
             load.publish(load.drain(range(tenth, SESSIONS, ROUNDS)))
-        cpu, written = cpu_s(nodes) - cpu, device_bytes(cluster.home) - written
-    say(f"{messages:,} messages queued in {filled - began:.0f} s, and {load.sent - messages:,} drained and sent in {time.monotonic() - filled:.0f} s")
-    say(f"data directory, peak: {max(disk) / MIB:,.0f} MiB")
-    say(f"memory, peak: {max(memory_bytes(node, 'VmHWM') for node in nodes) / MIB:,.0f} MiB")
-    say(f"bytes written to the device per payload byte: {written / len(nodes) / load.sent / load.payload_bytes:.1f}")
-    say(f"CPU per message, sent and drained: {cpu / (load.sent - messages) * 1e6:.0f} us")
+        cpu, written = cluster.cpu_s() - cpu, device_bytes(cluster.home) - written
+    print(f"{messages:,} messages queued in {filled - began:.0f} s, and {load.sent - messages:,} drained and sent in {time.monotonic() - filled:.0f} s")
+    print(f"data directory, peak: {max(disk) / MIB:,.0f} MiB")
+    print(f"memory, peak: {max(node.memory_bytes('VmHWM') for node in nodes) / MIB:,.0f} MiB")
+    print(f"bytes written to the device per payload byte: {written / len(nodes) / load.sent / load.payload_bytes:.1f}")
+    print(f"CPU per message, sent and drained: {cpu / len(nodes) / (load.sent - messages) * 1e6:.0f} us")
 
 
 def restart(node: Node, load: Load) -> None:
@@ -173,18 +165,16 @@ def restart(node: Node, load: Load) -> None:
     connected = time.monotonic() - began
     # A session of this node, whose acknowledgements were stored long ago.
     load.drain(range(1))
-    say(f"after kill -9: the first CONNECT after {connected:.1f} s, and a queue drained after {time.monotonic() - began:.1f} s")
+    print(f"after kill -9: the first CONNECT after {connected:.1f} s, and a queue drained after {time.monotonic() - began:.1f} s")
     time.sleep(5)
-    say(f"memory after the restart: {memory_bytes(node, 'VmRSS') / MIB:,.0f} MiB")
+    print(f"memory after the restart: {node.memory_bytes() / MIB:,.0f} MiB")
 
 
 def erase(cluster: Cluster) -> None:
-    node = cluster.nodes[0]
     began, written = time.monotonic(), device_bytes(cluster.home)
-    code, body = http(node.http, "/api/v1/messages/inbox%2F00001?wait=true", "DELETE", token=node.token, seconds=900)
-    check(200 <= code < 300, f"the erasure: {code} {body}")
+    dataclasses.replace(cluster.nodes[0].api, seconds=900).call("DELETE", "/messages/inbox%2F00001?wait=true")
     written = (device_bytes(cluster.home) - written) / len(cluster.nodes)
-    say(f"an erasure leaves the disks in {time.monotonic() - began:.1f} s, and writes {written / MIB:,.0f} MiB")
+    print(f"an erasure leaves the disks in {time.monotonic() - began:.1f} s, and writes {written / MIB:,.0f} MiB")
 
 
 def replace(cluster: Cluster) -> None:
@@ -193,15 +183,14 @@ def replace(cluster: Cluster) -> None:
 
     def acknowledgement_s() -> float:
         began = time.monotonic()
-        probe.send(packets.publish(f"probe/{next(numbers) % 100}", b"x", 1))
-        probe.expect(packets.PUBACK, seconds=60)
+        probe.publish(f"probe/{next(numbers) % 100}", b"x", seconds=60)
         return time.monotonic() - began
 
     def is_down() -> bool:
         return any(member["state"] == "down" for member in cluster.nodes[0].status()["members"])
 
     def is_in_sync() -> bool:
-        return node.is_ready() and http(node.http, "/syncedz")[0] == 200 and not node.status()["under_replicated_partitions"]
+        return node.is_ready() and node.api.request("GET", "/syncedz").status == 200 and not node.status()["under_replicated_partitions"]
 
     node.kill()
     shutil.rmtree(node.directory)
@@ -209,28 +198,20 @@ def replace(cluster: Cluster) -> None:
     with sampled(acknowledgement_s, 0.01) as waits:
         node.start()
         took = wait_until("the replacement is in sync", 900, is_in_sync, every=0.25)
-    say(f"an empty replacement is in sync after {took:.0f} s, and the slowest acknowledgement meanwhile takes {max(waits) * 1000:.0f} ms")
+    print(f"an empty replacement is in sync after {took:.0f} s, and the slowest acknowledgement meanwhile takes {max(waits) * 1000:.0f} ms")
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--magpie", required=True, type=Path)
-    parser.add_argument("--nodes", type=int, choices=(1, 3), default=3)
-    parser.add_argument("--queued-mib", type=int, default=1000, help="of payloads")
-    parser.add_argument("--payload-bytes", type=int, default=1024)
-    options = parser.parse_args()
-    messages = options.queued_mib * MIB // max(options.payload_bytes, 1)
-    if options.payload_bytes < 8 or messages < SESSIONS * ROUNDS:
-        parser.error(f"the backlog needs at least {SESSIONS * ROUNDS:,} messages, of at least 8 bytes")
-    with Cluster(options.magpie.resolve(), options.nodes) as cluster:
-        load = Load(cluster.nodes, options.payload_bytes)
+def test_backlog(magpie, parameter):
+    nodes = parameter("nodes", 3)
+    payload_bytes = parameter("payload_bytes", 1024)
+    assert nodes in (1, 3) and payload_bytes >= 8, "the backlog needs 1 or 3 nodes, and payloads of at least 8 bytes"
+    messages = parameter("queued_mib", 1000) * MIB // payload_bytes
+    assert messages >= SESSIONS * ROUNDS, f"the backlog needs at least {SESSIONS * ROUNDS:,} messages"
+    with Cluster(magpie, nodes) as cluster:
+        load = Load(cluster.nodes, payload_bytes)
         churn(cluster, load, messages)
         restart(cluster.nodes[0], load)
         erase(cluster)
-        if options.nodes > 1:
+        if nodes > 1:
             replace(cluster)
         load.drain(range(2, SESSIONS, ROUNDS))
-
-
-if __name__ == "__main__":
-    main()

@@ -1,57 +1,44 @@
-#!/usr/bin/env python3
-"""What events cost, on three nodes of this machine. Not part of any check: run it when nothing else runs.
+"""Measures what events cost three nodes."""
 
-    tests/outer/events_cost.py --magpie target/release/magpie storm [--clients 5000] [--times 5] [--before OLDER_BINARY]
-    tests/outer/events_cost.py --magpie target/release/magpie group [--members 100000] [--awake 10000]
-
-`storm`: clients connect as fast as they are let in, with events on and off in turn. `group`: most members of a group sleep. One message has each of them
-announced, the next ones nobody, until some have been there again.
-"""
-
-import argparse
 import asyncio
 import json
 import os
 import statistics
-import subprocess
-import sys
 import time
-import urllib.request
 
+import pytest
+
+from benchmarks.rig import bench_command
+from kit import programs
+from kit.cluster import Cluster
 from kit.mqtt.asynchronous import AsyncClient
-from nodes import Cluster
-from report import Suite, check, say
 
-ON = {"MAGPIE_CLUSTER__EVENTS": "true"}
+pytestmark = pytest.mark.timeout(0)
+
+ON = {"cluster.events": True}
 TOPIC = "chat/g/1"
 # Connections in the making at a time.
 WINDOW = 200
 
 
-def started(magpie, environment):
-    cluster = Cluster(magpie)
-    for node in cluster.nodes:
-        node.environment = environment
-    return cluster
-
-
-def storm(arguments):
-    variants = {"events on": (arguments.magpie, ON), "events off": (arguments.magpie, {})}
-    if arguments.before:
-        variants["before"] = (arguments.before, {})
+def test_connect_storm(magpie, baseline, parameter):
+    """Clients connect as fast as they are accepted, with events on and off in turn. `--baseline` also runs with events off."""
+    clients = parameter("clients", 5000)
+    rounds = parameter("rounds", 5)
+    variants = {"events on": (magpie, ON), "events off": (magpie, {})}
+    if baseline:
+        variants["baseline"] = (baseline, {})
     took = {name: [] for name in variants}
-    for _ in range(arguments.times):
-        for name, (magpie, environment) in variants.items():
-            with started(magpie, environment) as cluster:
-                hosts = ",".join(f"127.0.0.1:{node.mqtt}" for node in cluster.nodes)
-                command = [arguments.magpie, "bench", "connect", "--clients", str(arguments.clients), "--hold", "1s", "--hosts", hosts, "--json"]
-                done = json.loads(subprocess.run(command, check=True, capture_output=True, text=True, timeout=300).stdout)
-                check(done["connected"] == arguments.clients and not done["lost"], f"{done}")
-                took[name].append(arguments.clients / done["connected_per_s"])
-                say(f"       {name}: {took[name][-1]:.2f} s, load {os.getloadavg()[0]:.1f}")
+    for _ in range(rounds):
+        for name, (binary, settings) in variants.items():
+            with Cluster(binary, settings=settings) as cluster:
+                done = json.loads(programs.output(bench_command(magpie, cluster, f"connect --clients {clients} --hold 1s"), 300))
+                assert done["connected"] == clients and not done["lost"], done
+                took[name].append(clients / done["connected_per_s"])
+                print(f"  {name}: {took[name][-1]:.2f} s, load {os.getloadavg()[0]:.1f}")
     medians = {name: statistics.median(times) for name, times in took.items()}
     ratios = [f"{name} {median:.2f} s, {median / medians['events off']:.2f} times events off" for name, median in medians.items()]
-    return f"{arguments.clients} clients, medians of {arguments.times}: {'; '.join(ratios)}"
+    print(f"{clients} clients, medians of {rounds}: {'; '.join(ratios)}")
 
 
 async def join(ports, numbers, stays):
@@ -94,73 +81,46 @@ class Watcher(AsyncClient):
         return [client for payload in taken for client in json.loads(payload)["clients"]], sum(map(len, taken))
 
 
-def call(node, path, body):
-    headers = {"Content-Type": "application/json", "Authorization": f"Bearer {node.token}"}
-    request = urllib.request.Request(f"http://127.0.0.1:{node.http}/api/v1/{path}", json.dumps(body).encode(), headers)
-    with urllib.request.urlopen(request, timeout=30) as answer:
-        return answer.read()
-
-
-def group(arguments):
-    with started(arguments.magpie, ON) as cluster:
+def test_group_of_offline_members(magpie, parameter):
+    """The first message announces each offline member. Later ones announce only the members that have connected since."""
+    members = parameter("members", 100_000)
+    online = parameter("online", 10_000)
+    with Cluster(magpie, settings=ON) as cluster:
         rules = [{"effect": "allow", "action": "all", "who": "everybody", "pattern": pattern} for pattern in ("#", "$events/#")]
-        call(cluster.nodes[0], "acl", rules)
-        return asyncio.run(measure(arguments, cluster.nodes))
+        cluster.nodes[0].api.call("POST", "/acl", rules, status=201)
+        asyncio.run(measure(cluster.nodes, members, online))
 
 
-async def measure(arguments, nodes):
+async def measure(nodes, members, online):
     ports = [node.mqtt for node in nodes]
     watcher = await Watcher().connect(ports[0])
     await watcher.subscribe("$events/waiting/+", qos=0)
     began = time.monotonic()
-    there = await join(ports, range(arguments.awake), True)
-    sleepers = range(arguments.awake, arguments.members)
-    await join(ports, sleepers, False)
-    say(f"       {len(there)} members are there and {len(sleepers)} sleep, after {time.monotonic() - began:.0f} s")
+    there = await join(ports, range(online), True)
+    offline = range(online, members)
+    await join(ports, offline, False)
+    print(f"  {len(there)} members are online and {len(offline)} offline, after {time.monotonic() - began:.0f} s")
     await watcher.take(10)
 
     async def say_something():
-        await asyncio.to_thread(call, nodes[1], "publish", {"topic": TOPIC, "payload": "hello"})
+        await asyncio.to_thread(nodes[1].api.call, "POST", "/publish", {"topic": TOPIC, "payload": "hello"})
 
     began = time.monotonic()
     await say_something()
     clients, size = await watcher.take(15, patience_s=120)
-    say(f"       {len(clients)} clients after {time.monotonic() - began:.0f} s")
-    check(len(set(clients)) == len(sleepers), f"{len(set(clients))} of {len(sleepers)} sleepers were announced")
-    check(size <= 40 * len(sleepers), f"{size} bytes for {len(sleepers)} sleepers")
-    first = f"one message: {size / len(sleepers):.1f} B for each of {len(sleepers)} sleepers, {len(clients) - len(set(clients))} named twice"
+    print(f"  {len(clients)} clients after {time.monotonic() - began:.0f} s")
+    assert len(set(clients)) == len(offline), f"{len(set(clients))} of {len(offline)} offline members were announced"
+    assert size <= 40 * len(offline), f"{size} bytes for {len(offline)} offline members"
+    first = f"one message: {size / len(offline):.1f} B for each of {len(offline)} offline members, {len(clients) - len(set(clients))} named twice"
     for _ in range(10):
         await say_something()
         await asyncio.sleep(1)
     clients, size = await watcher.take(15)
-    check(not clients, f"ten more messages announced {len(clients)} clients again")
-    back = range(arguments.awake, arguments.awake + 1000)
+    assert not clients, f"ten more messages announced {len(clients)} clients again"
+    back = range(online, online + 1000)
     await join(ports, back, False)
     # Whoever leaves before it has read anything is waited for again, at the next message at the latest.
     await say_something()
     clients, size = await watcher.take(15)
-    check(len(set(clients)) == len(back), f"{len(set(clients))} clients were announced after {len(back)} had been there")
-    return f"{first}; ten more: none; after {len(back)} had been there: {len(set(clients))}"
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--magpie", required=True, help="the binary")
-    kinds = parser.add_subparsers(dest="what", required=True)
-    one = kinds.add_parser("storm")
-    one.add_argument("--clients", type=int, default=5000)
-    one.add_argument("--times", type=int, default=5)
-    one.add_argument("--before", help="a binary without events, to compare with")
-    one.set_defaults(run=storm)
-    one = kinds.add_parser("group")
-    one.add_argument("--members", type=int, default=100_000)
-    one.add_argument("--awake", type=int, default=10_000)
-    one.set_defaults(run=group)
-    arguments = parser.parse_args()
-    suite = Suite(f"what events cost: {arguments.what}")
-    suite.step(arguments.what, arguments.run, arguments)
-    return suite.end()
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    assert len(set(clients)) == len(back), f"{len(set(clients))} clients were announced after {len(back)} had connected"
+    print(f"{first}; ten more: none; after {len(back)} had connected: {len(set(clients))}")

@@ -1,31 +1,27 @@
-"""Compares a history of few and of many files, on one node with one partition. Not part of any run: it needs a release build and an idle machine.
-
-    python tests/outer/history/years.py --magpie target/release/magpie [--runs 100,10000]
+"""Compares a history of few and of many files, on one node with one partition.
 
 A real node needs terabytes for that many files, so this writes small ones itself, into the range of positions that a restore skips. Every eighth is
 large, which keeps the node from merging them. Of the user's 50 chats, half are in every file, and half only in one of the oldest.
 """
 
-import argparse
+import dataclasses
 import functools
-import http.client
-import json
 import os
-import re
 import statistics
 import struct
-import subprocess
-import sys
 import time
 import zlib
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parent.parent))
+import pytest
 
-from nodes import Cluster, Node
-from report import check, say, wait_until
+from kit import programs
+from kit.chats import marker_path
+from kit.cluster import Cluster
+from report import wait_until
+
+pytestmark = pytest.mark.timeout(0)
 
 CHATS = [f"chat/{kind}{number}" for kind in ("busy", "quiet") for number in range(25)]
 MASK = (1 << 64) - 1
@@ -74,18 +70,6 @@ def write_runs(directory: Path, runs: int) -> None:
     os.sync()
 
 
-class Api:
-    def __init__(self, node: Node):
-        self.node, self.connection = node, http.client.HTTPConnection(node.host, node.http, timeout=300)
-
-    def __call__(self, method: str, path: str, body: Any = None) -> Any:
-        headers = {"Authorization": f"Bearer {self.node.token}", "Content-Type": "application/json"}
-        self.connection.request(method, f"/api/v1{path}", None if body is None else json.dumps(body), headers)
-        content = (response := self.connection.getresponse()).read()
-        check(response.status < 300, f"{method} {path}: {response.status} {content!r}")
-        return json.loads(content or "null")
-
-
 def median_ms(work: Callable[[], object], rounds: int) -> float:
     times = []
     for _ in range(rounds):
@@ -95,21 +79,17 @@ def median_ms(work: Callable[[], object], rounds: int) -> float:
     return statistics.median(times) * 1000
 
 
-def cpu_ms(node: Node) -> float:
-    return sum(map(int, Path(f"/proc/{node.process.pid}/stat").read_text().split()[13:15])) * 1000 / os.sysconf("SC_CLK_TCK")
-
-
 def measure(magpie: Path, runs: int) -> dict[str, float]:
-    cluster = Cluster(magpie, 1)
-    node = cluster.nodes[0]
-    node.environment = {"MAGPIE_PARTITIONS": "1", "MAGPIE_CLUSTER__CHATS": "true"}
+    cluster = Cluster(magpie, 1, settings={"partitions": 1, "cluster.chats": True})
+    [node] = cluster.nodes
+    api = dataclasses.replace(node.api, seconds=300)
     with cluster.keeping_home():
         with cluster:
-            (api := Api(node))("PUT", "/history-rules/chat%2F%23", {"for_s": 3650 * 86_400, "edit_within_s": 3600})
-            api("POST", "/memberships", {"add": [{"user": "ann", "filter": it, "history": "all"} for it in CHATS]})
-            subprocess.run([magpie, "ctl", "--http", f"127.0.0.1:{node.http}", "--token-file", cluster.home / "token", "backup", cluster.home / "b"], capture_output=True, check=True)
+            api.call("PUT", "/history-rules/chat%2F%23", {"for_s": 3650 * 86_400, "edit_within_s": 3600})
+            api.join([("ann", it) for it in CHATS], history="all")
+            node.ctl("backup", cluster.home / "backup")
         node.set_directory(cluster.home / "restored")
-        subprocess.run([magpie, "restore", cluster.home / "b", "--data-dir", node.directory, "--resume-sessions"], capture_output=True, check=True)
+        programs.run([magpie, "restore", cluster.home / "backup", "--data-dir", node.directory, "--resume-sessions"])
         write_runs(directory := node.directory / "history" / "0", runs)
         with cluster:
 
@@ -123,40 +103,33 @@ def measure(magpie: Path, runs: int) -> dict[str, float]:
                 began = time.perf_counter()
                 node.start()
                 wait_until("the node is ready", 60, node.is_ready, 0.01)
-                Api(node)("GET", "/users/ann/chats?count_max=1")
+                api.chats("ann", count_max=1)
                 return (time.perf_counter() - began) * 1000
 
             def delete() -> float:
-                before, message = cpu_ms(node), api("POST", "/publish", {"topic": CHATS[0], "payload": "oops", "qos": 1})["id"]
-                api("POST", "/publish", {"topic": CHATS[0], "deletes": message})
-                api("POST", "/erasures/flush")
-                return cpu_ms(node) - before
+                before = node.cpu_s()
+                api.call("POST", "/publish", {"topic": CHATS[0], "deletes": api.publish(CHATS[0], "oops")})
+                api.call("POST", "/erasures/flush")
+                return (node.cpu_s() - before) * 1000
 
             wait_until("the files are settled", 300, is_settled)
             result = {"restart and first list, ms": statistics.median(restart() for _ in range(5))}
-            api = Api(node)
-            rows = api("GET", "/users/ann/chats")["chats"]
-            check(len(rows) == 50 and all(it["newest"] for it in rows), f"the list is {rows}")
+            rows = api.chats("ann")["chats"]
+            assert len(rows) == 50 and all(it["newest"] for it in rows), f"the list is {rows}"
             for row in rows:
-                api("PUT", f"/users/ann/chats/{row['topic'].replace('/', '%2F')}", {"read": row["newest"]["id"]})
+                api.call("PUT", marker_path("ann", row["topic"]), {"read": row["newest"]["id"]})
             for name, path in (("list of 50 chats", "/users/ann/chats"), ("page of a quiet chat", "/messages/chat%2Fquiet3"),
                                ("page of a busy chat, backwards", "/messages/chat%2Fbusy3"), ("page of a busy chat, forwards", "/messages/chat%2Fbusy3?from=0")):
-                result[f"{name}, ms"] = median_ms(functools.partial(api, "GET", path), 100)
+                result[f"{name}, ms"] = median_ms(functools.partial(api.get, path), 100)
             result["a delete with its batch, CPU ms"] = statistics.median(delete() for _ in range(5))
             descriptors = [it for it in Path(f"/proc/{node.process.pid}/fd").iterdir() if "/history/" in os.path.realpath(it)]
-            memory = re.search(r"RssAnon:\s+(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())
-            return result | {"files": len(list(directory.iterdir())), "open history files": len(descriptors), "memory, MiB": int(memory[1]) / 1024 if memory else 0}
+            result["files"] = len(list(directory.iterdir()))
+            result["open history files"] = len(descriptors)
+            result["memory, MiB"] = node.memory_bytes("RssAnon") / 2**20
+            return result
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--magpie", type=Path, required=True)
-    parser.add_argument("--runs", default="100,10000")
-    options = parser.parse_args()
-    results = [measure(options.magpie.resolve(), int(it)) for it in options.runs.split(",")]
+def test_history_of_years(magpie, parameter):
+    results = [measure(magpie, int(it)) for it in parameter("runs", "100,10000").split(",")]
     for name in results[0]:
-        say(f"| {name} | " + " | ".join(f"{it[name]:.2f}" for it in results) + " |")
-
-
-if __name__ == "__main__":
-    main()
+        print(f"| {name} | " + " | ".join(f"{it[name]:.2f}" for it in results) + " |")

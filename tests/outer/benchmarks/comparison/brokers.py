@@ -1,19 +1,20 @@
 """Starts the brokers that are measured: ours, Mosquitto, FlashMQ and NATS."""
 
 import contextlib
-import io
 import re
 import shutil
 import subprocess
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
 import packets
-from nodes import Cluster, free_ports
+from benchmarks.rig import started
+from kit import programs
+from kit.cluster import Cluster, cpu_s, free_ports
+from kit.mqtt.blocking import Client
 from report import Failure, wait_until
 
 RELEASE, PGO = "MagpieMQ", "With PGO"
@@ -54,8 +55,7 @@ class Running:
     pids: list[int]
 
     def cpu_s(self) -> float:
-        """The CPU time of all processes, in the resolution of the scheduler. The ids are those of `clock_getcpuclockid`."""
-        return sum(time.clock_gettime((~pid << 3) | 2) for pid in self.pids)
+        return sum(map(cpu_s, self.pids))
 
 
 @dataclass(frozen=True)
@@ -81,24 +81,13 @@ def installed(magpie: Path, optimized: Path | None) -> list[Broker]:
 
 
 def version_of(program: Path | str, flag: str) -> str:
-    found = re.search(r"\d+\.\d+\.\d+", subprocess.run([program, flag], capture_output=True, text=True, check=False).stdout)
+    found = re.search(r"\d+\.\d+\.\d+", programs.output([program, flag], code=None))
     return found[0] if found else ""
 
 
 @contextlib.contextmanager
-def started(cluster: Cluster) -> Iterator[Cluster]:
-    with contextlib.ExitStack() as ends:
-        with contextlib.redirect_stdout(io.StringIO()):
-            ends.enter_context(cluster)
-        for node in cluster.nodes:
-            # A drain would take seconds.
-            ends.callback(node.kill)
-        yield cluster
-
-
-@contextlib.contextmanager
 def ours(magpie: Path, nodes: int, *flags: str) -> Iterator[Running]:
-    with started(Cluster(magpie, nodes, ("--direct-filters", "direct/#", *flags))) as cluster:
+    with started(Cluster(magpie, nodes, flags=("--direct-filters", "direct/#", *flags))) as cluster:
         yield Running([node.mqtt for node in cluster.nodes], [node.process.pid for node in cluster.nodes])
 
 
@@ -143,7 +132,7 @@ def peers(program: str, ports: list[int], settings: Callable[[str], list[str]]) 
 
 def accepts(port: int) -> bool:
     try:
-        packets.connected(port, f"probe-{port}", 4).close()
+        Client(port, f"probe-{port}", 4).close()
     except (OSError, Failure, packets.Closed):
         return False
     return True

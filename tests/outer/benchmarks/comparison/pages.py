@@ -6,12 +6,11 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
-import scenarios
-from brokers import PGO, Broker
-from matplotlib import pyplot, ticker
-from scenarios import Figures, Scenario
+from benchmarks.comparison import scenarios
+from benchmarks.comparison.brokers import PGO, Broker
+from benchmarks.comparison.scenarios import Figures, Scenario
+from kit import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
 PAGES = ("README.md", "docs/reference/benchmarks.md", "docs/guides/sizing.md")
 PLOT = "docs/reference/benchmarks.svg"
 BLOCK = re.compile(r"(<!-- benchmarks: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
@@ -108,6 +107,8 @@ def write(brokers: list[Broker], results: Results, method: str) -> None:
 
 def plot(brokers: list[Broker], results: Results) -> None:
     """Leaves out the rates that a broker has not kept up with."""
+    from matplotlib import pyplot, ticker
+
     pyplot.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "magpie"})
     figure, panels = pyplot.subplots(1, 2, figsize=(10, 4), layout="constrained")
     for panel, (key, title) in zip(panels, (("cpu", "CPU per message, µs"), ("p50", "Median latency, ms")), strict=True):

@@ -1,18 +1,17 @@
 """The scenarios, and how one broker is measured in one of them."""
 
 import json
-import subprocess
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from brokers import PGO, RELEASE, Broker, Running, started
-
 import packets
-import scale_out
-from report import say
+from benchmarks.comparison.brokers import PGO, RELEASE, Broker, Running
+from benchmarks.rig import MESSENGER_SETTLE_S, messenger_cluster, messenger_command, started
+from kit import programs
+from kit.mqtt.blocking import Client
 
 Figures = dict[str, float]
 # Log files are preallocated and leaders have moved to their preferred nodes by then, and an idle cluster has written its first checkpoints.
@@ -67,15 +66,15 @@ class Scenario:
             return self.run(broker, [str(generator), "bench", *self.bench.split(), *duration, "--hosts", hosts, "--pid", pids, "--json"], seconds)
 
     def run(self, broker: Broker, command: list[str], seconds: int) -> Figures | None:
-        ran = subprocess.run(command, capture_output=True, text=True, timeout=seconds + 300, check=False)
+        ran = programs.run(command, seconds + 300, code=None)
         if ran.returncode != 0:
-            say(f"{broker.name} failed in `{self.bench}`: {ran.stderr.strip() or ran.stdout}")
+            print(f"{broker.name} failed in `{self.bench}`: {ran.stderr.strip() or ran.stdout}")
             return None
         return self.read(json.loads(ran.stdout))
 
     def measure_idle(self, running: Running, seconds: int) -> Figures:
         for number in range(self.offline_sessions):
-            client = packets.connected(running.ports[number % self.nodes], f"device-{number}", 5, clean=False, properties=packets.session_expiry(86400))
+            client = Client(running.ports[number % self.nodes], f"device-{number}", 5, clean=False, properties=packets.session_expiry(86400))
             client.close(in_order=True)
         time.sleep(IDLE_SETTLE_S)
         before = running.cpu_s()
@@ -87,9 +86,9 @@ class Messenger(Scenario):
     """`bench` has the flags of `magpie bench messenger`, which also needs the HTTP API and its own settings."""
 
     def measure(self, broker: Broker, generator: Path, seconds: int) -> Figures | None:
-        with started(scale_out.cluster_of(broker.program, self.nodes, self.partitions)) as cluster:
-            time.sleep(scale_out.SETTLE_S)
-            return self.run(broker, scale_out.bench_command(generator, cluster, self.bench.split()), seconds)
+        with started(messenger_cluster(broker.program, self.nodes, self.partitions)) as cluster:
+            time.sleep(MESSENGER_SETTLE_S)
+            return self.run(broker, messenger_command(generator, cluster, self.bench), seconds)
 
 
 MESSENGER = [
