@@ -1,5 +1,5 @@
 # A cluster of three nodes: kubectl apply -k deploy/kubernetes. See docs/guides/install.md for prerequisites and customization.
-# Change deploy/helm/magpie along with these files: tests/outer/helm checks that its defaults equal them.
+# Change deploy/helm/magpie along with these files: tests/outer/deployment/helm checks that its defaults equal them.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

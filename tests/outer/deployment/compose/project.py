@@ -1,19 +1,21 @@
 """A Compose project in its own copy of the sources, beside whatever else the machine's Docker does."""
 
+import contextlib
 import json
 import os
 import shutil
-import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
+from clients import Paho
 from doors import Door
-from kit.programs import output, output_or_none
-from nodes import free_ports
-from report import check, say, wait_until
+from kit import ROOT
+from kit.api import Http
+from kit.cluster import free_ports
+from kit.programs import output, output_or_none, run
+from report import Failure, check, wait_until
 
-ROOT = Path(__file__).resolve().parents[3]
 NODES = ("node1", "node2", "node3")
 IMAGE = "magpiemq:outer-compose"
 # For up to five debug builds beside another suite.
@@ -53,7 +55,7 @@ class Compose:
             if output_or_none(["docker", "network", "rm", network]) is None:
                 attached = output(["docker", "container", "ls", "--all", "--quiet", f"--filter=network={network}"], 60).split()
                 check(not attached, f"containers remain on the network {network}: {attached}")
-                say(f"       Docker did not remove the empty network {network}")
+                print(f"Docker did not remove the empty network {network}")
         if volumes := self.owned("volume"):
             output(["docker", "volume", "rm", *volumes], 120)
         shutil.rmtree(self.home)
@@ -78,8 +80,7 @@ class Compose:
         return output(["bash", "-ec", script], seconds, cwd=directory or self.directory, env=self.environment)
 
     def refuses(self, script, *reasons):
-        ran = subprocess.run(["bash", "-ec", script], cwd=self.directory, env=self.environment, stdin=subprocess.DEVNULL,
-                             stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=300, check=False)
+        ran = run(["bash", "-ec", f"exec 2>&1; {script}"], 300, code=None, cwd=self.directory, env=self.environment)
         check(ran.returncode != 0 and all(reason in ran.stdout for reason in reasons), f"{script} ended with {ran.returncode}:\n{ran.stdout}")
 
     def owned(self, kind, *labels):
@@ -101,6 +102,14 @@ class Compose:
         script = 'for id; do docker inspect --format "{{.Name}}" $id; docker logs --tail 25 $id 2>&1; done'
         return output(["sh", "-c", script, "sh", *self.owned("container")], 120)
 
+    @contextlib.contextmanager
+    def logged(self, session):
+        """Prints the logs of the containers if a test has failed within the block."""
+        failed = session.testsfailed
+        yield
+        if session.testsfailed > failed:
+            print(self.logs())
+
     def inspect(self, service):
         return json.loads(output(["docker", "inspect", self.container(service)], 30))[0]
 
@@ -120,3 +129,18 @@ class Compose:
             return state["State"].get("Health", {}).get("Status") == "healthy" and output_or_none(["docker", "exec", state["Id"], "magpie", "health"])
 
         return wait_until("all nodes ready", 120, lambda: all(map(is_ready, NODES)), every=1)
+
+    def readiness(self):
+        """The response of a node behind the load balancer."""
+        return Http("127.0.0.1", self.http, seconds=3).request("GET", "/readyz")
+
+    def wait_balanced(self):
+        wait_until("the load balancer has a ready node", 30, lambda: self.readiness().status == 200)
+
+
+def refused(door, user=None):
+    try:
+        Paho(door, 5, "stranger", user=user).close()
+    except (Failure, OSError):
+        return
+    raise Failure(f"{user or 'a client without credentials'} was accepted on port {int(door)}")

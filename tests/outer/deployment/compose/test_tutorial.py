@@ -1,45 +1,41 @@
 """Runs the commands of docs/tutorials/compose.md as they are written, while two people chat in browsers."""
 
 import contextlib
-import json
 import re
 import subprocess
 import time
-import urllib.error
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
-from broker_cluster import refused
-from project import IMAGE, NODES, ROOT, TIMING
+import pytest
 
 from clients import Paho
-from nodes import http
-from page.device import Device, becomes
-from report import check, wait_until
-from run import ISOLATED
+from deployment.compose.project import IMAGE, NODES, TIMING, Compose, refused
+from kit import ROOT
+from kit.api import Api, Http
+from kit.programs import output
+from kit.runner.isolation import INTERFACES
+from messaging.page.device import Device, becomes
+from report import wait_until
+
+pytestmark = [pytest.mark.default, pytest.mark.docker, pytest.mark.interfaces, pytest.mark.story, pytest.mark.timeout(1700)]
 
 FIVE_NODES = (*NODES, "node4", "node5")
 
 
-def run(suite, compose, is_long):
-    if not is_long:
-        compose.set(NODE_IMAGE=IMAGE, **TIMING)
+@pytest.fixture(scope="module")
+def compose(request, long):
+    """With --long, the tutorial has no .env, and so compiles its image."""
+    output([ROOT / ".ci/images", "node", "python", *["rust"] * long], 900)
+    with Compose("tutorial", "docker compose") as compose, compose.logged(request.session):
+        if not long:
+            compose.set(NODE_IMAGE=IMAGE, **TIMING)
+        yield compose
+
+
+@pytest.fixture(scope="module")
+def tutorial(compose):
     with contextlib.ExitStack() as ends:
-        tutorial = Tutorial(compose, ends)
-        steps = (
-            ("one command starts the messenger", tutorial.start),
-            ("two people chat through the load balancer", tutorial.meet),
-            ("the chat continues while its node is killed", tutorial.kill),
-            ("the cluster grows, and the load balancer uses all five nodes", tutorial.grow),
-            ("a setting of .env takes effect in a rolling restart", tutorial.restart),
-            ("the cluster shrinks to three nodes", tutorial.shrink),
-            ("after `down` and `up`, the secrets and all messages are kept", tutorial.resume),
-            ("the backend gets push events", tutorial.push),
-            ("the last command removes everything", tutorial.remove),
-            ("the guide's commands restore the messages from a backup", tutorial.restore),
-        )
-        # Each step continues where the previous one has ended.
-        all(suite.step(name, step) for name, step in steps)
+        yield Tutorial(compose, ends)
 
 
 def blocks_of(page):
@@ -53,98 +49,6 @@ class Tutorial:
         self.blocks = iter(blocks_of("tutorials/compose.md"))
         self.sent = []
 
-    def start(self):
-        # Compose would reuse the image of an earlier run, with the example as it was then.
-        self.compose.shell("docker image rm --force magpiemq-messenger:local || true")
-        self.compose.shell(next(self.blocks), 2700, self.compose.home)
-        wait_until("the page is served", 120, lambda: http(self.compose.page, "/")[0] == 200)
-        self.token = self.compose.shell(next(self.blocks)).strip()
-        check(re.fullmatch("[0-9a-f]{64}", self.token), f"the token is {self.token}")
-        refused(self.compose.mqtt)
-        self.compose.refuses(f"NODE_IMAGE={IMAGE} docker compose run --rm node1 check-config", "anonymous clients would be accepted")
-
-    def meet(self):
-        self.anna, self.ben = self.browsers(2)
-        self.anna.log_in("anna", "Sign up")
-        self.ben.log_in("ben", "Sign up")
-        self.anna.begin("@ben")
-        self.ben.enter("anna")
-        self.exchange()
-
-    def kill(self):
-        def is_one_on_node2():
-            if any(client["node"] == "node2" for client in self.compose.clients()):
-                return True
-            # The load balancer gives each new connection to the next node.
-            self.anna.network(False)
-            self.anna.network(True)
-            self.exchange()
-            return False
-
-        wait_until("one of the two is connected to the node that is killed", 180, is_one_on_node2)
-        remark = self.chat_during_next_block()
-        check(not self.compose.inspect("node2")["State"]["Running"], "node2 still runs")
-        self.chat_during_next_block()
-        return remark
-
-    def grow(self):
-        remark = self.chat_during_next_block()
-        self.has_members(FIVE_NODES)
-        becomes("the nodes that get clients", lambda: self.occupy(20), set(FIVE_NODES), 60)
-        return remark
-
-    def restart(self):
-        balancer = self.compose.container("balancer")
-        remark = self.chat_during_next_block()
-        for node in FIVE_NODES:
-            settings = self.compose.inside(node, "magpie", "check-config", "--print")
-            check(re.search(r"(?m)^session.publish_rate = 50\b", settings), f"{node} has the old setting")
-        check(self.compose.container("balancer") == balancer, "the load balancer was recreated, which closes every connection")
-        return remark
-
-    def shrink(self):
-        remark = self.chat_during_next_block()
-        self.has_members(NODES)
-        check(not [name for name in self.compose.owned("volume") if re.search("node[45]", name)], "a volume is left")
-        return remark
-
-    def resume(self):
-        self.compose.shell(next(self.blocks))
-        self.exchange()
-        self.exchange()
-        self.has_members(NODES)
-        check(not self.compose.owned("container", "service=node4"), "a removed node is back")
-        return self.has_all_messages()
-
-    def has_all_messages(self):
-        stored = [message["payload"] for message in reversed(self.api("/messages/chat%2Fanna:ben?limit=1000")["messages"])]
-        check(stored == self.sent, f"{len(self.sent)} messages were sent, and the history has {stored}")
-        return f"{len(stored)} messages, each once and in order"
-
-    def push(self):
-        self.ben.evaluate("""fetch('/api/push', {method: 'PUT', headers: {'Content-Type': 'application/json'}, body: '{"address": "phone"}'})""")
-        self.ben.close()
-        self.sent.append("are you there?")
-        self.anna.write(self.sent[-1])
-        logs = f"docker logs {self.compose.container('push')}"
-        wait_until("the phone is notified", 120, lambda: "anna: are you there?" in self.compose.shell(logs), every=1)
-
-    def remove(self):
-        self.anna.close()
-        self.compose.inside("node1", "sh", "-c", "mkdir /tmp/backups && magpie ctl backup /tmp/backups")
-        self.compose.shell("docker compose cp node1:/tmp/backups . && chown -R 10001 backups")
-        (last,) = self.blocks
-        self.compose.shell(last)
-        left = [name for kind in ("container", "network", "volume") for name in self.compose.owned(kind)]
-        check(not left, f"{left} are left")
-
-    def restore(self):
-        (block,) = [block for block in blocks_of("guides/compose.md") if " restore " in block]
-        self.compose.shell(f"BACKUP_DIR=$PWD/backups\n{block}")
-        self.compose.wait_ready()
-        self.token = self.compose.shell("./cluster token").strip()
-        return self.has_all_messages()
-
     def chat_during_next_block(self):
         with ThreadPoolExecutor(1) as pool:
             command = pool.submit(self.compose.shell, next(self.blocks))
@@ -154,7 +58,7 @@ class Tutorial:
                 time.sleep(2)
             command.result()
         times += [self.exchange(), self.exchange()]
-        return f"{len(times)} messages, the slowest in {max(times):.1f} s"
+        print(f"{len(times)} messages, the slowest in {max(times):.1f} s")
 
     def exchange(self):
         """The two write in turn. Returns the time until both pages show the message as published."""
@@ -167,7 +71,7 @@ class Tutorial:
 
     def has_members(self, names):
         members = {node["name"]: node["state"] for node in self.compose.ctl("nodes")["nodes"]}
-        check(members == dict.fromkeys(names, "up"), f"the members are {members}")
+        assert members == dict.fromkeys(names, "up"), f"the members are {members}"
 
     def occupy(self, count):
         """Connects further clients for a moment, and returns their nodes."""
@@ -178,17 +82,15 @@ class Tutorial:
                 clients.callback(Paho(self.compose.ws, 5, f"probe{number}", user=(f"probe{number}", token)).close)
             return {client["node"] for client in self.compose.clients() if client["id"].startswith("probe")}
 
-    def api(self, path):
-        request = urllib.request.Request(f"http://127.0.0.1:{self.compose.http}/api/v1{path}", headers={"Authorization": f"Bearer {self.token}"})
+    def has_all_messages(self):
+        api = Api("127.0.0.1", self.compose.http, self.token)
         deadline = time.monotonic() + 60
-        while True:
-            try:
-                with urllib.request.urlopen(request, timeout=60) as answer:
-                    return json.load(answer)
-            except urllib.error.HTTPError as error:
-                # Leaders and replicas still move after a start.
-                check(error.code == 503 and time.monotonic() < deadline, f"{path}: {error.code} {error.read()}")
-                time.sleep(1)
+        # Leaders and replicas still move after a start.
+        while (response := api.attempt("GET", "/messages/chat%2Fanna:ben?limit=1000")).status == 503 and time.monotonic() < deadline:
+            time.sleep(1)
+        assert response.status == 200, response.text
+        assert [message["payload"] for message in reversed(response.json["messages"])] == self.sent
+        print(f"{len(self.sent)} messages, each once and in order")
 
     def browsers(self, count):
         """Chromium aborts its requests when a container starts. So it gets its own network namespace, and relays to the published ports."""
@@ -197,10 +99,108 @@ class Tutorial:
             self.ends.callback(process.kill)
             return process
 
-        holder = spawn(*ISOLATED, "sh", "-c", "echo; exec sleep 7200")
-        check(holder.stdout.readline(), "a network namespace needs root")
+        holder = spawn("unshare", "--net", "sh", "-ec", f"{INTERFACES} echo; exec sleep 7200")
+        assert holder.stdout.readline(), "a network namespace needs root"
         enter = ["nsenter", "--net", "--target", str(holder.pid)]
         for port in (self.compose.page, int(self.compose.ws)):
             spawn("socat", f"UNIX-LISTEN:{self.compose.home}/{port},fork", f"TCP:127.0.0.1:{port}")
             spawn(*enter, "socat", f"TCP-LISTEN:{port},fork", f"UNIX:{self.compose.home}/{port}")
         return [self.ends.enter_context(contextlib.closing(Device(f"http://127.0.0.1:{self.compose.page}", enter))) for _ in range(count)]
+
+
+def test_an_image_is_made_from_the_binary(magpie):
+    assert output(["docker", "run", "--rm", IMAGE, "--version"]) == output([magpie, "--version"])
+
+
+@pytest.mark.timeout(3900)
+def test_one_command_starts_the_messenger(tutorial, compose):
+    # Compose would reuse the image of an earlier run, with the example as it was then.
+    compose.shell("docker image rm --force magpiemq-messenger:local || true")
+    compose.shell(next(tutorial.blocks), 2700, compose.home)
+    wait_until("the page is served", 120, lambda: Http("127.0.0.1", compose.page, seconds=3).request("GET", "/").status == 200)
+    tutorial.token = compose.shell(next(tutorial.blocks)).strip()
+    assert re.fullmatch("[0-9a-f]{64}", tutorial.token), f"the token is {tutorial.token}"
+    refused(compose.mqtt)
+    compose.refuses(f"NODE_IMAGE={IMAGE} docker compose run --rm node1 check-config", "anonymous clients would be accepted")
+
+
+def test_two_people_chat_through_the_load_balancer(tutorial):
+    tutorial.anna, tutorial.ben = tutorial.browsers(2)
+    tutorial.anna.log_in("anna", "Sign up")
+    tutorial.ben.log_in("ben", "Sign up")
+    tutorial.anna.begin("@ben")
+    tutorial.ben.enter("anna")
+    tutorial.exchange()
+
+
+def test_the_chat_continues_while_its_node_is_killed(tutorial, compose):
+    def is_one_on_node2():
+        if any(client["node"] == "node2" for client in compose.clients()):
+            return True
+        # The load balancer gives each new connection to the next node.
+        tutorial.anna.network(False)
+        tutorial.anna.network(True)
+        tutorial.exchange()
+        return False
+
+    wait_until("one of the two is connected to the node that is killed", 180, is_one_on_node2)
+    tutorial.chat_during_next_block()
+    assert not compose.inspect("node2")["State"]["Running"], "node2 still runs"
+    tutorial.chat_during_next_block()
+
+
+def test_the_cluster_grows_and_the_load_balancer_uses_all_five_nodes(tutorial):
+    tutorial.chat_during_next_block()
+    tutorial.has_members(FIVE_NODES)
+    becomes("the nodes that get clients", lambda: tutorial.occupy(20), set(FIVE_NODES), 60)
+
+
+def test_a_setting_of_the_env_file_takes_effect_in_a_rolling_restart(tutorial, compose):
+    balancer = compose.container("balancer")
+    tutorial.chat_during_next_block()
+    for node in FIVE_NODES:
+        settings = compose.inside(node, "magpie", "check-config", "--print")
+        assert re.search(r"(?m)^session.publish_rate = 50\b", settings), f"{node} has the old setting"
+    assert compose.container("balancer") == balancer, "the load balancer was recreated, which closes every connection"
+
+
+def test_the_cluster_shrinks_to_three_nodes(tutorial, compose):
+    tutorial.chat_during_next_block()
+    tutorial.has_members(NODES)
+    assert not [name for name in compose.owned("volume") if re.search("node[45]", name)], "a volume is left"
+
+
+def test_after_down_and_up_the_secrets_and_all_messages_are_kept(tutorial, compose):
+    compose.shell(next(tutorial.blocks))
+    tutorial.exchange()
+    tutorial.exchange()
+    tutorial.has_members(NODES)
+    assert not compose.owned("container", "service=node4"), "a removed node is back"
+    tutorial.has_all_messages()
+
+
+def test_the_backend_gets_push_events(tutorial, compose):
+    tutorial.ben.evaluate("""fetch('/api/push', {method: 'PUT', headers: {'Content-Type': 'application/json'}, body: '{"address": "phone"}'})""")
+    tutorial.ben.close()
+    tutorial.sent.append("are you there?")
+    tutorial.anna.write(tutorial.sent[-1])
+    logs = f"docker logs {compose.container('push')}"
+    wait_until("the phone is notified", 120, lambda: "anna: are you there?" in compose.shell(logs), every=1)
+
+
+def test_the_last_command_removes_everything(tutorial, compose):
+    tutorial.anna.close()
+    compose.inside("node1", "sh", "-c", "mkdir /tmp/backups && magpie ctl backup /tmp/backups")
+    compose.shell("docker compose cp node1:/tmp/backups . && chown -R 10001 backups")
+    (last,) = tutorial.blocks
+    compose.shell(last)
+    left = [name for kind in ("container", "network", "volume") for name in compose.owned(kind)]
+    assert not left, f"{left} are left"
+
+
+def test_the_commands_of_the_guide_restore_the_messages_from_a_backup(tutorial, compose):
+    (block,) = [block for block in blocks_of("guides/compose.md") if " restore " in block]
+    compose.shell(f"BACKUP_DIR=$PWD/backups\n{block}")
+    compose.wait_ready()
+    tutorial.token = compose.shell("./cluster token").strip()
+    tutorial.has_all_messages()

@@ -1,73 +1,98 @@
 """docker-compose.yml and its additions, in an installation that began with the files of release 0.5.0."""
 
+import contextlib
 import json
 import os
 import re
 import resource
 import shutil
+import socket
 import ssl
 import tempfile
 import threading
 import time
+import tomllib
 from http.client import HTTPConnection
 from pathlib import Path
 
-import second_day
-from project import IMAGE, NODES, TIMING
+import pytest
 
 from clients import Paho, Patient
+from deployment.compose.project import IMAGE, NODES, TIMING, Compose, refused
 from doors import Door, make_certificate
+from kit import ROOT
+from kit.api import Api
+from kit.cluster import free_ports
 from kit.programs import output, output_or_none
-from nodes import free_ports, http
-from report import Failure, check, say, wait_until
+from report import Failure, wait_until
 
+pytestmark = [pytest.mark.default, pytest.mark.long, pytest.mark.docker, pytest.mark.interfaces, pytest.mark.timeout(1800)]
+
+RELEASE = "c9471d7a"
 # Not Docker's default, and within what this machine grants.
 OPEN_FILES = min(resource.getrlimit(resource.RLIMIT_NOFILE)[1], 65536) - 1
 
 
-def run(suite, compose, is_long):
-    secrets = {name: f"{suite.random.getrandbits(128):032x}" for name in ("MAGPIE_CLUSTER_SECRET", "MAGPIE_API_TOKEN")}
-    compose.set(**secrets, COMPOSE_FILE="docker-compose.yml:limits.yml", OPEN_FILES=OPEN_FILES, JWT_AUDIENCE="mine")
-    if not is_long:
-        compose.set(**TIMING)
-    suite.step("an installation of 0.5.0 is upgraded with its .env and its volumes", second_day.upgrade, compose)
-    if not suite.step("three nodes and a load balancer run", start, compose):
-        return
-    suite.step("the node is not root", user, compose)
-    suite.step("messages go through the load balancer", through_the_balancer, compose)
-    suite.step("the nodes know the clients' addresses", addresses, compose)
-    suite.step("the load balancer has source ports and files for many clients", capacity, compose)
-    suite.step("API requests are spread, and the dashboard stays on one node", spread, compose)
-    suite.step("a client inside the network uses the plain listener", plain, compose)
-    suite.step(".env overrides a file, and a file overrides the defaults", second_day.settings, compose)
-    suite.step("an operator's mistakes are refused before a node stops", second_day.mistakes, compose)
-    suite.step("backup.yml continues a chain of backups with a key of the scope backup", backups, compose)
-    if is_long:
-        suite.step("the optimized binary is small", size, compose)
-        suite.step("node2 is killed: its clients continue elsewhere", lose, compose, "node2")
-        suite.step("node2 is started again", recover, compose)
-        suite.step("a node is restarted after a crash, but not after exit code 71 or 72", restart_policy, compose, "node2")
-    suite.step("without a quorum, the dashboard and the API still answer", lose_quorum, compose)
-    suite.step("node3 is recreated with another address", renew, compose, "node3")
-    suite.step("one line makes it a cluster with users and TLS; its certificate is reloaded", secure, compose)
+@pytest.fixture(scope="module")
+def project(request, random, parameter):
+    """`--set debug=1` raises the timeouts for a debug build."""
+    with Compose("cluster", "docker-compose") as compose, compose.logged(request.session):
+        secrets = {name: f"{random.getrandbits(128):032x}" for name in ("MAGPIE_CLUSTER_SECRET", "MAGPIE_API_TOKEN")}
+        compose.set(**secrets, COMPOSE_FILE="docker-compose.yml:limits.yml", OPEN_FILES=OPEN_FILES, JWT_AUDIENCE="mine")
+        if parameter("debug", 0):
+            compose.set(**TIMING)
+        yield compose
 
 
-def start(compose):
-    compose.set(NODE_IMAGE=IMAGE)
-    compose.run("up", "--detach", seconds=600)
-    compose.wait_ready()
-    wait_until("the load balancer has a ready node", 30, lambda: http(compose.http, "/readyz")[0] == 200)
+@pytest.fixture(scope="module")
+def compose(project):
+    """The project with today's files, whether or not the upgrade has run."""
+    project.set(NODE_IMAGE=IMAGE)
+    project.run("up", "--detach", seconds=600)
+    project.wait_ready()
+    project.wait_balanced()
+    return project
 
 
-def user(compose):
+def test_an_older_installation_is_upgraded_with_its_env_file_and_its_volumes(project):
+    """The image is today's in both, under two names: the suite `rolling` tests the binary of the release."""
+    if not output_or_none(["git", "-C", ROOT, "cat-file", "-t", RELEASE]):
+        pytest.skip("this clone does not have release 0.5.0 in its history")
+    project.shell(f"git -C '{ROOT}' archive {RELEASE}:deploy/compose | tar -x")
+    try:
+        output(["docker", "tag", IMAGE, f"{IMAGE}-old"], 30)
+        old = project.directory / "docker-compose.yml"
+        timing = "".join(f"  {name}:\n" for name in TIMING)
+        old.write_text(old.read_text().replace("magpiemq:local", f"{IMAGE}-old").replace("  MAGPIE_SEEDS", f"{timing}  MAGPIE_SEEDS"))
+        project.run("up", "--detach", seconds=600)
+    finally:
+        project.check_out("deploy/compose")
+    project.wait_ready()
+    project.inside("node1", "magpie", "pub", "-p", "1884", "-t", "kept", "-m", "from before", "-q", "1", "-r")
+    # As an editor on Windows saves it.
+    file = project.directory / ".env"
+    file.write_text(file.read_text().strip(), newline="\r\n")
+    project.shell(f"./cluster upgrade {IMAGE}")
+    assert {project.inspect(node)["Config"]["Image"] for node in NODES} == {IMAGE}, "a node has the old image"
+    assert f"NODE_IMAGE={IMAGE}" in file.read_text().splitlines(), "the next `up` would undo the upgrade"
+    assert project.shell("./cluster token").strip() == project.settings["MAGPIE_API_TOKEN"], "the token has changed"
+    project.wait_balanced()
+    with contextlib.closing(Paho(project.mqtt, 5)) as client:
+        client.subscribe(("kept", 1))
+        assert [message.payload for message in client.take(1)] == [b"from before"], "the retained message is lost"
+
+
+def test_three_nodes_and_a_load_balancer_run(compose):
+    assert all(compose.inspect(service)["State"]["Running"] for service in (*NODES, "balancer"))
+
+
+def test_the_node_is_not_root(compose):
     uid = compose.inside("node1", "id", "--user").strip()
-    check(uid == "10001", f"the user is {uid}")
+    assert uid == "10001", f"the user is {uid}"
 
 
-def size(compose):
-    binary = int(compose.inside("node1", "stat", "--format", "%s", "/usr/local/bin/magpie"))
-    check(binary < 40 << 20, f"the binary has {binary >> 20} MiB")
-    return f"{binary / (1 << 20):.1f} MiB"
+def test_messages_go_through_the_load_balancer(compose):
+    through_the_balancer(compose)
 
 
 def through_the_balancer(compose):
@@ -82,9 +107,9 @@ def through_the_balancer(compose):
         client.publish(f"room/{number}", str(number).encode(), 1 + number % 2)
     for client in clients:
         got = sorted(int(m.payload) for m in client.take(count))
-        check(got == list(range(count)), f"got {got}")
+        assert got == list(range(count)), f"got {got}"
     nodes = {client["node"] for client in compose.clients()}
-    check(len(nodes) == 3, f"the clients are on {nodes} only")
+    assert len(nodes) == 3, f"the clients are on {nodes} only"
     for client in clients:
         client.close()
 
@@ -99,26 +124,26 @@ def reached(compose):
             probe.close()
 
 
-def addresses(compose):
+def test_the_nodes_know_the_addresses_of_the_clients(compose):
     client = Paho(compose.mqtt, 5, "visible")
     (told,) = [one for one in compose.clients() if one["id"] == "visible"]
     client.close()
     remote = told["remote"].rsplit(":", 1)[0].strip("[]").removeprefix("::ffff:")
     balancer, gateway = compose.address("balancer")
     # A client on this machine comes into the network by its gateway.
-    check(remote != balancer, "the node takes the balancer for the client")
-    check(remote == gateway, f"the client is {remote}, the gateway {gateway}")
-    return f"{told['remote']} is the client, {balancer} the balancer"
+    assert remote != balancer, "the node takes the balancer for the client"
+    assert remote == gateway, f"the client is {remote}, the gateway {gateway}"
+    print(f"{told['remote']} is the client, {balancer} the balancer")
 
 
-def capacity(compose):
+def test_the_load_balancer_has_source_ports_and_files_for_many_clients(compose):
     def open_files(service):
         return compose.inside(service, "sh", "-c", "ulimit -Hn").strip()
 
-    check({open_files(service) for service in (*NODES, "balancer")} == {str(OPEN_FILES)}, "limits.yml has no effect")
+    assert {open_files(service) for service in (*NODES, "balancer")} == {str(OPEN_FILES)}, "limits.yml has no effect"
     first, last = map(int, compose.inside("balancer", "cat", "/proc/sys/net/ipv4/ip_local_port_range").split())
     per_address = max(map(int, re.findall(r"default-server maxconn (\d+)", (compose.directory / "haproxy.cfg").read_text())))
-    check(per_address < last - first, f"{per_address} connections do not fit into the ports {first} to {last}")
+    assert per_address < last - first, f"{per_address} connections do not fit into the ports {first} to {last}"
     own = {network["IPAddress"] for network in compose.inspect("balancer")["NetworkSettings"]["Networks"].values()}
     clients = [Paho(compose.mqtt, 5, f"source{number}") for number in range(36)]
     try:
@@ -126,38 +151,83 @@ def capacity(compose):
             sockets = [line.split() for line in compose.inside(node, "cat", "/proc/net/tcp").splitlines()[1:]]
             remotes = [remote for _, local, remote, state, *_ in sockets if local.endswith(f":{1883:04X}") and state == "01"]
             sources = {".".join(map(str, bytes.fromhex(remote[:8])[::-1])) for remote in remotes}
-            check(sources == own and len(own) == 4, f"{node} is reached from {sources}, and the balancer has {own}")
+            assert sources == own and len(own) == 4, f"{node} is reached from {sources}, and the balancer has {own}"
     finally:
         for client in clients:
             client.close()
-    return f"{len(own) * per_address} connections per node"
+    print(f"{len(own) * per_address} connections per node")
 
 
-def api(compose, path, count=1, headers=()):
-    """The answers to requests on one connection, as a backend's HTTP library sends them."""
-    connection = HTTPConnection("127.0.0.1", compose.http, timeout=30)
-    answers = []
+def test_api_requests_are_spread_and_the_dashboard_stays_on_one_node(compose):
+    def serving(headers):
+        """Sends all requests on one connection, as a backend's HTTP library does."""
+        names = set()
+        with contextlib.closing(HTTPConnection("127.0.0.1", compose.http, timeout=30)) as connection:
+            for _ in range(9):
+                connection.request("GET", "/api/v1/nodes", headers={"Authorization": f"Bearer {compose.settings['MAGPIE_API_TOKEN']}", **headers})
+                response = connection.getresponse()
+                assert response.status == 200, response.read()
+                names |= {node["name"] for node in json.load(response)["nodes"] if node["this"]}
+        return names
+
+    assert (nodes := serving({})) == set(NODES), f"only {nodes} serve the API"
+    assert len(nodes := serving({"magpie-dashboard": "1"})) == 1, f"the dashboard alternates between {nodes}"
+
+
+def test_a_client_inside_the_network_uses_the_plain_listener(compose):
+    client = Paho(compose.mqtt, 5)
+    client.subscribe(("inside", 1))
+    compose.inside("node2", "magpie", "pub", "-h", "node1", "-p", "1884", "-t", "inside", "-m", "hello", "-q", "1")
+    assert [m.payload for m in client.take(1)] == [b"hello"], "the message did not come"
+    client.close()
+
+
+@contextlib.contextmanager
+def changed(compose, **settings):
+    file = compose.directory / ".env"
+    before = file.read_bytes(), dict(compose.settings)
+    compose.set(**settings)
     try:
-        for _ in range(count):
-            connection.request("GET", path, headers={"Authorization": f"Bearer {compose.settings['MAGPIE_API_TOKEN']}", **dict(headers)})
-            answer = connection.getresponse()
-            body = answer.read().decode()
-            check(answer.status == 200, f"{path}: {answer.status} {body}")
-            answers.append(body)
+        yield
     finally:
-        connection.close()
-    return answers
+        file.write_bytes(before[0])
+        compose.settings = before[1]
 
 
-def spread(compose):
-    def serving(headers=()):
-        return {node["name"] for answer in api(compose, "/api/v1/nodes", 9, headers) for node in json.loads(answer)["nodes"] if node["this"]}
+def test_the_env_file_overrides_a_file_and_a_file_overrides_the_defaults(compose):
+    def audience(**settings):
+        with changed(compose, **settings):
+            return tomllib.loads(compose.run("run", "--rm", "--no-deps", "-T", "node1", "check-config", "--print"))["auth"]["jwt_audience"]
 
-    check((nodes := serving()) == set(NODES), f"only {nodes} serve the API")
-    check(len(nodes := serving({"magpie-dashboard": "1"})) == 1, f"the dashboard alternates between {nodes}")
+    (compose.directory / "files" / "magpie.toml").write_text('[auth]\njwt_audience = ["file"]\n')
+    file = {"MAGPIE_CONFIG": "/etc/magpie/files/magpie.toml"}
+    found = [audience(JWT_AUDIENCE=""), audience(JWT_AUDIENCE="", **file), audience(**file), audience(MAGPIE_AUTH__JWT_AUDIENCE="variable", **file)]
+    assert found == [["mqtt"], ["file"], ["mine"], ["variable"]], f"the audiences are {found}"
 
 
-def backups(compose):
+def test_mistakes_are_refused_before_a_node_stops(compose):
+    def starts():
+        return [compose.inspect(node)["State"]["StartedAt"] for node in NODES], sorted(compose.owned("container"))
+
+    before = starts()
+    with changed(compose, MAGPIE_CLUSTER__CHATS="perhaps", MAGPIE_CLUSTER_CHATS="true"):
+        compose.refuses("./cluster restart", "expected true or false", "MAGPIE_CLUSTER_CHATS in .env has no effect")
+    with changed(compose, MAGPIE_CLUSTER_SECRET=""):
+        compose.refuses("./cluster restart", "secrets are generated only for a new cluster")
+    with changed(compose, MAGPIE_API_TOKEN=""):
+        compose.refuses(f"{' '.join(compose.command)} run --rm -T node1 check-config", "MAGPIE_API_TOKEN is no longer set")
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        compose.refuses(f"ln -s $PWD/cluster ../link && MQTT_PORT={taken.getsockname()[1]} ../link restart", "is not free")
+    with changed(compose, MAGPIE_ALLOW_ANONYMOUS="false"):
+        compose.refuses("./cluster grow", "would differ", "allow_anonymous")
+    with changed(compose, NODE_IMAGE="magpiemq:mistyped", BUILDER="debian:bookworm-slim"):
+        compose.refuses(f"{' '.join(compose.command)} build node1", "NODE_IMAGE is magpiemq:mistyped")
+    compose.refuses("mkdir .lock && ./cluster shrink", "another ./cluster command is running")
+    shutil.rmtree(compose.directory / ".lock")
+    assert starts() == before, "a container was started or restarted"
+
+
+def test_the_backup_service_continues_a_chain_with_a_key_of_the_scope_backup(compose):
     key = compose.inside("node1", "magpie", "ctl", "api-key", "add", "backup", "--scope", "backup").strip()
     before = compose.environment
     with tempfile.TemporaryDirectory(prefix="magpie-outer-") as directory:
@@ -170,30 +240,83 @@ def backups(compose):
                 wait_until(f"backup {count} is complete", 60, lambda count=count: len(list(Path(directory).glob("*.json"))) >= count, every=1)
                 compose.run("stop", "backup")
                 ended = json.loads(output(["docker", "inspect", compose.run("ps", "--all", "--quiet", "backup").strip()], 30))[0]["State"]["ExitCode"]
-                check(ended == 143, f"the service did not end on SIGTERM, but with {ended}")
+                assert ended == 143, f"the service did not end on SIGTERM, but with {ended}"
             compose.run("run", "--rm", "--no-deps", "-T", "--entrypoint", "magpie", "backup", "inspect", "/backups")
-        except Failure:
-            say(compose.run("logs", "--no-color", "backup"))
+        except (Failure, AssertionError):
+            print(compose.run("logs", "--no-color", "backup"))
             raise
         finally:
             compose.run("rm", "--stop", "--force", "-v", "backup")
             compose.environment = before
 
 
-def lose_quorum(compose):
-    balancer_log = ["docker", "logs", "--since", str(time.time()), compose.container("balancer")]
-    output(["docker", "kill", compose.container("node1"), compose.container("node2")], 30)
+def test_the_optimized_binary_is_small(compose):
+    binary = int(compose.inside("node1", "stat", "--format", "%s", "/usr/local/bin/magpie"))
+    assert binary < 40 << 20, f"the binary has {binary >> 20} MiB"
+    print(f"{binary / (1 << 20):.1f} MiB")
+
+
+def test_the_clients_of_a_killed_node_continue_elsewhere(compose):
+    got, sent = {}, []
+    clients = [Patient(f"survivor{number}", [compose.mqtt], ["life/#"], 5,
+                       lambda client, message, _at: got.setdefault(client.name, set()).add(message.payload)) for number in range(12)]
     try:
-        wait_until("the balancer has no ready node", 30, lambda: "backend mqtt has no server" in output(balancer_log, 30), every=0.5)
-        wait_until("the reason is served", 30, lambda: "no quorum" in http(compose.http, "/readyz")[1])
-        check("<script" in api(compose, "/")[0] and api(compose, "/dashboard/main.js")[0], "this is not the dashboard")
-        check(json.loads(api(compose, "/api/v1/status")[0])["node_name"] == "node3", "another node answers")
-        check("The control group has no leader" in api(compose, "/api/v1/alarms")[0], "no alarm names the cause")
+        wait_until("all are online", 30, lambda: all(client.there.is_set() for client in clients))
+        running = True
+        errors = []
+
+        def publish(number):
+            while running:
+                payload = f"{number} {len(sent)}".encode()
+                first = time.monotonic()
+                try:
+                    clients[number].publish(f"life/{number}", payload)
+                except Failure as error:
+                    errors.append(error)
+                    return
+                sent.append((payload, first, time.monotonic()))
+                time.sleep(0.02)
+
+        threads = [threading.Thread(target=publish, args=(number,), daemon=True) for number in range(6)]
+        for thread in threads:
+            thread.start()
+        time.sleep(2)
+        output(["docker", "kill", "--signal", "KILL", compose.container("node2")], 30)
+        killed = time.monotonic()
+        time.sleep(10)
+        running = False
+        for thread in threads:
+            thread.join()
+        assert not errors, f"{errors[:1]}"
+        wait_until("all are online again", 30, lambda: all(client.there.is_set() for client in clients))
+        time.sleep(8)
+        moved = sum(client.connects > 1 for client in clients)
+        assert moved > 0, "nobody was on that node"
+        owed = 0
+        for client in clients:
+            for payload, first, acknowledged in sent:
+                if client.was_there(first, acknowledged + 2):
+                    owed += 1
+                    assert payload in got.get(client.name, ()), f"{client.name} misses {payload}"
+        after = [acknowledged - first for _, first, acknowledged in sent if acknowledged > killed]
+        assert after, "nothing was acknowledged after the kill"
+        print(f"{len(sent)} acknowledged, {owed} deliveries owed and made, {moved} clients moved, slowest acknowledgement {max(after):.1f} s")
     finally:
-        recover(compose)
+        for client in clients:
+            client.close()
 
 
-def restart_policy(compose, node):
+def test_the_killed_node_is_started_again(compose):
+    recover(compose)
+
+
+def recover(compose):
+    compose.run("up", "--detach", "--no-build")
+    print(f"ready after {compose.wait_ready():.1f} s")
+
+
+def test_a_node_is_restarted_after_a_crash_but_not_after_exit_code_71_or_72(compose):
+    node = "node2"
     container = compose.container(node)
 
     def inside(script):
@@ -219,80 +342,34 @@ def restart_policy(compose, node):
         wait_until("the log names the exit code", 60, lambda code=code: f"code {code} and is not restarted" in logs(), every=0.5)
         time.sleep(2)
         state = compose.inspect(node)
-        check(state["State"]["Running"] and state["RestartCount"] == restarts, f"the container is in a restart loop: {state['State']}")
+        assert state["State"]["Running"] and state["RestartCount"] == restarts, f"the container is in a restart loop: {state['State']}"
         inside(f"cp /tmp/intact {path}")
         compose.run("stop", node)
-        check((ended := compose.inspect(node)["State"]["ExitCode"]) == code, f"the container ended with {ended}")
+        assert (ended := compose.inspect(node)["State"]["ExitCode"]) == code, f"the container ended with {ended}"
         recover(compose)
     compose.run("stop", node)
-    check((ended := compose.inspect(node)["State"]["ExitCode"]) == 0, f"a regular stop ended with {ended}")
+    assert (ended := compose.inspect(node)["State"]["ExitCode"]) == 0, f"a regular stop ended with {ended}"
     recover(compose)
 
 
-def plain(compose):
-    client = Paho(compose.mqtt, 5)
-    client.subscribe(("inside", 1))
-    compose.inside("node2", "magpie", "pub", "-h", "node1", "-p", "1884", "-t", "inside", "-m", "hello", "-q", "1")
-    check([m.payload for m in client.take(1)] == [b"hello"], "the message did not come")
-    client.close()
-
-
-def lose(compose, node):
-    got, sent = {}, []
-    clients = [Patient(f"survivor{number}", [compose.mqtt], ["life/#"], 5,
-                       lambda client, message, _at: got.setdefault(client.name, set()).add(message.payload)) for number in range(12)]
+def test_without_a_quorum_the_dashboard_and_the_api_still_answer(compose):
+    balancer_log = ["docker", "logs", "--since", str(time.time()), compose.container("balancer")]
+    output(["docker", "kill", compose.container("node1"), compose.container("node2")], 30)
     try:
-        wait_until("all are online", 30, lambda: all(client.there.is_set() for client in clients))
-        running = True
-        errors = []
-
-        def publish(number):
-            while running:
-                payload = f"{number} {len(sent)}".encode()
-                first = time.monotonic()
-                try:
-                    clients[number].publish(f"life/{number}", payload)
-                except Failure as error:
-                    errors.append(error)
-                    return
-                sent.append((payload, first, time.monotonic()))
-                time.sleep(0.02)
-
-        threads = [threading.Thread(target=publish, args=(number,), daemon=True) for number in range(6)]
-        for thread in threads:
-            thread.start()
-        time.sleep(2)
-        output(["docker", "kill", "--signal", "KILL", compose.container(node)], 30)
-        killed = time.monotonic()
-        time.sleep(10)
-        running = False
-        for thread in threads:
-            thread.join()
-        check(not errors, f"{errors[:1]}")
-        wait_until("all are online again", 30, lambda: all(client.there.is_set() for client in clients))
-        time.sleep(8)
-        moved = sum(client.connects > 1 for client in clients)
-        check(moved > 0, "nobody was on that node")
-        owed = 0
-        for client in clients:
-            for payload, first, acknowledged in sent:
-                if client.was_there(first, acknowledged + 2):
-                    owed += 1
-                    check(payload in got.get(client.name, ()), f"{client.name} misses {payload}")
-        after = [acknowledged - first for _, first, acknowledged in sent if acknowledged > killed]
-        check(after, "nothing was acknowledged after the kill")
-        return f"{len(sent)} acknowledged, {owed} deliveries owed and made, {moved} clients moved, slowest acknowledgement {max(after):.1f} s"
+        wait_until("the balancer has no ready node", 30, lambda: "backend mqtt has no server" in output(balancer_log, 30), every=0.5)
+        wait_until("the reason is served", 30, lambda: "no quorum" in compose.readiness().text)
+        api = Api("127.0.0.1", compose.http, compose.settings["MAGPIE_API_TOKEN"], seconds=30)
+        page = api.request("GET", "/")
+        script = api.request("GET", "/dashboard/main.js")
+        assert page.status == script.status == 200 and "<script" in page.text and script.body, "this is not the dashboard"
+        assert api.get("/status")["node_name"] == "node3", "another node answers"
+        assert "The control group has no leader" in str(api.alarms()), "no alarm names the cause"
     finally:
-        for client in clients:
-            client.close()
+        recover(compose)
 
 
-def recover(compose):
-    compose.run("up", "--detach", "--no-build")
-    return f"ready after {compose.wait_ready():.1f} s"
-
-
-def renew(compose, node):
+def test_a_node_is_recreated_with_another_address(compose):
+    node = "node3"
     before = compose.address(node)[0]
     # Takes the address that is free now, so that the container cannot get it again.
     compose.run("rm", "--stop", "--force", node)
@@ -302,14 +379,14 @@ def renew(compose, node):
         compose.run("up", "--detach", "--no-build")
         ready = compose.wait_ready()
         after = compose.address(node)[0]
-        check(before != after, f"{node} has its old address")
+        assert before != after, f"{node} has its old address"
         through_the_balancer(compose)
     finally:
         output(["docker", "kill", squatter], 30)
-    return f"from {before} to {after}, ready after {ready:.1f} s"
+    print(f"from {before} to {after}, ready after {ready:.1f} s")
 
 
-def secure(compose):
+def test_one_line_enables_users_and_tls_and_the_certificate_is_reloaded(compose):
     """The switch of `.env`: a certificate, a user and a rule, and nobody else gets in."""
     with tempfile.TemporaryDirectory() as directory:
         home = Path(directory)
@@ -326,7 +403,7 @@ def secure(compose):
                                 "WSS_PORT": str(int(websocket))}
         compose.run("up", "--detach", "--no-build")
         ready = compose.wait_ready()
-        wait_until("the balancer has a ready node", 30, lambda: http(compose.http, "/readyz")[0] == 200)
+        compose.wait_balanced()
         refused(door)
         compose.inside("node1", "sh", "-c", "echo secret of anna | magpie ctl user add anna")
         compose.inside("node1", "sh", "-c", "magpie ctl acl add allow all 'home/#' --user anna")
@@ -340,13 +417,13 @@ def secure(compose):
             client.subscribe(("home/#", 1))
         clients[0].publish("home/door", b"open", 1)
         for client in clients:
-            check([m.payload for m in client.take(1)] == [b"open"], "the message did not come")
+            assert [m.payload for m in client.take(1)] == [b"open"], "the message did not come"
         reload_certificate(compose, home, tls)
         clients[0].publish("home/door", b"closed", 1)
         for client in clients:
-            check(b"closed" in [m.payload for m in client.take(1)], "a connection did not survive the reload")
+            assert b"closed" in [m.payload for m in client.take(1)], "a connection did not survive the reload"
             client.close()
-    return f"ready after {ready:.1f} s"
+    print(f"ready after {ready:.1f} s")
 
 
 def reload_certificate(compose, home, tls):
@@ -356,7 +433,7 @@ def reload_certificate(compose, home, tls):
         shutil.copyfile(home / source, tls / target)
     (printed,) = re.findall(r"^#   (.*HUP.*)$", (compose.directory / "secure.yml").read_text(), re.MULTILINE)
     # Docker counts every signal that it sends itself as a manual stop, and then does not start the container after a reboot.
-    check("docker-compose exec" in printed and "docker-compose kill" not in printed, printed)
+    assert "docker-compose exec" in printed and "docker-compose kill" not in printed, printed
     command = printed.replace("docker-compose", " ".join(compose.command))
     output(["sh", "-ec", command], 120, cwd=compose.directory, env=compose.environment)
     renewed = (tls / "tls.crt").read_text()
@@ -364,11 +441,3 @@ def reload_certificate(compose, home, tls):
     # So many connections reach every node.
     wait_until("all nodes serve the new certificate", 30, lambda: all(
         ssl.get_server_certificate(("127.0.0.1", port), timeout=10) == renewed for _ in range(24)))
-
-
-def refused(door, user=None):
-    try:
-        Paho(door, 5, "stranger", user=user).close()
-    except (Failure, OSError):
-        return
-    raise Failure(f"{user or 'a client without credentials'} was let in on port {int(door)}")

@@ -1,22 +1,22 @@
-"""The chart, the sets of values that the cases share, and the objects that Helm and Kustomize render."""
+"""The chart, the sets of values that the tests share, and the objects that Helm renders."""
 
 import atexit
+import contextlib
 import functools
-import os
 import re
 import shutil
 import tempfile
 import textwrap
 from pathlib import Path
 
-import yaml
+import pytest
 
+from deployment.manifests import by_name
+from kit import ROOT
 from kit.programs import output, output_or_none
-from report import Failure, Skipped, check
+from report import Failure, check
 
-ROOT = Path(__file__).resolve().parents[3]
 CHART = ROOT / "deploy" / "helm" / "magpie"
-PLAIN = ROOT / "deploy" / "kubernetes"
 FIRST_COMMIT = "42aecb3bda5b7de6660151e7cf2770d33903c4b2"
 # The only required value, set as in the plain manifests.
 IMAGE = ["--set", "image.repository=magpiemq"]
@@ -46,69 +46,32 @@ def scratch():
 
 @functools.cache
 def first_chart():
-    """Chart 0.4.0, from the history of the repository. Skips the case in a shallow clone that lacks it."""
+    """Chart 0.4.0, from the history of the repository. Skips the test in a shallow clone that lacks it."""
     shallow = output(["git", "rev-parse", "--is-shallow-repository"], 30, cwd=ROOT).strip() == "true"
     if shallow and output_or_none(["git", "-C", str(ROOT), "cat-file", "-e", FIRST_COMMIT]) is None:
-        raise Skipped("this shallow clone does not have chart 0.4.0")
+        pytest.skip("this shallow clone does not have chart 0.4.0")
     archive = str(scratch() / "0.4.0.tar")
     output(["git", "archive", "--output", archive, FIRST_COMMIT, "deploy/helm", "deploy/monitoring"], 60, cwd=ROOT)
     output(["tar", "--extract", "--file", archive], 60, cwd=scratch())
     return scratch() / "deploy" / "helm" / "magpie"
 
 
-def check_refused(expected, function, *arguments):
+@contextlib.contextmanager
+def refused(expected):
     """Checks that Helm fails with this message."""
-    try:
-        function(*arguments)
-    except Failure as error:
-        check(expected in str(error).partition("Error:")[2], f"{arguments} is refused for another reason: {error}")
-    else:
-        raise Failure(f"{arguments} is accepted")
+    with pytest.raises(Failure) as raised:
+        yield
+    check(expected in str(raised.value).partition("Error:")[2], f"it is refused for another reason: {raised.value}")
 
 
 def helm(*arguments, values="{}", binary="helm", **keywords):
     with tempfile.NamedTemporaryFile("w", prefix="magpie-outer-", suffix=".yaml", encoding="utf-8") as file:
         file.write(values)
         file.flush()
-        return output([binary, *map(str, arguments), *IMAGE, "--values", file.name], 120, **keywords)
+        return output([binary, *arguments, *IMAGE, "--values", file.name], 120, **keywords)
 
 
 @functools.cache
 def rendered(values="{}", chart=CHART, flags=""):
     """The objects of a release named magpie. Callers must not change them."""
     return by_name(helm("template", "magpie", chart, "--namespace", "chat", *flags.split(), values=values))
-
-
-def kustomized(*components):
-    """The objects of the plain manifests."""
-    with tempfile.TemporaryDirectory(prefix="magpie-outer-") as directory:
-        base = os.path.relpath(PLAIN, Path(directory).resolve())
-        overlay = {"resources": [base], "components": [f"{base}/{component}" for component in components]}
-        (Path(directory) / "kustomization.yaml").write_text(yaml.safe_dump(overlay))
-        return by_name(output(["kubectl", "kustomize", directory], 60))
-
-
-def by_name(text):
-    objects = [found for found in yaml.load_all(text, yaml.CSafeLoader) if found]
-    names = [(found["kind"], found["metadata"]["name"]) for found in objects]
-    check(len(set(names)) == len(names), f"objects are defined twice: {sorted({name for name in names if names.count(name) > 1})}")
-    return dict(zip(names, objects, strict=True))
-
-
-def of_kind(objects, kind):
-    return [found for (its_kind, _), found in objects.items() if its_kind == kind]
-
-
-def node_pod(objects):
-    (stateful_set,) = of_kind(objects, "StatefulSet")
-    return stateful_set["spec"]["template"]
-
-
-def backup_pod(objects):
-    (cron_job,) = of_kind(objects, "CronJob")
-    return cron_job["spec"]["jobTemplate"]["spec"]["template"]
-
-
-def restore_pod(objects):
-    (job,) = of_kind(objects, "Job")
-    return job["spec"]["template"]

@@ -7,23 +7,26 @@ import contextlib
 import json
 import os
 import secrets
-import subprocess
 import tempfile
 from pathlib import Path
 
 from doors import make_certificate
-from kit.programs import output
-from nodes import free_ports
+from kit.cluster import free_ports
+from kit.programs import output, running
 from report import Failure, check, wait_until
 
 CONTROLLERS = "statefulset,job,serviceaccount,persistentvolume-binder,garbagecollector"
 
 
 class ControlPlane:
+    def __init__(self, servers):
+        """`servers` is the directory of the programs."""
+        self.servers = servers
+
     def __enter__(self):
         with contextlib.ExitStack() as self.stack:
             self.home = Path(self.stack.enter_context(tempfile.TemporaryDirectory(prefix="magpie-outer-")))
-            self.processes = {}
+            self.programs = []
             self.start()
             self.stack = self.stack.pop_all()
         return self
@@ -59,15 +62,12 @@ class ControlPlane:
         self.spawn("kube-scheduler", *client)
 
     def spawn(self, program, *arguments):
-        with (self.home / f"{program}.log").open("w") as log:
-            process = subprocess.Popen([program, *arguments], cwd=self.home, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        self.processes[program] = process
-        self.stack.callback(process.wait)
-        self.stack.callback(process.kill)
+        started = running([self.servers / program, *arguments], self.home / f"{program}.log", cwd=self.home, env=self.environment)
+        self.programs.append(self.stack.enter_context(started))
 
     def is_ready(self):
-        for program, process in self.processes.items():
-            check(process.poll() is None, f"{program} ended:\n{(self.home / f'{program}.log').read_text()[-2000:]}")
+        for program in self.programs:
+            check(program.process.poll() is None, f"{program.log.stem} ended:\n{program.log.read_text()[-2000:]}")
         try:
             return self.kubectl("get", "--raw", "/readyz") == "ok"
         except Failure:

@@ -6,16 +6,15 @@ files. Only its mounts are writable. Claims are directories, and /etc/hosts stan
 
 import contextlib
 import os
-import re
 import shlex
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
-from chart import ROOT, node_pod, of_kind
-
-from kit.programs import output
+from deployment.manifests import node_pod, of_kind, variables_of
+from kit import ROOT
+from kit.programs import output, run
 from report import check, wait_until
 
 NODES = 3
@@ -84,7 +83,7 @@ class Kubelet:
         def is_ready(number):
             check(self.nodes[number].poll() is None, f"node {number} ended: {(self.home / f'{number}.log').read_text()[-1000:]}")
             command = [*self.enter[OTHER], sys.executable, "-c", PROBE, self.address(number), str(port), probe["path"]]
-            return subprocess.run(command, capture_output=True, text=True, timeout=30, check=False).stdout == "200\n"
+            return output(command, 30, code=None) == "200\n"
 
         wait_until("the pods are ready", 60, lambda: all(map(is_ready, range(count))), every=0.3)
 
@@ -100,7 +99,7 @@ class Kubelet:
 
     def client(self, *arguments):
         """Runs `magpie pub` or `sub` outside the nodes. The latter exits with 27 when its time is over."""
-        ran = subprocess.run([*self.enter[OTHER], self.magpie, *arguments], capture_output=True, text=True, timeout=60, check=False)
+        ran = run([*self.enter[OTHER], self.magpie, *arguments], 60, code=None)
         check(ran.returncode in (0, 27 * (arguments[0] == "sub")), f"{arguments} ended with {ran.returncode}: {ran.stderr}")
         return ran.stdout
 
@@ -163,14 +162,4 @@ class Kubelet:
         variables = {"PATH": "/usr/local/bin:/usr/bin", "MAGPIE_DEFAULTS": "/etc/magpie/defaults.toml"}
         for source in container.get("envFrom", ()):
             variables |= self.secrets[source["secretRef"]["name"]]
-        fields = {"metadata.name": f"magpie-{number}", "metadata.labels['topology.kubernetes.io/zone']": f"zone-{number}"}
-        for variable in container.get("env", ()):
-            match variable.get("valueFrom"):
-                case {"fieldRef": field}:
-                    value = fields[field["fieldPath"]]
-                case {"secretKeyRef": secret}:
-                    value = self.secrets[secret["name"]][secret["key"]]
-                case _:
-                    value = re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], variable["value"])
-            variables[variable["name"]] = value
-        return variables
+        return variables | variables_of(container, f"magpie-{number}", f"zone-{number}", lambda secret: self.secrets[secret["name"]][secret["key"]])

@@ -1,11 +1,13 @@
-"""The rules that the chart derives from its values. The alerts themselves are tested in alerts_*_test.yml."""
+"""The rules that the chart derives from its values. The alerts themselves are tested in the suite `install`."""
 
 import json
 
-from chart import check_refused, rendered, scratch
+import pytest
 
-from kit.programs import output
-from report import check
+from deployment.helm.chart import refused, rendered
+from kit.programs import run
+
+pytestmark = pytest.mark.default
 
 MONITORED = "monitoring: {serviceMonitor: {enabled: true}, prometheusRule: {enabled: true, alerts: false}}"
 # Schedules, and the hours of their longest gap.
@@ -34,17 +36,19 @@ def limit(values):
     return {rule["record"]: rule["expr"] for rule in group["rules"]}.get("job:magpie:backup_max_age_seconds")
 
 
-def limits(_magpie):
-    for schedule, hours in GAPS.items():
-        found = limit(f"{MONITORED}\nbackup: {{schedule: '{schedule}'}}")
-        check(found == (hours and f"vector({int((hours + 2) * 3600)})"), f"the limit for {schedule} is {found}")
-    check(limit(f"{MONITORED}\nbackup: {{enabled: false}}") is None, "a disabled job sets the limit for another tool's backups")
-    check(limit(MONITORED.replace("alerts:", "backupMaxAgeSeconds: 2000000, alerts:")) == "vector(2000000)", "the limit cannot be set")
-    check_refused("not a cron schedule", rendered, f"{MONITORED}\nbackup: {{schedule: every day at three am}}")
-    return f"{len(GAPS)} schedules"
+@pytest.mark.parametrize(("schedule", "hours"), GAPS.items())
+def test_the_limit_of_the_backup_alert_follows_the_schedule(schedule, hours):
+    assert limit(f"{MONITORED}\nbackup: {{schedule: '{schedule}'}}") == (hours and f"vector({int((hours + 2) * 3600)})")
 
 
-def fire(_magpie):
+def test_the_limit_can_be_set_and_needs_a_valid_schedule():
+    assert limit(f"{MONITORED}\nbackup: {{enabled: false}}") is None, "a disabled job sets the limit for another tool's backups"
+    assert limit(MONITORED.replace("alerts:", "backupMaxAgeSeconds: 2000000, alerts:")) == "vector(2000000)", "the limit cannot be set"
+    with refused("not a cron schedule"):
+        rendered(f"{MONITORED}\nbackup: {{schedule: every day at three am}}")
+
+
+def test_the_rendered_alerts_fire_for_late_backups_and_vanished_pods(tmp_path):
     """The release chat/magpie is backed up hourly, and `other` daily. Both stop after one backup, and the pods of the first then vanish."""
     series = [{"series": f'{metric}{{job="{job}",instance="a"}}', "values": values}
               for metric in ("magpie_backup_last_timestamp_seconds", "magpie_ready") for job, values in (("chat/magpie", "1x50 stale"), ("other", "1x60"))]
@@ -53,13 +57,7 @@ def fire(_magpie):
         expected = {"3h": [], "4h": [("MagpieBackupOld", job) for job in late], "5h": [("MagpieClusterAbsent", "chat/magpie"), *(("MagpieBackupOld", job) for job in late[1:])]}
         tests = [{"expr": 'count by (alertname, job) (ALERTS{alertstate="firing"})', "eval_time": time,
                   "exp_samples": [{"labels": f'{{alertname="{name}",job="{job}"}}', "value": 1} for name, job in alerts]} for time, alerts in expected.items()]
-        (scratch() / "rules.yml").write_text(json.dumps({"groups": rules}))
-        (scratch() / "test.yml").write_text(json.dumps({
+        (tmp_path / "rules.yml").write_text(json.dumps({"groups": rules}))
+        (tmp_path / "test.yml").write_text(json.dumps({
             "rule_files": ["rules.yml"], "evaluation_interval": "5m", "tests": [{"interval": "5m", "input_series": series, "promql_expr_test": tests}]}))
-        output(["promtool", "test", "rules", "test.yml"], 60, cwd=scratch())
-
-
-CASES = {
-    "the limit of the backup alert follows the schedule": limits,
-    "the rendered alerts fire for late backups and vanished pods": fire,
-}
+        run(["promtool", "test", "rules", "test.yml"], 60, cwd=tmp_path)

@@ -5,16 +5,39 @@ import itertools
 import json
 import re
 
-from chart import CHART, check_refused, example, first_chart, helm, kustomized, manual, scratch, value_sets
-from dependency import IMAGE, application
+import pytest
 
-from kit.programs import output
-from report import Failure, check, wait_until
+from deployment.helm.application import IMAGE, application
+from deployment.helm.chart import CHART, example, first_chart, helm, manual, refused, value_sets
+from deployment.helm.control_plane import ControlPlane
+from deployment.manifests import kustomized
+from kit.programs import from_conda, output
+from report import Failure, wait_until
+
+pytestmark = [pytest.mark.default, pytest.mark.long, pytest.mark.timeout(900)]
 
 # The zones are unequal, so an even spread of pods is no accident.
 HOSTS = {f"host-{zone}{number}": zone for zone, count in {"a": 6, "b": 2, "c": 2}.items() for number in range(count)}
 CUSTOM_RESOURCES = {"Certificate": "cert-manager.io", "ServiceMonitor": "monitoring.coreos.com", "PrometheusRule": "monitoring.coreos.com"}
 NUMBERS = itertools.count()
+
+
+@pytest.fixture(scope="module")
+def plane():
+    with ControlPlane(from_conda("kubernetes", "kubernetes-server=1.34", "etcd") / "bin") as plane:
+        prepare(plane)
+        yield plane
+
+
+@pytest.fixture(scope="module", params=["Helm 4", "Helm 3"])
+def binary(request):
+    """The previous major version of Helm merges changes differently."""
+    return "helm" if request.param == "Helm 4" else from_conda("helm3", "kubernetes-helm=3") / "bin/helm"
+
+
+@pytest.fixture
+def namespace(plane, binary):
+    return Namespace(plane, binary)
 
 
 def prepare(plane):
@@ -81,10 +104,10 @@ class Namespace:
         return {(found["kind"], found["metadata"]["name"]): found["metadata"]["uid"] for found in self.get(kinds)}
 
 
-def installs(first):
+def test_each_set_of_values_installs_and_its_pods_are_admitted_and_scheduled(plane, binary):
     """The controllers create the pods of the nodes and of a backup job, and the scheduler finds hosts for them."""
-    for number, (name, values) in enumerate(value_sets().items()):
-        namespace = Namespace(first.plane, first.binary) if number else first
+    for name, values in value_sets().items():
+        namespace = Namespace(plane, binary)
         namespace.plane.apply([{"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "archive", "namespace": namespace.name},
                                 "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}])
         notes = namespace.deploy(values)
@@ -93,16 +116,15 @@ def installs(first):
         namespace.plane.kubectl(*re.search(r"kubectl (.* create job .*)", notes)[1].split())
         hosts = namespace.hosts(release, replicas)
         namespace.hosts(f"{release}-backup", 1)
-        check(name == "trial" or len(set(hosts)) == replicas, f"{name}: nodes share a host: {hosts}")
+        assert name == "trial" or len(set(hosts)) == replicas, f"{name}: nodes share a host: {hosts}"
         if name == "cert-manager":
             zones = collections.Counter(HOSTS[host] for host in hosts)
-            check(zones == {"a": 2, "b": 2, "c": 2}, f"the pods are in the zones {zones}")
+            assert zones == {"a": 2, "b": 2, "c": 2}, f"the pods are in the zones {zones}"
             custom = sorted(name for _, name in namespace.identities("certificates,servicemonitors,prometheusrules"))
-            check(custom == ["magpie", "magpie", "magpie-cluster-tls", "magpie-tls"], f"the custom resources are {custom}")
-    return ", ".join(value_sets())
+            assert custom == ["magpie", "magpie", "magpie-cluster-tls", "magpie-tls"], f"the custom resources are {custom}"
 
 
-def upgrades(namespace):
+def test_upgrades_a_rollback_and_a_reinstallation_keep_the_secret_and_the_claims(namespace):
     def revision():
         wait_until("the controller has seen the StatefulSet", 30, lambda: (found := namespace.get("statefulset", "magpie"))["status"].get(
             "observedGeneration") == found["metadata"]["generation"], every=0.2)
@@ -114,26 +136,26 @@ def upgrades(namespace):
     claims = namespace.identities("persistentvolumeclaims")
     for values in ("{}", "replicas: 4"):
         namespace.deploy(values)
-        check(revision() == first, f"an upgrade to {values} restarts the nodes")
+        assert revision() == first, f"an upgrade to {values} restarts the nodes"
     namespace.hosts("magpie", 4)
     # The defaults remove the load balancer, whose class cannot change.
     for name in ("trial", "defaults", "cert-manager"):
         namespace.deploy(value_sets()[name])
     # This also returns from S3 to the claim that was kept, which a rollback of Helm 3 cannot do.
     namespace.deploy("settings: {log_level: debug}")
-    check(revision() != first, "a new setting restarts no node")
-    check(not namespace.get("certificates,servicemonitors,prometheusrules"), "the upgrade leaves custom resources")
+    assert revision() != first, "a new setting restarts no node"
+    assert not namespace.get("certificates,servicemonitors,prometheusrules"), "the upgrade leaves custom resources"
     namespace.helm("rollback", "magpie", "1")
-    check(revision() == first, "the rollback leaves other pods than the first release had")
+    assert revision() == first, "the rollback leaves other pods than the first release had"
     namespace.helm("uninstall", "magpie")
-    check(not (left := namespace.identities("statefulsets,services,cronjobs,networkpolicies,poddisruptionbudgets")), f"uninstall leaves {left}")
-    check(claims.items() <= namespace.identities("persistentvolumeclaims").items() and len(claims) == 4, "data or backups went with the release")
+    assert not (left := namespace.identities("statefulsets,services,cronjobs,networkpolicies,poddisruptionbudgets")), f"uninstall leaves {left}"
+    assert claims.items() <= namespace.identities("persistentvolumeclaims").items() and len(claims) == 4, "data or backups went with the release"
     namespace.deploy()
-    check(claims.items() <= namespace.identities("persistentvolumeclaims").items(), "a new release does not use the claims that were kept")
-    check(namespace.get("secret", "magpie") == secret, "the Secret has changed")
+    assert claims.items() <= namespace.identities("persistentvolumeclaims").items(), "a new release does not use the claims that were kept"
+    assert namespace.get("secret", "magpie") == secret, "the Secret has changed"
 
 
-def larger_volumes(namespace):
+def test_the_volume_size_changes_without_a_restart(namespace):
     """As docs/guides/kubernetes.md describes it, apart from the claims, which need a storage driver."""
     namespace.deploy()
     namespace.hosts("magpie", 3)
@@ -143,10 +165,10 @@ def larger_volumes(namespace):
     owner = namespace.get("statefulset", "magpie")["metadata"]["uid"]
     wait_until("the new StatefulSet owns the pods", 30, lambda: all(
         [reference["uid"] for reference in pod["metadata"].get("ownerReferences", ())] == [owner] for pod in namespace.get("pods")), every=0.5)
-    check(namespace.identities("pods") == pods, "pods were replaced")
+    assert namespace.identities("pods") == pods, "pods were replaced"
 
 
-def adopts(namespace):
+def test_a_release_adopts_the_plain_manifests(namespace):
     kinds = "statefulsets,services,cronjobs,persistentvolumeclaims,networkpolicies,poddisruptionbudgets"
     namespace.plane.apply(kustomized().values(), "--namespace", namespace.name)
     namespace.kubectl("patch", "service", "magpie", "--patch", '{"spec": {"type": "LoadBalancer"}}')
@@ -154,15 +176,15 @@ def adopts(namespace):
     before = namespace.identities(kinds)
     flags = documented("helm install magpie deploy/helm/magpie -f values.yaml --take-ownership")[5:]
     namespace.deploy("{}", *(flags[:-1] if namespace.helm_version == "3" else flags))
-    check(namespace.identities(kinds) == before, "objects were replaced or added")
+    assert namespace.identities(kinds) == before, "objects were replaced or added"
     namespace.deploy("{replicas: 4, image: {tag: newer}}")
     pod = namespace.get("statefulset", "magpie")["spec"]["template"]["spec"]
-    check((pod["containers"][0]["image"], pod["volumes"][0]["configMap"]["name"]) == ("magpiemq:newer", "magpie"), f"the pods are {pod}")
-    check(namespace.get("service", "magpie")["spec"]["type"] == "LoadBalancer", "clients have lost their load balancer")
-    check(namespace.get("cronjob", "magpie-backup")["spec"]["schedule"] == "0 * * * *", "the release has not taken over the CronJob")
+    assert (pod["containers"][0]["image"], pod["volumes"][0]["configMap"]["name"]) == ("magpiemq:newer", "magpie"), f"the pods are {pod}"
+    assert namespace.get("service", "magpie")["spec"]["type"] == "LoadBalancer", "clients have lost their load balancer"
+    assert namespace.get("cronjob", "magpie-backup")["spec"]["schedule"] == "0 * * * *", "the release has not taken over the CronJob"
 
 
-def side_by_side(namespace):
+def test_two_releases_share_a_namespace(namespace):
     """The second has the longest name that the chart permits."""
     names = ("magpie", "m" * 45)
     for name in names:
@@ -170,10 +192,10 @@ def side_by_side(namespace):
     for name in names:
         namespace.hosts(name, 3)
     selectors = {json.dumps(found["spec"]["selector"]) for found in namespace.get("services")}
-    check(len(selectors) == 2, f"the Services select {selectors}")
+    assert len(selectors) == 2, f"the Services select {selectors}"
 
 
-def from_first_chart(namespace):
+def test_a_release_of_the_first_chart_upgrades(namespace):
     """With --reuse-values, Helm passes the old chart's defaults instead of the new one's."""
     kinds = "statefulsets,services,cronjobs,persistentvolumeclaims,networkpolicies,poddisruptionbudgets"
     namespace.deploy("replicas: 4", chart=first_chart())
@@ -181,11 +203,11 @@ def from_first_chart(namespace):
     before = namespace.identities(kinds)
     for values, *flags in (("{}", "--reuse-values"), ("{replicas: 4, ipFamilyPolicy: PreferDualStack}",)):
         namespace.deploy(values, *flags)
-        check(namespace.identities(kinds) == before, f"{flags}: objects were replaced or added")
-    check("Prune=false" in str(namespace.get("persistentvolumeclaim", "magpie-backups")["metadata"]["annotations"]), "the existing claim is unprotected")
+        assert namespace.identities(kinds) == before, f"{flags}: objects were replaced or added"
+    assert "Prune=false" in str(namespace.get("persistentvolumeclaim", "magpie-backups")["metadata"]["annotations"]), "the existing claim is unprotected"
 
 
-def dependency_keeps_name(namespace):
+def test_an_installed_dependency_keeps_its_name(namespace):
     """A wrapper of chart 0.4.0 upgrades, sets `enabled`, gets a second copy, and is then installed again over its claims."""
     def deploy(values, chart=CHART):
         namespace.helm("upgrade", "--install", "chat", str(application(values, chart, own_objects=False)))
@@ -197,17 +219,18 @@ def dependency_keeps_name(namespace):
     before = namespace.identities("statefulsets,services,persistentvolumeclaims")
     for values in (IMAGE, enabled):
         deploy({"magpie": values})
-        check(namespace.identities("statefulsets,services,persistentvolumeclaims") == before, f"{values}: objects were replaced or added")
+        assert namespace.identities("statefulsets,services,persistentvolumeclaims") == before, f"{values}: objects were replaced or added"
     names = deploy({"magpie": enabled, "edge": enabled})
-    check(names == ["chat", "chat-edge"], f"the StatefulSets are {names}")
+    assert names == ["chat", "chat-edge"], f"the StatefulSets are {names}"
     namespace.helm("uninstall", "chat")
-    check_refused("set fullnameOverride to chat to use it", deploy, {"magpie": enabled})
-    check(deploy({"magpie": enabled | {"fullnameOverride": "chat"}}) == ["chat"], "the remedy does not work")
+    with refused("set fullnameOverride to chat to use it"):
+        deploy({"magpie": enabled})
+    assert deploy({"magpie": enabled | {"fullnameOverride": "chat"}}) == ["chat"], "the remedy does not work"
 
 
-def runbook(namespace):
-    """The objects at each step of the manual's restore. restores.py runs the commands of its pods."""
-    file = scratch() / "restore.yaml"
+def test_the_restore_runbook_keeps_every_claim(namespace, tmp_path):
+    """The objects at each step of the manual's restore. test_restores.py runs the commands of its pods."""
+    file = tmp_path / "restore.yaml"
     file.write_text(example("restore.yaml"))
     namespace.deploy()
     namespace.hosts("magpie", 3)
@@ -224,33 +247,21 @@ def runbook(namespace):
         namespace.deploy(values, "--values", file, *flags)
         (job,) = namespace.get("jobs", "--selector", "app.kubernetes.io/name=magpie-restore")
         namespace.hosts(job["metadata"]["name"], 1, label="job-name")
-    check("--cluster" in job["spec"]["template"]["spec"]["containers"][0]["args"], "other values have not replaced the Job")
+    assert "--cluster" in job["spec"]["template"]["spec"]["containers"][0]["args"], "other values have not replaced the Job"
     namespace.kubectl(*documented("kubectl delete job"))
     namespace.deploy(values, "--values", file, *flags)
-    check(namespace.get("job", job["metadata"]["name"])["metadata"]["uid"] != job["metadata"]["uid"], "the Job is not retried")
-    check(namespace.get("cronjob", "magpie-backup")["spec"]["suspend"], "backups run without nodes")
+    assert namespace.get("job", job["metadata"]["name"])["metadata"]["uid"] != job["metadata"]["uid"], "the Job is not retried"
+    assert namespace.get("cronjob", "magpie-backup")["spec"]["suspend"], "backups run without nodes"
     restored = namespace.identities("persistentvolumeclaims")
     namespace.deploy(values)
     namespace.hosts("magpie", 3)
     claim = namespace.get("pod", "magpie-0")["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"]
-    check({name for _, name in restored.keys() - old.keys()} == {claim}, f"the first node has {claim}, but the restore had {restored}")
-    check((old | restored).items() <= namespace.identities("persistentvolumeclaims").items(), "a claim was deleted")
-    check(not namespace.get("cronjob", "magpie-backup")["spec"]["suspend"], "backups stay suspended")
-    check(not namespace.get("jobs", "--selector", "app.kubernetes.io/name=magpie-restore"), "the Job remains")
+    assert {name for _, name in restored.keys() - old.keys()} == {claim}, f"the first node has {claim}, but the restore had {restored}"
+    assert (old | restored).items() <= namespace.identities("persistentvolumeclaims").items(), "a claim was deleted"
+    assert not namespace.get("cronjob", "magpie-backup")["spec"]["suspend"], "backups stay suspended"
+    assert not namespace.get("jobs", "--selector", "app.kubernetes.io/name=magpie-restore"), "the Job remains"
 
 
 def documented(start):
     """The arguments of the command in the manual that begins so."""
     return re.search(rf"{re.escape(start)}[^`#\n]*", manual())[0].split()[1:]
-
-
-CASES = {
-    "each set of values installs, and its pods are admitted and scheduled": installs,
-    "upgrades, a rollback and a reinstallation keep the Secret and the claims": upgrades,
-    "the volume size changes without a restart": larger_volumes,
-    "a release adopts the plain manifests": adopts,
-    "two releases share a namespace": side_by_side,
-    "a release of chart 0.4.0 upgrades": from_first_chart,
-    "an installed dependency keeps its name": dependency_keeps_name,
-    "the restore runbook keeps every claim": runbook,
-}

@@ -4,30 +4,33 @@ import hashlib
 import os
 import re
 import shlex
-import subprocess
 import tempfile
 import time
-from pathlib import Path
 
+import pytest
 import yaml
-from chart import ROOT, backup_pod, kustomized, rendered, value_sets
 
-from kit.programs import output
-from nodes import Cluster
-from report import check
+from deployment.helm.chart import rendered, value_sets
+from deployment.helm.mocks import mocking
+from deployment.manifests import backup_pod, kustomized
+from kit import ROOT
+from kit.cluster import Cluster
+from kit.programs import output, run
+
+pytestmark = pytest.mark.default
 
 DEBIAN = ROOT / "deploy" / "debian"
 HOURLY = ["--incremental", "--full-every", "7d", "--keep", "2"]
 
 
-def same_everywhere(_magpie):
+def test_the_chart_the_debian_timer_and_compose_have_the_same_schedule():
     for installation, arguments in commands().items():
-        check(arguments[1:] == HOURLY, f"{installation} runs ctl backup {arguments}")
-    check(rendered()["CronJob", "magpie-backup"]["spec"]["schedule"] == "0 * * * *", "the CronJob does not run every hour")
-    check(assignments(DEBIAN / "magpie-backup-hourly.timer")["OnCalendar"] == "hourly", "the timer does not run every hour")
+        assert arguments[1:] == HOURLY, f"{installation} runs ctl backup {arguments}"
+    assert rendered()["CronJob", "magpie-backup"]["spec"]["schedule"] == "0 * * * *", "the CronJob does not run every hour"
+    assert assignments(DEBIAN / "magpie-backup-hourly.timer")["OnCalendar"] == "hourly", "the timer does not run every hour"
     (variable,) = backup_pod(rendered())["spec"]["containers"][0]["env"]
-    check(variable["valueFrom"]["secretKeyRef"]["name"] == "magpie-backup", "the CronJob holds the API token")
-    check(compose_service()["environment"]["MAGPIE_API_TOKEN"] == "key", "the Compose service holds the API token")
+    assert variable["valueFrom"]["secretKeyRef"]["name"] == "magpie-backup", "the CronJob holds the API token"
+    assert compose_service()["environment"]["MAGPIE_API_TOKEN"] == "key", "the Compose service holds the API token"
 
 
 def commands():
@@ -52,78 +55,65 @@ def compose_service(dot_env=""):
     return service | {"command": shlex.split(service["command"]) if isinstance(service["command"], str) else service["command"]}
 
 
-def existing_installations(_magpie):
+def test_existing_installations_keep_their_daily_backups():
     """Applying the manifests again, or upgrading the package, leaves the daily backups as they are."""
     objects = kustomized()
     (container,) = backup_pod(objects)["spec"]["containers"]
-    check(objects["CronJob", "magpie-backup"]["spec"]["schedule"] == "0 3 * * *" and container["args"][-3:] == ["/backups", "--keep", "7"],
-          "the plain manifests have another schedule")
-    check(container["env"][0]["valueFrom"]["secretKeyRef"] == {"name": "magpie", "key": "api-token"}, "the plain manifests need a new Secret")
-    check(assignments(DEBIAN / "magpie-backup.timer")["OnCalendar"] == "03:00", "the daily timer has another schedule")
-    check(assignments(DEBIAN / "magpie-backup.service")["ExecStart"].endswith("/var/backups/magpie --keep ${BACKUPS_KEPT} $BACKUP_OPTIONS"),
-          "the daily service has another command")
-    check(hashlib.sha256((DEBIAN / "backup.env").read_bytes()).hexdigest().startswith("bc7b01488d4d3e27"),
-          "backup.env has changed: dpkg would replace it, or stop the upgrade to ask about an edited copy")
+    assert objects["CronJob", "magpie-backup"]["spec"]["schedule"] == "0 3 * * *" and container["args"][-3:] == ["/backups", "--keep", "7"], \
+        "the plain manifests have another schedule"
+    assert container["env"][0]["valueFrom"]["secretKeyRef"] == {"name": "magpie", "key": "api-token"}, "the plain manifests need a new Secret"
+    assert assignments(DEBIAN / "magpie-backup.timer")["OnCalendar"] == "03:00", "the daily timer has another schedule"
+    assert assignments(DEBIAN / "magpie-backup.service")["ExecStart"].endswith("/var/backups/magpie --keep ${BACKUPS_KEPT} $BACKUP_OPTIONS"), \
+        "the daily service has another command"
+    assert hashlib.sha256((DEBIAN / "backup.env").read_bytes()).hexdigest().startswith("bc7b01488d4d3e27"), \
+        "backup.env has changed: dpkg would replace it, or stop the upgrade to ask about an edited copy"
 
 
-def destinations(_magpie):
+def test_backups_go_to_a_claim_or_to_s3():
     def job(name):
         objects = rendered(value_sets()[name])
         pod = backup_pod(objects)["spec"]
         (container,) = pod["containers"]
-        check(not any(kind == "PersistentVolumeClaim" for kind, _ in objects), f"{name}: the chart makes a claim that nothing uses")
+        assert not any(kind == "PersistentVolumeClaim" for kind, _ in objects), f"{name}: the chart makes a claim that nothing uses"
         return pod, container, container["args"][4:], {variable["name"]: variable.get("value") for variable in container["env"]}
 
     pod, _, arguments, variables = job("cert-manager")
     first, second = yaml.safe_load(value_sets()["cert-manager"])["backup"]["encryptTo"]
-    check(arguments == ["s3://backups/magpie", *HOURLY, "--encrypt-to", first, "--encrypt-to", second], f"the arguments are {arguments}")
-    check(pod["serviceAccountName"] == "magpie-backup" and variables["AWS_REGION"] == "eu-west-1" and "volumes" not in pod, f"the pod is {pod}")
+    assert arguments == ["s3://backups/magpie", *HOURLY, "--encrypt-to", first, "--encrypt-to", second], f"the arguments are {arguments}"
+    assert pod["serviceAccountName"] == "magpie-backup" and variables["AWS_REGION"] == "eu-west-1" and "volumes" not in pod, f"the pod is {pod}"
     pod, container, arguments, variables = job("existing-secrets")
-    check(arguments == ["s3://backups", *HOURLY, "--no-history"] and container["envFrom"] == [{"secretRef": {"name": "s3"}}], f"the pod is {pod}")
-    check((variables["AWS_ENDPOINT_URL"], variables["AWS_ALLOW_HTTP"]) == ("http://storage:8333", "true"), f"the variables are {variables}")
+    assert arguments == ["s3://backups", *HOURLY, "--no-history"] and container["envFrom"] == [{"secretRef": {"name": "s3"}}], f"the pod is {pod}"
+    assert (variables["AWS_ENDPOINT_URL"], variables["AWS_ALLOW_HTTP"]) == ("http://storage:8333", "true"), f"the variables are {variables}"
     pod, _, arguments, _ = job("trial")
-    check(arguments == ["/backups", "--keep", "7"] and pod["volumes"][0]["persistentVolumeClaim"]["claimName"] == "archive", f"the pod is {pod}")
+    assert arguments == ["/backups", "--keep", "7"] and pod["volumes"][0]["persistentVolumeClaim"]["claimName"] == "archive", f"the pod is {pod}"
 
     service = compose_service(f"BACKUP_DESTINATION=s3://backups/magpie\nBACKUP_OPTIONS=--encrypt-to {first}\nAWS_REGION=eu-west-1\n")
-    check(service["command"][4:] == ["s3://backups/magpie", *HOURLY, "--encrypt-to", first], f"Compose runs {service['command']}")
+    assert service["command"][4:] == ["s3://backups/magpie", *HOURLY, "--encrypt-to", first], f"Compose runs {service['command']}"
     variables = {name: value for name, value in service["environment"].items() if value is not None}
-    check(variables == {"MAGPIE_API_TOKEN": "key", "AWS_REGION": "eu-west-1"}, f"Compose sets {variables}")
+    assert variables == {"MAGPIE_API_TOKEN": "key", "AWS_REGION": "eu-west-1"}, f"Compose sets {variables}"
 
 
-def compose_loop(_magpie):
+def test_the_compose_service_retries_and_then_waits_for_the_full_hour(tmp_path):
     """With stand-ins for its commands: the first backup fails, and the second ends 100 s after a full hour."""
     service = compose_service()
-    with tempfile.TemporaryDirectory(prefix="magpie-outer-") as directory:
-        scripts = {"magpie": 'echo "$*"; test -e failed || { touch failed; exit 1; }', "date": "echo 7300",
-                   "sleep": 'echo "sleep $1"; if test -e slept; then kill $PPID; fi; touch slept'}
-        for name, script in scripts.items():
-            (Path(directory) / name).write_text(f"#!/bin/sh\n{script}\n")
-            (Path(directory) / name).chmod(0o755)
-        command = [word.replace("$$", "$") for word in service["entrypoint"]] + service["command"]
-        ran = subprocess.run(command, cwd=directory, env={"PATH": f"{directory}:{os.environ['PATH']}"}, capture_output=True, text=True, timeout=30, check=False)
+    sleep = 'echo "sleep $1"; if test -e slept; then kill $PPID; fi; touch slept'
+    environment = mocking(tmp_path, magpie='echo "$*"; test -e failed || { touch failed; exit 1; }', date="echo 7300", sleep=sleep)
+    command = [word.replace("$$", "$") for word in service["entrypoint"]] + service["command"]
+    ran = run(command, 30, code=None, cwd=tmp_path, env=environment)
     backup = " ".join(service["command"])
-    check(ran.stdout.splitlines() == [backup, "sleep 300", backup, "sleep 3500"], f"the loop ran:\n{ran.stdout}{ran.stderr}")
+    assert ran.stdout.splitlines() == [backup, "sleep 300", backup, "sleep 3500"], f"the loop ran:\n{ran.stdout}{ran.stderr}"
 
 
-def against_a_node(magpie):
+def test_the_scheduled_commands_form_a_chain_with_a_key_of_the_scope_backup(magpie):
     """Three runs leave three backups, so they are one chain: --keep 2 would remove the first of three full ones."""
     with Cluster(magpie, 1) as cluster:
-        ctl = [str(magpie), "ctl", "--http", f"127.0.0.1:{cluster.nodes[0].http}"]
-        key = output([*ctl, "--token-file", str(cluster.home / "token"), "api-key", "add", "backup", "--scope", "backup"], 30).strip()
+        [node] = cluster.nodes
+        key = node.ctl("api-key", "add", "backup", "--scope", "backup", seconds=30).stdout.strip()
         directory = cluster.home / "backups"
         directory.mkdir()
         for arguments in commands().values():
-            output([*ctl, "backup", str(directory), *arguments[1:]], 60, env={"MAGPIE_API_TOKEN": key})
+            node.ctl("backup", directory, *arguments[1:], seconds=60, env={}, variables={"MAGPIE_API_TOKEN": key})
             # Files are named after the second.
             time.sleep(1)
-        check(len(list(directory.glob("*.json"))) == 3, f"the directory holds {sorted(os.listdir(directory))}")
-        output([str(magpie), "inspect", str(directory)], 60)
-
-
-CASES = {
-    "the chart, the Debian timer and Compose have the same schedule": same_everywhere,
-    "existing installations keep their daily backups": existing_installations,
-    "backups go to a claim or to S3": destinations,
-    "the Compose service retries, and then waits for the full hour": compose_loop,
-    "the scheduled commands form a chain with a key of the scope backup": against_a_node,
-}
+        assert len(list(directory.glob("*.json"))) == 3, f"the directory holds {sorted(os.listdir(directory))}"
+        run([magpie, "inspect", directory], 60)

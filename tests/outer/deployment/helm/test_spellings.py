@@ -4,12 +4,15 @@ import json
 import re
 import tomllib
 
+import pytest
 import yaml
-from chart import CHART, backup_pod, node_pod, rendered, value_sets
-from rendering import check_config, config_of
 
+from deployment.helm.chart import CHART, rendered, value_sets
+from deployment.helm.settings import check_config, config_of
+from deployment.manifests import backup_pod, node_pod
 from kit.programs import output
-from report import check
+
+pytestmark = pytest.mark.default
 
 RECIPIENT = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p"
 LOOSE = f"""
@@ -60,62 +63,54 @@ def quoted(value):
     return json.dumps(value) if isinstance(value, int) else value
 
 
-def other_types(_magpie):
+def test_numbers_booleans_and_single_items_stand_for_strings_and_lists():
     objects = rendered(LOOSE)
-    check(objects == rendered(EXACT), "the loose and the exact spelling render different objects")
+    assert objects == rendered(EXACT), "the loose and the exact spelling render different objects"
     pod = node_pod(objects)
     (container,) = pod["spec"]["containers"]
     found = (container["image"], container["env"][-2]["value"], pod["metadata"]["labels"]["build"], pod["spec"]["securityContext"]["runAsUser"],
              objects["StatefulSet", "on"]["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"], config_of(objects)["auth"])
     expected = ("magpiemq:20261231", "2000000", "12345678", 1000680000, "21474836480", {"jwt_audience": ["123456789012"], "jwt_username_claim": "7"})
-    check(json.dumps(found) == json.dumps(expected), f"the values became {found}")
+    assert json.dumps(found) == json.dumps(expected), f"the values became {found}"
     flags = f"--set-string replicas=5,zones.enabled=false,backup.keep=10 --set tolerations=[],ipFamilies=[],image.tag=1.10,podLabels.build=7,settings.cluster.keys_max={2**63 - 1}"
     exact = f"{{replicas: 5, zones: {{enabled: false}}, backup: {{keep: 10}}, image: {{tag: '1.10'}}, podLabels: {{build: '7'}}, settings: {{cluster: {{keys_max: '{2**63 - 1}'}}}}}}"
-    check(rendered(flags=flags) == rendered(exact) and config_of(rendered(exact))["cluster"]["keys_max"] == 2**63 - 1, "--set renders other objects")
+    assert rendered(flags=flags) == rendered(exact) and config_of(rendered(exact))["cluster"]["keys_max"] == 2**63 - 1, "--set renders other objects"
 
 
-def all_quoted(_magpie):
+def test_every_number_and_boolean_can_be_quoted():
     """Terraform and Argo CD's parameters can pass every value as a string."""
     defaults = yaml.safe_load((CHART / "values.yaml").read_text())
     for name, values in (value_sets() | {"defaults": json.dumps(defaults)}).items():
         given = {key: value for key, value in yaml.safe_load(values).items() if key != "resources"}
-        check(rendered(json.dumps(yaml.safe_load(values) | mapped(given, quoted))) == rendered(values), f"{name}: quotes change the objects")
+        assert rendered(json.dumps(yaml.safe_load(values) | mapped(given, quoted))) == rendered(values), f"{name}: quotes change the objects"
 
 
-def all_null(_magpie):
+def test_every_value_can_be_null():
     defaults = yaml.safe_load((CHART / "values.yaml").read_text())
     copy = re.search(r'define "magpiemq.defaults" -}}(.*?){{', (CHART / "templates" / "_values.tpl").read_text(), re.DOTALL)[1]
-    check(yaml.safe_load(copy) == defaults, "the defaults in _values.tpl and values.yaml differ")
+    assert yaml.safe_load(copy) == defaults, "the defaults in _values.tpl and values.yaml differ"
     removable = {key: defaults.pop(key) for key in ("resources", "podSecurityContext")}
-    check(rendered(json.dumps(dict.fromkeys(defaults.keys() - {"image"}))) == rendered(), "empty sections change the objects")
+    assert rendered(json.dumps(dict.fromkeys(defaults.keys() - {"image"}))) == rendered(), "empty sections change the objects"
     del defaults["settings"], defaults["backup"]["resources"], defaults["backup"]["keep"]
-    check(rendered(json.dumps(mapped(defaults, lambda _: None))) == rendered(), "null does not select the default")
+    assert rendered(json.dumps(mapped(defaults, lambda _: None))) == rendered(), "null does not select the default"
     objects = rendered(json.dumps(dict.fromkeys(removable) | {"backup": {"keep": None}}))
     pod = node_pod(objects)["spec"]
-    check(pod["securityContext"] == pod["containers"][0]["resources"] == {}, f"the pod is {pod}")
-    check("--keep" not in backup_pod(objects)["spec"]["containers"][0]["args"], "keep: null removes backups")
+    assert pod["securityContext"] == pod["containers"][0]["resources"] == {}, f"the pod is {pod}"
+    assert "--keep" not in backup_pod(objects)["spec"]["containers"][0]["args"], "keep: null removes backups"
 
 
-def every_setting(magpie):
+def test_every_setting_can_be_quoted(magpie):
     """The chart tells numbers from strings by the keys of the settings, so this compares it with the binary."""
     def effective(printed):
         return {key: value for key, value in re.findall(r"(?m)^([\w.]+) = (.*?)  # ", printed) if key in scalars}
 
-    printed = output([str(magpie), "check-config", "--print"], 60, env={})
+    printed = output([magpie, "check-config", "--print"], 60, env={})
     lines = re.findall(r"(?m)^([\w.]+) = (\d+|true|false)  # ", printed)
     scalars = {key: value for key, value in lines if key != "proxy_protocol"}
-    check(len(scalars) > 30, f"only these settings were found: {scalars}")
-    check(effective(check_config(magpie, rendered(json.dumps({"settings": scalars})), "--print")) == scalars, "quotes change a setting")
+    assert len(scalars) > 30, f"only these settings were found: {scalars}"
+    assert effective(check_config(magpie, rendered(json.dumps({"settings": scalars})), "--print")) == scalars, "quotes change a setting"
     durations = re.findall(r'(?m)^([\w.]+) = "\d+(?:ms|s|m|h|days?|months?|years?)\b', printed)
-    check(len(durations) > 20, f"only these durations were found: {durations}")
+    assert len(durations) > 20, f"only these durations were found: {durations}"
     text = rendered(json.dumps({"settings": dict.fromkeys(durations, "0")}))["ConfigMap", "magpie"]["data"]["magpie.toml"]
-    check(tomllib.loads(text)["tcp_keepalive"] == "0" and " = 0" not in text, f"add these durations to _config.tpl: {re.findall(r'(.*) = 0', text)}")
-    return f"{len(scalars)} numbers and booleans, {len(durations)} durations"
-
-
-CASES = {
-    "numbers, booleans and single items stand for strings and lists": other_types,
-    "every number and boolean can be quoted": all_quoted,
-    "every value can be null": all_null,
-    "every setting can be quoted": every_setting,
-}
+    assert tomllib.loads(text)["tcp_keepalive"] == "0" and " = 0" not in text, f"add these durations to _config.tpl: {re.findall(r'(.*) = 0', text)}"
+    print(f"{len(scalars)} numbers and booleans, {len(durations)} durations")

@@ -4,60 +4,51 @@ import contextlib
 import json
 import os
 import re
-import shutil
 import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
 
-import kubernetes_validate
-import yaml
+import pytest
 
 from clients import Paho
+from deployment.manifests import kustomized, overlaid, validate, variables_of
+from kit import ROOT
+from kit.api import Api, Http
 from kit.programs import output
-from nodes import http
-from report import check, wait_until
+from report import wait_until
 
-ROOT = Path(__file__).resolve().parents[2]
-# The oldest and the newest that they are for.
-RELEASES = ("1.27", "1.37")
+pytestmark = [pytest.mark.docker, pytest.mark.interfaces]
+
 IMAGE = "magpie-outer-pod"
 SECRET = "the same for all"
-# Installed by .ci/tools.
-KUBECTL = Path(sys.prefix) / "bin" / "kubectl"
 
 
-def schemas(_magpie):
+def test_kubernetes_knows_every_field_of_the_manifests():
     """Alone, and below the overlay that docs/guides/install.md shows."""
-    plain = manifests(ROOT / "deploy" / "kubernetes")
     shown = re.search(r"```yaml\n(# kustomization.yaml\n.*?)```", (ROOT / "docs" / "guides" / "install.md").read_text(), re.DOTALL)[1]
-    with tempfile.TemporaryDirectory(prefix="magpie-outer-") as directory:
-        base = os.path.relpath(ROOT / "deploy" / "kubernetes", Path(directory).resolve())
-        (Path(directory) / "kustomization.yaml").write_text(re.sub(r"\S+/deploy/kubernetes", base, shown))
-        laid_over = manifests(Path(directory))
-    for change in ("registry.example/magpiemq:0.6.0", "LoadBalancer", "100Gi", "--incremental"):
-        check(change in str(laid_over), f"the overlay does not bring {change}")
-    for manifest in plain + laid_over:
-        for release in RELEASES:
-            kubernetes_validate.validate(manifest, release, strict=True)
-    return ", ".join(manifest["kind"] for manifest in plain)
+    changed = list(overlaid(shown).values())
+    version = output([ROOT / "deploy/release/version"]).strip()
+    for change in (f"registry.example/magpiemq:{version}", "LoadBalancer", "100Gi", "--incremental"):
+        assert change in str(changed), f"the overlay does not bring {change}"
+    for manifest in [*kustomized().values(), *changed]:
+        validate(manifest)
 
 
-def rules(_magpie):
+def test_the_manifests_keep_nodes_apart_and_the_api_closed():
     """What only Kubernetes itself could enforce is at least asked for."""
-    found = {(manifest["kind"], manifest["metadata"]["name"]): manifest["spec"] for manifest in manifests(ROOT / "deploy" / "kubernetes") if "spec" in manifest}
+    found = {name: manifest.get("spec") for name, manifest in kustomized().items()}
     template = found["StatefulSet", "magpie"]["template"]
     ours = {"matchLabels": template["metadata"]["labels"]}
     apart = template["spec"]["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
-    check({"topologyKey": "kubernetes.io/hostname", "labelSelector": ours} in apart, "two nodes may share a host")
+    assert {"topologyKey": "kubernetes.io/hostname", "labelSelector": ours} in apart, "two nodes may share a host"
     spread = [(rule["topologyKey"], rule["labelSelector"]) for rule in template["spec"]["topologySpreadConstraints"]]
-    check(("topology.kubernetes.io/zone", ours) in spread, "the nodes are not spread over zones")
-    check(found["PodDisruptionBudget", "magpie"] == {"maxUnavailable": 1, "selector": ours}, "the budget allows more than one eviction")
+    assert ("topology.kubernetes.io/zone", ours) in spread, "the nodes are not spread over zones"
+    assert found["PodDisruptionBudget", "magpie"] == {"maxUnavailable": 1, "selector": ours}, "the budget allows more than one eviction"
     for service in ("magpie", "magpie-http", "magpie-ready"):
         spec = found["Service", service]
-        check(spec["selector"] == ours["matchLabels"] and not spec.get("publishNotReadyAddresses"), f"{service} does not route to the ready nodes")
-    check(found["Service", "magpie-ready"]["clusterIP"] == "None", "magpie-ready has a DNS record without a ready pod")
+        assert spec["selector"] == ours["matchLabels"] and not spec.get("publishNotReadyAddresses"), f"{service} does not route to the ready nodes"
+    assert found["Service", "magpie-ready"]["clusterIP"] == "None", "magpie-ready has a DNS record without a ready pod"
 
     def admitted(port):
         ingress = [rule for rule in found["NetworkPolicy", "magpie"]["ingress"] if {"port": port} in rule.get("ports", [{"port": port}])]
@@ -65,14 +56,15 @@ def rules(_magpie):
 
     labelled = {"matchLabels": {"magpiemq/api-client": "true"}}
     for port, peers in ((1883, ["everybody"]), (7883, [{"podSelector": ours}]), (9883, [{"podSelector": labelled}, {"namespaceSelector": labelled}])):
-        check(admitted(port) == peers, f"port {port} admits {admitted(port)}")
+        assert admitted(port) == peers, f"port {port} admits {admitted(port)}"
 
 
-def pods(magpie, rolls_out=False):
+@pytest.mark.parametrize("rolls_out", [pytest.param(False, id="at the start"), pytest.param(True, id="through a rollout", marks=pytest.mark.long)])
+def test_three_pods_form_a_cluster(magpie, rolls_out):
     """The nodes find each other by the names of the headless service, and the probes tell when they are ready."""
-    found = {(manifest["kind"], manifest["metadata"]["name"]): manifest for manifest in manifests(ROOT / "deploy" / "kubernetes")}
-    (stateful_set,) = (manifest for (kind, _), manifest in found.items() if kind == "StatefulSet")
-    build_image(magpie)
+    found = kustomized()
+    stateful_set = found["StatefulSet", "magpie"]
+    output([ROOT / "deploy/release/image", magpie, IMAGE], 180)
     with contextlib.ExitStack() as stack:
         network = f"magpie-outer-pods-{os.getpid()}"
         output(["docker", "network", "create", network], 30)
@@ -81,7 +73,7 @@ def pods(magpie, rolls_out=False):
         running = [stack.enter_context(Pod(stateful_set, found, number, network)) for number in range(stateful_set["spec"]["replicas"])]
         wait_until("the pods are ready", 90, lambda: all(pod.passes("readinessProbe") for pod in running))
         ready = time.monotonic() - started
-        check(all(pod.passes("livenessProbe") for pod in running), "a ready pod is not alive")
+        assert all(pod.passes("livenessProbe") for pod in running), "a ready pod is not alive"
         running[0].run("echo secret of anna | magpie ctl user add anna")
         wait_until("all pods know the user", 10, lambda: all("anna" in pod.run("magpie ctl user list") for pod in running))
         clients = [Paho(1883, 5, host=pod.address, user=("anna", "secret of anna")) for pod in running]
@@ -89,14 +81,14 @@ def pods(magpie, rolls_out=False):
             client.subscribe(("pods", 1))
         clients[0].publish("pods", b"hello", 1)
         for client in clients:
-            check([m.payload for m in client.take(1)] == [b"hello"], "the message did not come")
+            assert [m.payload for m in client.take(1)] == [b"hello"], "the message did not come"
             client.close()
         run_backup_job(found["CronJob", "magpie-backup"], running[0], network)
         zones = [node["zone"] for node in json.loads(running[0].run("magpie ctl --json nodes"))["nodes"]]
-        check(sorted(zones, key=str) == [None, "zone-1", "zone-2"], f"the zones are {zones}")
+        assert sorted(zones, key=str) == [None, "zone-1", "zone-2"], f"the zones are {zones}"
         if rolls_out:
             roll_out(running, network, stack, lambda: Pod(stateful_set, found, 0, network))
-    return f"ready after {ready:.1f} s"
+    print(f"ready after {ready:.1f} s")
 
 
 def roll_out(running, network, stack, new_first):
@@ -108,11 +100,11 @@ def roll_out(running, network, stack, new_first):
 
     def ends(hook, seconds):
         with contextlib.suppress(subprocess.TimeoutExpired):
-            check(hook.wait(seconds) == 0, "the preStop hook failed")
+            assert hook.wait(seconds) == 0, "the preStop hook failed"
         return hook.returncode is not None
 
     def is_needed(pod):
-        return http(9883, "/stoppablez", host=pod.address)[0] == 503
+        return Http(pod.address, 9883, seconds=3).request("GET", "/stoppablez").status == 503
 
     wait_until("a healthy cluster can spare a pod", 30, lambda: not is_needed(last))
     # An eviction and a rollout delete two pods at once.
@@ -120,32 +112,32 @@ def roll_out(running, network, stack, new_first):
     while hooks:
         wait_until("one hook ends", 90, lambda: any(hook.poll() is not None for hook in hooks.values()))
         leaving = next(pod for pod, hook in hooks.items() if hook.poll() is not None)
-        check(ends(hooks.pop(leaving), 1) and not any(ends(hook, 5) for hook in hooks.values()), "two pods stop at once")
+        assert ends(hooks.pop(leaving), 1) and not any(ends(hook, 5) for hook in hooks.values()), "two pods stop at once"
         # This stands in for its restart.
         leaving.run("magpie ctl undrain")
     first.remove()
     wait_until("the loss is noticed", 30, lambda: is_needed(last))
     hook = last.pre_stop()
     # Longer than the hook waits when no pod is ready.
-    check(not ends(hook, 15), "the hook lets the majority go")
-    check(second.passes("readinessProbe"), "the Services have no pod, although the cluster serves")
+    assert not ends(hook, 15), "the hook lets the majority go"
+    assert second.passes("readinessProbe"), "the Services have no pod, although the cluster serves"
 
     first = stack.enter_context(new_first())
     wait_until("the new pod is ready", 90, lambda: first.passes("readinessProbe"), every=0.01)
-    status = json.loads(http(9883, "/api/v1/status", host=first.address, token=SECRET)[1])
+    status = Api(first.address, 9883, SECRET).get("/status")
     voting = [group["group"] for group in status["groups"] if status["node_id"] in group["voters"]]
-    check(len(voting) == 9, f"the new pod is ready, but votes only in {voting}")
-    check(ends(hook, 30), "the hook still waits")
+    assert len(voting) == 9, f"the new pod is ready, but votes only in {voting}"
+    assert ends(hook, 30), "the hook still waits"
     output(["docker", "stop", last.id], 60)
     wait_until("the remaining pods are ready", 30, lambda: first.passes("readinessProbe") and second.passes("readinessProbe"))
     client = Paho(1883, 5, host=first.address, user=("anna", "secret of anna"))
     for number in range(32):
-        check(client.publish(f"pods/{number}", b"", 1) < 0x80, "a message is refused")
+        assert client.publish(f"pods/{number}", b"", 1) < 0x80, "a message is refused"
     client.close()
 
     output(["docker", "kill", record], 60)
     wait_until("the pod is needed", 30, lambda: is_needed(first))
-    check(ends(first.pre_stop(), 60), "the hook blocks the deletion of the StatefulSet")
+    assert ends(first.pre_stop(), 60), "the hook blocks the deletion of the StatefulSet"
 
 
 def run_backup_job(cron_job, pod, network):
@@ -156,22 +148,7 @@ def run_backup_job(cron_job, pod, network):
     command = ["docker", "run", "--rm", "--read-only", "--network", network, "--add-host", f"magpie-http:{pod.address}", "--user", str(user),
                "--tmpfs", f"{container['volumeMounts'][0]['mountPath']}:uid={user}", "--env", f"{container['env'][0]['name']}=the same for all"]
     said = output([*command, IMAGE, *container["args"]], 60)
-    check(said.startswith("wrote /backups/magpie-"), f"the backup job said: {said}")
-
-
-def build_image(magpie):
-    """As deploy/docker/Dockerfile does, around a binary that is there already."""
-    dockerfile = (ROOT / "deploy" / "docker" / "Dockerfile").read_text()
-    arguments = "".join(line for line in dockerfile.splitlines(keepends=True) if line.startswith("ARG RUNTIME="))
-    last_stage = dockerfile[dockerfile.rindex("FROM "):].replace("COPY --from=build /magpie ", "COPY magpie ")
-    with tempfile.TemporaryDirectory(prefix="magpie-outer-") as context:
-        (Path(context) / "Dockerfile").write_text(arguments + last_stage)
-        output(["strip", "--strip-debug", "-o", f"{context}/magpie", str(magpie)], 60)
-        defaults = Path(context) / "deploy" / "docker"
-        defaults.mkdir(parents=True)
-        for file in ("defaults.toml", "compose-entrypoint"):
-            shutil.copy(ROOT / "deploy" / "docker" / file, defaults)
-        output(["docker", "build", "--tag", IMAGE, context], 120)
+    assert said.startswith("wrote /backups/magpie-"), f"the backup job said: {said}"
 
 
 class Pod:
@@ -193,13 +170,8 @@ class Pod:
         command += ["--read-only"] if security["readOnlyRootFilesystem"] else []
         for mount in self.container["volumeMounts"]:
             command += ["--volume", self.source(mount, spec, manifests_by_name) + mount["mountPath"]]
-        variables = {}
         # The first pod's host has no zone label.
-        fields = {"metadata.name": name, "metadata.labels['topology.kubernetes.io/zone']": f"zone-{number}" if number else ""}
-        for variable in self.container["env"]:
-            value = variable.get("value") or (fields[field["fieldPath"]] if (field := variable["valueFrom"].get("fieldRef")) else SECRET)
-            variables[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda match: variables[match[1]], value)
-        for variable in variables.items():
+        for variable in variables_of(self.container, name, f"zone-{number}" if number else "", lambda _: SECRET).items():
             command += ["--env", "=".join(variable)]
         self.id = output([*command, IMAGE], 60).strip()
         self.address = output(["docker", "inspect", "--format", "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", self.id], 30).strip()
@@ -235,16 +207,4 @@ class Pod:
     def passes(self, probe):
         asked = self.container[probe]["httpGet"]
         port = next(port["containerPort"] for port in self.container["ports"] if port["name"] == asked["port"])
-        return http(port, asked["path"], host=self.address)[0] == 200
-
-
-def manifests(directory):
-    return list(yaml.safe_load_all(output([str(KUBECTL), "kustomize", str(directory)], 60)))
-
-
-CASES = {
-    "Kubernetes knows every field of the manifests": schemas,
-    "the manifests keep nodes apart and the API closed": rules,
-    "three pods form a cluster": pods,
-}
-LONG_CASES = {"a rollout keeps the majority of the pods": lambda magpie: pods(magpie, rolls_out=True)}
+        return Http(self.address, port, seconds=3).request("GET", asked["path"]).status == 200

@@ -2,32 +2,37 @@
 
 import contextlib
 import json
-import subprocess
-import tempfile
-import urllib.parse
 from pathlib import Path
 
+import pytest
+
 from clients import Paho
-from kit.programs import output
-from nodes import CALM, Cluster, free_ports, http
-from report import Failure, check, wait_until
+from kit import ROOT
+from kit.api import Api
+from kit.cluster import CALM, Cluster, free_ports
+from kit.programs import run, running
+from report import Failure, wait_until
 
-HERE = Path(__file__).resolve().parent
-MONITORING = HERE.parents[1] / "deploy" / "monitoring"
+pytestmark = [pytest.mark.docker, pytest.mark.interfaces]
 
-
-def alerts(_magpie):
-    output(["promtool", "check", "rules", str(MONITORING / "alerts.yml")], 30)
-    for file in sorted(HERE.glob("alerts*_test.yml")):
-        output(["promtool", "test", "rules", str(file)], 60)
+MONITORING = ROOT / "deploy" / "monitoring"
 
 
-def dashboard(magpie):
+def test_prometheus_accepts_the_alert_rules():
+    run(["promtool", "check", "rules", MONITORING / "alerts.yml"], 30)
+
+
+@pytest.mark.parametrize("file", sorted(Path(__file__).with_name("alerts").iterdir()), ids=lambda file: file.stem)
+def test_the_alerts_fire_as_expected(file):
+    run(["promtool", "test", "rules", file], 60)
+
+
+def test_the_dashboard_finds_its_metrics(magpie):
     """Each query of the dashboard finds something, with the labels that it asks for; no rule fails."""
     panels = json.loads((MONITORING / "dashboard.json").read_text())["panels"]
     queries = [(panel["title"], target["expr"]) for panel in panels for target in panel.get("targets", ())]
-    check(len(queries) > 20, f"only {len(queries)} queries")
-    with Cluster(magpie, defaults=CALM) as cluster, prometheus(cluster) as port:
+    assert len(queries) > 20, f"only {len(queries)} queries"
+    with Cluster(magpie, defaults=CALM) as cluster, prometheus(cluster) as server:
         clients = [Paho(node.mqtt, 5, f"watched{number}", clean=False) for number, node in enumerate(cluster.nodes)]
         for client in clients:
             client.subscribe(("watched", 1))
@@ -39,7 +44,7 @@ def dashboard(magpie):
                 client.publish("watched", b"x", 1)
                 client.publish("watched", b"x", 0)
             silent.clear()
-            silent.update((title, query) for title, query in queries if not ask(port, query))
+            silent.update((title, query) for title, query in queries if not ask(server, query))
             return not silent
 
         try:
@@ -49,45 +54,30 @@ def dashboard(magpie):
         finally:
             for client in clients:
                 client.close()
-        groups = json.loads(http(port, "/api/v1/rules")[1])["data"]["groups"]
+        groups = server.get("/rules")["data"]["groups"]
         broken = [rule["name"] for group in groups for rule in group["rules"] if rule["health"] != "ok"]
-        check(groups and not broken, f"rules that fail: {broken}")
-    return f"{len(queries)} queries"
+        assert groups and not broken, f"rules that fail: {broken}"
+    print(f"{len(queries)} queries")
 
 
 @contextlib.contextmanager
 def prometheus(cluster):
-    """Looks at the cluster every second; answers the port."""
-    port = free_ports(1)
-    with tempfile.TemporaryDirectory(prefix="magpie-outer-") as home:
-        targets = [f"127.0.0.1:{node.http}" for node in cluster.nodes]
-        config = {
-            "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
-            "rule_files": [str(MONITORING / "alerts.yml")],
-            "scrape_configs": [{"job_name": "magpie", "static_configs": [{"targets": targets}]}],
-        }
-        (Path(home) / "prometheus.yml").write_text(json.dumps(config))
-        process = subprocess.Popen(
-            ["prometheus", f"--config.file={home}/prometheus.yml", f"--storage.tsdb.path={home}/data", f"--web.listen-address=127.0.0.1:{port}"],
-            stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        try:
-            wait_until("Prometheus is ready", 30, lambda: http(port, "/-/ready")[0] == 200)
-            yield port
-        finally:
-            process.terminate()
-            process.wait(20)
+    """Scrapes the cluster every second, and yields the API."""
+    server = Api("127.0.0.1", free_ports(1))
+    config = {
+        "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
+        "rule_files": [str(MONITORING / "alerts.yml")],
+        "scrape_configs": [{"job_name": "magpie", "static_configs": [{"targets": [f"127.0.0.1:{node.http}" for node in cluster.nodes]}]}],
+    }
+    (cluster.home / "prometheus.yml").write_text(json.dumps(config))
+    command = ["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=prometheus", f"--web.listen-address=127.0.0.1:{server.port}"]
+    with running(command, cluster.home / "prometheus.log", cwd=cluster.home) as program:
+        program.wait_until("Prometheus is ready", lambda: server.request("GET", "/-/ready").status == 200, 30)
+        yield server
 
 
-def ask(port, query):
+def ask(server, query):
     """The series that a query of the dashboard finds."""
     for variable, value in {"$__rate_interval": "10s", "$job": "magpie", "$instance": ".*"}.items():
         query = query.replace(variable, value)
-    code, told = http(port, f"/api/v1/query?{urllib.parse.urlencode({'query': query})}")
-    check(code == 200, f"{query}: {told}")
-    return json.loads(told)["data"]["result"]
-
-
-CASES = {
-    "the alerts say what they should": alerts,
-    "the dashboard finds its metrics": dashboard,
-}
+    return server.get("/query", query=query)["data"]["result"]

@@ -1,16 +1,19 @@
 """The Debian package on a machine with systemd: installed, used, upgraded, removed, purged."""
 
 import os
-import subprocess
 import tempfile
 from pathlib import Path
 
+import pytest
+
 from clients import Paho
 from doors import make_certificate
-from kit.programs import output
-from report import check, wait_until
+from kit import ROOT
+from kit.programs import output, run
+from report import wait_until
 
-BUILD = Path(__file__).resolve().parents[2] / "deploy" / "debian" / "build"
+pytestmark = [pytest.mark.docker, pytest.mark.interfaces]
+
 # Debian's images leave manual pages out, and start no services.
 MACHINE = """
 FROM debian:bookworm-slim
@@ -51,14 +54,14 @@ class Machine:
         return output(["docker", "exec", "--user", user, self.id, "bash", "-c", command], 120)
 
     def succeeds(self, command):
-        return subprocess.run(["docker", "exec", self.id, "bash", "-c", command], capture_output=True, check=False).returncode == 0
+        return run(["docker", "exec", self.id, "bash", "-c", command], code=None).returncode == 0
 
     def service(self, name):
         """A property of the service."""
         return self.run(f"systemctl show --value --property {name} magpie").strip()
 
 
-def package(magpie):
+def test_the_package_is_installed_used_upgraded_removed_and_purged(magpie):
     with tempfile.TemporaryDirectory(prefix="magpie-outer-") as directory:
         shared = Path(directory)
         shared.chmod(0o755)
@@ -68,8 +71,8 @@ def package(magpie):
         make_certificate(shared)
         with Machine(shared) as machine:
             said = machine.run(f"apt-get install --yes /shared/{first}")
-            check("systemctl enable --now magpie" in said, f"the user is not told how to start it:\n{said}")
-            check(machine.service("ActiveState") == "inactive", "the node was started before it was set up")
+            assert "systemctl enable --now magpie" in said, f"the user is not told how to start it:\n{said}"
+            assert machine.service("ActiveState") == "inactive", "the node was started before it was set up"
             settings(machine)
             manuals(machine)
 
@@ -83,28 +86,28 @@ def package(magpie):
             backup(machine)
 
             machine.run(f"apt-get install --yes /shared/{second}")
-            check(machine.service("MainPID") not in ("0", process), "the upgrade has not restarted the node")
+            assert machine.service("MainPID") not in ("0", process), "the upgrade has not restarted the node"
             client = Paho(1883, 5, host=machine.address)
             client.subscribe(("kept", 1))
-            check([m.payload for m in client.take(1)] == [b"from before"], "the message is gone")
+            assert [m.payload for m in client.take(1)] == [b"from before"], "the message is gone"
             client.close()
             keeps_daily_backups(machine)
             hourly_backups(machine)
 
             machine.run("apt-get remove --yes magpiemq")
-            check(not machine.succeeds("systemctl is-active --quiet magpie-backup-hourly.timer"), "the timer outlives the program")
-            check(not machine.succeeds("command -v magpie || pgrep --exact magpie"), "the program is still there")
-            check(machine.succeeds("test -s /etc/magpie/magpie.toml -a -s /var/lib/magpie/FORMAT"), "settings or data went with the program")
+            assert not machine.succeeds("systemctl is-active --quiet magpie-backup-hourly.timer"), "the timer outlives the program"
+            assert not machine.succeeds("command -v magpie || pgrep --exact magpie"), "the program is still there"
+            assert machine.succeeds("test -s /etc/magpie/magpie.toml -a -s /var/lib/magpie/FORMAT"), "settings or data went with the program"
             machine.run("apt-get purge --yes magpiemq")
-            check(machine.succeeds("rm /var/backups/magpie/* && rmdir /var/backups/magpie"), "the backups went with the package")
+            assert machine.succeeds("rm /var/backups/magpie/* && rmdir /var/backups/magpie"), "the backups went with the package"
             left = machine.run("find /etc /var /usr -name '*magpie*' -not -path '/var/lib/dpkg/*'")
-            check(not left, f"left after the purge:\n{left}")
+            assert not left, f"left after the purge:\n{left}"
 
 
 def build(magpie, directory, **variables):
     """The name of the package's file. It is packed in a hurry."""
     hurry = {"DPKG_DEB_COMPRESSOR_TYPE": "gzip", "DPKG_DEB_COMPRESSOR_LEVEL": "1"}
-    return Path(output([str(BUILD), str(magpie), str(directory)], 120, env={**os.environ, **hurry, **variables}).strip()).name
+    return Path(output([ROOT / "deploy/debian/build", magpie, directory], 120, variables=hurry | variables).strip()).name
 
 
 def settings(machine):
@@ -124,7 +127,7 @@ def settings(machine):
 def manuals(machine):
     """A page for each command, and a shell that completes them."""
     commands = machine.run("magpie help | sed -n 's/^  \\([a-z][a-z-]*\\) .*/\\1/p'").split()
-    check("ctl" in commands, f"these are no commands: {commands}")
+    assert "ctl" in commands, f"these are no commands: {commands}"
     for command in set(commands) - {"help"}:
         machine.run(f"zcat /usr/share/man/man1/magpie-{command}.1.gz | grep -q SYNOPSIS")
     completed = machine.run("""
@@ -132,19 +135,19 @@ def manuals(machine):
         COMP_WORDS=(magpie ctl dr) COMP_CWORD=2
         _magpie magpie dr ctl
         echo "${COMPREPLY[@]}" """).split()
-    check(completed == ["drain"], f"`magpie ctl dr` is completed to {completed}")
+    assert completed == ["drain"], f"`magpie ctl dr` is completed to {completed}"
 
 
 def service(machine):
     """What systemd knows and grants; answers the process."""
     process = machine.service("MainPID")
-    check(machine.service("StatusText") == "ready", f"its status is {machine.service('StatusText')}")
-    check(machine.service("LimitNOFILE") == "1048576", f"the limit of open files is {machine.service('LimitNOFILE')}")
-    check(machine.run(f"stat --format %U /proc/{process}").strip() == "magpie", "the node does not run as magpie")
+    assert machine.service("StatusText") == "ready", f"its status is {machine.service('StatusText')}"
+    assert machine.service("LimitNOFILE") == "1048576", f"the limit of open files is {machine.service('LimitNOFILE')}"
+    assert machine.run(f"stat --format %U /proc/{process}").strip() == "magpie", "the node does not run as magpie"
     machine.run("systemctl reload magpie")
     # 0 is a service that may do nothing, 100 one that may do everything.
     machine.run("systemd-analyze security --no-pager --threshold=25 magpie")
-    check(machine.service("MainPID") == process, "the reload has ended the node")
+    assert machine.service("MainPID") == process, "the reload has ended the node"
     return process
 
 
@@ -156,7 +159,7 @@ def backup(machine):
     # Files are named after the second.
     machine.run(f"for _ in 1 2 3 4 5 6 7; do sleep 1; {start}; done")
     files = backups(machine)
-    check(len(files) == 7 and oldest not in files, f"the directory holds {files}")
+    assert len(files) == 7 and oldest not in files, f"the directory holds {files}"
     machine.run(f"magpie inspect /var/backups/magpie/{files[-1]} | grep 'retained messages  1'", "magpie")
 
 
@@ -166,16 +169,16 @@ def backups(machine):
 
 def keeps_daily_backups(machine):
     """After an upgrade, the daily timer still runs and keeps seven backups. The hourly one does not start beside it."""
-    check(machine.succeeds("systemctl is-active --quiet magpie-backup.timer"), "the upgrade has stopped the daily timer")
-    check(not machine.succeeds("systemctl is-enabled --quiet magpie-backup-hourly.timer"), "the upgrade has enabled the hourly timer")
-    check(not machine.succeeds("systemctl start magpie-backup-hourly.timer"), "both timers can run at once")
+    assert machine.succeeds("systemctl is-active --quiet magpie-backup.timer"), "the upgrade has stopped the daily timer"
+    assert not machine.succeeds("systemctl is-enabled --quiet magpie-backup-hourly.timer"), "the upgrade has enabled the hourly timer"
+    assert not machine.succeeds("systemctl start magpie-backup-hourly.timer"), "both timers can run at once"
     machine.run("systemctl start magpie-backup")
-    check(len(files := backups(machine)) == 7, f"the directory holds {files}")
+    assert len(files := backups(machine)) == 7, f"the directory holds {files}"
 
 
 def hourly_backups(machine):
     """The switch that docs/guides/backup.md describes, with a key of the scope backup."""
-    check(machine.run("stat --format %U:%a /etc/magpie/backup-hourly.env").strip() == "root:600", "other users can read the credentials")
+    assert machine.run("stat --format %U:%a /etc/magpie/backup-hourly.env").strip() == "root:600", "other users can read the credentials"
     machine.run("""
         set -e
         key=$(magpie ctl api-key add backup --scope backup)
@@ -186,8 +189,5 @@ def hourly_backups(machine):
     # More than BACKUPS_KEPT, which counts only full backups. Files are named after the second.
     machine.run("for _ in 1 2 3; do sleep 1; systemctl start magpie-backup-hourly || { journalctl --unit magpie-backup-hourly; exit 1; }; done")
     files = machine.run("ls /var/backups/magpie").split()
-    check(sum(file.endswith(".json") for file in files) >= 3, f"the directory holds {files}")
+    assert sum(file.endswith(".json") for file in files) >= 3, f"the directory holds {files}"
     machine.run("magpie inspect /var/backups/magpie | grep 'retained messages  1'", "magpie")
-
-
-CASES = {"the package is installed, used, upgraded, removed and purged": package}

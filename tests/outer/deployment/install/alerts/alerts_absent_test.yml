@@ -1,6 +1,6 @@
 # The alert on a cluster whose targets have vanished, for `promtool test rules`.
 rule_files:
-  - ../../deploy/monitoring/alerts.yml
+  - ../../../../../deploy/monitoring/alerts.yml
 evaluation_interval: 1m
 tests:
   - name: one cluster loses all pods, one loses one, one restarts briefly, and one is expected but never scraped

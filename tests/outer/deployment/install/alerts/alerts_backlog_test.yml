@@ -1,6 +1,6 @@
 # The alerts on payload files and on the size of the disk, for `promtool test rules`.
 rule_files:
-  - ../../deploy/monitoring/alerts.yml
+  - ../../../../../deploy/monitoring/alerts.yml
 evaluation_interval: 15s
 tests:
   - name: node a is healthy, b has repaired its files, and c has lost messages and has a small disk

@@ -1,6 +1,6 @@
 # The alerts on backups, for `promtool test rules`. They span days, so they have a file with a longer evaluation interval.
 rule_files:
-  - ../../deploy/monitoring/alerts.yml
+  - ../../../../../deploy/monitoring/alerts.yml
 evaluation_interval: 10m
 tests:
   - name: one cluster is backed up daily, one stopped after its first backup, and one never was

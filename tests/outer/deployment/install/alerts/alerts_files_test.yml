@@ -1,6 +1,6 @@
 # The alerts on deleted files, for `promtool test rules`.
 rule_files:
-  - ../../deploy/monitoring/alerts.yml
+  - ../../../../../deploy/monitoring/alerts.yml
 evaluation_interval: 15s
 tests:
   - name: node a has saved its files at the second attempt, and the directory of node b is still moved

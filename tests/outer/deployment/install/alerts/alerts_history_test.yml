@@ -1,6 +1,6 @@
 # The alerts on message history, for `promtool test rules`.
 rule_files:
-  - ../../deploy/monitoring/alerts.yml
+  - ../../../../../deploy/monitoring/alerts.yml
 evaluation_interval: 15s
 tests:
   - name: node a recovers from brief failures, node b does not, and only one cluster is over its budget

@@ -1,6 +1,6 @@
 # The alerts on missing replicas and on cluster secrets, for `promtool test rules`.
 rule_files:
-  - ../../deploy/monitoring/alerts.yml
+  - ../../../../../deploy/monitoring/alerts.yml
 evaluation_interval: 15s
 tests:
   - name: one cluster finishes a join and a rotation, and the other is stuck in both

@@ -1,6 +1,6 @@
 # Alerts about reloads, and about failures that repeat more slowly than a short window: `promtool test rules`.
 rule_files:
-  - ../../deploy/monitoring/alerts.yml
+  - ../../../../../deploy/monitoring/alerts.yml
 evaluation_interval: 1m
 tests:
   - name: a secret stays unusable on a, and a certificate lacks its key for a moment on b

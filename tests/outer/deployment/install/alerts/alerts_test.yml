@@ -1,6 +1,6 @@
 # What deploy/monitoring/alerts.yml says of some clusters: `promtool test rules`.
 rule_files:
-  - ../../deploy/monitoring/alerts.yml
+  - ../../../../../deploy/monitoring/alerts.yml
 evaluation_interval: 15s
 tests:
   - name: a cluster that is well
