@@ -1,19 +1,16 @@
-"""Six nodes in three zones keep acknowledging with any one zone down, whether they had zones from the start or got them later.
+"""Six nodes in three zones keep acknowledging with any one zone down, whether they had zones from the start or got them later."""
 
-    python tests/outer/zones --magpie target/release/magpie [--only TEXT]
-"""
+import time
 
-import argparse
-import json
-import subprocess
-import sys
-from pathlib import Path
+import pytest
 
-sys.path.append(str(Path(__file__).resolve().parent.parent))
+import packets
+from kit import programs
+from kit.cluster import Cluster, Node
+from kit.mqtt.blocking import Client
+from report import Failure, wait_until
 
-from clients import Paho
-from nodes import Cluster, Node, http
-from report import Failure, Suite, check, wait_until
+pytestmark = pytest.mark.release
 
 # The partitions and the control group.
 GROUPS = 9
@@ -22,49 +19,49 @@ TOPICS = 64
 SETTLED_WITHIN_S = 120
 
 
-def from_the_start(magpie: Path) -> None:
+def test_each_of_three_zones_can_be_lost(magpie):
     cluster = Cluster(magpie, 6)
     zones = dict(zip(cluster.nodes, "aabbcc", strict=True))
     for node, zone in zones.items():
         node.arguments += ["--zone", zone]
     with cluster:
-        wait_for_spread(magpie, zones)
+        wait_for_spread(zones)
         for zone in "abc":
             lose(cluster, zones, zone)
 
 
-def added_later(magpie: Path) -> None:
+def test_a_running_cluster_gets_zones_and_survives_the_loss_of_one(magpie):
     with Cluster(magpie, 6) as cluster:
-        check(not dependent_groups(cluster.nodes[0]), "a cluster without zones reports some")
+        assert not dependent_groups(cluster.nodes[0]), "a cluster without zones reports some"
         # Zone 1 gets the majority of a partition, so replicas have to move.
-        nodes = sorted(cluster.nodes, key=lambda node: all(group["group"] != "0" for group in node.status()["groups"]))
+        nodes = sorted(cluster.nodes, key=lambda node: "0" not in node.replicas())
         zones = dict(zip(nodes, "112233", strict=True))
-        client = Paho(nodes[0].mqtt, 5)
-        client.publish("before", b"zones", 1, retain=True)
-        client.close()
+        client = Client(nodes[0].mqtt, "writer")
+        client.send(packets.publish("before", b"zones", 1, retain=True))
+        client.receive(packets.PUBACK, 20)
+        client.disconnect()
         for node, zone in zones.items():
-            wait_for_health(magpie, node, "--stoppable")
+            wait_for_health(node, "--stoppable")
             node.stop()
             node.environment["MAGPIE_ZONE"] = zone
             node.start()
-            wait_for_health(magpie, node, "--synced")
-        wait_for_spread(magpie, zones)
+            wait_for_health(node, "--synced")
+        wait_for_spread(zones)
         lose(cluster, zones, "1")
-        client = Paho(nodes[0].mqtt, 5)
-        client.subscribe(("before", 1))
-        check([message.payload for message in client.take(1)] == [b"zones"], "the retained message is gone")
-        client.close()
+        client = Client(nodes[0].mqtt, "reader")
+        client.subscribe("before", qos=1)
+        assert client.receive(packets.PUBLISH, 20).payload == b"zones"
 
 
-def two_zones(magpie: Path) -> None:
+def test_two_zones_raise_the_alarm(magpie):
     cluster = Cluster(magpie)
     for node, zone in zip(cluster.nodes, "aab", strict=True):
         node.arguments += ["--zone", zone]
     with cluster:
         asked = cluster.nodes[2]
         wait_until("the metric", 30, lambda: dependent_groups(asked) == {"a": GROUPS, "b": 0})
-        alarms = ctl(magpie, asked, "alarms")
-        check(alarms.count("The loss of zone a would stop the control group and 8 partitions") == 1 and "zone b" not in alarms, alarms)
+        alarms = asked.ctl("alarms").stdout
+        assert alarms.count("The loss of zone a would stop the control group and 8 partitions") == 1 and "zone b" not in alarms, alarms
 
 
 def lose(cluster: Cluster, zones: dict[Node, str], zone: str) -> None:
@@ -80,27 +77,33 @@ def lose(cluster: Cluster, zones: dict[Node, str], zone: str) -> None:
 
     wait_until(f"zone {zone} is declared down", 60, is_declared_down, every=0.5)
     wait_until("the other zones are ready", 30, lambda: all(node.is_ready() for node in others))
-    reader = Paho(others[0].mqtt, 4, f"reader-{zone}", clean=False)
-    reader.subscribe((f"{zone}/#", 1))
-    reader.close()
+    reader = Client(others[0].mqtt, f"reader-{zone}", 4, clean=False)
+    reader.subscribe(f"{zone}/#", qos=1)
+    reader.disconnect()
     sent = set()
     for node in others:
-        client = Paho(node.mqtt, 5)
-        payloads = [f"{node.name} {number}".encode() for number in range(TOPICS)]
-        for pending in [client.send(f"{zone}/{number}", payload, 1) for number, payload in enumerate(payloads)]:
-            check(client.outcome(pending) < 0x80, f"{node.name} refuses a message")
-        client.close()
-        sent.update(payloads)
+        client = Client(node.mqtt, f"writer-{zone}-{node.name}")
+        for number in range(TOPICS):
+            payload = f"{node.name} {number}".encode()
+            assert client.publish(f"{zone}/{number}", payload).code < 0x80, f"{node.name} refuses a message"
+            sent.add(payload)
+        client.disconnect()
     for node in lost:
         node.start()
     cluster.wait_ready()
-    wait_until("the zone has caught up", 60, lambda: all(http(node.http, "/syncedz")[0] == 200 for node in lost))
-    reader = Paho(lost[0].mqtt, 4, f"reader-{zone}", clean=False)
-    check({message.payload for message in reader.take(len(sent))} == sent, "acknowledged messages are missing")
-    reader.close()
+    wait_until("the zone has caught up", 60, lambda: all(node.is_synced() for node in lost))
+    reader = Client(lost[0].mqtt, f"reader-{zone}", 4, clean=False)
+    received = set()
+    deadline = time.monotonic() + 20
+    for _ in sent:
+        message = reader.receive(packets.PUBLISH, deadline - time.monotonic())
+        reader.send(packets.acknowledge(packets.PUBACK, message.packet_id))
+        received.add(message.payload)
+    assert received == sent, "acknowledged messages are missing"
+    reader.disconnect()
 
 
-def wait_for_spread(magpie: Path, zones: dict[Node, str]) -> None:
+def wait_for_spread(zones: dict[Node, str]) -> None:
     """Waits until each partition has one voter in every zone, no zone has three voters of the control group, and loads are equal."""
     seen = {}
 
@@ -121,50 +124,18 @@ def wait_for_spread(magpie: Path, zones: dict[Node, str]) -> None:
         raise Failure(f"{error}: {seen}") from error
     asked = next(iter(zones))
     wait_until("no group depends on a zone", 30, lambda: dependent_groups(asked) == dict.fromkeys(zones.values(), 0))
-    wait_until("no alarm names a zone", 30, lambda: "zone" not in ctl(magpie, asked, "alarms"), every=0.5)
+    wait_until("no alarm names a zone", 30, lambda: "zone" not in asked.ctl("alarms").stdout, every=0.5)
     expected = {node.name: zone for node, zone in zones.items()}
-    listed = json.loads(ctl(magpie, asked, "--json", "nodes"))["nodes"]
-    check({node["name"]: node["zone"] for node in listed} == expected, f"the API lists {listed}")
-    table = [line.split() for line in ctl(magpie, asked, "nodes").splitlines()]
-    check({row[0]: row[-1] for row in table} == {"NAME": "ZONE", **expected}, f"ctl nodes shows {table}")
+    listed = asked.ctl_json("nodes")["nodes"]
+    assert {node["name"]: node["zone"] for node in listed} == expected, f"the API lists {listed}"
+    table = [line.split() for line in asked.ctl("nodes").stdout.splitlines()]
+    assert {row[0]: row[-1] for row in table} == {"NAME": "ZONE", **expected}, f"ctl nodes shows {table}"
 
 
-def dependent_groups(node: Node) -> dict[str, int]:
-    lines = http(node.http, "/metrics")[1].splitlines()
-    return {line.split('"')[1]: int(line.split()[-1]) for line in lines if line.startswith("magpie_zone_dependent_groups{")}
+def dependent_groups(node: Node) -> dict[str, float]:
+    return {series.split('"')[1]: value for series, value in node.api.metrics().items() if series.startswith("magpie_zone_dependent_groups{")}
 
 
-def ctl(magpie: Path, node: Node, *arguments: str) -> str:
-    command = [magpie, "ctl", "--http", f"{node.host}:{node.http}", *arguments]
-    ran = subprocess.run(command, env={"MAGPIE_API_TOKEN": node.token}, capture_output=True, text=True, timeout=60, check=False)
-    check(ran.returncode == 0, ran.stderr)
-    return ran.stdout
-
-
-def wait_for_health(magpie: Path, node: Node, flag: str) -> None:
-    command = [magpie, "health", "--http", f"{node.host}:{node.http}", flag]
-    wait_until(f"{node.name} passes {flag}", 60, lambda: subprocess.run(command, capture_output=True, timeout=30, check=False).returncode == 0, every=0.2)
-
-
-CASES = {
-    "each of three zones is lost in turn": from_the_start,
-    "a running cluster gets zones, and loses one": added_later,
-    "two zones raise the alarm": two_zones,
-}
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--magpie", type=Path, required=True)
-    parser.add_argument("--seed", type=int)
-    parser.add_argument("--only", metavar="TEXT", default="", help="cases whose name contains this")
-    arguments = parser.parse_args()
-    suite = Suite("zones", arguments.seed)
-    for name, case in CASES.items():
-        if arguments.only in name:
-            suite.step(name, case, arguments.magpie.resolve())
-    return suite.end()
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())
+def wait_for_health(node: Node, flag: str) -> None:
+    command = [node.magpie, "health", "--http", f"{node.host}:{node.http}", flag]
+    wait_until(f"{node.name} passes {flag}", 60, lambda: programs.run(command, 30, code=None).returncode == 0, every=0.2)

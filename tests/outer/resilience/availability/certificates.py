@@ -1,10 +1,7 @@
 """A cluster with an RSA certificate, for clients and between its nodes."""
 
-import json
-import re
-import subprocess
-
-from nodes import Cluster, Node, free_ports, http
+from kit import programs
+from kit.cluster import Cluster, free_ports
 
 
 def secure(cluster: Cluster, between_nodes: bool = True) -> list[int]:
@@ -13,7 +10,7 @@ def secure(cluster: Cluster, between_nodes: bool = True) -> list[int]:
     names = ",".join(f"IP:{host}" for host in {node.host for node in cluster.nodes})
     leaf = f"-CA ca.pem -CAkey ca.key -addext subjectAltName={names} -addext basicConstraints=CA:FALSE"
     for command in (f"{make} -subj /CN=ca -keyout ca.key -out ca.pem", f"{make} -subj /CN=node -keyout node.key -out node.pem {leaf}"):
-        subprocess.run(command.split(), cwd=cluster.home, check=True, capture_output=True)
+        programs.run(command.split(), cwd=cluster.home)
     files = {"tls-cert": "node.pem", "tls-key": "node.key"}
     if between_nodes:
         files |= {"cluster-tls-cert": "node.pem", "cluster-tls-key": "node.key", "cluster-tls-ca": "ca.pem"}
@@ -21,13 +18,3 @@ def secure(cluster: Cluster, between_nodes: bool = True) -> list[int]:
     for node, port in zip(cluster.nodes, ports):
         node.arguments += [f"--mqtts-listen={node.host}:{port}", *(f"--{flag}={cluster.home / name}" for flag, name in files.items())]
     return ports
-
-
-def metric(nodes: list[Node], name: str) -> float:
-    """The sum over the nodes of the series whose name and labels begin with `name`."""
-    pages = (http(node.http, "/metrics", host=node.host, token=node.token, seconds=30)[1] for node in nodes)
-    return sum(float(value) for page in pages for value in re.findall(rf"^{re.escape(name)}(?:[{{}},]\S*)? (\S+)$", page, re.MULTILINE))
-
-
-def alarms(node: Node) -> str:
-    return json.dumps(json.loads(http(node.http, "/api/v1/alarms", host=node.host, token=node.token, seconds=30)[1]))

@@ -1,122 +1,110 @@
 """One of three nodes holds very many idle clients, over streams within its process. Operators work with them, and then it is killed or drained."""
 
 import contextlib
-import os
-import re
 import subprocess
 import time
-from collections.abc import Iterator
-from pathlib import Path
+from collections.abc import Callable
 
-from rig import metric
-from storm import probed
+import pytest
 
 import packets
-from nodes import Cluster, Node, http
-from report import check, say, wait_until
+from kit.cluster import Cluster, Node
+from kit.mqtt.blocking import Client
+from report import wait_until
+from resilience.availability.probes import probed, total
+
+pytestmark = [pytest.mark.release, pytest.mark.timeout(7200)]
 
 SUBSCRIPTIONS = 3
 KEEP_ALIVE_S = 60
 WITHIN_S = 1200
 
 
-def cpu_s(node: Node) -> float:
-    fields = Path(f"/proc/{node.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+@pytest.fixture
+def clients(long, parameter):
+    return parameter("many", 1_000_000 if long else 5_000)
 
 
-def resident_gib(node: Node) -> float:
-    return int(re.findall(r"VmRSS:\s+(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())[0]) / 2**20
-
-
-class Run:
-    def __init__(self, magpie: Path, cluster: Cluster, clients: int) -> None:
-        self.magpie, self.cluster, self.clients = magpie, cluster, clients
-        *self.others, self.full = cluster.nodes
-
-    @contextlib.contextmanager
-    def phase(self, name: str, nodes: list[Node]) -> Iterator[None]:
-        figures: list[str] = []
-        with probed(nodes, figures, name):
-            yield
-        say(f"       {figures[0]}")
-
-    def wait_for(self, nodes: list[Node], series: str, value: int) -> None:
-        wait_until(f"{series} is {value}", WITHIN_S, lambda: metric(nodes, series) == value, every=0.5)
-
-    def ctl(self, *arguments: str) -> None:
-        command = [str(self.magpie), "ctl", "--http", f"127.0.0.1:{self.full.http}", "--token-file", str(self.cluster.home / "token"), *arguments]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        check(done.returncode == 0, f"{arguments}: {done.stdout} {done.stderr}")
-
-    def connect(self) -> None:
-        with self.phase("connect", self.cluster.nodes):
-            self.wait_for([self.full], "magpie_subscriptions", self.clients * SUBSCRIPTIONS)
-
-    def idle(self, seconds: float) -> None:
-        time.sleep(seconds / 2)
-        before = [cpu_s(node) for node in self.cluster.nodes]
-        time.sleep(seconds)
-        for node, cpu in zip(self.cluster.nodes, before):
-            say(f"       idle {node.name}: {resident_gib(node):.2f} GiB, {(cpu_s(node) - cpu) / seconds:.1%} of a core")
-
-    def broadcast(self) -> None:
-        publisher = packets.connected(self.others[0].mqtt, "announcer", 4)
-        for qos in (0, 1):
-            sent = f'magpie_messages_sent_total{{qos="{qos}"'
-            before = int(metric([self.full], sent))
-            with self.phase(f"a QoS {qos} message to all", self.cluster.nodes):
-                publisher.send(packets.publish("all", b"news", qos, 1, 4))
-                self.wait_for([self.full], sent, before + self.clients)
-
-    def look_up(self) -> None:
-        last = f"device-{self.clients - 1}"
-        requests = {"clients?limit=100": "device-0", f"clients?search={last}": last, "sessions?limit=100": "device-0"}
-        for path, expected in requests.items():
-            began = time.monotonic()
-            status, body = http(self.full.http, f"/api/v1/{path}", token=self.full.token, seconds=60)
-            check(status == 200 and f'"{expected}"' in body, f"{path}: {status} {body[:300]}")
-            say(f"       GET {path}: {time.monotonic() - began:.2f} s")
-
-    def change_acl(self, seconds: float) -> None:
-        with self.phase("an ACL change", self.cluster.nodes):
-            closed = metric([self.full], "magpie_connections_closed_total")
-            self.ctl("acl", "add", "allow", "all", "#", "--yes")
-            time.sleep(seconds)
-            # The probe of the previous phase may close late.
-            check(metric([self.full], "magpie_connections_closed_total") <= closed + 1, "clients were dropped")
-
-    def end(self, drains: bool) -> None:
-        """Either way, each will is published once."""
-        wills = self.cluster.home / "wills"
-        command = [str(self.magpie), "sub", "-p", str(self.others[0].mqtt), "-t", "will/#", "-q", "1", "-v", "-c", "-i", "wills"]
-        with wills.open("w") as output, subprocess.Popen(command, stdout=output) as subscriber, contextlib.ExitStack() as stack:
-            stack.callback(subscriber.kill)
-            self.wait_for(self.others, "magpie_subscriptions", 1)
-            size = sum(len(f"will/{number} offline\n") for number in range(self.clients))
-            with self.phase("drain" if drains else "death", self.others):
-                if drains:
-                    self.ctl("drain", "--yes", "--timeout", str(WITHIN_S))
-                else:
-                    self.full.kill()
-                wait_until("all wills arrive", WITHIN_S, lambda: wills.stat().st_size >= size, every=0.5)
-                # Only the subscriber's route may be left.
-                self.wait_for(self.others[:1], "magpie_routes", 1)
-            lines = wills.read_text().splitlines()
-        check(len(lines) == len(set(lines)) == self.clients, f"{len(lines)} wills, {len(set(lines))} different ones")
-
-
-def run(magpie: Path, clients: int, drains: bool = False, measures: bool = False) -> None:
+@pytest.fixture
+def cluster(magpie, clients):
+    """The last node has the clients."""
     cluster = Cluster(magpie)
-    cluster.nodes[-1].environment["MAGPIE_CLUSTER__ROUTE_LINGER"] = "1s"
-    cluster.nodes[-1].arguments.append(f"--in-memory-clients={clients}")
+    full = cluster.nodes[-1]
+    full.environment["MAGPIE_CLUSTER__ROUTE_LINGER"] = "1s"
+    full.arguments.append(f"--in-memory-clients={clients}")
     with cluster:
-        it = Run(magpie, cluster, clients)
-        it.connect()
-        if measures:
-            it.idle(KEEP_ALIVE_S)
-        if not drains:
-            it.broadcast()
-            it.look_up()
-            it.change_acl(clients / 50_000)
-        it.end(drains)
+        with probed(cluster.nodes, "connect"):
+            wait_for([full], "magpie_subscriptions", clients * SUBSCRIPTIONS)
+        yield cluster
+
+
+def test_a_full_node_serves_operators_and_its_death_publishes_each_will_once(cluster, clients, long):
+    if long:
+        measure_idle(cluster, KEEP_ALIVE_S)
+    broadcast(cluster, clients)
+    look_up(cluster.nodes[-1], clients)
+    change_acl(cluster, clients / 50_000)
+    expect_wills(cluster, clients, "death", cluster.nodes[-1].kill)
+
+
+@pytest.mark.long
+def test_the_drain_of_a_full_node_publishes_each_will_once(cluster, clients):
+    expect_wills(cluster, clients, "drain", lambda: cluster.nodes[-1].ctl("drain", "--yes", "--timeout", WITHIN_S, seconds=2 * WITHIN_S))
+
+
+def wait_for(nodes: list[Node], metric: str, value: float, **labels: object) -> None:
+    wait_until(f"{metric} is {value}", WITHIN_S, lambda: total(nodes, metric, **labels) == value, every=0.5)
+
+
+def measure_idle(cluster: Cluster, seconds: float) -> None:
+    time.sleep(seconds / 2)
+    before = [node.cpu_s() for node in cluster.nodes]
+    time.sleep(seconds)
+    for node, cpu in zip(cluster.nodes, before):
+        print(f"idle {node.name}: {node.memory_bytes() / 2**30:.2f} GiB, {(node.cpu_s() - cpu) / seconds:.1%} of a core")
+
+
+def broadcast(cluster: Cluster, clients: int) -> None:
+    first, _, full = cluster.nodes
+    publisher = Client(first.mqtt, "announcer", 4)
+    for qos in (0, 1):
+        before = full.api.metric("magpie_messages_sent_total", qos=qos)
+        with probed(cluster.nodes, f"a QoS {qos} message to all"):
+            publisher.send(packets.publish("all", b"news", qos, 1, 4))
+            wait_for([full], "magpie_messages_sent_total", before + clients, qos=qos)
+
+
+def look_up(full: Node, clients: int) -> None:
+    last = f"device-{clients - 1}"
+    for route, expected in {"/clients?limit=100": "device-0", f"/clients?search={last}": last, "/sessions?limit=100": "device-0"}.items():
+        began = time.monotonic()
+        response = full.api.attempt("GET", route)
+        assert response.status == 200 and f'"{expected}"' in response.text, f"{route}: {response.status} {response.text[:300]}"
+        print(f"GET {route}: {time.monotonic() - began:.2f} s")
+
+
+def change_acl(cluster: Cluster, seconds: float) -> None:
+    full = cluster.nodes[-1]
+    with probed(cluster.nodes, "an ACL change"):
+        closed = full.api.metric("magpie_connections_closed_total")
+        full.ctl("acl", "add", "allow", "all", "#", "--yes", seconds=WITHIN_S)
+        time.sleep(seconds)
+        # The probe of the previous phase may close late.
+        assert full.api.metric("magpie_connections_closed_total") <= closed + 1, "clients were dropped"
+
+
+def expect_wills(cluster: Cluster, clients: int, phase: str, end_clients: Callable[[], object]) -> None:
+    others = cluster.nodes[:-1]
+    wills = cluster.home / "wills"
+    command = [cluster.magpie, "sub", "-p", str(others[0].mqtt), "-t", "will/#", "-q", "1", "-v", "-c", "-i", "wills"]
+    with wills.open("w") as output, subprocess.Popen(command, stdout=output) as subscriber, contextlib.ExitStack() as stack:
+        stack.callback(subscriber.kill)
+        wait_for(others, "magpie_subscriptions", 1)
+        size = sum(len(f"will/{number} offline\n") for number in range(clients))
+        with probed(others, phase):
+            end_clients()
+            wait_until("all wills arrive", WITHIN_S, lambda: wills.stat().st_size >= size, every=0.5)
+            # Only the subscriber's route may be left.
+            wait_for(others[:1], "magpie_routes", 1)
+        lines = wills.read_text().splitlines()
+    assert len(lines) == len(set(lines)) == clients, f"{len(lines)} wills, {len(set(lines))} different ones"

@@ -1,15 +1,17 @@
 """Two nodes that cannot reach each other keep serving through the third, with TLS between nodes."""
 
 import time
-from pathlib import Path
 
-from rig import alarms, metric, secure
+import pytest
 
 import packets
+from kit.cluster import Cluster
 from kit.mqtt.blocking import Client
 from network import Network
-from nodes import Cluster
-from report import check, wait_until
+from report import wait_until
+from resilience.availability.certificates import secure
+
+pytestmark = pytest.mark.release
 
 # Longer than `cluster.down_after`.
 CUT_S = 12
@@ -26,7 +28,7 @@ def publish_to_all_partitions(publisher: Client, seconds: float) -> float:
     return longest
 
 
-def run(magpie: Path) -> str:
+def test_a_third_node_relays_between_two_partitioned_nodes(magpie, own_network):
     with Network() as network:
         cluster = Cluster(magpie, network=network)
         secure(cluster)
@@ -39,19 +41,16 @@ def run(magpie: Path) -> str:
             network.cut((first.host, second.host), (second.host, first.host))
             stall = publish_to_all_partitions(publisher, CUT_S)
             network.check_cut()
-            check(all(node.is_ready() for node in cluster.nodes), "a node is not ready")
-            check(f"reaches {second.name} only through {third.name}" in alarms(first), f"the alarms are {alarms(first)}")
+            assert all(node.is_ready() for node in cluster.nodes), "a node is not ready"
+            assert f"reaches {second.name} only through {third.name}" in str(first.api.alarms()), "no alarm names the relay"
             # QoS 0 does not pass through a leader.
             publisher.send(packets.publish("direct", b"across", 0, version=4))
-            check(subscriber.expect(packets.PUBLISH).endswith(b"across"), "another message arrived")
-            check(metric(cluster.nodes, "magpie_members_relayed") == 2, "the metric does not count both ends")
+            assert subscriber.receive(packets.PUBLISH, 20).payload == b"across", "another message arrived"
+            assert cluster.metric("magpie_members_relayed") == 2, "the metric does not count both ends"
 
             network.heal()
             back = publish_to_all_partitions(publisher, 8)
-            wait_until("the nodes connect directly again", 60, lambda: metric(cluster.nodes, "magpie_members_relayed") == 0, every=0.5)
+            wait_until("the nodes connect directly again", 60, lambda: cluster.metric("magpie_members_relayed") == 0, every=0.5)
             third.kill()
             publish_to_all_partitions(publisher, 1)
-            return f"acknowledgements stalled for {stall:.2f} s at the cut, and {back:.2f} s at the return"
-
-
-CASES = {"relay: two nodes are cut from each other": run}
+            print(f"acknowledgements stalled for {stall:.2f} s at the cut, and {back:.2f} s at the return")

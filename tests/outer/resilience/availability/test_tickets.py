@@ -3,35 +3,40 @@
 import socket
 import ssl
 from functools import partial
-from pathlib import Path
 
-from rig import secure
+import pytest
 
 import packets
-from nodes import Cluster
-from report import check, wait_until
+from kit.cluster import Cluster
+from report import wait_until
+from resilience.availability.certificates import secure
+
+pytestmark = pytest.mark.release
 
 
 def connect(context: ssl.SSLContext, port: int, session: ssl.SSLSession | None = None) -> tuple[ssl.SSLSession | None, bool]:
     """Returns the session after a CONNACK, and whether it was resumed."""
     with context.wrap_socket(socket.create_connection(("127.0.0.1", port), 20), server_hostname="127.0.0.1", session=session) as client:
         client.sendall(packets.connect("phone", 4))
-        check(client.recv(4) == b"\x20\2\0\0", "the CONNECT is refused")
+        assert client.recv(4) == b"\x20\2\0\0", "the CONNECT is refused"
         return client.session, bool(client.session_reused)
 
 
-def run(magpie: Path, between_nodes: bool, sharing: str, is_shared: bool) -> None:
-    cluster = Cluster(magpie)
+@pytest.mark.parametrize(("between_nodes", "sharing", "is_shared"), [
+    pytest.param(True, "tls", True, id="shared_with_tls_between_nodes"),
+    pytest.param(False, "tls", False, id="not_shared_in_plain_text"),
+    pytest.param(False, "always", True, id="shared_in_plain_text_on_request"),
+])
+def test_ticket_keys_are_shared_as_configured(magpie, between_nodes, sharing, is_shared):
+    cluster = Cluster(magpie, settings={"tls_ticket_sharing": sharing})
     ports = secure(cluster, between_nodes)
-    for node in cluster.nodes:
-        node.environment = {"MAGPIE_TLS_TICKET_SHARING": sharing}
     with cluster:
         clients = []
         for version in (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3):
             context = ssl.create_default_context(cafile=cluster.home / "ca.pem")
             context.maximum_version = version
             session, _ = connect(context, ports[0])
-            check(connect(context, ports[0], session)[1], f"{version.name} is not resumed on the same node")
+            assert connect(context, ports[0], session)[1], f"{version.name} is not resumed on the same node"
             clients.append(partial(connect, context, session=session))
 
         def resumed(port: int) -> list[bool]:
@@ -45,11 +50,4 @@ def run(magpie: Path, between_nodes: bool, sharing: str, is_shared: bool) -> Non
         if is_shared:
             wait_until("the restarted node has fetched its old key", 20, lambda: all(resumed(ports[0])))
         else:
-            check(not any(any(resumed(port)) for port in ports), "a key has left its node, or has survived a restart")
-
-
-CASES = {
-    "tickets: shared with TLS between nodes": partial(run, between_nodes=True, sharing="tls", is_shared=True),
-    "tickets: not shared in plain text": partial(run, between_nodes=False, sharing="tls", is_shared=False),
-    "tickets: shared in plain text on request": partial(run, between_nodes=False, sharing="always", is_shared=True),
-}
+            assert not any(any(resumed(port)) for port in ports), "a key has left its node, or has survived a restart"

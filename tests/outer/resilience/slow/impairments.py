@@ -10,11 +10,10 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from links import Line
-from rig import Rig
-
-from nodes import Node
+from kit.cluster import Node
 from report import check
+from resilience.slow.links import Line
+from resilience.slow.rig import Rig
 
 FIFREEZE = 0xC0045877
 FITHAW = 0xC0045878

@@ -14,15 +14,13 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Self
 
-from rig import Rig, api
-
 import packets
-from chats.rig import join
+from kit.cluster import Node
 from kit.logins import token
 from kit.mqtt.asynchronous import AsyncClient
 from kit.mqtt.decoding import Packet
-from nodes import Node
 from report import Failure, check
+from resilience.slow.rig import Rig, api
 
 OPERATIONS = ("CONNECT", "SUBSCRIBE", "Chat list", "PUBACK", "Delivery", "Join", "Leave")
 CHATS = [f"chat/{number}" for number in range(16)]
@@ -123,7 +121,7 @@ class Load:
 
     async def populate(self) -> None:
         memberships = [(user, chat) for user, chats in (USERS | {"listener": CHATS}).items() for chat in chats]
-        await asyncio.to_thread(join, self.healthy[0], memberships)
+        await asyncio.to_thread(self.healthy[0].api.join, memberships)
         # The load balancer lists each node four times.
         for number in range(4 * len(self.rig.nodes)):
             device = await Device(f"resident{number}").dial(self.rig)

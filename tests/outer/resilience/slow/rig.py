@@ -2,60 +2,48 @@
 
 import asyncio
 import contextlib
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from links import Links
-
-from chats.rig import call
 from disks import Disks
+from kit.api import Response
+from kit.cluster import Cluster, Node, free_ports
 from kit.haproxy import Balancer
-from kit.logins import SECRET
 from network import Network
-from nodes import Cluster, Node, free_ports, http
 from report import wait_until
+from resilience.slow.links import Links
 
 
 class Rig:
     def __init__(self, magpie: Path, count: int, has_disks: bool, stack: contextlib.ExitStack) -> None:
-        self.magpie = magpie
         network = stack.enter_context(Network(count))
         self.links = Links(network, stack)
-        self.cluster = Cluster(magpie, count, network=network)
-        self.nodes: list[Node] = self.cluster.nodes
+        self.cluster = Cluster(magpie, count, settings={"proxy_protocol": True}, network=network).with_chats()
+        self.nodes = self.cluster.nodes
         stack.enter_context(self.cluster.keeping_home())
         self.disks = stack.enter_context(Disks(self.cluster)).by_node if has_disks else {}
         # Clients use this port to bypass the load balancer.
         self.plain_port = free_ports(1)
-        (self.cluster.home / "jwt").write_text(SECRET)
         for node in self.nodes:
-            node.environment = {
-                "MAGPIE_AUTH__JWT_SECRET_FILE": str(self.cluster.home / "jwt"),
-                "MAGPIE_CLUSTER__CHATS": "true",
-                "MAGPIE_PROXY_PROTOCOL": "true",
-                "MAGPIE_MQTT_PLAIN_LISTEN": f"{node.host}:{self.plain_port}",
-            }
+            node.environment["MAGPIE_MQTT_PLAIN_LISTEN"] = f"{node.host}:{self.plain_port}"
         stack.enter_context(self.cluster)
         for node in self.nodes:
             stack.callback(node.kill)
         self.balancer = Balancer(self.cluster, stack)
-        call(self.nodes[0], "PUT", "/history-rules/chat%2F%23", {"for_s": 86_400, "bytes_max": 1 << 28})
-        wait_until("every node leads a partition", 60, lambda: all(led_by(node) - {"control"} for node in self.nodes), every=0.5)
+        self.nodes[0].api.keep_history(for_s=86_400, bytes_max=1 << 28)
+        wait_until("every node leads a partition", 60, lambda: all(node.leads() - {"control"} for node in self.nodes), every=0.5)
 
     def victim(self, leads_control: bool) -> Node:
-        return next(node for node in self.nodes if ("control" in led_by(node)) == leads_control)
-
-
-def led_by(node: Node) -> set[str]:
-    return {group["group"] for group in node.status()["groups"] if group["leading"]}
+        return next(node for node in self.nodes if ("control" in node.leads()) == leads_control)
 
 
 async def api(node: Node, method: str, path: str, body: Any = None, status: int = 200) -> Any:
-    return await asyncio.to_thread(call, node, method, path, body, status)
+    return await asyncio.to_thread(node.api.call, method, path, body, status)
 
 
-async def health(node: Node, path: str) -> tuple[int, str]:
-    return await asyncio.to_thread(http, node.http, path, host=node.host, seconds=15)
+async def health(node: Node, path: str) -> Response:
+    return await asyncio.to_thread(replace(node.api, token=None, seconds=15).request, "GET", path)
 
 
 async def groups(nodes: list[Node]) -> list[dict[str, Any]]:

@@ -1,17 +1,19 @@
 """One node is impaired, and the clients of the others must not notice."""
 
 import asyncio
-import os
-import subprocess
+import re
 import time
 
-from impairments import Fault, hung_disk, link, stopped
-from load import CHATS, Device, error_of
-from rig import Rig, api, groups, health, terms
-from trial import Result, Trial, slowest_ms
+import pytest
 
 import packets
-from nodes import Node
+from kit.cluster import Node
+from resilience.slow.impairments import Fault, hung_disk, intermittent, killed, link, stopped
+from resilience.slow.load import CHATS, Device, error_of
+from resilience.slow.rig import Rig, api, groups, health, terms
+from resilience.slow.trial import Trial, case, slowest_ms
+
+pytestmark = pytest.mark.release
 
 # The promise holds from this time after the onset.
 GRACE_S = 15
@@ -20,17 +22,50 @@ ELECTION_S = 3
 # A node without a new lease stops serving after 5 s.
 LEASE_OVER_S = 7
 
+SLOW_DISK = intermittent(hung_disk, on_s=0.3, off_s=0.005)
+NARROW_LINK = link(bits_per_s=1e6)
+FLAPPING_LINK = intermittent(link(loss=1), on_s=4, off_s=4)
+STARVED_CPU = intermittent(stopped, on_s=0.3, off_s=0.02)
 
-async def impaired(rig: Rig, result: Result, fault: Fault, cause: str | None, leads_control: bool, has_bulk: bool = False) -> None:
+
+def one_of(count: int, name: str, fault: Fault, cause: str | None, leads_control: bool = False):
+    name = f"1 of {count}: {name}{', control leader' if leads_control else ''}"
+    return pytest.param(name, count, cause == "disk", fault, cause, leads_control, id=re.sub(r"\W+", "_", name))
+
+
+@pytest.mark.parametrize(("name", "count", "has_disks", "fault", "cause", "leads_control"), [
+    one_of(3, "slow disk", SLOW_DISK, "disk"),
+    one_of(3, "hung disk", hung_disk, "disk", leads_control=True),
+    one_of(3, "disk hangs for 3 s in 5", intermittent(hung_disk, on_s=3, off_s=2), "disk"),
+    one_of(3, "100 ms link", link(100), "network"),
+    one_of(3, "300 ms link", link(300), "network", leads_control=True),
+    one_of(3, "saturated 1 Mbit/s link", NARROW_LINK, "network"),
+    one_of(3, "flapping link", FLAPPING_LINK, "network"),
+    one_of(3, "20% packet loss", link(loss=0.2), "network"),
+    one_of(3, "starved CPU", STARVED_CPU, "cpu", leads_control=True),
+    one_of(3, "process stalls for 3 s in 5", intermittent(stopped, on_s=3, off_s=2), "cpu"),
+    one_of(3, "frozen", stopped, None, leads_control=True),
+    one_of(3, "killed", killed, None, leads_control=True),
+    one_of(5, "slow disk", SLOW_DISK, "disk", leads_control=True),
+    one_of(5, "hung disk", hung_disk, "disk"),
+    one_of(5, "100 ms link", link(100), "network", leads_control=True),
+    one_of(5, "300 ms link", link(300), "network"),
+    one_of(5, "saturated 1 Mbit/s link", NARROW_LINK, "network", leads_control=True),
+    one_of(5, "flapping link", FLAPPING_LINK, "network", leads_control=True),
+    one_of(5, "starved CPU", STARVED_CPU, "cpu"),
+])
+@case
+async def test_an_impaired_node_does_not_harm_the_clients_of_the_others(rig, result, name, fault, cause, leads_control):
     """Without a cause, the node is dead rather than slow."""
+    result.row["Fault"] = name
     victim = rig.victim(leads_control)
     trial = Trial(rig, result, victim)
-    async with trial.running(has_bulk):
+    async with trial.running(has_bulk=fault is NARROW_LINK):
         standing = await alarms_about(victim, trial.healthy[0])
         first_terms = await terms(trial.healthy)
         with fault(rig, [victim]):
             await asyncio.sleep(GRACE_S + MEASURE_S)
-            result.remarks.append(f"{await terms(trial.healthy) - first_terms} new terms")
+            print(f"{await terms(trial.healthy) - first_terms} new terms")
             await check_excluded(trial, victim)
             await check_alarm(trial, victim, cause, standing)
         healed = time.monotonic()
@@ -42,9 +77,9 @@ async def impaired(rig: Rig, result: Result, fault: Fault, cause: str | None, le
     trial.expect_no_failure(start)
     trial.tabulate(start, healed)
     early = trial.load.between(trial.onset, start)
-    result.remarks.append(f"in the first {GRACE_S} s, {sum(it.error is not None for it in early)} failed and the slowest took {slowest_ms(early):,.0f} ms")
+    print(f"in the first {GRACE_S} s, {sum(it.error is not None for it in early)} failed and the slowest took {slowest_ms(early):,.0f} ms")
     served = [it for it in early if it.operation not in ("Join", "Leave")]
-    result.remarks.append(f"the slowest over MQTT took {slowest_ms(served):,.0f} ms")
+    print(f"the slowest over MQTT took {slowest_ms(served):,.0f} ms")
 
 
 async def check_excluded(trial: Trial, victim: Node) -> None:
@@ -97,8 +132,10 @@ async def publish_on(rig: Rig, node: Node, user: str, payload: bytes) -> Device:
     return device
 
 
-async def ban(rig: Rig, result: Result, has_election: bool) -> None:
-    """A ban holds on a node that cannot store it, and the other nodes must not be stopped."""
+@pytest.mark.parametrize(("has_disks", "has_election"), [(True, False), (True, True)], ids=["no_election", "election"])
+@case
+async def test_a_ban_holds_on_a_node_with_a_hung_disk(rig, result, has_election):
+    """The node cannot store the ban. Meanwhile, the other nodes report that they must not be stopped."""
     victim = rig.victim(leads_control=True)
     trial = Trial(rig, result, victim)
 
@@ -108,8 +145,8 @@ async def ban(rig: Rig, result: Result, has_election: bool) -> None:
 
     async def expect_stoppable(expected: int) -> None:
         for node in trial.healthy:
-            status, reason = await health(node, "/stoppablez")
-            result.expect(status == expected, f"/stoppablez of {node.name} answers {status}, not {expected}: {reason.strip()}")
+            response = await health(node, "/stoppablez")
+            result.expect(response.status == expected, f"/stoppablez of {node.name} answers {response.status}, not {expected}: {response.text.strip()}")
 
     async with trial.running():
         await api(victim, "POST", "/memberships", {"add": [{"user": "banned", "filter": CHATS[0], "publish": True}]})
@@ -128,7 +165,7 @@ async def ban(rig: Rig, result: Result, has_election: bool) -> None:
             result.expect(await error_of(log_in_again()), "the banned user connected")
             await asyncio.sleep(GRACE_S - LEASE_OVER_S)
             await expect_stoppable(503)
-            result.expect((await health(victim, "/readyz"))[0] == 503, f"{victim.name} does not fail its readiness check")
+            result.expect((await health(victim, "/readyz")).status == 503, f"{victim.name} does not fail its readiness check")
             await check_operator(victim, trial)
         await asyncio.sleep(3)
     result.expect(all(b"forbidden" not in it.payloads for it in trial.load.listeners.values()), "a message of the banned user was delivered")
@@ -136,25 +173,20 @@ async def ban(rig: Rig, result: Result, has_election: bool) -> None:
 
 async def check_operator(victim: Node, trial: Trial) -> None:
     """No command hangs on a node with a hung disk, or keeps the others from a backup."""
-
-    async def ctl(node: Node, *arguments: str) -> tuple[int | None, str]:
-        environment = os.environ | {"MAGPIE_API_TOKEN": node.token}
-        command = [str(trial.rig.magpie), "ctl", "--http", f"{node.host}:{node.http}", *arguments]
-        done = await asyncio.to_thread(subprocess.run, command, env=environment, capture_output=True, timeout=90)
-        return done.returncode, done.stderr.decode()
-
     for node, command, expected, words in (
         (victim, "backup -", 1, "take the backup at another node"),
         (trial.healthy[0], "backup -", 0, ""),
         (victim, "drain --yes", 0, "set aside"),
         (victim, "undrain", 1, "has ended"),
     ):
-        code, errors = await ctl(node, *command.split())
-        trial.result.expect(code == expected and words in errors, f"ctl {command} at {node.name} exits with {code}: {errors}")
+        # A backup is not text.
+        done = await asyncio.to_thread(node.ctl, *command.split(), seconds=90, code=None, errors="replace")
+        trial.result.expect(done.returncode == expected and words in done.stderr, f"ctl {command} at {node.name} exits with {done.returncode}: {done.stderr}")
 
 
-async def drained(rig: Rig, result: Result) -> None:
-    """No operation should wait for a distant node that an operator has drained."""
+@case
+async def test_no_operation_waits_for_a_distant_node_that_is_drained(rig, result):
+    result.row["Fault"] = "1 of 3: drained, 300 ms link"
     victim = rig.victim(leads_control=False)
     trial = Trial(rig, result, victim)
     async with trial.running():

@@ -5,13 +5,15 @@ import json
 import time
 from collections import Counter
 
-from impairments import Fault, link
-from load import Device, error_of
-from rig import Rig, terms
-from trial import Result, Trial
+import pytest
 
 from kit.programs import output
-from report import check
+from resilience.slow.impairments import hung_disk, intermittent, link, stopped
+from resilience.slow.load import Device, error_of
+from resilience.slow.rig import terms
+from resilience.slow.trial import Trial, case
+
+pytestmark = pytest.mark.release
 
 CONNECTS = 300
 # Twice the period over which a node is rated.
@@ -20,7 +22,13 @@ OBSERVE_S = 24
 AFTERMATH_S = 12
 
 
-async def hiccup(rig: Rig, result: Result, fault: Fault, seconds: float) -> None:
+@pytest.mark.parametrize(("fault", "seconds"), [
+    pytest.param(link(stall_s=6), 6, id="all_links_stall_for_6_s"),
+    pytest.param(link(loss=1), 6, id="all_links_drop_packets_for_6_s"),
+    pytest.param(stopped, 15, id="all_processes_stall_for_15_s"),
+])
+@case
+async def test_a_hiccup_closes_no_idle_client(rig, result, fault, seconds):
     trial = Trial(rig, result)
     async with trial.running():
         with fault(rig, rig.nodes):
@@ -32,7 +40,9 @@ async def hiccup(rig: Rig, result: Result, fault: Fault, seconds: float) -> None
     trial.expect_no_failure(recovered)
 
 
-async def admission(rig: Rig, result: Result, round_trip_ms: int, on_all_links: bool) -> None:
+@pytest.mark.parametrize(("round_trip_ms", "on_all_links"), [(100, False), (50, True)], ids=["100_ms_to_one_node", "50_ms_on_all_links"])
+@case
+async def test_a_burst_of_connects_is_admitted_under_latency(rig, result, round_trip_ms, on_all_links):
     """The first burst comes before a distant node can be set aside, and the second after."""
     victim = rig.victim(leads_control=False)
     node = rig.cluster.others(victim)[0]
@@ -41,11 +51,11 @@ async def admission(rig: Rig, result: Result, round_trip_ms: int, on_all_links: 
         devices = [await Device(f"{phase} {number}").dial(rig, node) for number in range(CONNECTS)]
         began = time.monotonic()
         errors = Counter(filter(None, await asyncio.gather(*(error_of(it.log_in(f"user{at}")) for at, it in enumerate(devices)))))
-        result.remarks.append(f"{phase}: {time.monotonic() - began:.1f} s")
+        print(f"{phase}: {time.monotonic() - began:.1f} s")
         result.expect(not errors, f"{phase}: {errors.total()} of {CONNECTS} CONNECTs failed: {dict(errors)}")
 
     await burst("without latency")
-    check(not result.problems, "this build or machine is too slow for the burst, even without latency")
+    assert not result.problems, "this build or machine is too slow for the burst, even without latency"
     with link(round_trip_ms)(rig, rig.nodes if on_all_links else [victim]):
         await asyncio.sleep(3)
         await burst("early")
@@ -53,7 +63,8 @@ async def admission(rig: Rig, result: Result, round_trip_ms: int, on_all_links: 
         await burst("late")
 
 
-async def elections(rig: Rig, result: Result) -> None:
+@case
+async def test_300_ms_on_all_links_cause_no_election(rig, result):
     # The leaderships of a new cluster are still moving to their preferred nodes.
     before = None
     while before != (before := await terms(rig.nodes)):
@@ -64,7 +75,13 @@ async def elections(rig: Rig, result: Result) -> None:
     result.expect(new == 0, f"an idle cluster had {new} new terms in 40 s")
 
 
-async def equally_slow(rig: Rig, result: Result, fault: Fault) -> None:
+@pytest.mark.parametrize(("fault", "has_disks"), [
+    pytest.param(link(100), False, id="links"),
+    pytest.param(intermittent(hung_disk, on_s=0.15, off_s=0.005), True, id="disks"),
+    pytest.param(intermittent(stopped, on_s=0.15, off_s=0.05), False, id="cpus"),
+])
+@case
+async def test_equally_slow_nodes_raise_no_alarm(rig, result, fault):
     trial = Trial(rig, result)
     async with trial.running():
         with fault(rig, rig.nodes):
@@ -75,14 +92,20 @@ async def equally_slow(rig: Rig, result: Result, fault: Fault) -> None:
     result.expect(not trial.unready, f"readiness checks failed: {dict(trial.unready)}")
 
 
-async def overloaded(rig: Rig, result: Result, benchmark: str, evidence: str, rounds: int = 1) -> None:
+@pytest.mark.parametrize(("benchmark", "evidence", "rounds"), [
+    pytest.param("pubsub --qos=1 --window=20", "delivered", 1, id="saturation"),
+    pytest.param("fanout --qos=1 --publishers=8 --subscribers=3", "delivered", 1, id="hot_partition"),
+    pytest.param("storm --clients=2000", "connected", 2, id="reconnect_storm"),
+])
+@case
+async def test_an_overload_raises_no_alarm(rig, result, benchmark, evidence, rounds):
     """Visitors may be refused. `evidence` is the field of the benchmark's report that shows work."""
-    command = [str(rig.magpie), "bench", *benchmark.split(), "--json", f"--hosts=127.0.0.1:{rig.balancer.port}", f"--duration={OBSERVE_S // rounds}s"]
+    command = [rig.cluster.magpie, "bench", *benchmark.split(), "--json", f"--hosts=127.0.0.1:{rig.balancer.port}", f"--duration={OBSERVE_S // rounds}s"]
     trial = Trial(rig, result)
     async with trial.running():
         for _ in range(rounds):
             report = json.loads(await asyncio.to_thread(output, command, 120))
             result.expect(report[evidence], f"the benchmark did no work: {report}")
-            result.remarks.append(f"{evidence}: {report[evidence]}")
+            print(f"{evidence}: {report[evidence]}")
         await asyncio.sleep(3)
     result.expect(not trial.unready, f"readiness checks failed: {dict(trial.unready)}")

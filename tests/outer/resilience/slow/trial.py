@@ -2,18 +2,20 @@
 
 import asyncio
 import contextlib
+import functools
 import statistics
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
-from load import OPERATIONS, Load, Sample
-from rig import Rig, api, health
-
-from nodes import Node
+from kit.cluster import Node
 from report import check
+from resilience.slow.load import OPERATIONS, Load, Sample
+from resilience.slow.rig import Rig, api, health
 
+CASE_LIMIT_S = 300
 BASELINE_S = 8
 # This allows for a back-off that has doubled twice.
 RETURN_WITHIN_S = 150
@@ -24,12 +26,29 @@ class Result:
     """A case continues after a failed check, so that one run shows all problems and figures."""
 
     problems: list[str] = field(default_factory=list)
-    remarks: list[str] = field(default_factory=list)
     row: dict[str, str] = field(default_factory=dict)
 
     def expect(self, holds: object, problem: str) -> None:
         if not holds:
+            print(f"problem: {problem}")
             self.problems.append(problem)
+
+
+def case(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    """Runs an asynchronous test, and fails it at the end if its fixture `result` has problems."""
+
+    async def limited(**fixtures: object) -> None:
+        # HTTP requests that hang must not delay the next ones.
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(256))
+        async with asyncio.timeout(CASE_LIMIT_S):
+            await test(**fixtures)
+
+    @functools.wraps(test)
+    def run(result: Result, **fixtures: object) -> None:
+        asyncio.run(limited(result=result, **fixtures))
+        check(not result.problems, "\n".join(result.problems))
+
+    return run
 
 
 class Trial:
@@ -77,9 +96,9 @@ class Trial:
                     if member.get("slow") or member.get("set_aside"):
                         self.suspected_at.setdefault(member["name"], time.monotonic())
                 for node in self.healthy:
-                    status, reason = await health(node, "/readyz")
-                    if status != 200:
-                        self.unready[f"{node.name}: {reason.strip()}"] += 1
+                    response = await health(node, "/readyz")
+                    if response.status != 200:
+                        self.unready[f"{node.name}: {response.text.strip()}"] += 1
                 await asyncio.sleep(1)
 
     async def _check_healthy_nodes(self) -> None:

@@ -1,12 +1,10 @@
-#!/usr/bin/env python3
-"""Two name servers for a namespace: the first says nothing, the second knows names that lead to this machine.
+"""Two DNS servers for a test's own network namespace. The first never answers, and the second resolves the names in `.test` to loopback."""
 
-    ip netns exec NAME python3 name_server.py
-
-The names end in `.test`; `/etc/netns/NAME/resolv.conf` has to name the two.
-"""
-
+import contextlib
 import socket
+import socketserver
+import threading
+from collections.abc import Iterator
 
 SILENT, SPEAKING = "127.0.0.2", "127.0.0.3"
 RESOLV_CONF = f"nameserver {SILENT}\nnameserver {SPEAKING}\n"
@@ -23,15 +21,17 @@ def answer(question):
     return question[:2] + b"\x81\x80\x00\x01" + (b"\x00\x01" if is_known else b"\x00\x00") + b"\x00" * 4 + asked + records
 
 
-def main():
-    silent, speaking = (socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in range(2))
-    silent.bind((SILENT, 53))
-    speaking.bind((SPEAKING, 53))
-    print("ready", flush=True)
-    while True:
-        question, asker = speaking.recvfrom(1500)
-        speaking.sendto(answer(question), asker)
+class Handler(socketserver.DatagramRequestHandler):
+    def handle(self) -> None:
+        self.wfile.write(answer(self.packet))
 
 
-if __name__ == "__main__":
-    main()
+@contextlib.contextmanager
+def running() -> Iterator[None]:
+    with socket.socket(type=socket.SOCK_DGRAM) as silent, socketserver.UDPServer((SPEAKING, 53), Handler) as speaking:
+        silent.bind((SILENT, 53))
+        threading.Thread(target=speaking.serve_forever, daemon=True).start()
+        try:
+            yield
+        finally:
+            speaking.shutdown()

@@ -8,10 +8,15 @@ import socket
 import time
 from pathlib import Path
 
-from disks import run, why_not
-from nodes import Cluster
-from report import Failure, Skipped, check, say
-from wire_client import PUBACK, PUBLISH, SUBACK, Lost, Wire
+import pytest
+
+import packets
+from disks import why_not
+from kit.cluster import Cluster
+from kit.mqtt.blocking import Client
+from kit.programs import run
+
+pytestmark = pytest.mark.release
 
 # A node with nothing in it takes about 300 MiB, and wants 192 MiB beside that.
 IMAGE_BYTES = 700 << 20
@@ -38,8 +43,8 @@ class SmallDisk:
         image = home / f"{node.name}.img"
         with image.open("wb") as file:
             file.truncate(IMAGE_BYTES)
-        run(*MAKE[kind], str(image))
-        run("mount", "-o", "loop", str(image), str(self.mount_point))
+        run([*MAKE[kind], image])
+        run(["mount", "-o", "loop", image, self.mount_point])
         node.set_directory(self.mount_point / "data")
         node.log = self.mount_point / "log"
 
@@ -61,10 +66,10 @@ class SmallDisk:
     def make_room(self):
         (self.mount_point / "something-else").unlink()
         # btrfs counts it as free only half a minute later otherwise.
-        run("sync", "--file-system", str(self.mount_point))
+        run(["sync", "--file-system", self.mount_point])
 
     def remove(self):
-        run("umount", "-l", str(self.mount_point))
+        run(["umount", "-l", self.mount_point])
 
 
 @contextlib.contextmanager
@@ -80,43 +85,38 @@ def small_disks(cluster, kinds):
 
 
 def leave_messages(node, count):
-    """Of a client that is away: what waits for it."""
-    reader = Wire(node, "away")
-    reader.subscribe("waiting", 1)
-    reader.expect(SUBACK)
+    """Queues messages for an offline client."""
+    reader = Client(node.mqtt, "away", 4, clean=False)
+    reader.subscribe("waiting", qos=1)
     reader.disconnect()
-    writer = Wire(node, "writer", clean=True)
+    writer = Client(node.mqtt, "writer", 4)
     for number in range(1, count + 1):
-        writer.publish("waiting", b"%06d" % number + b"." * 50_000, 1, number)
-        writer.expect(PUBACK)
+        writer.publish("waiting", b"%06d" % number + b"." * 50_000, seconds=12)
     writer.disconnect()
 
 
 def take_messages(node, count):
     """The client comes back, and gets each message once, in order."""
-    reader = Wire(node, "away")
-    check(reader.present, "the session is gone")
+    reader = Client(node.mqtt, "away", 4, clean=False)
+    assert reader.connack.is_session_present
     for number in range(1, count + 1):
-        message = reader.expect(PUBLISH, 20)
-        check(message.payload[:6] == b"%06d" % number, f"message {number} came as {message.payload[:6]}")
-        reader.acknowledge(PUBACK, message.packet_id)
+        message = reader.receive(seconds=20)
+        assert (message.kind, message.payload[:6]) == (packets.PUBLISH, b"%06d" % number)
+        reader.send(packets.acknowledge(packets.PUBACK, message.packet_id))
     reader.disconnect()
 
 
 def check_refusal(node):
-    """No new message is taken: version 3 of MQTT has no other answer than to close the connection."""
-    writer = Wire(node, "late", clean=True)
-    writer.publish("waiting", b"late", 1, 1)
-    try:
-        answer = writer.take(12)
-    except Lost:
-        return
-    raise Failure(f"{node.name} took a message on a full disk: {answer}")
+    """MQTT 3.1.1 can refuse a message only by closing the connection."""
+    writer = Client(node.mqtt, "late", 4)
+    writer.send(packets.publish("waiting", b"late", 1, version=4))
+    with pytest.raises(packets.Closed):
+        writer.receive(seconds=12)
 
 
 def check_alive(nodes):
     for node in nodes:
-        check(node.process.poll() is None, f"{node.name} ended with {node.process.poll()}:\n{node.log_tail()}")
+        assert node.process.poll() is None, f"{node.name} ended with {node.process.poll()}:\n{node.log_tail()}"
 
 
 def stay_alive(cluster, seconds, disks, left):
@@ -133,43 +133,41 @@ def fill(disks, left):
         disk.fill(rest)
 
 
-def full_disks(magpie, left=LEFT, kinds=("ext4", "ext4", "btrfs")):
+def test_nodes_survive_full_disks(magpie):
     """All nodes at once, each with another rest of room, through a checkpoint, a kill and a restart."""
     if why := why_not():
-        raise Skipped(why)
-    if not shutil.which("mkfs.btrfs") or "btrfs" not in Path("/proc/filesystems").read_text():
-        kinds = ("ext4",) * len(kinds)
+        pytest.skip(why)
+    has_btrfs = shutil.which("mkfs.btrfs") and "btrfs" in Path("/proc/filesystems").read_text()
+    kinds = ("ext4", "ext4", "btrfs" if has_btrfs else "ext4")
     cluster = Cluster(magpie)
     with cluster.keeping_home(), small_disks(cluster, kinds) as disks, cluster:
         started = time.monotonic()
         leave_messages(cluster.nodes[0], WAITING)
-        stay_alive(cluster, started + CHECKPOINT_S - time.monotonic(), disks, left[0])
+        stay_alive(cluster, started + CHECKPOINT_S - time.monotonic(), disks, LEFT[0])
         for node in cluster.nodes:
             why = node.readiness()[1]
-            check("the disk is full" in why, f"{node.name} does not say that its disk is full: {why}")
+            assert "the disk is full" in why, f"{node.name} does not say that its disk is full: {why}"
             check_refusal(node)
         for node in cluster.nodes:
             node.kill()
-        fill(disks, left[1])
+        fill(disks, LEFT[1])
         for node in cluster.nodes:
             node.start()
-        stay_alive(cluster, 5, disks, left[1])
+        stay_alive(cluster, 5, disks, LEFT[1])
         for disk in disks:
             disk.make_room()
-        say(f"       all nodes ready {cluster.wait_ready():.1f} s after there was room")
+        print(f"all nodes ready {cluster.wait_ready():.1f} s after there was room")
         take_messages(cluster.nodes[1], WAITING)
         check_alive(cluster.nodes)
-    if "btrfs" not in kinds:
-        raise Skipped("this machine has no btrfs; the case has passed on ext4 alone")
-    return f"on {', '.join(kinds)}"
+    if not has_btrfs:
+        pytest.skip("this machine has no btrfs; the case has passed on ext4 alone")
 
 
 def count_log_files(node):
     return sum(name.endswith(".log") for name in os.listdir(node.directory / "log"))
 
 
-def few_descriptors(magpie):
-    """Idle connections on every port take all that the nodes may open, while the log needs new files."""
+def test_the_log_gets_new_files_while_idle_connections_take_all_descriptors(magpie):
     own = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (own[1], own[1]))
     cluster = Cluster(magpie)
@@ -177,7 +175,7 @@ def few_descriptors(magpie):
         node.arguments[:0] = ["prlimit", f"--nofile={FILES_MAX}:{FILES_MAX}"]
     with cluster, contextlib.ExitStack() as idle:
         leave_messages(cluster.nodes[0], WAITING)
-        writer = Wire(cluster.nodes[0], "busy", clean=True)
+        writer = Client(cluster.nodes[0].mqtt, "busy", 4)
         for node in cluster.nodes:
             for port in (node.mqtt, node.http, node.cluster):
                 for _ in range(IDLE):
@@ -187,22 +185,14 @@ def few_descriptors(magpie):
                     one.connect_ex((node.host, port))
         # More than the three files that the log has. It drops some again soon after a checkpoint, so they are counted meanwhile.
         files = [0] * len(cluster.nodes)
-        for number in range(1, 211):
-            writer.publish("busy", bytes(1_000_000), 1, number)
-            writer.expect(PUBACK)
+        for _ in range(210):
+            writer.publish("busy", bytes(1_000_000), seconds=12)
             files = [max(most, count_log_files(node)) for most, node in zip(files, cluster.nodes, strict=True)]
         check_alive(cluster.nodes)
         idle.close()
         writer.disconnect()
-        say(f"       all nodes ready {cluster.wait_ready():.1f} s after the idle ones were gone")
+        print(f"all nodes ready {cluster.wait_ready():.1f} s after the idle ones were gone")
         take_messages(cluster.nodes[1], WAITING)
         for node in cluster.nodes:
-            check("the limit of open files is low" in node.log.read_text(), f"{node.name} does not warn of the low limit")
-        check(min(files) > 3, f"the log needed no new file: {files}")
-
-
-# By name: each takes the binary, and raises when something does not hold.
-CASES = {
-    "full disks": full_disks,
-    "few descriptors": few_descriptors,
-}
+            assert "the limit of open files is low" in node.log.read_text(), f"{node.name} does not warn of the low limit"
+        assert min(files) > 3, f"the log needed no new file: {files}"

@@ -1,15 +1,18 @@
 """What nodes tell monitoring: from the first scrape on, and when partitions move."""
 
 import re
-import subprocess
 import time
-from pathlib import Path
+from dataclasses import replace
 
-from kit import webhook
-from nodes import Cluster, Node, free_ports, http
-from report import check, wait_until
+import pytest
 
-OPERATIONS = Path(__file__).parents[2] / "docs" / "guides" / "monitoring.md"
+from kit import ROOT, webhook
+from kit.cluster import Cluster, Node, free_ports
+from report import wait_until
+
+pytestmark = pytest.mark.release
+
+OPERATIONS = ROOT / "docs/guides/monitoring.md"
 COUNTER = re.compile(r"(magpie_\w+_total)(?:\{([^}]*)\})?")
 SAMPLE = re.compile(r'(\w+)(?:\{(.*)\})? (\S+)')
 LABEL = re.compile(r'(\w+)="([^"]*)"')
@@ -19,14 +22,14 @@ SYNCS = "magpie_log_fsync_seconds"
 
 
 def scrape(node):
-    """The types of the metrics, and the samples: name, labels, value."""
-    code, text = http(node.http, "/metrics")
-    check(code == 200, f"/metrics: {code}")
+    """Returns the types of the metrics, and the samples as name, labels and value. It needs no token, and fails on a malformed line."""
+    response = replace(node.api, token=None, seconds=3).request("GET", "/metrics")
+    assert response.status == 200
     types, samples = {}, []
-    for line in text.splitlines():
+    for line in response.text.splitlines():
         if line.startswith("# TYPE "):
             name, kind = line.split()[2:]
-            check(name not in types, f"the type of {name} stands there twice")
+            assert name not in types, f"the type of {name} stands there twice"
             types[name] = kind
         elif line and not line.startswith("#"):
             name, labels, value = SAMPLE.fullmatch(line).groups()
@@ -34,27 +37,26 @@ def scrape(node):
     return types, samples
 
 
-def from_the_start(magpie):
-    """Every counter that the manual names is there before it counts: an alert on an increase misses what begins with its first event."""
+def test_every_counter_of_the_manual_exists_from_the_start(magpie):
+    """An alert on an increase misses a counter that begins with its first event."""
     named = COUNTER.findall(OPERATIONS.read_text())
-    check(len(named) > 20, f"only {len(named)} counters in the manual")
+    assert len(named) > 20, f"only {len(named)} counters in the manual"
     with webhook.receiving(lambda _: 200) as url, Cluster(magpie, 1) as cluster:
         node = cluster.nodes[0]
         # The counters of a sink begin with the sink.
-        ctl = [magpie, "ctl", "--http", f"127.0.0.1:{node.http}", "--token-file", cluster.home / "token"]
-        subprocess.run([*ctl, "sink", "add", "idle", "--filter", "none", "--url", url], capture_output=True, timeout=60, check=True)
+        node.ctl("sink", "add", "idle", "--filter", "none", "--url", url)
         until = time.monotonic() + TENDED_WITHIN_S
         while (absent := without_sample(named, node)) and time.monotonic() < until:
             time.sleep(0.5)
         types, samples = scrape(node)
-    check(not absent, f"not there from the start: {', '.join(absent)}")
-    check(types.get(SYNCS) == "histogram", f"{SYNCS} is {types.get(SYNCS)}")
+    assert not absent, f"not there from the start: {', '.join(absent)}"
+    assert types.get(SYNCS) == "histogram", f"{SYNCS} is {types.get(SYNCS)}"
     buckets = [value for name, _, value in samples if name == f"{SYNCS}_bucket"]
     count = next(value for name, _, value in samples if name == f"{SYNCS}_count")
-    check(buckets == sorted(buckets) and buckets[-1] == count > 0, f"buckets {buckets} of {count}")
+    assert buckets == sorted(buckets) and buckets[-1] == count > 0, f"buckets {buckets} of {count}"
     families = {re.sub("_(bucket|sum|count)$", "", name) if name not in types else name for name, _, _ in samples}
-    check(families <= set(types), f"without a type: {families - set(types)}")
-    return f"{len(named)} counters"
+    assert families <= set(types), f"without a type: {families - set(types)}"
+    print(f"{len(named)} counters")
 
 
 def without_sample(named, node):
@@ -68,31 +70,20 @@ def without_sample(named, node):
     return sorted(absent)
 
 
-def moved(magpie):
-    """A second node takes half of the partitions. What the first one told of them is gone."""
+def test_the_series_of_a_partition_end_when_it_moves_away(magpie):
+    """A second node takes half of the partitions."""
     flags = ("--replication-factor", "1")
-    with Cluster(magpie, 1, flags) as cluster:
+    with Cluster(magpie, 1, flags=flags) as cluster:
         first = cluster.nodes[0]
         base = free_ports(3)
         second = Node("node2", magpie, cluster.home, base, base + 1, base + 2, f"{first.host}:{first.cluster}", flags)
-        before = groups(first)
+        before = first.replicas()
         told = {labels["group"] for _, labels, _ in scrape(first)[1] if "group" in labels}
-        check(told == before and len(before) == 9, f"metrics of {sorted(told)}, replicas of {sorted(before)}")
+        assert told == before and len(before) == 9, f"metrics of {sorted(told)}, replicas of {sorted(before)}"
         cluster.nodes.append(second)
         second.start()
-        wait_until("partitions on the second node", 40, lambda: second.is_ready() and len(groups(first)) <= 5)
+        wait_until("partitions on the second node", 40, lambda: second.is_ready() and len(first.replicas()) <= 5)
         told = {labels["group"] for _, labels, _ in scrape(first)[1] if "group" in labels}
-        check(told == groups(first), f"metrics of {sorted(told)}, but replicas of {sorted(groups(first))}")
-        led = [int(value) for node in cluster.nodes for name, _, value in scrape(node)[1] if name == "magpie_raft_leading"]
-        check(sum(led) == 9, f"{sum(led)} leaders of 9 groups")
-    return f"{len(before) - len(told)} moved"
-
-
-def groups(node):
-    return {group["group"] for group in node.status()["groups"]}
-
-
-CASES = {
-    "metrics: counters are there from the start": from_the_start,
-    "metrics: of partitions that have moved away": moved,
-}
+        assert told == first.replicas(), f"metrics of {sorted(told)}, but replicas of {sorted(first.replicas())}"
+        assert cluster.metric("magpie_raft_leading") == 9
+    print(f"{len(before) - len(told)} moved")

@@ -1,48 +1,48 @@
-"""The rows that measurements yield, their goals, and the Markdown table."""
+"""The table of costs, and their goals. With a baseline, each test runs once for each binary."""
 
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
-from pathlib import Path
+from collections import defaultdict
 
-from report import check, say
+import pytest
 
-
-@dataclass(frozen=True)
-class Row:
-    name: str
-    value: float
-    unit: str = ""
-    # Only counts have a goal, because times depend on the machine.
-    at_most: float | None = None
-
-    def text(self, number: float) -> str:
-        return f"{round(number, 2):,.10g} {self.unit}".strip()
+COLUMNS = ("baseline", "this build", "at most")
 
 
-# Starts a cluster of the given binary, and yields what it measures there.
-Measurement = Callable[[Path], Iterable[Row]]
+def pytest_generate_tests(metafunc):
+    if metafunc.config.option.baseline:
+        metafunc.parametrize("is_baseline", [True, False], ids=["baseline", "this_build"])
 
 
-class Table:
-    def __init__(self) -> None:
-        self.rows: list[Row] = []
-        self.baseline: dict[str, str] = {}
+@pytest.fixture
+def is_baseline():
+    return False
 
-    def add_baseline(self, measure: Measurement, magpie: Path) -> None:
-        for row in measure(magpie):
-            self.baseline[row.name] = row.text(row.value)
 
-    def add(self, measure: Measurement, magpie: Path) -> None:
-        missed = []
-        for row in measure(magpie):
-            self.rows.append(row)
-            if row.at_most is not None and row.value > row.at_most:
-                missed.append(f"{row.name}: {row.text(row.value)}, but the goal is at most {row.text(row.at_most)}")
-        check(not missed, "; ".join(missed))
+@pytest.fixture
+def magpie(magpie, baseline, is_baseline):
+    return baseline if is_baseline else magpie
 
-    def show(self) -> None:
-        say("\n| | baseline | this build | at most |\n|---|---|---|---|")
-        for row in self.rows:
-            goal = "" if row.at_most is None else row.text(row.at_most)
-            say(f"| {row.name} | {self.baseline.get(row.name, '')} | {row.text(row.value)} | {goal} |")
-        say("")
+
+@pytest.fixture(scope="package")
+def table():
+    rows = defaultdict(dict)
+    yield rows
+    print(f"\n\n| | {' | '.join(COLUMNS)} |\n|---|---|---|---|")
+    for name, cells in rows.items():
+        print(f"| {name} | {' | '.join(cells.get(column, '') for column in COLUMNS)} |")
+
+
+@pytest.fixture
+def record(table, is_baseline, subtests):
+    """Adds a figure to the table. A missed goal fails the test, which still continues. Only counts have a goal, because times depend on the machine."""
+
+    def add(name: str, value: float, unit: str = "", at_most: float | None = None) -> None:
+        def text(number: float) -> str:
+            return f"{round(number, 2):,.10g} {unit}".strip()
+
+        table[name]["baseline" if is_baseline else "this build"] = text(value)
+        if at_most is not None and not is_baseline:
+            table[name]["at most"] = text(at_most)
+            with subtests.test(name):
+                assert value <= at_most
+
+    return add

@@ -9,9 +9,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tap import Tap
-
-from nodes import Node
+from kit.cluster import Node
+from scale.costs.tap import Tap
 
 # Together they outlast the timers with which a node gathers work.
 IDLE_SAMPLES = 5

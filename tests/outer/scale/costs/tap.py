@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Self
 
-from nodes import Cluster, Node, free_ports
+from kit.cluster import Cluster, Node, free_ports
 
 PREFACE_BYTES = 24
 DATA, HEADERS = 0, 1

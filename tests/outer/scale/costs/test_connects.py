@@ -2,26 +2,25 @@
 
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
-from pathlib import Path
 
-from lockstep import round_trips
-from meters import cpu_s, series
-from table import Row
-from tap import Message, Tap, fields
+import pytest
 
-from chats.rig import ask, configured, device, join, keep_history, started
-from groups.scale import add
+from kit.chats import ask, device
+from kit.cluster import Cluster, Node
 from kit.mqtt.blocking import Client
-from nodes import Cluster, Node, http
-from report import check, say, wait_until
+from report import wait_until
+from scale.costs.lockstep import round_trips
+from scale.costs.tap import Message, Tap, fields
+
+pytestmark = pytest.mark.release
 
 CHATS = 50
 USERS = [f"u{number}" for number in range(40)]
 HEARTBEAT_S = 1
 # As on a busy node, one route covers all chats.
-SETTINGS = {"MAGPIE_CLUSTER__MEMBERSHIP_ROUTES_MAX": "2", "MAGPIE_CLUSTER__HEARTBEAT": f"{HEARTBEAT_S}s"}
+SETTINGS = {"cluster.membership_routes_max": 2, "cluster.heartbeat": f"{HEARTBEAT_S}s"}
 # The numbers of `HeartbeatsRequest.heartbeats` and of the field of a read round.
 HEARTBEATS = 1
 VOTES = 2
@@ -30,46 +29,44 @@ CPU_PASSES = 5
 ATTEMPTS = 4
 
 
-def messages(magpie: Path) -> Iterator[Row]:
+def test_a_connect_takes_few_messages_between_nodes(magpie, record):
     partitions = 32
-    cluster = configured(magpie, 5, SETTINGS, PARTITIONS=str(partitions))
+    cluster = Cluster(magpie, 5, settings=SETTINGS | {"partitions": partitions}).with_chats()
     with Tap(cluster) as tap, cluster:
-        keep_history(cluster)
         devices = prepare(cluster, partitions, USERS)
         began = time.monotonic()
         with tap.recording() as recorded:
             devices += connect_all(cluster)
         intervals = (time.monotonic() - began) // HEARTBEAT_S + 1
     methods = Counter(it.method.rpartition("/")[2] for it in recorded if is_query(it))
-    say("       " + ", ".join(f"{method} {count / len(USERS):.1f}" for method, count in methods.most_common()))
+    print(", ".join(f"{method} {count / len(USERS):.1f}" for method, count in methods.most_common()))
     others = len(cluster.nodes) - 1
     name = f"gRPC messages for a connect with its list of {CHATS} chats, without replication: 5 nodes, 32 partitions"
-    yield Row(name, methods.total() / len(USERS), at_most=16 * others)
+    record(name, methods.total() / len(USERS), at_most=16 * others)
     # Each group has two followers. Each node also renews its lease, by a read of the control group.
     idle = 2 * partitions + others * (1 + len(cluster.nodes))
     extra = max(0, sum(map(heartbeats_in, recorded)) - idle * intervals)
-    yield Row("group heartbeats for that connect, beyond those of an idle cluster", extra / len(USERS), at_most=0)
+    record("group heartbeats for that connect, beyond those of an idle cluster", extra / len(USERS), at_most=0)
 
 
-def cpu(magpie: Path) -> Iterator[Row]:
-    with started(magpie, 8, SETTINGS, PARTITIONS="64") as cluster:
+def test_connects_list_the_chats_on_eight_nodes(magpie, record):
+    with Cluster(magpie, 8, settings=SETTINGS | {"partitions": 64}).with_chats() as cluster:
         devices = prepare(cluster, 64, USERS)
-        before = cpu_s(cluster.nodes)
+        before = cpu_s(cluster)
         time.sleep(2 * HEARTBEAT_S)
-        idle = (cpu_s(cluster.nodes) - before) / (2 * HEARTBEAT_S)
+        idle = (cpu_s(cluster) - before) / (2 * HEARTBEAT_S)
         began = time.monotonic()
-        before = cpu_s(cluster.nodes)
+        before = cpu_s(cluster)
         for shift in range(CPU_PASSES):
             devices += connect_all(cluster, shift)
-        used = cpu_s(cluster.nodes) - before - idle * (time.monotonic() - began)
-    yield Row("CPU of that connect: 8 nodes, 64 partitions", 1000 * used / (CPU_PASSES * len(USERS)), "ms")
+        used = cpu_s(cluster) - before - idle * (time.monotonic() - began)
+    record("CPU of that connect: 8 nodes, 64 partitions", 1000 * used / (CPU_PASSES * len(USERS)), "ms")
 
 
-def sequences(magpie: Path) -> Iterator[Row]:
+def test_operations_take_few_round_trips_in_sequence(magpie, record):
     """On a node that has all replicas, and leads none."""
-    cluster = configured(magpie, 3, SETTINGS, PARTITIONS="2")
+    cluster = Cluster(magpie, settings=SETTINGS | {"partitions": 2}).with_chats()
     with Tap(cluster) as tap, cluster:
-        keep_history(cluster)
         users = USERS[:ATTEMPTS]
         devices = prepare(cluster, 2, users)
         node = next(it for it in cluster.nodes if not led_by(it))
@@ -77,12 +74,12 @@ def sequences(magpie: Path) -> Iterator[Row]:
             ("a member's CONNECT", 4, lambda user: devices.append(device(node, user))),
             ("its list", 2, lambda _: read_list(devices[-1])),
             ("a new persistent device", 6, lambda user: devices.append(device(node, user, f"{user}-tablet", clean=False))),
-            ("a join", 5, lambda user: join(node, [(f"friend-of-{user}", f"chat/{user}-0")])),
+            ("a join", 5, lambda user: node.api.join([(f"friend-of-{user}", f"chat/{user}-0")])),
         ]
         for name, goal, operation in operations:
             count = min(round_trips(tap, partial(operation, user)) for user in users)
-            check(count > 0 and not led_by(node), f"{name} was not measured across nodes")
-            yield Row(f"round trips in sequence: {name}", count, at_most=goal)
+            assert count > 0 and not led_by(node), f"{name} was not measured across nodes"
+            record(f"round trips in sequence: {name}", count, at_most=goal)
 
 
 def prepare(cluster: Cluster, partitions: int, users: list[str]) -> list[Client]:
@@ -90,12 +87,13 @@ def prepare(cluster: Cluster, partitions: int, users: list[str]) -> list[Client]
 
     def is_settled() -> bool:
         counts = [led_by(it) for it in cluster.nodes]
-        return max(counts) - min(counts) <= 1 and all(http(it.http, "/syncedz")[0] == 200 for it in cluster.nodes)
+        return max(counts) - min(counts) <= 1 and all(it.is_synced() for it in cluster.nodes)
 
     def is_backfilled() -> bool:
         return sum(it.log.read_text().count("backfill complete") for it in cluster.nodes) >= partitions
 
     first = cluster.nodes[0]
+    first.api.keep_history()
     wait_until("the replicas and leaders settle", 120, is_settled, every=0.5)
     # The first membership starts the backfill. Until it ends, each join goes to all partitions.
     add(first, [("first", "chat/first")])
@@ -106,6 +104,21 @@ def prepare(cluster: Cluster, partitions: int, users: list[str]) -> list[Client]
     backend.publish_all((chat, b"hello") for _, chat in memberships)
     devices = [connect(node, user) for node in cluster.nodes for user in ("early", "late")]
     return [backend, *devices]
+
+
+def add(node: Node, memberships: list[tuple[str, str]]) -> None:
+    """Adds memberships without the permission to publish. It retries after status 503."""
+
+    def is_added(changes: list[dict[str, str]]) -> bool:
+        response = node.api.attempt("POST", "/memberships", {"add": changes})
+        if response.status == 503:
+            return False
+        assert response.status == 200 and not response.json["refused"], response.text[:1000]
+        return True
+
+    changes = [{"user": user, "filter": chat} for user, chat in memberships]
+    for at in range(0, len(changes), 1000):
+        wait_until("the memberships are added", 60, partial(is_added, changes[at:at + 1000]), every=0.1)
 
 
 def connect_all(cluster: Cluster, shift: int = 0) -> list[Client]:
@@ -121,11 +134,15 @@ def connect(node: Node, user: str) -> Client:
 
 def read_list(client: Client) -> None:
     answer = ask(client)
-    check([it["unread"] for it in answer.get("chats", [])] == [1] * CHATS, f"a wrong list: {answer}")
+    assert [it["unread"] for it in answer.get("chats", [])] == [1] * CHATS, f"a wrong list: {answer}"
 
 
-def led_by(node: Node) -> float:
-    return sum(leads for group, leads in series(node, "magpie_raft_leading").items() if "control" not in group)
+def led_by(node: Node) -> int:
+    return len(node.leads() - {"control"})
+
+
+def cpu_s(cluster: Cluster) -> float:
+    return sum(node.cpu_s() for node in cluster.nodes)
 
 
 def is_query(message: Message) -> bool:

@@ -3,15 +3,15 @@
 import contextlib
 import re
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from table import Row
+import pytest
 
-from chats.rig import call, join, marker_path, send, started
-from nodes import Node
-from report import check
+from kit.chats import marker_path
+from kit.cluster import Cluster, Node
+
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
 USERS = 40_000
 CHATS_PER_USER = 50
@@ -21,31 +21,32 @@ MARKERS = 5_000
 CHECKPOINT_S = 32
 
 
-def membership_bytes(magpie: Path) -> Iterator[Row]:
-    with started(magpie, 1) as cluster, ThreadPoolExecutor(4) as pool:
+def test_a_delete_and_a_marker_write_few_bytes(magpie, record):
+    with Cluster(magpie, 1).with_chats() as cluster, ThreadPoolExecutor(4) as pool:
         node = cluster.nodes[0]
+        node.api.keep_history()
         list(pool.map(lambda first: add_users(node, range(first, first + 100)), range(0, USERS, 100)))
         readers = range(0, USERS, USERS // MARKERS)
-        ids = list(pool.map(lambda user: send(node, chat(user, 0)), readers))
-        deleted = send(node, "chat/deleted")
-        call(node, "POST", "/erasures/flush")
+        ids = list(pool.map(lambda user: node.api.publish(chat(user, 0)), readers))
+        deleted = node.api.publish("chat/deleted")
+        node.api.call("POST", "/erasures/flush")
 
         state, log = written(node)
-        call(node, "DELETE", f"/messages/chat%2Fdeleted/{deleted}")
-        call(node, "POST", "/erasures/flush")
+        node.api.call("DELETE", f"/messages/chat%2Fdeleted/{deleted}")
+        node.api.call("POST", "/erasures/flush")
         state_after, log_after = written(node)
-        yield Row("written for one deleted message, with 40,000 users", (state_after - state) / 1e6, "MB", at_most=9)
-        yield Row("the same in the log, which fills new segments for any number of users", (log_after - log) / 1e6, "MB")
+        record("written for one deleted message, with 40,000 users", (state_after - state) / 1e6, "MB", at_most=9)
+        record("the same in the log, which fills new segments for any number of users", (log_after - log) / 1e6, "MB")
 
-        list(pool.map(lambda user, read: call(node, "PUT", marker_path(name(user), chat(user, 0)), {"read": read}), readers, ids))
+        list(pool.map(lambda user, read: node.api.call("PUT", marker_path(name(user), chat(user, 0)), {"read": read}), readers, ids))
         time.sleep(CHECKPOINT_S)
         per_marker = (written(node)[0] - state_after) / MARKERS
-        check(per_marker > 50, f"no checkpoint has the markers: {per_marker} bytes were written for each")
-        yield Row("written to the store and its files per marker", per_marker / 1e3, "kB", at_most=1)
+        assert per_marker > 50, f"no checkpoint has the markers: {per_marker} bytes were written for each"
+        record("written to the store and its files per marker", per_marker / 1e3, "kB", at_most=1)
 
         node.kill()
         node.start()
-        yield Row("restart with 40,000 users", cluster.wait_ready(), "s")
+        record("restart with 40,000 users", cluster.wait_ready(), "s")
 
 
 def name(user: int) -> str:
@@ -57,7 +58,7 @@ def chat(user: int, number: int) -> str:
 
 
 def add_users(node: Node, users: range) -> None:
-    join(node, [(name(user), chat(user, number)) for user in users for number in range(CHATS_PER_USER)])
+    node.api.join([(name(user), chat(user, number)) for user in users for number in range(CHATS_PER_USER)])
 
 
 def written(node: Node) -> tuple[int, int]:

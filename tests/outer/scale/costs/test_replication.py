@@ -2,19 +2,18 @@
 
 import time
 from collections import Counter
-from collections.abc import Iterator
-from pathlib import Path
 
-from meters import series, total
-from table import Row
-from tap import Tap, fields
+import pytest
 
-from chats.rig import ask, call, device, join, marker_path, send, started
+from kit.chats import ask, device, marker_path
+from kit.cluster import CALM, STEADY, Cluster, Node
 from kit.mqtt.blocking import Client
-from nodes import CALM, STEADY, Cluster, Node, http
-from report import check, wait_until
+from report import wait_until
+from scale.costs.meters import partition_entries
+from scale.costs.tap import Tap, fields
 
-COMMITTED = "magpie_raft_committed_entries_total"
+pytestmark = pytest.mark.release
+
 # Longer than the interval of checkpoints, so that even the control group could purge its log.
 ABSENCE_S = 36
 MISSED = 421
@@ -26,8 +25,8 @@ ENTRIES = 2
 APPENDED = 4
 
 
-def absence(magpie: Path) -> Iterator[Row]:
-    cluster = Cluster(magpie, defaults=STEADY | {"MAGPIE_PARTITIONS": "8", "MAGPIE_CLUSTER__LOG_RETAIN": f"{LOG_RETAIN_S}s"})
+def test_a_node_catches_up_without_a_snapshot(magpie, record):
+    cluster = Cluster(magpie, defaults=STEADY, settings={"partitions": 8, "cluster.log_retain": f"{LOG_RETAIN_S}s"})
     with Tap(cluster) as tap, cluster:
         first, _, absent = cluster.nodes
         publisher = Client(first.mqtt, "publisher", 4, keep_alive_s=0)
@@ -40,12 +39,12 @@ def absence(magpie: Path) -> Iterator[Row]:
             absent.start()
             synced(cluster)
         answered = Counter(it.method.rpartition("/")[2] for it in messages if not it.is_request)
-        yield Row(f"snapshots for a node that was away for 9 times `log_retain`, and missed {MISSED} messages: 9 groups", answered["Snapshot"], at_most=0)
+        record(f"snapshots for a node that was away for 9 times `log_retain`, and missed {MISSED} messages: 9 groups", answered["Snapshot"], at_most=0)
         periods = (time.monotonic() - began) / LOG_RETAIN_S
-        yield Row("queries among these 8 partitions, which have no sessions, per `log_retain`", answered["Needed"] / periods, at_most=8 * 7)
+        record("queries among these 8 partitions, which have no sessions, per `log_retain`", answered["Needed"] / periods, at_most=8 * 7)
 
 
-def tails(magpie: Path) -> Iterator[Row]:
+def test_a_commit_sends_less_than_one_empty_tail_chunk(magpie, record):
     cluster = Cluster(magpie, 6, defaults=CALM)
     with Tap(cluster) as tap, cluster:
         synced(cluster)
@@ -54,14 +53,13 @@ def tails(magpie: Path) -> Iterator[Row]:
             for number in range(COMMITS):
                 publisher.publish(f"chat/{number}", b"x")
         empty = sum(it.method.endswith("/Tail") and not it.is_request and ENTRIES not in fields(it.body) for it in messages)
-        check(empty, "the tap has seen no tail")
-        yield Row("empty tail chunks per commit, on 6 nodes", empty / COMMITS, at_most=0.99)
+        assert empty, "the tap has seen no tail"
+        record("empty tail chunks per commit, on 6 nodes", empty / COMMITS, at_most=0.99)
 
 
-def takeover(magpie: Path) -> Iterator[Row]:
+def test_a_takeover_from_a_killed_node_takes_one_entry_per_partition(magpie, record):
     """Counts the entries that name the client, on their way to the only follower that is left."""
-    settings = {"MAGPIE_PARTITIONS": "64", "MAGPIE_CLUSTER__DOWN_AFTER": "5m", "MAGPIE_SESSION__PUBLISH_DEADLINE": "30s"}
-    cluster = Cluster(magpie, defaults=STEADY | settings)
+    cluster = Cluster(magpie, defaults=STEADY, settings={"partitions": 64, "cluster.down_after": "5m", "session.publish_deadline": "30s"})
     with Tap(cluster) as tap, cluster:
         first, _, killed = cluster.nodes
         synced(cluster)
@@ -78,38 +76,39 @@ def takeover(magpie: Path) -> Iterator[Row]:
         new.close()
         appends = [fields(it.body) for it in messages if it.is_request and it.method.endswith("/StreamAppend")]
         entries = sum(b"phone" in entry for it in appends for entry in it[APPENDED])
-        check(entries > 64, f"only {entries} entries for an attach and 64 fences")
-        yield Row("log entries for a clean session's takeover from a killed node, 64 partitions", entries, at_most=65)
+        assert entries > 64, f"only {entries} entries for an attach and 64 fences"
+        record("log entries for a clean session's takeover from a killed node, 64 partitions", entries, at_most=65)
 
 
-def watches(magpie: Path) -> Iterator[Row]:
+def test_the_restart_of_another_node_causes_few_reads_for_watched_chats(magpie, record):
     """With one partition, a search of the log and a read of a chat's members are one read each."""
-    with started(magpie, PARTITIONS="1") as cluster:
+    with Cluster(magpie, settings={"partitions": 1}).with_chats() as cluster:
         first, _, killed = cluster.nodes
+        first.api.keep_history()
         memberships = [(f"user{it}", f"chat/{it}") for it in range(CHATS)]
-        join(first, memberships, receipts=True)
+        first.api.join(memberships, receipts=True)
         watchers = [device(first, user) for user, _ in memberships]
         for watcher, (_, chat) in zip(watchers, memberships, strict=True):
-            check("members" in ask(watcher, chat, watch=True), f"{chat} is not watched")
+            assert "members" in ask(watcher, chat, watch=True), f"{chat} is not watched"
         user, chat = memberships[0]
-        call(killed, "PUT", marker_path(user, chat), {"read": send(first, chat)})
+        killed.api.call("PUT", marker_path(user, chat), {"read": first.api.publish(chat)})
         settle(first)
-        before = total([first], "magpie_partition_reads_total")
+        before = first.api.metric("magpie_partition_reads_total")
 
         def reads() -> float:
-            return total([first], "magpie_partition_reads_total") - before
+            return first.api.metric("magpie_partition_reads_total") - before
 
         killed.kill()
         wait_until("the marked chat is read again", 60, lambda: reads() >= 2, every=0.5)
         killed.start()
         synced(cluster)
         settle(first)
-        yield Row(f"reads of a node that watches {CHATS} chats, when another node restarts that has marked one", reads(), at_most=8)
+        record(f"reads of a node that watches {CHATS} chats, when another node restarts that has marked one", reads(), at_most=8)
 
 
 def synced(cluster: Cluster) -> None:
     cluster.wait_ready()
-    wait_until("all replicas are current", 60, lambda: all(http(it.http, "/syncedz")[0] == 200 for it in cluster.nodes), every=0.2)
+    wait_until("all replicas are current", 60, lambda: all(it.is_synced() for it in cluster.nodes), every=0.2)
 
 
 def settle(node: Node) -> None:
@@ -117,7 +116,7 @@ def settle(node: Node) -> None:
     counts: list[float] = []
 
     def is_settled() -> bool:
-        counts.append(sum(index for group, index in series(node, COMMITTED).items() if "control" not in group))
+        counts.append(partition_entries(node))
         return counts[-1] in counts[:-1]
 
     wait_until("the logs stop growing", 60, is_settled, every=2.5)

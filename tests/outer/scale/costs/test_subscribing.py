@@ -2,57 +2,52 @@
 
 import json
 import statistics
-import subprocess
-from collections.abc import Iterator
-from pathlib import Path
 
-from meters import series
-from table import Row
+import pytest
 
 import packets
-from nodes import Cluster, Node
-from report import check
+from kit import programs
+from kit.cluster import Cluster, Node
+from kit.mqtt.blocking import Client
+from scale.costs.meters import partition_entries
+
+pytestmark = pytest.mark.release
 
 RUNS = 3
 SESSIONS = 10
 PIPELINED = 100
 
 
-def subscribing(magpie: Path) -> Iterator[Row]:
+def test_pipelined_subscribes_share_log_entries(magpie, record):
     cpu_us = []
     for _ in range(RUNS):
         # Each run gets a new node, which has no routes of an earlier run to withdraw.
         with Cluster(magpie, 1) as cluster:
-            cpu_us.append(bench(magpie, cluster.nodes[0]))
-    yield Row("CPU of a pipelined SUBSCRIBE with one filter", statistics.median(cpu_us), "us")
+            cpu_us.append(bench(cluster.nodes[0]))
+    record("CPU of a pipelined SUBSCRIBE with one filter", statistics.median(cpu_us), "us")
     with Cluster(magpie, 1) as cluster:
         entries = entries_per_session(cluster.nodes[0])
     # One is the commit. The rest allows for the progress reports meanwhile.
-    yield Row(f"log entries for {PIPELINED} of them in a persistent session", entries, at_most=4)
+    record(f"log entries for {PIPELINED} of them in a persistent session", entries, at_most=4)
 
 
-def bench(magpie: Path, node: Node) -> float:
+def bench(node: Node) -> float:
     target = ["--hosts", f"{node.host}:{node.mqtt}", "--pid", str(node.process.pid)]
-    output = subprocess.check_output([magpie, "bench", "subscribe", *target, "--json"], timeout=120)
+    output = programs.output([node.magpie, "bench", "subscribe", *target, "--json"])
     return float(json.loads(output)["servers_cpu_us_per_subscription"])
 
 
 def entries_per_session(node: Node) -> float:
-    clients = [packets.connected(node.mqtt, f"device{number}", 4, clean=False) for number in range(SESSIONS)]
+    clients = [Client(node.mqtt, f"device{number}", 4, clean=False) for number in range(SESSIONS)]
     ids = range(1, PIPELINED + 1)
     before = partition_entries(node)
     # They take turns, so that no two sessions share an entry.
     for client in clients:
         client.send(b"".join(packets.subscribe([f"chat/{it}"], it, qos=1, version=4) for it in ids))
         answers = [client.expect(packets.SUBACK) for _ in ids]
-        check(answers == [bytes((0, it, 1)) for it in ids], f"SUBACKs are refused or out of order: {answers}")
+        assert answers == [bytes((0, it, 1)) for it in ids], f"SUBACKs are refused or out of order: {answers}"
     entries = partition_entries(node) - before
-    check(entries >= SESSIONS, f"{entries} entries cannot hold the commits of {SESSIONS} sessions")
+    assert entries >= SESSIONS, f"{entries} entries cannot hold the commits of {SESSIONS} sessions"
     for client in clients:
         client.close()
     return entries / SESSIONS
-
-
-def partition_entries(node: Node) -> float:
-    committed = series(node, "magpie_raft_committed_entries_total")
-    return sum(index for group, index in committed.items() if "control" not in group)
