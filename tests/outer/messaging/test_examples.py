@@ -1,10 +1,9 @@
-#!/usr/bin/env python3
 """The examples of docs/ in Python and JavaScript are members of one chat, over TLS and in a browser, while each node is killed once.
 
 Everybody gets every message once, also who was away. The code that a page shows is run as it stands there.
+The suite needs Chromium, Node and OpenSSL.
 """
 
-import argparse
 import contextlib
 import os
 import re
@@ -13,21 +12,22 @@ import socket
 import sqlite3
 import subprocess
 import sys
-import tempfile
 import threading
 import time
-from pathlib import Path
 from types import SimpleNamespace
 
-from paho.mqtt import publish
+import pytest
 
 from balancer import balancer
-from doors import Doors
-from nodes import STEADY
+from kit import OUTER, ROOT
+from kit.cluster import STEADY, Cluster
+from kit.mqtt.blocking import Client
 from packets import CONNACK, packet
-from report import Failure, Suite, check, wait_until
+from report import Failure, wait_until
 
-DOCS = Path(__file__).parents[2] / "docs"
+pytestmark = [pytest.mark.default, pytest.mark.browser]
+
+DOCS = ROOT / "docs"
 EXAMPLES = DOCS / "examples"
 ARRIVES_WITHIN_S = 15
 SAID_EVERY_S = 0.25
@@ -55,12 +55,12 @@ class Member:
         code = self.process.wait(ARRIVES_WITHIN_S)
         for reader in self.readers:
             reader.join()
-        check(code == 0, f"ended with {code}: {self.errors}")
+        assert code == 0, f"ended with {code}: {self.errors}"
 
     def wait_for(self, *lines):
         with contextlib.suppress(Failure):
             wait_until("its lines", ARRIVES_WITHIN_S, lambda: set(lines) <= set(self.lines))
-        check(set(lines) <= set(self.lines), f"{lines} did not all come, but {self.lines}; {self.errors}")
+        assert set(lines) <= set(self.lines), f"{lines} did not all come, but {self.lines}; {self.errors}"
 
     def close(self):
         self.process.kill()
@@ -75,17 +75,11 @@ def read(stream, lines):
 class Chat:
     """The members, through balancers as phones and browsers come: `commands` has how each kind is started, with a name."""
 
-    def __init__(self, doors, home):
-        self.doors, self.home = doors, home
-        self.nodes = doors.cluster.nodes
+    def __init__(self, cluster, home, tls, ws):
+        self.home = home
+        self.nodes = cluster.nodes
         self.members = {}
         self.said = []
-
-    def __enter__(self):
-        self.ends = contextlib.ExitStack()
-        tls, ws = (self.ends.enter_context(balancer([SimpleNamespace(name=node.name, mqtt=int(door), http=node.http)
-                                                     for node, door in zip(self.nodes, self.doors.doors[transport])]))
-                   for transport in ("tls", "ws"))
         # Node looks for modules beside the file that asks for them.
         pages = self.home / "javascript"
         shutil.copytree(EXAMPLES / "javascript", pages)
@@ -95,16 +89,13 @@ class Chat:
             "python": lambda name: [sys.executable, EXAMPLES / "python" / "chat.py", name, secure],
             "node": lambda name: ["node", pages / "terminal.mjs", name, secure],
             "archive": lambda name: [sys.executable, EXAMPLES / "python" / "archive.py", name, secure, self.home / "messages.db"],
-            "browser": lambda name: ["node", Path(__file__).with_name("examples_page.js"), pages, name,
-                                     f"ws://127.0.0.1:{ws.port}/mqtt"],
+            "browser": lambda name: ["node", OUTER / "examples_page.js", pages, name, f"ws://127.0.0.1:{ws.port}/mqtt"],
         }
-        self.environment = {"SSL_CERT_FILE": str(self.doors.ca), "NODE_EXTRA_CA_CERTS": str(self.doors.ca)}
-        return self
+        self.environment = dict.fromkeys(("SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS"), str(cluster.home / "ca.pem"))
 
-    def __exit__(self, *_):
+    def close(self):
         for member in self.members.values():
             member.close()
-        self.ends.close()
 
     def start(self, name):
         """A name begins with its kind."""
@@ -154,9 +145,9 @@ class Chat:
                 wait_until("more comes", ARRIVES_WITHIN_S, lambda before=before: count() > before)
         lacking = ", ".join(f"{name} lacks {len(lost)}, such as {min(lost)!r}" for name, lost in missing().items())
         refusals = [line for member in self.members.values() for line in member.lines + member.errors if line.startswith("not sent")]
-        check(not lacking, f"of {len(self.said)} messages {lacking}; {refusals}")
+        assert not lacking, f"of {len(self.said)} messages {lacking}; {refusals}"
         for name, member in self.members.items():
-            check(len(member.lines) == len(self.said), f"{name} got {len(member.lines)} of {len(self.said)} messages")
+            assert len(member.lines) == len(self.said), f"{name} got {len(member.lines)} of {len(self.said)} messages"
 
     @contextlib.contextmanager
     def archived(self):
@@ -174,33 +165,50 @@ class Chat:
             wait_until("the archive has all messages", ARRIVES_WITHIN_S, lambda: kept() == set(self.said))
 
 
-def chat(doors, home):
-    with Chat(doors, home) as members, members.archived():
+@pytest.fixture(scope="module")
+def cluster(magpie):
+    cluster = Cluster(magpie, 3, STEADY)
+    cluster.ports = {transport: cluster.listen(transport) for transport in ("tls", "ws")}
+    with cluster:
+        yield cluster
+
+
+@pytest.fixture
+def members(cluster, tmp_path):
+    def balanced(transport):
+        ports = cluster.ports[transport]
+        return balancer([SimpleNamespace(name=node.name, mqtt=int(port), http=node.http) for node, port in zip(cluster.nodes, ports)])
+
+    with balanced("tls") as tls, balanced("ws") as ws, contextlib.closing(Chat(cluster, tmp_path, tls, ws)) as chat:
+        yield chat
+
+
+def test_python_node_and_a_browser_get_every_message_while_each_node_dies_once(cluster, members):
+    with members.archived():
         members.join("python-asleep", "node-asleep")
         members.leave("python-asleep", "node-asleep")
         members.join("python", "node", "browser")
         # Whoever may publish can send anything; it must stop nobody.
-        for payload in ("no JSON", "[]", '{"id": 1}', "null"):
-            publish.single("chat/g/42", payload, qos=1, port=int(doors.mqtt[0]))
+        with contextlib.closing(Client(cluster.nodes[0].mqtt, "stranger", version=4)) as stranger:
+            for payload in (b"no JSON", b"[]", b'{"id": 1}', b"null"):
+                stranger.publish("chat/g/42", payload)
         members.talk_while_nodes_die()
         members.join("python-asleep", "node-asleep")
         members.check_all_got_all()
         members.leave(*list(members.members))
-        return f"{len(members.said)} messages to 5 members and an archive"
+        print(f"{len(members.said)} messages to 5 members and an archive")
 
 
-def only_one_of_a_name(doors, home):
-    """The older of two members with one name is told, and does not come back."""
-    with Chat(doors, home) as members:
-        members.join("node-twice")
-        older = members.members["node-twice"]
-        members.join("node-twice")
-        wait_until("the older one ends", ARRIVES_WITHIN_S, lambda: older.process.poll() is not None)
-        wait_until("it says why", ARRIVES_WITHIN_S, lambda: older.errors == ["this chat is open elsewhere"])
-        members.leave("node-twice")
+def test_the_older_of_two_members_with_one_name_ends(members):
+    members.join("node-twice")
+    older = members.members["node-twice"]
+    members.join("node-twice")
+    wait_until("the older one ends", ARRIVES_WITHIN_S, lambda: older.process.poll() is not None)
+    wait_until("it says why", ARRIVES_WITHIN_S, lambda: older.errors == ["this chat is open elsewhere"])
+    members.leave("node-twice")
 
 
-def connection_lost_while_resending(doors, home):
+def test_no_message_is_lost_with_a_connection_while_mqtt_js_resends(cluster, members):
     """A mock server drops two connections without a PUBACK, and then relays to a node. MQTT.js gives up what is published during the second."""
     def accept_until_first_message(server):
         connection, _ = server.accept()
@@ -210,7 +218,7 @@ def connection_lost_while_resending(doors, home):
         received = b""
         while b"first" not in received:
             received += (more := connection.recv(4096))
-            check(more, "the example closed its connection")
+            assert more, "the example closed its connection"
         return connection
 
     def relay(source, target):
@@ -218,7 +226,7 @@ def connection_lost_while_resending(doors, home):
             while data := source.recv(4096):
                 target.sendall(data)
 
-    with Chat(doors, home) as members, socket.create_server(("127.0.0.1", 0)) as server:
+    with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(2 * ARRIVES_WITHIN_S)
         members.join("python-reader")
         command = [*members.commands["node"]("resender")[:-1], f"mqtt://127.0.0.1:{server.getsockname()[1]}"]
@@ -228,17 +236,17 @@ def connection_lost_while_resending(doors, home):
             with accept_until_first_message(server):
                 sender.say("second")
                 time.sleep(0.5)
-            with server.accept()[0] as client, socket.create_connection(("127.0.0.1", int(doors.mqtt[0]))) as node:
+            with server.accept()[0] as client, socket.create_connection(("127.0.0.1", cluster.nodes[0].mqtt)) as node:
                 for ends in ((client, node), (node, client)):
                     threading.Thread(target=relay, args=ends, daemon=True).start()
                 members.members["python-reader"].wait_for("resender: first", "resender: second")
 
 
-def for_beginners(doors, home):
+def test_the_program_for_beginners_gets_what_was_said_while_it_was_offline(cluster, tmp_path):
     """The program of the Korean page, as it stands there: who was away gets what was said."""
     page = (DOCS / "ko" / "README.md").read_text()
-    program = home / "chat.py"
-    program.write_text(re.search(r"^```python\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)[1].replace("1883", str(doors.mqtt[0])))
+    program = tmp_path / "chat.py"
+    program.write_text(re.search(r"^```python\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)[1].replace("1883", str(cluster.nodes[0].mqtt)))
 
     def member(name):
         return contextlib.closing(Member([sys.executable, program, name], {}))
@@ -253,23 +261,3 @@ def for_beginners(doors, home):
         junho.leave()
     with member("민지") as minji:
         minji.wait_for("준호: 안녕", "준호: 어디 갔어?")
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--magpie", type=Path, required=True)
-    parser.add_argument("--seed", type=int)
-    arguments = parser.parse_args()
-    suite = Suite("examples", arguments.seed)
-    with Doors(arguments.magpie.resolve(), ("tls", "ws"), defaults=STEADY) as doors:
-        for name, step in (("a chat in Python, Node and a browser while each node dies once", chat),
-                           ("of two members with one name, the older one ends", only_one_of_a_name),
-                           ("a connection is lost while MQTT.js resends", connection_lost_while_resending),
-                           ("the program for beginners", for_beginners)):
-            with tempfile.TemporaryDirectory(prefix="magpie-examples-") as home:
-                suite.step(name, step, doors, Path(home))
-    return suite.end()
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

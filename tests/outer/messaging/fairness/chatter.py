@@ -10,7 +10,7 @@ import threading
 import time
 from dataclasses import dataclass
 
-from rig import Device, Login, connected, eventually
+from messaging.fairness.service import Device, Login, connected, eventually
 
 PER_SECOND = 40
 # Its start and end on the monotonic clock, which all processes share.

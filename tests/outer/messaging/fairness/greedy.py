@@ -8,9 +8,12 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 
-from chatter import Phase
-from others import REJECTED, Others
-from rig import (
+import packets
+from kit.mqtt.asynchronous import PATIENCE_S
+from kit.mqtt.decoding import Packet
+from messaging.fairness.chatter import Phase
+from messaging.fairness.others import REJECTED, Others
+from messaging.fairness.service import (
     HISTORY_BYTES,
     KEYS,
     PARTITIONS,
@@ -18,18 +21,13 @@ from rig import (
     QUEUED_BYTES,
     SESSIONS,
     Device,
-    Rig,
+    SmallService,
     connected,
     eventually,
     name_in,
     new_key,
 )
-
-import packets
-from dashboard_pages import ctl
-from kit.mqtt.asynchronous import PATIENCE_S
-from kit.mqtt.decoding import Packet
-from messenger_service import SETTINGS, Person
+from messaging.messenger.service import SETTINGS, Person
 from report import check
 
 NAME = "mallory"
@@ -55,10 +53,10 @@ class HerDevice(Device):
 class Greedy:
     """Her history quota applies per partition, so each act has a partition of its own."""
 
-    def __init__(self, rig: Rig, others: Others) -> None:
-        self.rig = rig
+    def __init__(self, service: SmallService, others: Others) -> None:
+        self.service = service
         self.others = others
-        self.person = Person(rig, NAME)
+        self.person = Person(service, NAME)
         self.devices: list[HerDevice] = []
         self.partitions = iter(range(PARTITIONS))
         self.phase: Phase = (0, 0)
@@ -69,7 +67,7 @@ class Greedy:
         start = time.monotonic()
         while time.monotonic() < start + PHASE_S or not codes[QUOTA_EXCEEDED]:
             check(time.monotonic() < start + PATIENCE_S, f"she has only got {shown(codes)}")
-            device = HerDevice(self.rig.login(NAME, codes.total() % PARTITIONS))
+            device = HerDevice(self.service.login(NAME, codes.total() % PARTITIONS))
             code = (await device.log_in(PERSISTENT_S)).code
             codes[code] += 1
             if code == 0:
@@ -82,7 +80,7 @@ class Greedy:
 
     async def client_id(self) -> None:
         """She tries an id that is in use, and one that its owner has not used yet."""
-        for login in (self.others.ben, self.rig.login("ann")):
+        for login in (self.others.ben, self.service.login("ann")):
             token = self.person.ask("POST", "/api/token", client=login.client)["token"]
             connack = await HerDevice(dataclasses.replace(login, user=NAME, token=token)).log_in(PERSISTENT_S)
             check(connack.code in (0x85, 0x86, 0x87), f"she gets CONNACK {connack.code:#x} as {login.client}")
@@ -94,7 +92,7 @@ class Greedy:
         start, end = self.phase
         allowed = len(self.devices) * (BYTES_PER_SECOND * (end - start + 1) + 2 * LARGE)
         check(codes.total() * LARGE <= allowed, f"she has sent {codes.total() * LARGE} bytes, and her rate allows {allowed:.0f}")
-        [rule] = json.loads(self.rig.ctl("history", "list", "--json"))["rules"]
+        [rule] = json.loads(self.service.ctl("history", "list", "--json"))["rules"]
         check(codes[QUOTA_EXCEEDED] and abs(codes[0] * LARGE - rule["user_bytes_per_day"]) < 2 * LARGE, f"she has got {shown(codes)} under {rule}")
         return shown(codes)
 
@@ -107,10 +105,10 @@ class Greedy:
     async def queue(self) -> str:
         """One of her devices stays connected, and acknowledges nothing from now on."""
         topic = self.own_chat()
-        lost = self.rig.total("magpie_messages_lost_total")
+        lost = self.service.cluster.metric("magpie_messages_lost_total")
         self.devices[0].acknowledges = False
         codes = await self.flood(lambda it: it.attempt(topic, "x", properties=padding()), refused_or(4 * QUEUED_BYTES // LARGE), in_flight=2)
-        check(await eventually(lambda: self.rig.total("magpie_messages_lost_total") > lost), f"no queued message was dropped after {shown(codes)}")
+        check(await eventually(lambda: self.service.cluster.metric("magpie_messages_lost_total") > lost), f"no queued message was dropped after {shown(codes)}")
         return shown(codes)
 
     async def retained(self) -> str:
@@ -123,9 +121,9 @@ class Greedy:
         """She is no member of this chat, so nothing of it belongs in the log."""
         topic = "chat/" + "x" * LARGE
         mute = json.dumps({"muted_until_ms": int(time.time() + 3600) * 1000})
-        before = self.rig.total("magpie_log_written_bytes_total")
+        before = self.service.cluster.metric("magpie_log_written_bytes_total")
         codes = await self.flood(lambda it: it.attempt(f"$chats/{topic}", mute), refused_or(100), in_flight=2)
-        written = (self.rig.total("magpie_log_written_bytes_total") - before) / len(self.rig.cluster.nodes)
+        written = (self.service.cluster.metric("magpie_log_written_bytes_total") - before) / len(self.service.cluster.nodes)
         answers = {notice.get("code") for device in self.devices for notice in device.notices(topic)}
         check(answers == {"not_authorized"}, f"her mutes have got {answers}")
         # The messages of the others are in the log too.
@@ -136,8 +134,8 @@ class Greedy:
     async def sink(self) -> str:
         topic = self.own_chat()
         codes = await self.flood(lambda it: it.attempt(topic, REJECTED), refused_or(300))
-        while (sink := self.rig.sink("archive"))["dead_letters"] < codes[0]:
-            has_advanced = await eventually(lambda: self.rig.sink("archive")["dead_letters"] > sink["dead_letters"])
+        while (sink := self.service.sink("archive"))["dead_letters"] < codes[0]:
+            has_advanced = await eventually(lambda: self.service.sink("archive")["dead_letters"] > sink["dead_letters"])
             check(has_advanced, f"after {shown(codes)}, the sink has stalled: {sink}")
         check(codes[0] >= 300 and sink["state"] == "running", f"after {shown(codes)}, the sink is {sink}")
         return f"{sink['dead_letters']} dead letters"
@@ -145,8 +143,8 @@ class Greedy:
     async def typing(self) -> str:
         """Ten other members type once each, and a watcher must see them all."""
         names = [f"typist{number}" for number in range(10)]
-        topic = self.rig.chat(next(self.partitions), [NAME, "watcher", *names])
-        watcher, *typists = [await connected(self.rig.login(name)) for name in ("watcher", *names)]
+        topic = self.service.chat(next(self.partitions), [NAME, "watcher", *names])
+        watcher, *typists = [await connected(self.service.login(name)) for name in ("watcher", *names)]
         await watcher.publish(f"$chats/{topic}", b'{"watch": true}')
         check(await eventually(lambda: watcher.notices(topic)), "the watch has no answer")
 
@@ -167,15 +165,15 @@ class Greedy:
 
     def is_named(self, limit: str, setting: str | None) -> None:
         """On every node, she is first in `ctl top`, and in the alarm about the setting."""
-        for node in self.rig.cluster.nodes:
-            [top] = [it for it in json.loads(ctl(node, "top", "--json"))["limits"] if it["name"] == limit]
+        for node in self.service.cluster.nodes:
+            [top] = [it for it in node.ctl_json("top")["limits"] if it["name"] == limit]
             check([it["user"] for it in top["users"][:1]] == [NAME] and not top["missing_partitions"], f"{node.name} has {top}")
             if setting:
-                alarms = ctl(node, "alarms").splitlines()
+                alarms = node.ctl("alarms").stdout.splitlines()
                 check(any(setting in it and f'Heaviest users: "{NAME}"' in it for it in alarms), f"{node.name} has the alarms {alarms}")
 
     def own_chat(self) -> str:
-        return self.rig.chat(next(self.partitions), [NAME])
+        return self.service.chat(next(self.partitions), [NAME])
 
     async def flood(self, send: Callable[[Device], Awaitable[Packet]], is_enough: Callable[[Codes], bool], in_flight: int = IN_FLIGHT) -> Codes:
         """Sends on all her connections for a phase, or longer until it is enough. Counts the reason codes."""

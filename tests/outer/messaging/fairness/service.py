@@ -3,8 +3,6 @@
 import asyncio
 import itertools
 import json
-import os
-import re
 import secrets
 import time
 from collections.abc import Callable
@@ -12,16 +10,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import jwt
-
 import packets
-from backend import post
+from kit import programs
+from kit.cluster import CALM
 from kit.mqtt.asynchronous import PATIENCE_S, AsyncClient
 from kit.mqtt.decoding import Packet
-from kit.programs import output
-from messenger_history import call
-from messenger_service import Service
-from nodes import CALM, http
+from messaging.messenger.service import Service
 from report import check, wait_until
 
 PARTITIONS = 8
@@ -32,11 +26,11 @@ QUEUED_BYTES = 256 << 10
 RETAINED_BYTES = 256 << 10
 SESSIONS = 16
 SCALED_DOWN = {
-    "MAGPIE_PARTITIONS": str(PARTITIONS),
-    "MAGPIE_CLUSTER__KEYS_MAX": str(KEYS * PARTITIONS),
-    "MAGPIE_CLUSTER__MESSAGE_HOLD_BYTES": f"{QUEUED_BYTES}B",
-    "MAGPIE_CLUSTER__RETAINED_BYTES_MAX": f"{RETAINED_BYTES * PARTITIONS}B",
-    "MAGPIE_CLUSTER__SESSIONS_MAX": str(SESSIONS * PARTITIONS),
+    "partitions": PARTITIONS,
+    "cluster.keys_max": KEYS * PARTITIONS,
+    "cluster.message_hold_bytes": f"{QUEUED_BYTES}B",
+    "cluster.retained_bytes_max": f"{RETAINED_BYTES * PARTITIONS}B",
+    "cluster.sessions_max": SESSIONS * PARTITIONS,
 }
 PERSISTENT_S = 3600
 
@@ -78,20 +72,16 @@ class Device(AsyncClient):
         return [json.loads(it.payload) for it in self.deliveries if it.topic == f"$chats/{topic}"]
 
 
-class Rig(Service):
+class SmallService(Service):
     def __init__(self, magpie: Path, archive_url: str) -> None:
-        super().__init__(magpie, "", CALM | SCALED_DOWN)
+        super().__init__(magpie, "", CALM, SCALED_DOWN)
         self.disks = None
         self.archive_url = archive_url
         self.nodes = itertools.cycle(self.cluster.nodes)
-        for node in self.cluster.nodes:
-            del node.environment["MAGPIE_CLUSTER__EVENTS"]
 
     def configure(self) -> None:
-        node = self.cluster.nodes[0]
-        output(["./generate-keys"], 30, cwd=self.home)
-        command = [str(self.magpie), "ctl", "--http", f"127.0.0.1:{node.http}", "apply", "cluster.toml"]
-        output(command, 120, cwd=self.home, env={**os.environ, "MAGPIE_API_TOKEN": node.token, "PUSH_SINK_URL": f"http://127.0.0.1:{self.push_port}/"})
+        programs.run(["./generate-keys"], 30, cwd=self.home)
+        self.ctl("apply", "cluster.toml", variables={"PUSH_SINK_URL": f"http://127.0.0.1:{self.push_port}/"})
         self.ctl("history", "set", "chat/+", "--for", "1d", "--bytes", f"{HISTORY_BYTES * PARTITIONS}B", "--yes")
         # The example permits no retained messages, and has no receiver that rejects a user's text.
         self.ctl("acl", "add", "allow", "publish", "status/%u/+")
@@ -101,8 +91,7 @@ class Rig(Service):
     def login(self, user: str, partition: int | None = None) -> Login:
         """A new device, with a token like the service's, on the next node."""
         client = f"{user}-{secrets.token_hex(8)}" if partition is None else name_in(partition, f"{user}-")
-        claims = {"sub": user, "client": client, "aud": "messenger", "exp": int(time.time()) + 3600}
-        return Login(user, client, jwt.encode(claims, (self.home / "token.key").read_text(), "HS256"), next(self.nodes).mqtt)
+        return Login(user, client, self.token(user, client), next(self.nodes).mqtt)
 
     def chat(self, partition: int, users: list[str]) -> str:
         """A group like the service's, which cannot choose the partition."""
@@ -110,16 +99,11 @@ class Rig(Service):
         options = {"filter": topic, "publish": True, "history": "all", "receipts": True}
         body = {"add": [{"user": user, **options} for user in users]}
         # On a busy machine, the answer can be 503, which asks for a retry.
-        wait_until(f"{topic} has its members", PATIENCE_S, lambda: post(next(self.nodes), body, path="/memberships")[0] == 200)
+        wait_until(f"{topic} has its members", PATIENCE_S, lambda: next(self.nodes).api.attempt("POST", "/memberships", body).status == 200)
         return topic
 
     def sink(self, name: str) -> Any:
-        return next(it for it in call(next(self.nodes), "GET", "/sinks")["sinks"] if it["name"] == name)
-
-    def total(self, metric: str) -> float:
-        """The sum over all nodes and labels."""
-        texts = [http(node.http, "/metrics", seconds=PATIENCE_S)[1] for node in self.cluster.nodes]
-        return sum(map(float, re.findall(rf"(?m)^{metric}(?:{{.*}})? (\S+)$", "\n".join(texts))))
+        return next(it for it in next(self.nodes).api.get("/sinks")["sinks"] if it["name"] == name)
 
 
 async def connected(login: Login, expiry_s: int = 0) -> Device:

@@ -1,96 +1,128 @@
-"""One user hurts nobody else: the example messenger with small shared limits, and a member who takes all that she can.
-
-    python tests/outer/fairness --magpie target/release/magpie
-
-A quiet phase precedes each of her acts. The others' PUBACK p99 should at most double, which is
-printed but not checked: it needs a release build and an idle machine.
-"""
-
-import argparse
 import asyncio
 import multiprocessing
-import sys
 import time
-from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parent.parent))
-
-import chatter
-from chatter import Phase
-from greedy import PHASE_S, Greedy
-from others import CHATTING, Archive, Others
-from rig import Rig
+import pytest
 
 from kit import webhook
-from report import Suite, say
+from kit.api import path
+from messaging.fairness import chatter
+from messaging.fairness.greedy import PHASE_S, Greedy
+from messaging.fairness.others import CHATTING, Archive, Others
+from messaging.fairness.service import SmallService, connected, eventually
 
-# Each with its limit in `ctl top`, and the setting whose alarm it raises.
+pytestmark = pytest.mark.release
+
+# Each has its limit in `ctl top`, and the setting whose alarm it raises.
 ACTS = (
-    ("opens sessions", Greedy.sessions, "sessions", None),
-    ("fills history with properties", Greedy.history, "history_bytes", None),
-    ("fills the idempotency keys", Greedy.keys, "keys", "keys_max"),
-    ("fills the retained bytes", Greedy.retained, "retained_bytes", "retained_bytes_max"),
-    ("mutes a long topic", Greedy.mutes, None, None),
-    ("types", Greedy.typing, None, None),
-    ("writes what a sink rejects", Greedy.sink, None, None),
-    ("fills the queues", Greedy.queue, "queued_bytes", "message_hold_bytes"),
+    pytest.param(Greedy.sessions, "sessions", None, id="opens_sessions"),
+    pytest.param(Greedy.history, "history_bytes", None, id="fills_history_with_properties"),
+    pytest.param(Greedy.keys, "keys", "keys_max", id="fills_the_idempotency_keys"),
+    pytest.param(Greedy.retained, "retained_bytes", "retained_bytes_max", id="fills_the_retained_bytes"),
+    pytest.param(Greedy.mutes, None, None, id="mutes_a_long_topic"),
+    pytest.param(Greedy.typing, None, None, id="types"),
+    pytest.param(Greedy.sink, None, None, id="writes_what_a_sink_rejects"),
+    pytest.param(Greedy.queue, "queued_bytes", "message_hold_bytes", id="fills_the_queues"),
 )
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--magpie", type=Path, required=True)
-    parser.add_argument("--seed", type=int)
-    arguments = parser.parse_args()
-    suite = Suite("fairness", arguments.seed)
-    archive = Archive()
-    with (
-        # These fork, so they come before any thread.
-        multiprocessing.Manager() as manager,
-        multiprocessing.Pool(1) as pool,
-        webhook.receiving(archive.take) as url,
-        Rig(arguments.magpie.resolve(), url) as rig,
-        asyncio.Runner() as loop,
-    ):
-        others = Others(rig)
-        if suite.step("the others use every partition", loop.run, others.begin()):
-            is_over = manager.Event()
-            chatting = pool.apply_async(chatter.run, ([rig.login(user) for user in CHATTING], others.groups, is_over))
-            quiet, greedy = alternate(suite, loop, Greedy(rig, others))
+@pytest.fixture(scope="module")
+def loop():
+    with asyncio.Runner() as runner:
+        yield runner
+
+
+@pytest.fixture(scope="module")
+def archive():
+    return Archive()
+
+
+@pytest.fixture(scope="module")
+def service(magpie, archive):
+    with webhook.receiving(archive.take) as url, SmallService(magpie, url).running() as service:
+        yield service
+
+
+@pytest.fixture(scope="module")
+def others(service, loop):
+    others = Others(service)
+    loop.run(others.begin())
+    return others
+
+
+@pytest.fixture(scope="module")
+def stop_chatting(service, others):
+    """Starts the steady messages. The function ends them, and returns them all."""
+    # A fork would copy the locks of this process's threads.
+    context = multiprocessing.get_context("spawn")
+    with context.Manager() as manager, context.Pool(1) as pool:
+        is_over = manager.Event()
+        chatting = pool.apply_async(chatter.run, ([service.login(user) for user in CHATTING], others.groups, is_over))
+
+        def stop():
             is_over.set()
-            suite.step("all steady messages were accepted and delivered", lambda: others.have_chatted(chatting.get()))
-            suite.step("an offline user gets all his queued messages", loop.run, others.have_their_queue())
-            suite.step("the history has all messages of the others", others.have_their_history)
-            suite.step("so has the sink's receiver", loop.run, others.are_archived(archive))
-            if chatting.successful():
-                print_latency(chatting.get(), quiet, greedy)
-    return int(suite.end())
+            return chatting.get()
+
+        yield stop
 
 
-def alternate(suite: Suite, loop: asyncio.Runner, member: Greedy) -> tuple[list[Phase], list[Phase]]:
-    """Returns the quiet and the greedy phases."""
-    quiet: list[Phase] = []
-    greedy: list[Phase] = []
-    suite.step("she cannot take another's client id", loop.run, member.client_id())
-    for name, act, limit, setting in ACTS:
-        start = time.monotonic()
-        loop.run(asyncio.sleep(PHASE_S))
-        quiet.append((start, time.monotonic()))
-        member.phase = (0, 0)
-        suite.step(f"she {name}", loop.run, act(member))
-        greedy.append(member.phase)
-        suite.step("  the others are refused nothing", loop.run, member.others.are_served())
-        if limit:
-            suite.step("  the operator sees her name", member.is_named, limit, setting)
-    return quiet, greedy
+@pytest.fixture(scope="module")
+def member(service, others, stop_chatting):
+    """She begins when the steady messages have begun."""
+    return Greedy(service, others)
 
 
-def print_latency(sent: list[chatter.Sent], quiet: list[Phase], greedy: list[Phase]) -> None:
-    say("       The others' PUBACK p99; the goal is a ratio of at most 2:")
-    for (name, *_), phase in zip(ACTS, greedy, strict=True):
-        say(f"       she {name:30}{chatter.compare(sent, quiet, [phase])}")
-    say(f"       {'all phases':34}{chatter.compare(sent, quiet, greedy)}")
+@pytest.fixture(scope="module")
+def phases():
+    """The quiet and the greedy phase of each act."""
+    return {}
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.fixture(scope="module")
+def accepted(others, stop_chatting):
+    """The topics and texts of all messages that the broker has accepted from the others."""
+    return others.queued | {(it.topic, it.text) for it in stop_chatting() if not it.code}
+
+
+def test_she_cannot_take_the_client_id_of_another_user(member, loop):
+    loop.run(member.client_id())
+
+
+@pytest.mark.parametrize(("act", "limit", "setting"), ACTS)
+def test_the_others_are_refused_nothing_when_she(member, others, loop, phases, act, limit, setting):
+    start = time.monotonic()
+    loop.run(asyncio.sleep(PHASE_S))
+    quiet = (start, time.monotonic())
+    print(loop.run(act(member)))
+    phases[act.__name__] = (quiet, member.phase)
+    loop.run(others.are_served())
+    if limit:
+        member.is_named(limit, setting)
+
+
+def test_all_steady_messages_are_accepted_and_delivered(stop_chatting, phases):
+    sent = stop_chatting()
+    quiet = [phase for phase, _ in phases.values()]
+    print(f"The PUBACK p99 of {len(sent)} messages; the goal is a ratio of at most 2:")
+    for name, (_, greedy) in phases.items():
+        print(f"{name:12}{chatter.compare(sent, quiet, [greedy])}")
+    print(f"{'all phases':12}{chatter.compare(sent, quiet, [phase for _, phase in phases.values()])}")
+    failed = [it for it in sent if it.code or not it.is_delivered]
+    assert sent and not failed, f"{len(failed)} of {len(sent)} messages were refused or not delivered: {failed[:3]}"
+
+
+def test_an_offline_user_gets_all_his_queued_messages(others, loop):
+    ben = loop.run(connected(others.ben))
+    assert loop.run(eventually(lambda: others.queued <= ben.messages())), f"Ben lacks {len(others.queued - ben.messages())} of {len(others.queued)} messages"
+
+
+def test_the_history_has_all_messages_of_the_others(service, others, accepted):
+    missing = set(accepted)
+    for topic in others.groups + others.with_ben:
+        for page in next(service.nodes).api.pages(path("messages", topic), **{"limit": 1000, "from": 0}):
+            missing -= {(topic, it["payload"]) for it in page["messages"]}
+    assert not missing, f"the history lacks {len(missing)} messages"
+
+
+def test_the_receiver_of_the_sink_has_all_messages_of_the_others(archive, accepted, loop):
+    assert loop.run(eventually(lambda: accepted <= archive.messages)), f"the receiver lacks {len(accepted - archive.messages)} messages"

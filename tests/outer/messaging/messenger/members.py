@@ -8,7 +8,7 @@ import time
 from collections import Counter, defaultdict
 from dataclasses import dataclass
 
-from messenger_service import SETTINGS
+from messaging.messenger.service import SETTINGS
 from report import Failure, check, wait_until
 
 NEVER = float("inf")

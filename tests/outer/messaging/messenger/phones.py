@@ -6,7 +6,6 @@ import json
 import random
 import threading
 import time
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import packets
 from kit.mqtt import asynchronous, decoding
@@ -28,29 +27,12 @@ class PushService:
     def __init__(self):
         self.shown = []
         self.wake = lambda address: None
-        outer = self
 
-        class Handler(BaseHTTPRequestHandler):
-            def do_POST(self):
-                pushed = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-                outer.shown.append(pushed)
-                outer.wake(pushed["to"])
-                self.send_response(204)
-                self.end_headers()
-
-            def log_message(self, *_):
-                pass
-
-        class Server(ThreadingHTTPServer):
-            request_queue_size = 256
-
-        self.server = Server(("127.0.0.1", 0), Handler)
-        self.url = f"http://127.0.0.1:{self.server.server_port}/"
-        threading.Thread(target=self.server.serve_forever, daemon=True).start()
-
-    def close(self):
-        self.server.shutdown()
-        self.server.server_close()
+    def take(self, body):
+        pushed = json.loads(body)
+        self.shown.append(pushed)
+        self.wake(pushed["to"])
+        return 204
 
 
 class Connection:

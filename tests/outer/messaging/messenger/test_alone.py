@@ -4,8 +4,6 @@ import base64
 import contextlib
 import json
 import os
-import sys
-import tempfile
 import threading
 from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -15,9 +13,11 @@ from typing import Any
 from unittest.mock import patch
 
 import jwt
+import pytest
 
-from messenger_service import EXAMPLE, PASSWORD
-from report import check
+from messaging.messenger.service import EXAMPLE, PASSWORD
+
+pytestmark = [pytest.mark.default, pytest.mark.story]
 
 Ask = Callable[..., Any]
 
@@ -63,37 +63,46 @@ class Broker:
         self.server.server_close()
 
 
-def load(home, broker):
-    """The example's modules, as a program of its own would have them."""
-    for key in ("token", "session", "api"):
-        (home / f"{key}.key").write_bytes(base64.b64encode(os.urandom(32)))
-    environment = {
-        "DATABASE": str(home / "alone.db"),
-        "TOKEN_KEY": str(home / "token.key"),
-        "SESSION_KEY": str(home / "session.key"),
-        "API_KEY": str(home / "api.key"),
-        "BROKER_API": f"http://127.0.0.1:{broker.server.server_port}",
-    }
-    with patch.dict(os.environ, environment), patch.object(sys, "path", [str(EXAMPLE), *sys.path]):
+@pytest.fixture(scope="module")
+def broker():
+    with contextlib.closing(Broker()) as broker:
+        yield broker
+
+
+@pytest.fixture(scope="module")
+def home(tmp_path_factory):
+    return tmp_path_factory.mktemp("alone")
+
+
+@pytest.fixture(scope="module")
+def service(home, broker):
+    """The example's module, which reads its environment when it is imported."""
+    with pytest.MonkeyPatch.context() as during_import:
+        for key in ("token", "session", "api"):
+            (home / f"{key}.key").write_bytes(base64.b64encode(os.urandom(32)))
+            during_import.setenv(f"{key.upper()}_KEY", str(home / f"{key}.key"))
+        during_import.setenv("DATABASE", str(home / "alone.db"))
+        during_import.setenv("BROKER_API", f"http://127.0.0.1:{broker.server.server_port}")
+        during_import.syspath_prepend(EXAMPLE)
         import service
 
-        return service
+    service.app.logger.disabled = True
+    return service
 
 
-def try_all():
-    with tempfile.TemporaryDirectory() as home, contextlib.closing(Broker()) as broker:
-        service = load(Path(home), broker)
-        service.app.logger.disabled = True
-        anna, ben = (sign_up(service, name) for name in ("anna", "ben"))
-        chat = anna("POST", "/api/chats", 200, name="chat")["id"]
-        members(broker, anna, ben, chat)
-        token = jwt.decode(anna("POST", "/api/token", 200, client=None)["token"], options={"verify_signature": False})
-        check(token.keys() == {"sub", "client", "aud", "exp"}, f"a token carries more than the identity: {token}")
-        one_to_one(broker, anna, ben)
-        devices(service, anna, ben)
-        limits_of_users(service, broker)
-        limits_of_addresses(service)
-        lose_the_database(Path(home), broker, service, chat)
+@pytest.fixture(scope="module")
+def anna(service):
+    return sign_up(service, "anna")
+
+
+@pytest.fixture(scope="module")
+def ben(service):
+    return sign_up(service, "ben")
+
+
+@pytest.fixture(scope="module")
+def chat(anna):
+    return anna("POST", "/api/chats", 200, name="chat")["id"]
 
 
 def sign_up(service, name):
@@ -101,14 +110,14 @@ def sign_up(service, name):
 
     def ask(method, path, status, **body):
         answer = client.open(path, method=method, data=json.dumps(body), content_type="application/json")
-        check(answer.status_code == status, f"{name}: {method} {path}: {answer.status_code} {answer.text}, and not {status}")
+        assert answer.status_code == status, f"{name}: {method} {path}: {answer.status_code} {answer.text}, and not {status}"
         return answer.json
 
     ask("POST", "/api/users", 200, name=name, password=PASSWORD)
     return ask
 
 
-def members(broker, anna, ben, chat):
+def test_a_change_of_members_that_fails_at_the_broker_can_be_repeated(broker, anna, ben, chat):
     path = f"/api/chats/{chat}"
     for method, part in (("DELETE", "messages/1"), ("POST", "members")):
         ben(method, f"{path}/{part}", 404, names=["ben"])
@@ -124,7 +133,7 @@ def members(broker, anna, ben, chat):
         anna("POST", f"{path}/members", status, names=["ben"])
 
     add(200, ("POST", "/memberships", 503, {"error": "not confirmed"}))
-    check(broker.times("POST", "/memberships") == 2, "an unconfirmed change is not repeated")
+    assert broker.times("POST", "/memberships") == 2, "an unconfirmed change is not repeated"
     add(409, ("POST", "/memberships", 200, {"refused": [{"user": "ben", "error": "too many memberships"}], "warning": None}))
     add(503, ("POST", "/memberships", 401, {"error": "unknown key"}))
     broker.failures = [("POST", "/memberships", 401, {"error": "unknown key"})]
@@ -132,39 +141,42 @@ def members(broker, anna, ben, chat):
     ben("DELETE", f"{path}/members/me", 200)
 
 
-def one_to_one(broker: Broker, anna: Ask, ben: Ask) -> None:
+def test_a_token_carries_only_the_identity(anna: Ask) -> None:
+    token = jwt.decode(anna("POST", "/api/token", 200, client=None)["token"], options={"verify_signature": False})
+    assert token.keys() == {"sub", "client", "aud", "exp"}
+
+
+def test_two_users_have_one_direct_chat(broker: Broker, anna: Ask, ben: Ask) -> None:
     broker.asked.clear()
     anna("POST", "/api/chats", 404, name="@nobody")
-    check(not broker.asked, f"a chat with an unknown user causes {broker.asked}")
+    assert not broker.asked, f"a chat with an unknown user causes {broker.asked}"
     ids = {anna("POST", "/api/chats", 200, name="@ben")["id"], ben("POST", "/api/chats", 200, name="@anna")["id"]}
     added = {(one["user"], one["filter"]) for *_, body in broker.asked for one in body["add"]}
-    check(ids == {"anna:ben"} and added == {("anna", "chat/anna:ben"), ("ben", "chat/anna:ben")}, f"the chats are {ids}, with {added}")
+    assert ids == {"anna:ben"} and added == {("anna", "chat/anna:ben"), ("ben", "chat/anna:ben")}, f"the chats are {ids}, with {added}"
     broker.failures = [("GET", "/users/anna/memberships", 200, {"memberships": [{"filter": "chat/anna:ben"}], "next": None})]
     broker.asked.clear()
     anna("POST", "/api/chats/anna:ben/members", 404, names=["anna"])
-    check(not broker.asked, f"adding to a one-to-one chat causes {broker.asked}")
+    assert not broker.asked, f"adding to a one-to-one chat causes {broker.asked}"
     broker.failures = []
 
 
-def devices(service: ModuleType, anna: Ask, ben: Ask) -> None:
-    """A client id and a push address belong to one user."""
-
+def test_a_client_id_and_a_push_address_belong_to_one_user(service: ModuleType, anna: Ask, ben: Ask) -> None:
     def phones() -> list[tuple[str, str]]:
         with contextlib.closing(service.database.connect()) as database:
             return [tuple(row) for row in database.execute("SELECT address, user FROM phones")]
 
     client = ben("POST", "/api/token", 200, client=None)["client"]
-    check(ben("POST", "/api/token", 200, client=client)["client"] == client, "a device does not keep its client id")
-    check(anna("POST", "/api/token", 200, client=client)["client"] != client, "a user gets a token for another's client id")
+    assert ben("POST", "/api/token", 200, client=client)["client"] == client, "a device does not keep its client id"
+    assert anna("POST", "/api/token", 200, client=client)["client"] != client, "a user gets a token for another's client id"
     for user in (anna, ben):
         user("PUT", "/api/push", 200, address="phone")
     anna("POST", "/api/logout", 200, address="phone")
-    check(phones() == [("phone", "ben")], f"the phones are {phones()}")
+    assert phones() == [("phone", "ben")], f"the phones are {phones()}"
     ben("POST", "/api/logout", 200, address="phone")
-    check(not phones(), "a phone is notified after its logout")
+    assert not phones(), "a phone is notified after its logout"
 
 
-def limits_of_users(service: ModuleType, broker: Broker) -> None:
+def test_the_limits_apply_to_each_user(service: ModuleType, broker: Broker) -> None:
     limits = service.limits
     eve, cem = (sign_up(service, name) for name in ("eve", "cem"))
     cem("PUT", "/api/push", 200, address="cem")
@@ -172,13 +184,13 @@ def limits_of_users(service: ModuleType, broker: Broker) -> None:
         eve("PUT", "/api/push", 200, address=str(number))
     with contextlib.closing(service.database.connect()) as database:
         phones = {row["address"] for row in database.execute("SELECT address FROM phones")}
-    check(phones == {"cem", *map(str, range(1, limits.PHONES_MAX + 1))}, f"the phones are {phones}")
+    assert phones == {"cem", *map(str, range(1, limits.PHONES_MAX + 1))}, f"the phones are {phones}"
 
     def add(inviter: Ask, chat: int, name: str, status: int) -> None:
         broker.asked.clear()
         broker.failures = [("GET", "/memberships", 200, {"memberships": [{"filter": f"chat/{chat}"}], "next": None})]
         inviter("POST", f"/api/chats/{chat}/members", status, names=[name])
-        check(broker.times("POST", "/memberships") == (status == 200), f"{status} comes with {broker.asked}")
+        assert broker.times("POST", "/memberships") == (status == 200), f"{status} comes with {broker.asked}"
 
     with patch.multiple(limits, INVITATIONS_MAX=2, INVITATIONS_OF_ONE_USER_MAX=1):
         add(eve, 1, "cem", 200)
@@ -196,24 +208,20 @@ def limits_of_users(service: ModuleType, broker: Broker) -> None:
             eve("POST", "/api/chats", 200, name="group")
 
 
-def limits_of_addresses(service: ModuleType) -> None:
+def test_sign_ups_and_logins_are_limited_by_network(service: ModuleType) -> None:
     """The first two addresses are in one network. The third gets the name that the second was refused."""
     for rate, path in (("SIGN_UPS", "/api/users"), ("PASSWORDS", "/api/login")):
         with patch.object(service.limits, rate, service.limits.Rate("", 1, 3600)):
             for name, address, status in (("dan", "2001:db8::1", 200), ("fay", "2001:db8::2", 429), ("fay", "192.0.2.1", 200)):
                 answer = service.app.test_client().post(path, json={"name": name, "password": PASSWORD}, environ_base={"REMOTE_ADDR": address})
-                check(answer.status_code == status, f"{path} from {address} gets {answer.status_code}, and not {status}")
+                assert answer.status_code == status, f"{path} from {address} gets {answer.status_code}, and not {status}"
 
 
-def lose_the_database(home: Path, broker: Broker, service: ModuleType, chat: str) -> None:
+def test_a_lost_database_gives_no_old_chat_or_name_to_a_stranger(home: Path, broker: Broker, service: ModuleType, chat: str) -> None:
     """The broker still has the users' chats."""
     for file in home.glob("alone.db*"):
         file.unlink()
     stranger = sign_up(service, "stranger")
-    check(stranger("POST", "/api/chats", 200, name="chat")["id"] != chat, "a new group has the topic of an old one")
+    assert stranger("POST", "/api/chats", 200, name="chat")["id"] != chat, "a new group has the topic of an old one"
     broker.failures = [("GET", "/users/anna/memberships", 200, {"memberships": [{"filter": f"chat/{chat}"}], "next": None})]
     stranger("POST", "/api/users", 409, name="anna", password=PASSWORD)
-
-
-if __name__ == "__main__":
-    try_all()

@@ -1,7 +1,7 @@
 """A browser with the messenger, in the terms of its user."""
 
 from kit.browser import Page
-from messenger_service import PASSWORD
+from messaging.messenger.service import PASSWORD
 from report import Failure, wait_until
 
 ROWS = "[...document.querySelectorAll('#chats a')].map((row) => ['b', 'small', '.unread'].map((part) => row.querySelector(part)?.textContent ?? null))"

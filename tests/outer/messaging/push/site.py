@@ -1,39 +1,31 @@
 """A cluster with users, and a backend that reads all events. The backend uses the first node."""
 
+import dataclasses
 import json
 import time
-import urllib.request
 
-from backend import post, prepare
+import packets
 from kit.mqtt.background import Recorder
+from kit.mqtt.blocking import Client
+from messaging.users import BACKEND, PEOPLE, add_backend_and_people
 from report import check, wait_until
-from wire_client import SUBACK, Lost, Wire
 
 # Covers a dead node's detection on a busy machine.
 WITHIN_S = 60
-PEOPLE = ("people", "people-secret")
 
 
 class Site:
-    def __init__(self, cluster, random):
-        self.random = random
-        self.cluster, self.nodes, self.node = cluster, cluster.nodes, cluster.nodes[0]
-
-    def __enter__(self):
-        prepare(self.node)
-        self.watcher = Recorder("watcher", self.node, is_persistent=True, user=("backend", "backend-secret"))
+    def __init__(self, cluster):
+        self.cluster = cluster
+        self.nodes = cluster.nodes
+        self.node = cluster.nodes[0]
+        self.api = self.node.api
+        add_backend_and_people(self.node)
+        self.watcher = Recorder("watcher", self.node, is_persistent=True, user=BACKEND)
         self.watcher.subscribe(["$events/#"])
-        return self
 
-    def __exit__(self, *_):
+    def close(self):
         self.watcher.close()
-
-    def call(self, method, path, body=None):
-        headers = {"Content-Type": "application/json", "Authorization": f"Bearer {self.node.token}"}
-        data = None if body is None else json.dumps(body).encode()
-        request = urllib.request.Request(f"http://{self.node.host}:{self.node.http}/api/v1/{path}", data, headers, method=method)
-        with urllib.request.urlopen(request, timeout=30) as response:
-            return json.loads(response.read() or "null")
 
     def publish(self, topic, payload, **fields):
         return self.publish_to_all([topic], payload, **fields)[0]
@@ -43,9 +35,10 @@ class Site:
         messages, ids = [{"topic": topic, "payload": payload, "key": payload, **fields} for topic in topics], []
 
         def are_accepted():
-            status, response = post(self.node, {"messages": messages})
-            check(status not in (400, 409), f"{status} {response}")
-            ids[:] = [result.get("id") for result in response.get("results", [{}])]
+            response = dataclasses.replace(self.api, seconds=20).attempt("POST", "/publish", {"messages": messages})
+            check(response.status not in (400, 409), f"{response.status} {response.text}")
+            answer = response.json if response.status else {}
+            ids[:] = [result.get("id") for result in answer.get("results", [{}])]
             return all(ids)
 
         wait_until(f"a publish to {topics}", WITHIN_S, are_accepted)
@@ -59,11 +52,10 @@ class Site:
         deadline = time.monotonic() + WITHIN_S
         while True:
             try:
-                wire = Wire(node or self.node, client)
-                wire.subscribe(topic_filter, 1)
-                check(wire.expect(SUBACK).code == 1, f"{client} may not subscribe")
-                return wire
-            except Lost as error:
+                subscriber = Client((node or self.node).mqtt, client, version=4, clean=False)
+                subscriber.subscribe(topic_filter, qos=1)
+                return subscriber
+            except (packets.Closed, TimeoutError) as error:
                 # Leaders may still be moving after a restart.
                 check(time.monotonic() < deadline, f"{client} cannot subscribe: {error}")
                 time.sleep(0.2)

@@ -1,13 +1,14 @@
-"""Cases for `$events/waiting/N`, `$events/presence/N` and last seen."""
+"""`$events/waiting/N`, `$events/presence/N` and last seen."""
 
-import subprocess
 import time
 
-from site_under_test import WITHIN_S
+import pytest
 
-from report import check, wait_until
+from messaging.push.site import WITHIN_S
+from messaging.users import add_user
+from report import wait_until
 
-SETTINGS = {"events": "true"}
+SETTINGS = {"cluster.events": True}
 
 
 def times_named(site, client):
@@ -22,7 +23,8 @@ def wait_for_presence(site, client, event):
     wait_until(f"{client} is {event}", WITHIN_S, lambda: presence(site, client)[-1:] == [event])
 
 
-def failed_wake_up(site):
+@pytest.mark.long
+def test_a_client_is_named_again_after_a_failed_wake_up(site):
     """The cluster sees no difference between a lost notification, a refused login and a node that died before the attach."""
     site.device("asleep", "inbox/1").close()
     site.publish("inbox/1", "first")
@@ -31,20 +33,21 @@ def failed_wake_up(site):
     wait_until("the second wake-up", 2 * WITHIN_S, lambda: times_named(site, "asleep") == 2)
 
 
-def deleted_sessions(site):
-    site.call("POST", "users/leaver", {"password": "leaver-secret"})
+def test_deleted_sessions_have_ended(site):
+    leaver = add_user(site.node, "leaver")
     site.device("forgotten", "inbox/2").close()
-    site.device("erased", "inbox/2", user=("leaver", "leaver-secret")).close()
+    site.device("erased", "inbox/2", user=leaver).close()
     connected = site.subscribed("evicted", "inbox/2", site.nodes[1])
     for client in ("forgotten", "erased"):
         wait_for_presence(site, client, "disconnected")
     wait_for_presence(site, "evicted", "connected")
     before = {client: len(presence(site, client)) for client in ("forgotten", "erased", "evicted")}
-    for path in ("sessions/forgotten", "users/leaver/data", "sessions/evicted"):
-        site.call("DELETE", path)
+    site.api.call("DELETE", "/sessions/forgotten", status=204)
+    site.api.call("DELETE", "/users/leaver/data")
+    site.api.call("DELETE", "/sessions/evicted", status=204)
     for client, count in before.items():
         wait_for_presence(site, client, "ended")
-        check(set(presence(site, client)[count:]) == {"ended"}, f"{client}: {presence(site, client)}")
+        assert set(presence(site, client)[count:]) == {"ended"}, f"{client}: {presence(site, client)}"
     connected.close()
 
 
@@ -56,12 +59,13 @@ def stranded(site, client, topic, node):
     """A device that has caught up on `node`, and does not reconnect."""
     device = site.device(client, topic, node)
     site.publish(topic, "before")
-    wait_until("the node reports its progress", WITHIN_S, lambda: device.got and site.call("GET", f"sessions/{client}")["waiting_messages"] == 0)
+    wait_until("the node reports its progress", WITHIN_S, lambda: device.got and site.api.get(f"/sessions/{client}")["waiting_messages"] == 0)
     device.client.loop_stop()
     return device
 
 
-def message_after_a_crash(site):
+@pytest.mark.long
+def test_a_message_for_a_client_of_a_dead_node_names_it(site):
     """The message arrives while the dead node still counts as up."""
     victim = site.nodes[2]
     device = stranded(site, "stranded", "inbox/3", victim)
@@ -74,7 +78,7 @@ def message_after_a_crash(site):
         device.close()
 
 
-def last_seen(site):
+def test_last_seen_survives_killed_nodes(site):
     victim = site.nodes[1]
     site.device("visitor", "inbox/4").close()
     wait_for_presence(site, "visitor", "disconnected")
@@ -89,36 +93,25 @@ def last_seen(site):
     connected = now_ms()
 
     def seen():
-        return {it["client"]: it["last_seen_ms"] for it in site.call("GET", "users/people/devices")["devices"]}
+        return {it["client"]: it["last_seen_ms"] for it in site.api.get("/users/people/devices")["devices"]}
 
-    wait_until("a later report", WITHIN_S, lambda: site.call("GET", "sessions/crashed").get("last_seen_ms", connected) >= connected)
+    wait_until("a later report", WITHIN_S, lambda: site.api.get("/sessions/crashed").get("last_seen_ms", connected) >= connected)
     victim.kill()
     killed = now_ms()
     site.restart(victim)
     wait_for_presence(site, "crashed", "disconnected")
     device.close()
     before = seen()
-    check(second_visit <= before["visitor"] <= left, f"{before} is not the second visit, {second_visit} to {left}")
-    check(connected <= before["crashed"] <= killed, f"{before} is not between {connected} and {killed}")
+    assert second_visit <= before["visitor"] <= left, f"{before} is not the second visit, {second_visit} to {left}"
+    assert connected <= before["crashed"] <= killed, f"{before} is not between {connected} and {killed}"
     for node in site.nodes:
         node.kill()
     for node in site.nodes:
         node.start()
     site.cluster.wait_ready()
-    check(seen() == before, f"{seen()} after a restart of all nodes")
-    listed = {it["client"]: it["last_seen_ms"] for it in site.call("GET", "sessions")["sessions"]}
-    check(before.items() <= listed.items(), listed)
-    ctl = [site.node.arguments[0], "ctl", "--http", f"127.0.0.1:{site.node.http}", "--token-file", site.cluster.home / "token"]
+    assert seen() == before, f"{seen()} after a restart of all nodes"
+    listed = {it["client"]: it["last_seen_ms"] for it in site.api.get("/sessions")["sessions"]}
+    assert before.items() <= listed.items(), listed
     timestamp = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(before["visitor"] // 1000))
     for command in (["sessions", "list"], ["sessions", "show", "visitor"], ["user", "devices", "people"]):
-        output = subprocess.run([*ctl, *command], capture_output=True, text=True, timeout=30, check=False)
-        check(timestamp in output.stdout, f"{command}: {output.stdout}{output.stderr}")
-
-
-CASES = {
-    "a client is named again after a failed wake-up": failed_wake_up,
-    "deleted sessions have ended": deleted_sessions,
-    "a message for a client of a dead node names it": message_after_a_crash,
-    "last seen survives killed nodes": last_seen,
-}
-SHORT = (deleted_sessions, last_seen)
+        assert timestamp in site.node.ctl(*command).stdout, command
