@@ -18,50 +18,7 @@ export function indexedDbStore(name = 'magpiemq-chat'): Store {
     );
   }
   const { clear: announceClear, onClear } = memoryStore();
-  let opened: Promise<IDBDatabase> | undefined;
-  let clears = 0;
-
-  async function open(): Promise<IDBDatabase> {
-    const request = indexedDB.open(name, 1);
-    request.onupgradeneeded = () => request.result.createObjectStore(RECORDS);
-    const database = await resultOf(request);
-    // The deletion in `clear` waits until every tab has handled this.
-    database.onversionchange = () => {
-      clears++;
-      announceClear();
-      opened = undefined;
-      database.close();
-    };
-    return database;
-  }
-
-  /** Returns what `work` returns, after the commit. */
-  async function transact<T>(
-    mode: IDBTransactionMode,
-    work: (records: IDBObjectStore) => T,
-    isRetry = false,
-  ): Promise<T> {
-    opened ??= open();
-    const used = opened;
-    const clearsBefore = clears;
-    try {
-      const database = await used;
-      const transaction = database.transaction(RECORDS, mode, { durability: 'strict' });
-      const result = work(transaction.objectStore(RECORDS));
-      return await new Promise((resolve, reject) => {
-        transaction.oncomplete = () => resolve(result);
-        transaction.onabort = () => reject(transaction.error);
-      });
-    } catch (error) {
-      if (isRetry || clears !== clearsBefore) throw error;
-      // Browsers close the database when the user clears the site's data, and some also close it
-      // while a page is in the background.
-      if (opened === used) opened = undefined;
-      used.then((database) => database.close()).catch(() => undefined);
-      return transact(mode, work, true);
-    }
-  }
-
+  const transact = transactionsOf(name, announceClear);
   return {
     async load(prefix) {
       const range = IDBKeyRange.bound(prefix, `${prefix}\uffff`);
@@ -92,6 +49,57 @@ export function indexedDbStore(name = 'magpiemq-chat'): Store {
     },
     onClear,
   };
+}
+
+/**
+ * Returns a function that runs a transaction, and resolves with its result after the commit. That
+ * function opens the database when needed. `onDelete` is called before any tab deletes it.
+ */
+function transactionsOf(name: string, onDelete: () => void) {
+  let opened: Promise<IDBDatabase> | undefined;
+  let clears = 0;
+
+  async function open(): Promise<IDBDatabase> {
+    const request = indexedDB.open(name, 1);
+    request.onupgradeneeded = () => request.result.createObjectStore(RECORDS);
+    const database = await resultOf(request);
+    // The deletion in `clear` waits until every tab has handled this.
+    database.onversionchange = () => {
+      clears++;
+      onDelete();
+      opened = undefined;
+      database.close();
+    };
+    return database;
+  }
+
+  async function transact<T>(
+    mode: IDBTransactionMode,
+    work: (records: IDBObjectStore) => T,
+    isRetry = false,
+  ): Promise<T> {
+    opened ??= open();
+    const used = opened;
+    const clearsBefore = clears;
+    try {
+      const database = await used;
+      const transaction = database.transaction(RECORDS, mode, { durability: 'strict' });
+      const result = work(transaction.objectStore(RECORDS));
+      return await new Promise((resolve, reject) => {
+        transaction.oncomplete = () => resolve(result);
+        transaction.onabort = () => reject(transaction.error);
+      });
+    } catch (error) {
+      if (isRetry || clears !== clearsBefore) throw error;
+      // Browsers close the database when the user clears the site's data, and some also close it
+      // while a page is in the background.
+      if (opened === used) opened = undefined;
+      used.then((database) => database.close()).catch(() => undefined);
+      return transact(mode, work, true);
+    }
+  }
+
+  return transact;
 }
 
 function resultOf<T>(request: IDBRequest<T>): Promise<T> {
