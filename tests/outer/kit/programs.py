@@ -64,7 +64,8 @@ class Program:
 def running(command: Iterable[object], log: Path, **options: Any) -> Iterator[Program]:
     """Runs a program in the background, with its output in the file `log`, and kills it at the end of the block."""
     words = [str(word) for word in command]
-    with log.open("w") as file, subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=file, stderr=file, **options) as process:
+    options.setdefault("stdin", subprocess.DEVNULL)
+    with log.open("w") as file, subprocess.Popen(words, stdout=file, stderr=file, **options) as process:
         try:
             yield Program(process, log)
         finally:

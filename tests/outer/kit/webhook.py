@@ -1,6 +1,7 @@
 """A minimal HTTP receiver for a sink."""
 
 import contextlib
+import ssl
 import threading
 from collections.abc import Callable, Iterator
 from email.message import Message
@@ -13,7 +14,7 @@ def receiving(take: Callable[[bytes], int]) -> contextlib.AbstractContextManager
 
 
 @contextlib.contextmanager
-def receiving_with_headers(take: Callable[[Message, bytes], int]) -> Iterator[str]:
+def receiving_with_headers(take: Callable[[Message, bytes], int], tls: ssl.SSLContext | None = None) -> Iterator[str]:
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
 
@@ -36,8 +37,10 @@ def receiving_with_headers(take: Callable[[Message, bytes], int]) -> Iterator[st
         request_queue_size = 64
 
     with Server(("127.0.0.1", 0), Handler) as server:
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
-            yield f"http://127.0.0.1:{server.server_port}/"
+            yield f"{'https' if tls else 'http'}://127.0.0.1:{server.server_port}/"
         finally:
             server.shutdown()
