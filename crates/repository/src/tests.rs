@@ -1,4 +1,4 @@
-//! Backups in a directory. `tests/outer/backups` has S3 and the `age` tool.
+//! Backups in a directory. The outer suite `backups` has S3 and the `age` tool.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod lineage;
