@@ -120,23 +120,23 @@ pub(super) mod tests {
     /// Checks that the alarm equals the one that a node of release 0.6.0 sends with the same text.
     pub(in crate::alarms) fn assert_recognized(alarm: &Alarm) {
         let sent = json!({ "severity": alarm.severity, "node": alarm.node, "text": alarm.text });
-        assert_eq!(serde_json::from_value::<Alarm>(sent).unwrap(), *alarm);
+        assert_eq!(receive(sent), *alarm);
     }
 
-    fn pass_on(sent: Value) -> Value {
-        json!(serde_json::from_value::<Alarm>(sent).unwrap())
+    fn receive(sent: Value) -> Alarm {
+        serde_json::from_value(sent).expect("a valid alarm")
     }
 
     #[test]
     fn every_text_of_release_0_6_0_has_its_kind() {
         let mut seen = Vec::new();
         for line in include_str!("0.6.0.txt").lines() {
-            let (name, text) = line.split_once(' ').unwrap();
+            let (name, text) = line.split_once(' ').expect("a kind and a text");
             let (kind, subject) = name.split_once('=').unzip();
-            let alarm = pass_on(json!({ "severity": "warning", "node": null, "text": text }));
-            assert_eq!(alarm["kind"], kind.unwrap_or(name), "{text}");
-            assert_eq!(alarm["subject"].as_str(), subject, "{text}");
-            seen.push(recognize(text).0);
+            let alarm = receive(json!({ "severity": "warning", "node": null, "text": text }));
+            assert_eq!(json!(alarm.kind), kind.unwrap_or(name), "{text}");
+            assert_eq!(alarm.subject.as_deref(), subject, "{text}");
+            seen.push(alarm.kind);
         }
         for (kind, _) in PATTERNS {
             assert!(seen.contains(kind), "0.6.0.txt has no text of {kind:?}");
@@ -145,24 +145,25 @@ pub(super) mod tests {
 
     #[test]
     fn a_kind_that_is_sent_is_passed_on_whatever_the_text() {
-        for kind in ["disk_full", "of_a_later_release"] {
+        let newer = Kind::Newer("of_a_later_release".into());
+        for (name, kind) in [("disk_full", Kind::DiskFull), ("of_a_later_release", newer)] {
             let sent = json!({
                 "severity": "warning",
                 "node": "node1",
                 "text": "is down: start it again",
-                "kind": kind,
+                "kind": name,
                 "subject": "node2",
             });
-            assert_eq!(pass_on(sent.clone()), sent);
+            let alarm = receive(sent.clone());
+            assert_eq!(alarm.kind, kind);
+            assert_eq!(json!(alarm), sent);
         }
-        let known = serde_json::from_value::<Kind>(json!("disk_full"));
-        assert_eq!(known.unwrap(), Kind::DiskFull);
     }
 
     #[test]
     fn a_text_that_is_not_recognized_is_kept() {
-        let alarm = pass_on(json!({ "severity": "warning", "node": null, "text": "is odd" }));
-        assert_eq!(alarm["kind"], "unknown");
-        assert_eq!(alarm["text"], "is odd");
+        let alarm = receive(json!({ "severity": "warning", "node": null, "text": "is odd" }));
+        assert_eq!(alarm.kind, Kind::Unknown);
+        assert_eq!(alarm.text, "is odd");
     }
 }
