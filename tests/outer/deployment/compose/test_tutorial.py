@@ -12,9 +12,9 @@ from clients import Paho
 from deployment.compose.project import IMAGE, NODES, TIMING, Compose, refused
 from kit import ROOT
 from kit.api import Api, Http
+from kit.messenger_page import Device, becomes
 from kit.programs import output
 from kit.runner.isolation import INTERFACES
-from messaging.page.device import Device, becomes
 from report import wait_until
 
 pytestmark = [pytest.mark.default, pytest.mark.docker, pytest.mark.interfaces, pytest.mark.story, pytest.mark.timeout(1700)]

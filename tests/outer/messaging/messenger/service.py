@@ -18,12 +18,12 @@ from balancer import balancer
 from kit import ROOT, programs
 from kit.api import Http, Response
 from kit.cluster import Cluster, free_ports
+from kit.messenger_page import PASSWORD
 from report import check, wait_until
 
 EXAMPLE = ROOT / "docs/examples/messenger"
 SETTINGS = tomllib.loads((EXAMPLE / "magpie.toml").read_text())
 NETWORKS = itertools.count()
-PASSWORD = "correct horse"
 
 
 class Service:

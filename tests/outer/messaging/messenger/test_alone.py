@@ -15,7 +15,8 @@ from unittest.mock import patch
 import jwt
 import pytest
 
-from messaging.messenger.service import EXAMPLE, PASSWORD
+from kit.messenger_page import PASSWORD
+from messaging.messenger.service import EXAMPLE
 
 pytestmark = [pytest.mark.default, pytest.mark.story]
 

@@ -6,8 +6,8 @@ import time
 import pytest
 
 from kit.chats import marker_path
+from kit.messenger_page import Device, becomes
 from messaging.messenger.service import Person
-from messaging.page.device import Device, becomes
 from report import wait_until
 
 pytestmark = [pytest.mark.default, pytest.mark.browser, pytest.mark.story]

@@ -1,9 +1,9 @@
-"""A browser with the messenger, in the terms of its user."""
+"""A browser with the page of the example messenger, in the terms of its user."""
 
 from kit.browser import Page
-from messaging.messenger.service import PASSWORD
 from report import Failure, wait_until
 
+PASSWORD = "correct horse"
 ROWS = "[...document.querySelectorAll('#chats a')].map((row) => ['b', 'small', '.unread'].map((part) => row.querySelector(part)?.textContent ?? null))"
 ON_SCREEN = """[...document.querySelectorAll('#new, li[data-id] .text')].filter((text) => {
   const [line, log] = [text.closest('li'), text.closest('#log')].map((element) => element.getBoundingClientRect());
