@@ -8,6 +8,7 @@ use std::{fs, thread};
 
 use anyhow::Context as _;
 use rustix::process::{Resource, Rlimit, setrlimit};
+use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 use crate::plan::Plan;
@@ -27,6 +28,7 @@ pub(crate) struct Outcome {
     pub(crate) violations: Vec<Violation>,
     pub(crate) digest: u64,
     pub(crate) simulated: Duration,
+    pub(crate) cpu: Duration,
     pub(crate) counts: BTreeMap<String, u64>,
     pub(crate) story: String,
 }
@@ -119,6 +121,7 @@ fn finish(violations: Vec<Violation>) -> ! {
         violations,
         digest: story::digest(),
         simulated: os::now(),
+        cpu: Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default(),
         counts: story::counts(),
         story: story::text(),
     };

@@ -112,8 +112,12 @@ pub(crate) fn main() -> anyhow::Result<ExitCode> {
         pin_to_core(core);
         while let Some(test) = { || lock(&tests).next() }() {
             let name = full_name(&test.name());
-            if let Err(error) = run_test(&args, &test, &totals) {
-                println!("test {name} ... FAILED\n  {error:#}");
+            let mut cpu = Duration::ZERO;
+            let result = run_test(&args, &test, &totals, &mut cpu);
+            // CI runs the simulation at a low priority, where the real time would say little.
+            let time = format!("<{:.3}s>", cpu.as_secs_f64());
+            if let Err(error) = result {
+                println!("test {name} ... FAILED {time}\n  {error:#}");
                 lock(&totals).summary.failed += 1;
                 if args.fail_fast {
                     // The other runs end with this process. One of them may be stuck in a loop.
@@ -121,7 +125,7 @@ pub(crate) fn main() -> anyhow::Result<ExitCode> {
                 }
             } else {
                 if !args.libtest.is_terse() {
-                    println!("test {name} ... ok");
+                    println!("test {name} ... ok {time}");
                 }
                 lock(&totals).summary.passed += 1;
             }
@@ -179,8 +183,13 @@ fn tests(args: &Args) -> anyhow::Result<impl Iterator<Item = Test> + Send> {
 }
 
 /// Any change of the code can shift a run's timing, so a stored plan that misses its cases tries the
-/// next seed. A violation is never retried.
-fn run_test(args: &Args, test: &Test, totals: &Mutex<Totals>) -> anyhow::Result<()> {
+/// next seed. A violation is never retried. Adds the CPU time of all attempts to `cpu`.
+fn run_test(
+    args: &Args,
+    test: &Test,
+    totals: &Mutex<Totals>,
+    cpu: &mut Duration,
+) -> anyhow::Result<()> {
     let (mut plan, attempts) = match (test, &args.plan) {
         (Test::Runner, _) => return self_test::run(),
         (Test::Regression(file), _) => (stored::read_regression(file)?, args.attempts),
@@ -197,6 +206,7 @@ fn run_test(args: &Args, test: &Test, totals: &Mutex<Totals>) -> anyhow::Result<
     let name = test.name();
     for _ in 0..attempts {
         let outcome = run(args, &name, plan.clone())?;
+        *cpu += outcome.cpu;
         let missed = stored::missed_cases(&plan, &outcome.counts);
         let mut totals = lock(totals);
         totals.simulated += outcome.simulated;
@@ -217,6 +227,7 @@ fn run(args: &Args, name: &str, mut plan: Plan) -> anyhow::Result<Outcome> {
     let mut outcome = child::run(&plan, &args.log)?;
     if args.twice {
         let again = child::run(&plan, &args.log)?;
+        outcome.cpu += again.cpu;
         if again.digest != outcome.digest {
             let file = save(&format!("{name}-again"), &plan, &again)?;
             let detail = format_args!("the second story is {}.txt", file.display());
