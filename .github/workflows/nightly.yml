@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [checks, simulation, clients, resilience, scale, packaging]
+        part: [checks, simulation, administration, deployment, messaging, protocol, resilience, scale, storage]
     uses: ./.github/workflows/ci.yml
     with:
       part: ${{ matrix.part }}
