@@ -25,6 +25,21 @@ jobs:
           persist-credentials: false
       - name: Free disk space for the builds
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
+      - name: Cache the tools, the compiled dependencies and the last release
+        uses: actions/cache@v5
+        with:
+          key: ${{ inputs.part || 'default' }}-${{ hashFiles('Cargo.*', '.ci/tools', 'deploy/release/debian.Dockerfile', 'tests/outer/storage/rolling/released.py') }}
+          # Every run compiles our own crates again, so they are left out.
+          path: |
+            target/ci/npm
+            target/ci/registry
+            target/ci/released
+            target/ci/venv
+            target/ci/target/**/.fingerprint/*
+            target/ci/target/**/build/*
+            target/ci/target/**/deps/*.d
+            target/ci/target/**/deps/lib*
+            !target/ci/target/**/*magpie*
       - run: deploy/release/in-debian --privileged .ci/run ${PART:+--long "$PART"}
         # Below the six hours of a job, so that the logs are still saved.
         timeout-minutes: 345

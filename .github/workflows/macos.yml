@@ -24,6 +24,7 @@ jobs:
           version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
           rustup toolchain install "$version" --profile minimal --no-self-update
           rustup default "$version"
+      - uses: Swatinem/rust-cache@v2
       - name: Test with a terminal's default limit of open files
         run: |
           ulimit -Sn 256
