@@ -1,9 +1,15 @@
 //! A blocking client for the HTTP API of a node.
+//!
+//! [`NodeHttp`] has one method for each route (`routes.rs`), which takes the server's own request
+//! types and returns a [`Call`]. The call encodes and sends the request, and reads the response
+//! (`call.rs`). This file has what all requests share: the address, credentials and error messages.
 
+mod call;
 mod https;
+mod routes;
 mod transport;
 
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, Read as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,20 +18,16 @@ use anyhow::{Context as _, bail};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use clap::Args;
-use hyper::header::{
-    AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION, USER_AGENT,
-};
-use hyper::{Request, Uri};
+use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, USER_AGENT};
+use hyper::{Method, Request, Uri};
 use hyper_util::client::legacy::connect::HttpInfo;
 use magpie_admin::api::ErrorBody;
-use magpie_admin::api::reload::ReloadReport;
 use rustls::RootCertStore;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use url::Url;
 
-pub use hyper::Method;
+pub use call::{Answer, Attempt, Call};
 use transport::Transport;
 
 /// The largest response that is read into memory.
@@ -57,6 +59,16 @@ pub struct HttpArgs {
     /// Use HTTPS, and trust the CA certificates in this PEM file instead of the system's
     #[arg(long, global = true, value_name = "FILE")]
     cafile: Option<PathBuf>,
+}
+
+/// A health check of a node.
+#[derive(Clone, Copy)]
+#[expect(missing_docs, reason = "the variants are named after their paths")]
+pub enum Check {
+    Live,
+    Ready,
+    Synced,
+    Stoppable,
 }
 
 /// A client of one node's HTTP API.
@@ -149,156 +161,23 @@ impl NodeHttp {
         }
     }
 
-    /// Whether a health check, such as `/readyz`, answers 200, and what it says.
+    /// Whether a health check answers 200, and what it says.
     ///
     /// # Errors
     /// If nothing answers.
-    pub fn health(&self, path: &str) -> anyhow::Result<(bool, String)> {
+    pub fn health(&self, check: Check) -> anyhow::Result<(bool, String)> {
+        let path = match check {
+            Check::Live => "/livez",
+            Check::Ready => "/readyz",
+            Check::Synced => "/syncedz",
+            Check::Stoppable => "/stoppablez",
+        };
         let response = self.fetch(path, None)?;
         let is_good = response.status() == 200;
         Ok((
             is_good,
             text(response).unwrap_or_default().trim().to_owned(),
         ))
-    }
-
-    /// A resource of the API.
-    ///
-    /// # Errors
-    /// If nothing answers, or with the API's own sentence.
-    pub fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        let response = self.fetch(&format!("/api/v1{path}"), self.token.as_deref())?;
-        self.parse(self.accepted(response)?)
-    }
-
-    /// As [`get`](Self::get), but `None` if the node runs a release without this route.
-    ///
-    /// # Errors
-    /// As [`get`](Self::get).
-    pub fn get_if_supported<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<Option<T>> {
-        let response = self.fetch(&format!("/api/v1{path}"), self.token.as_deref())?;
-        match response.status().as_u16() {
-            404 | 405 => Ok(None),
-            _ => self.parse(self.accepted(response)?).map(Some),
-        }
-    }
-
-    /// A streamed response, to be read as it arrives.
-    ///
-    /// # Errors
-    /// As [`get`](Self::get).
-    pub fn lines(&self, path: &str, within: Duration) -> anyhow::Result<impl BufRead> {
-        let patient = self.within(within);
-        let response = patient.fetch(&format!("/api/v1{path}"), self.token.as_deref())?;
-        Ok(BufReader::new(self.accepted(response)?.into_body()))
-    }
-
-    /// Sends a `POST`, and returns the response as it arrives.
-    ///
-    /// # Errors
-    /// As [`get`](Self::get).
-    pub fn download(&self, path: &str, body: &impl Serialize) -> anyhow::Result<impl Read> {
-        let response = self.post_if_supported(path, serde_json::to_vec(body)?)?;
-        Ok(self.accepted(response)?.into_body())
-    }
-
-    /// Sends a `POST` that changes nothing. Its response can hold a message of any size.
-    ///
-    /// # Errors
-    /// As [`get`](Self::get), with whether a retry may succeed.
-    pub fn query<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        body: &impl Serialize,
-    ) -> Result<T, (anyhow::Error, bool)> {
-        let response = self.post_if_supported(path, serde_json::json!(body).to_string().into());
-        let response = response.map_err(|error| (error, true))?;
-        let is_temporary = response.status().is_server_error() || response.status() == 429;
-        let response = self.accepted(response).map_err(|it| (it, is_temporary))?;
-        serde_json::from_reader(BufReader::new(response.into_body()))
-            .with_context(|| format!("cannot read the response of {}", self.address))
-            .map_err(|error| (error, true))
-    }
-
-    /// Sends a `POST` with a binary body, and returns that of the response.
-    ///
-    /// # Errors
-    /// As [`get`](Self::get), with whether a retry may succeed.
-    pub fn exchange(&self, path: &str, body: &[u8]) -> Result<Vec<u8>, (anyhow::Error, bool)> {
-        let mut request = request(
-            Method::POST,
-            &self.url(&format!("/api/v1{path}")),
-            self.token.as_deref(),
-            body.to_vec(),
-        );
-        if let Ok(request) = &mut request {
-            request.headers_mut().insert(
-                CONTENT_TYPE,
-                HeaderValue::from_static("application/octet-stream"),
-            );
-        }
-        let response = self
-            .call(request, Instant::now())
-            .map_err(|error| (error, true))?;
-        let is_temporary = response.status().is_server_error() || response.status() == 429;
-        let (body, mut bytes) = (
-            self.accepted(response)
-                .map_err(|error| (error, is_temporary))?
-                .into_body(),
-            Vec::new(),
-        );
-        let read = body.take(RESPONSE_BYTES_MAX).read_to_end(&mut bytes);
-        read.map(|_| bytes).map_err(|error| (error.into(), true))
-    }
-
-    /// Sends a `POST` with a document that the node checks. The inner error is its objection.
-    ///
-    /// # Errors
-    /// As [`get`](Self::get), with whether a retry may succeed.
-    pub fn submit<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        document: &str,
-    ) -> Result<Result<T, ErrorBody>, (anyhow::Error, bool)> {
-        let response = self.post_if_supported(path, document.into());
-        let response = response.map_err(|error| (error, true))?;
-        let status = response.status();
-        let outcome = match status.as_u16() {
-            400 | 409 | 422 => self.parse(response).map(Err),
-            _ => self
-                .accepted(response)
-                .and_then(|it| self.parse(it))
-                .map(Ok),
-        };
-        outcome.map_err(|error| (error, status.is_server_error() || status == 429))
-    }
-
-    /// Has the node reload its files. The result may list failures.
-    ///
-    /// # Errors
-    /// As [`get`](Self::get).
-    pub fn reload(&self, query: &str) -> anyhow::Result<ReloadReport> {
-        let response = if query.is_empty() {
-            self.post_if_supported("/reload", Vec::new())?
-        } else {
-            // Here, 404 means an unknown node.
-            self.change(Method::POST, &format!("/reload{query}"), Vec::new())?
-        };
-        let response = match response {
-            response if response.status() == 409 => response,
-            response if response.status() == 401 && self.token.is_some() && !self.has_key() => {
-                bail!(
-                    "{}: the API token is wrong. The node accepts a new token only after the reload: use the previous one, an API key, or --pid",
-                    self.address
-                )
-            }
-            answer => self.accepted(answer)?,
-        };
-        let body: serde_json::Value = self.parse(response)?;
-        if let (Some(error), None) = (body["error"].as_str(), body.get("failed")) {
-            bail!("{}: {error}", self.address);
-        }
-        Ok(serde_json::from_value(body)?)
     }
 
     /// Whether requests are known to pass a proxy or an address translation, which may choose the
@@ -311,7 +190,7 @@ impl NodeHttp {
             let canonical = |it: SocketAddr| (it.ip().to_canonical(), it.port());
             Some(canonical(sent) != canonical(arrived))
         };
-        let response = self.fetch("/api/v1/whoami", self.token.as_deref());
+        let response = self.whoami().response();
         response.ok().and_then(compare).unwrap_or(false)
     }
 
@@ -324,70 +203,6 @@ impl NodeHttp {
                 self.address
             )
         })
-    }
-
-    /// Sends a `POST` to a route that older releases lack.
-    fn post_if_supported(&self, path: &str, body: Vec<u8>) -> anyhow::Result<Response> {
-        let answer = self.change(Method::POST, path, body)?;
-        if answer.status() == 404 {
-            bail!(
-                "{} runs a release without this feature; upgrade it, or use another node",
-                self.address
-            );
-        }
-        Ok(answer)
-    }
-
-    /// Deletes a resource; false if there is none.
-    ///
-    /// # Errors
-    /// As [`get`](Self::get).
-    pub fn delete(&self, path: &str) -> anyhow::Result<bool> {
-        Ok(self.delete_with_response(path)?.is_some())
-    }
-
-    /// Deletes a resource; gives what the API answers, `null` for nothing, or `None` if there is none.
-    ///
-    /// # Errors
-    /// As [`get`](Self::get).
-    pub fn delete_with_response(&self, path: &str) -> anyhow::Result<Option<serde_json::Value>> {
-        let response = self.change(Method::DELETE, path, Vec::new())?;
-        if response.status() == 404 {
-            return Ok(None);
-        }
-        Ok(Some(json(self.accepted(response)?).unwrap_or_default()))
-    }
-
-    /// Sends a `POST` without a body.
-    ///
-    /// # Errors
-    /// As [`get`](Self::get).
-    pub fn post(&self, path: &str) -> anyhow::Result<()> {
-        self.accepted(self.change(Method::POST, path, Vec::new())?)
-            .map(drop)
-    }
-
-    /// Sends JSON: `POST` to add something, `PUT` to set it. Gives what the API answers, `null` for nothing.
-    ///
-    /// # Errors
-    /// As [`get`](Self::get).
-    pub fn send(
-        &self,
-        method: Method,
-        path: &str,
-        body: &impl Serialize,
-    ) -> anyhow::Result<serde_json::Value> {
-        let response = self.change(method, path, serde_json::to_vec(body)?)?;
-        Ok(json(self.accepted(response)?).unwrap_or_default())
-    }
-
-    /// Follows no redirect: that would turn the change into a `GET`, whose success would pass for that of the change.
-    fn change(&self, method: Method, path: &str, json: Vec<u8>) -> anyhow::Result<Response> {
-        let url = self.url(&format!("/api/v1{path}"));
-        self.call(
-            request(method, &url, self.token.as_deref(), json),
-            Instant::now(),
-        )
     }
 
     /// A `GET` that follows the redirects of a proxy, without the credential. HTTPS follows none, so that it never ends in plain text.
@@ -555,20 +370,6 @@ fn json<T: DeserializeOwned>(response: Response) -> anyhow::Result<T> {
     Ok(serde_json::from_str(&text(response)?)?)
 }
 
-/// As a path segment of a URL.
-pub fn segment(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
-                escaped.push(char::from(byte))
-            }
-            _ => escaped.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    escaped
-}
-
 /// Where a node that listens on all addresses is reached from its own machine.
 fn reachable(address: &str, default_port: u16) -> String {
     // As in any URL.
@@ -629,10 +430,5 @@ mod tests {
         std::fs::write(&file, "a\nb\n")?;
         assert!(arguments.node().is_err());
         Ok(())
-    }
-
-    #[test]
-    fn a_client_id_fits_into_a_path() {
-        assert_eq!(segment("a/b c?ä"), "a%2Fb%20c%3F%C3%A4");
     }
 }

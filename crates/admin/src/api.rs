@@ -2,6 +2,11 @@
 //!
 //! The OpenAPI document is generated from these, so the doc comments of the types are written for users of the API. `magpie ctl` reads the same types
 //! from nodes of older releases: a field that is added to a response needs a default.
+//!
+//! `magpie ctl` also sends the request types to those nodes, which refuse unknown fields. Its
+//! client omits `None`; any other field that is added to a request needs `skip_serializing_if`.
+//! `schemars(!skip_serializing_if)` keeps the default of such a field in the document, and
+//! `schemars(description = "")` keeps a comment out of it.
 
 pub mod acl;
 pub mod alarms;
@@ -22,11 +27,11 @@ pub mod explain;
 pub mod history_rules;
 pub mod kick;
 pub mod memberships;
-mod messages;
+pub mod messages;
 pub mod missing_files;
 pub mod nodes;
 pub(crate) mod online;
-mod page;
+pub mod page;
 mod publish;
 pub mod rebalance;
 pub mod receivers;
@@ -40,7 +45,7 @@ pub mod settings;
 pub mod sinks;
 pub mod status;
 pub mod subscriptions;
-mod target;
+pub mod target;
 pub mod top;
 pub(crate) mod topics;
 pub mod trace;

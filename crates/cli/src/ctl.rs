@@ -1,6 +1,7 @@
 //! `magpie ctl`: operator commands over the HTTP API of a node. Each prints a table, or JSON with `--json`.
 //!
-//! The types of the responses are those of `magpie_admin::api`.
+//! The types of the requests and responses are those of `magpie_admin::api`, and
+//! `magpie_admin_client` has a method for each route.
 
 mod acl;
 mod alarms;

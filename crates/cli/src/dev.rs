@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use magpie_admin_client::NodeHttp;
+use magpie_admin_client::{Check, NodeHttp};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
@@ -193,7 +193,7 @@ async fn not_ready(nodes: &[NodePlan]) -> Vec<(String, String)> {
 
 async fn readiness(node: &NodePlan) -> Result<(), String> {
     let http = NodeHttp::open(&node.http, None, None, Duration::from_secs(1));
-    let asked = tokio::task::spawn_blocking(move || http?.health("/readyz")).await;
+    let asked = tokio::task::spawn_blocking(move || http?.health(Check::Ready)).await;
     match asked {
         Ok(Ok((true, _))) => Ok(()),
         Ok(Ok((false, why))) => Err(why),

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use magpie_admin_client::NodeHttp;
+use magpie_admin_client::{Check, NodeHttp};
 use magpie_node::config::ConfigArgs;
 
 /// The flags of `magpie health`.
@@ -34,14 +34,14 @@ impl HealthArgs {
             Some(http) => http,
             None => ConfigArgs::from_environment().layers().http_listen(),
         };
-        let (path, good, bad) = match (self.live, self.synced, self.stoppable) {
-            (true, _, _) => ("/livez", "alive", "not alive"),
-            (_, true, _) => ("/syncedz", "synced", "not synced"),
-            (_, _, true) => ("/stoppablez", "stoppable", "not stoppable"),
-            _ => ("/readyz", "ready", "not ready"),
+        let (check, good, bad) = match (self.live, self.synced, self.stoppable) {
+            (true, _, _) => (Check::Live, "alive", "not alive"),
+            (_, true, _) => (Check::Synced, "synced", "not synced"),
+            (_, _, true) => (Check::Stoppable, "stoppable", "not stoppable"),
+            _ => (Check::Ready, "ready", "not ready"),
         };
         let node = NodeHttp::open(&http, self.cafile.as_deref(), None, Duration::from_secs(3))?;
-        let (is_good, why) = node.health(path)?;
+        let (is_good, why) = node.health(check)?;
         if is_good {
             println!("{good}");
             return Ok(ExitCode::SUCCESS);

@@ -220,6 +220,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "bench",
         &[
+            "admin",
             "admin-client",
             "client",
             "client-tools",

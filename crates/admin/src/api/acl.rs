@@ -45,14 +45,16 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-#[derive(Deserialize)]
+/// The query of `GET /acl`.
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Params {
+pub struct Params {
+    /// The most entries to return.
     #[cfg_attr(test, schemars(description = format!("The most entries to return: 1 to {LIMIT_MAX}, by default {LIMIT_DEFAULT}.")))]
-    limit: Option<usize>,
+    pub limit: Option<usize>,
     /// The `next` of the previous page.
-    after: Option<u64>,
+    pub after: Option<u64>,
 }
 
 /// A page of ACL rules.
@@ -75,8 +77,27 @@ pub struct AclRule {
     pub id: u64,
     /// The rule.
     #[serde(flatten)]
-    #[cfg_attr(test, schemars(with = "schema::NewRule"))]
+    #[cfg_attr(test, schemars(with = "NewRule"))]
     pub rule: Rule,
+}
+
+/// An ACL rule.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct NewRule {
+    /// Whether a match allows or denies the action.
+    #[cfg_attr(test, schemars(extend("enum" = ["allow", "deny"])))]
+    pub effect: String,
+    /// The action that the rule applies to. `all` means `publish` and `subscribe`; a deny of `subscribe` or `all` also denies `history`.
+    #[cfg_attr(test, schemars(extend("enum" = ["publish", "subscribe", "all", "history"])))]
+    pub action: String,
+    /// `everybody`, `anonymous`, `user:NAME` or `client:ID`. In a request, `user-prefix:TEXT` and `client-prefix:TEXT` imply `prefix`.
+    pub who: String,
+    /// If true, the rule applies to all user names or client ids that start with the one in `who`. Responses omit it if it is false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prefix: Option<bool>,
+    /// A topic filter, in which `%u` stands for the user name and `%c` for the client identifier.
+    pub pattern: String,
 }
 
 /// One rule, or a list. The rules are parsed apart, so that an error can name the wrong one.
@@ -88,8 +109,8 @@ pub struct AclRule {
 )]
 #[serde(untagged)]
 enum NewRules {
-    Many(#[cfg_attr(test, schemars(with = "Vec<schema::NewRule>"))] Vec<Value>),
-    One(#[cfg_attr(test, schemars(with = "schema::NewRule"))] Value),
+    Many(#[cfg_attr(test, schemars(with = "Vec<NewRule>"))] Vec<Value>),
+    One(#[cfg_attr(test, schemars(with = "NewRule"))] Value),
 }
 
 /// The rule, or `rules` if the request was a list.
@@ -205,28 +226,6 @@ async fn remove(
     changed.ok_or_else(|| ApiError::not_found(format!("there is no rule {id}")))?;
     let left = state.policy()?.tables().rules().len();
     Ok((Extension(Details(json!(rule))), Json(RemovedRule { left })))
-}
-
-#[cfg(test)]
-mod schema {
-    /// An ACL rule.
-    #[derive(schemars::JsonSchema)]
-    #[expect(dead_code, reason = "the schema of `magpie_access::Rule`")]
-    pub(super) struct NewRule {
-        /// Whether a match allows or denies the action.
-        #[schemars(extend("enum" = ["allow", "deny"]))]
-        effect: String,
-        /// The action that the rule applies to. `all` means `publish` and `subscribe`; a deny of `subscribe` or `all` also denies `history`.
-        #[schemars(extend("enum" = ["publish", "subscribe", "all", "history"]))]
-        action: String,
-        /// `everybody`, `anonymous`, `user:NAME` or `client:ID`. In a request, `user-prefix:TEXT` and `client-prefix:TEXT` imply `prefix`.
-        who: String,
-        /// If true, the rule applies to all user names or client ids that start with the one in `who`. Responses omit it if it is false.
-        #[schemars(skip_serializing_if = "Option::is_none")]
-        prefix: Option<bool>,
-        /// A topic filter, in which `%u` stands for the user name and `%c` for the client identifier.
-        pattern: String,
-    }
 }
 
 #[cfg(test)]

@@ -73,21 +73,22 @@ struct ApiKeyList {
     next: Option<String>,
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+/// The request for an API key.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(description = ""))]
 #[serde(deny_unknown_fields)]
-struct NewApiKey {
+pub struct NewApiKey {
     /// 1 to 64 ASCII letters, digits, dots, hyphens or underscores, beginning with a letter or digit.
-    name: String,
+    pub name: String,
     /// `read`, `publish`, `backend` or `admin`.
-    scope: String,
+    pub scope: String,
     /// For the scope `publish`: up to 32 topic filters that the key is limited to.
     #[serde(default)]
-    topics: Vec<String>,
+    pub topics: Vec<String>,
     /// The lifetime in seconds. Without this and `expires_ms`, the key does not expire.
-    for_s: Option<u64>,
+    pub for_s: Option<u64>,
     /// When the key expires, as Unix time in milliseconds, instead of `for_s`.
-    expires_ms: Option<u64>,
+    pub expires_ms: Option<u64>,
 }
 
 /// A new API key with its secret.

@@ -140,12 +140,12 @@ impl BaseBackup {
 }
 
 /// The options of a backup.
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct BackupQuery {
+pub struct BackupQuery {
     /// `false` leaves out message history. The backlogs of sinks are always included.
-    history: Option<bool>,
+    pub history: Option<bool>,
 }
 
 async fn take(

@@ -16,7 +16,8 @@ use crate::extract::{Body, Path, Query};
 use crate::route::Route;
 use crate::state::SharedState;
 
-const LIMIT_MAX: usize = 10_000;
+/// The most entries on one page.
+pub const LIMIT_MAX: usize = 10_000;
 
 pub(super) const TARGET: &str = "`client:ID`, `user:NAME`, `address:IP` or `network:IP/BITS`.";
 
@@ -70,17 +71,18 @@ pub struct Ban {
     pub until_ms: Option<u64>,
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+/// The request for a ban.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(description = ""))]
 #[serde(deny_unknown_fields)]
-struct NewBan {
+pub struct NewBan {
     /// A note for operators, at most 256 bytes.
     #[serde(default)]
-    reason: String,
+    pub reason: String,
     /// The duration in seconds. Without this and `until_ms`, the ban is permanent.
-    for_s: Option<u64>,
+    pub for_s: Option<u64>,
     /// When the ban expires, as Unix time in milliseconds, instead of `for_s`.
-    until_ms: Option<u64>,
+    pub until_ms: Option<u64>,
 }
 
 async fn list(

@@ -9,7 +9,7 @@ use magpie_broker::chats::{ChatQuery, MarkRequest};
 use magpie_broker::history::Code;
 use magpie_codec::{Text, TopicName};
 use magpie_state::ClientId;
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::error::ApiError;
 use crate::extract::{Body, Path, Query};
@@ -39,18 +39,19 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-#[derive(Deserialize)]
+/// The query of a user's chat list.
+#[derive(Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Params {
+pub struct Params {
     /// The most chats to return: 1 to 1000, which is the default.
-    limit: Option<u32>,
+    pub limit: Option<u32>,
     /// The limit of each unread count: 1 to 1000, by default 100.
-    count_max: Option<u32>,
+    pub count_max: Option<u32>,
     /// The `next` of the previous page.
-    after: Option<String>,
+    pub after: Option<String>,
     /// The `sync` of an earlier list. Only the chats that have changed since then get a row. Repeat it for each page.
-    since: Option<String>,
+    pub since: Option<String>,
 }
 
 /// A change of a marker. It needs at least one field.

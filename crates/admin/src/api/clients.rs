@@ -49,40 +49,49 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-#[derive(Deserialize)]
+/// The query of `GET /clients`.
+#[derive(Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Params {
+pub struct Params {
     /// The most entries to return: 1 to 10000, or to 1000 with `nodes=all` or `node`; by default 100.
-    limit: Option<usize>,
+    pub limit: Option<usize>,
     /// The `next` of the previous page.
-    after: Option<String>,
+    pub after: Option<String>,
     /// Only client identifiers that begin with this.
-    prefix: Option<String>,
+    pub prefix: Option<String>,
     /// Only the clients of this user.
-    user: Option<String>,
+    pub user: Option<String>,
     /// Only clients whose identifier or user name contains this, in any letter case.
-    search: Option<String>,
+    pub search: Option<String>,
     /// Only clients with this IP address, or in this network, such as `192.0.2.0/24`.
-    address: Option<String>,
+    pub address: Option<String>,
     /// Only the clients of the node with this name or id, which may be any member. The response is as with `nodes=all`.
-    node: Option<String>,
-    #[serde(default)]
-    order: Order,
+    pub node: Option<String>,
+    /// The sort order.
+    #[serde(default, skip_serializing_if = "Order::is_default")]
+    #[cfg_attr(test, schemars(!skip_serializing_if))]
+    pub order: Order,
     /// `all`: the clients of the whole cluster. By default, those of this node.
-    nodes: Option<Nodes>,
+    pub nodes: Option<Nodes>,
 }
 
 /// The sort order.
 #[derive(Deserialize, Serialize, Clone, Copy, Default, PartialEq, Eq)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 #[serde(rename_all = "lowercase")]
-enum Order {
+pub enum Order {
     /// By client identifier.
     #[default]
     Id,
     /// The most queued messages first. The numbers change between pages, so a client may appear twice or not at all.
     Waiting,
+}
+
+impl Order {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// A page of connected clients.

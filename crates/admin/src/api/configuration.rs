@@ -96,16 +96,19 @@ struct Configuration {
     api_keys: Option<Section>,
 }
 
-#[derive(Clone, Copy, Deserialize)]
+/// The query that compares or applies a configuration.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Params {
+pub struct Params {
     /// Removes what the given sections lack, except users that were created in another way.
-    #[serde(default)]
-    prune: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[cfg_attr(test, schemars(!skip_serializing_if))]
+    pub prune: bool,
     /// Permits the changes that have a `risk`.
-    #[serde(default)]
-    confirm: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[cfg_attr(test, schemars(!skip_serializing_if))]
+    pub confirm: bool,
 }
 
 /// The configuration that the cluster has.

@@ -21,7 +21,8 @@ use crate::peer_query::{self, MissingNode, PeerQuery};
 use crate::route::Route;
 use crate::state::{self, SharedState};
 
-const LIMIT_MAX: usize = 1000;
+/// The most entries on one page.
+pub const LIMIT_MAX: usize = 1000;
 /// Sessions whose messages are counted at once.
 const COUNTING: usize = 8;
 /// A count that takes longer is reported as unknown.

@@ -80,15 +80,17 @@ pub struct DrainPreview {
     pub refusal: Option<String>,
 }
 
-#[derive(Deserialize)]
+/// The query that begins a drain.
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct DrainOptions {
+pub struct DrainOptions {
     /// The name or id of the node; by default the responding one.
-    node: Option<String>,
+    pub node: Option<String>,
     /// Drain even if another node is down, draining or not ready.
-    #[serde(default)]
-    force: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[cfg_attr(test, schemars(!skip_serializing_if))]
+    pub force: bool,
 }
 
 /// A request of the API, for the node that it concerns.

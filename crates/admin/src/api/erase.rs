@@ -50,16 +50,19 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-#[derive(Clone, Copy, Deserialize)]
+/// The query that erases a user's data.
+#[derive(Clone, Copy, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Params {
+pub struct Params {
     /// Also erase all messages that the user sent, from history and from the queues of other users.
-    #[serde(default)]
-    messages: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[cfg_attr(test, schemars(!skip_serializing_if))]
+    pub messages: bool,
     /// With `messages`: also remove the data from all disks now, and wait for that, as `POST /erasures/flush` does.
-    #[serde(default)]
-    wait: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[cfg_attr(test, schemars(!skip_serializing_if))]
+    pub wait: bool,
 }
 
 /// The result of erasing a user's data.

@@ -27,12 +27,13 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-#[derive(Deserialize)]
+/// The query of `GET /erasures/record`.
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Params {
+pub struct Params {
     /// The `next` of the previous page.
-    after: Option<String>,
+    pub after: Option<String>,
 }
 
 /// A page of the record of erasures.

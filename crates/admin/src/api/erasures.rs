@@ -60,13 +60,14 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-#[derive(Deserialize)]
+/// The query that erases a message or a topic.
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Params {
+pub struct Params {
     /// Also do what `POST /erasures/flush` does. That is too expensive for each single message.
     #[serde(default)]
-    wait: bool,
+    pub wait: bool,
 }
 
 /// The result of erasing messages.

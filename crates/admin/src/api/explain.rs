@@ -31,24 +31,26 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-#[derive(Deserialize)]
+/// The query of `GET /explain`.
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Params {
+pub struct Params {
     /// The action to check.
-    action: CheckedAction,
+    pub action: CheckedAction,
     /// The topic to publish to, or the topic filter to subscribe to or to read.
-    topic: String,
+    pub topic: String,
     /// The user name. By default, an anonymous client.
-    user: Option<String>,
+    pub user: Option<String>,
     /// The client identifier, for rules that depend on it.
-    client: Option<String>,
+    pub client: Option<String>,
 }
 
-#[derive(Deserialize, Clone, Copy, PartialEq, Eq)]
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 #[serde(rename_all = "lowercase")]
-enum CheckedAction {
+#[expect(missing_docs, reason = "comments would make the schema a oneOf")]
+pub enum CheckedAction {
     Publish,
     Subscribe,
     History,

@@ -83,23 +83,24 @@ pub struct HistoryRule {
     pub warnings: Vec<String>,
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+/// The request that sets a history rule.
+#[derive(Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(description = ""))]
 #[serde(deny_unknown_fields)]
-pub(super) struct HistoryLimits {
+pub struct HistoryLimits {
     /// How long a message is kept, in seconds; at most 100 years.
-    for_s: u64,
+    pub for_s: u64,
     /// The budget of one copy of the history, 4 KiB to 1 PiB. By default 10 GiB for a new rule, and unchanged for an existing one.
-    bytes_max: Option<u64>,
+    pub bytes_max: Option<u64>,
     /// Enables edits and deletes: how long a sender may make them, in seconds; 0 disables them. By default 0 for a new rule, and unchanged for an
     /// existing one.
-    edit_within_s: Option<u64>,
+    pub edit_within_s: Option<u64>,
     /// Makes each erasure publish a notice, so that devices can remove their copies. By default false for a new rule, and unchanged for an existing
     /// one.
-    announce_erasures: Option<bool>,
+    pub announce_erasures: Option<bool>,
     /// The bytes that one user may add to each partition's history per day, 1 KiB to 1 PiB; 0 for
     /// no limit. By default 0 for a new rule, and unchanged for an existing one.
-    user_bytes_per_day: Option<u64>,
+    pub user_bytes_per_day: Option<u64>,
 }
 
 async fn list(State(state): State<SharedState>) -> Result<Json<HistoryRuleList>, ApiError> {

@@ -5,6 +5,8 @@ mod lists;
 use std::collections::HashSet;
 use std::time::Duration;
 
+pub use lists::MembersParams;
+
 use axum::extract::State;
 use axum::{Extension, Json};
 use magpie_access::Scope::{Backend, Read};
@@ -114,67 +116,71 @@ pub enum HistoryAccess {
 }
 
 /// The options of a membership. One that is left out gets its default.
-#[derive(Default, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[cfg_attr(
     test,
     derive(schemars::JsonSchema),
     schemars(rename = "MembershipOptions")
 )]
 #[serde(deny_unknown_fields)]
-struct Options {
+pub struct Options {
     /// Whether the user may also publish to the group's topics. Default false.
-    publish: Option<bool>,
+    pub publish: Option<bool>,
     /// The QoS of the subscription. Default 1; at 0, nothing is queued for offline devices.
     #[cfg_attr(test, schemars(range(max = 2)))]
-    qos: Option<u8>,
+    pub qos: Option<u8>,
     /// Default `joined`.
-    history: Option<HistoryAccess>,
+    pub history: Option<HistoryAccess>,
     /// Whether the user shows its read marker, and may read those of the members who do. Default false; true needs data format 5.
-    receipts: Option<bool>,
+    pub receipts: Option<bool>,
 }
 
 /// Changes of memberships: at most 1,000 in all, and each membership at most once.
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct MembershipChanges {
+pub struct MembershipChanges {
     /// The memberships to add, or whose options to replace.
-    #[serde(default)]
-    add: Vec<NewMembership>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub add: Vec<NewMembership>,
     /// The memberships to remove.
-    #[serde(default)]
-    remove: Vec<MembershipName>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remove: Vec<MembershipName>,
 }
 
 /// A membership to add.
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct NewMembership {
+pub struct NewMembership {
     /// The user name.
-    user: String,
+    pub user: String,
     /// The group's topic filter.
-    filter: String,
+    pub filter: String,
     /// Whether the user may also publish to the group's topics. Default false.
-    publish: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub publish: Option<bool>,
     /// The QoS of the subscription. Default 1.
     #[cfg_attr(test, schemars(range(max = 2)))]
-    qos: Option<u8>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub qos: Option<u8>,
     /// Default `joined`.
-    history: Option<HistoryAccess>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<HistoryAccess>,
     /// Whether the user shows its read marker, and may read those of the members who do. Default false; true needs data format 5.
-    receipts: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub receipts: Option<bool>,
 }
 
 /// A membership to remove.
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct MembershipName {
+pub struct MembershipName {
     /// The user name.
-    user: String,
+    pub user: String,
     /// The group's topic filter.
-    filter: String,
+    pub filter: String,
 }
 
 /// The result of changing memberships.

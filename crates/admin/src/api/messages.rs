@@ -7,7 +7,7 @@ use axum::response::{IntoResponse as _, Response};
 use magpie_access::Scope::Backend;
 use magpie_broker::history::{Code, Failure, PageQuery};
 use magpie_codec::TopicName;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::error::ApiError;
 use crate::extract::{Path, Query};
@@ -34,21 +34,22 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-#[derive(Deserialize)]
+/// The query of a topic's history.
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Params {
+pub struct Params {
     /// The most messages to return: 1 to 1000, by default 50.
-    limit: Option<u32>,
+    pub limit: Option<u32>,
     /// Only messages older than this id: the `next` of the previous page.
-    before: Option<String>,
+    pub before: Option<String>,
     /// Only messages newer than this id, oldest first: the `next` of the previous page.
-    after: Option<String>,
+    pub after: Option<String>,
     /// Only messages published at or after this time, oldest first: Unix time in milliseconds, or RFC 3339.
-    from: Option<String>,
+    pub from: Option<String>,
     /// Only notices of erasures, and the edits, deletes and quiet messages that name an id up to
     /// this one in a user property.
-    amends_upto: Option<String>,
+    pub amends_upto: Option<String>,
 }
 
 async fn list(

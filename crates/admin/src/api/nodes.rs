@@ -123,13 +123,15 @@ pub struct Load {
     pub retained: u64,
 }
 
-#[derive(Deserialize)]
+/// The query that removes a member.
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct RemoveOptions {
+pub struct RemoveOptions {
     /// Remove the member even if it may have the only copy of some history or queued messages, which are then lost.
-    #[serde(default)]
-    force: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[cfg_attr(test, schemars(!skip_serializing_if))]
+    pub force: bool,
 }
 
 async fn list(State(state): State<SharedState>) -> Result<Json<NodeList>, ApiError> {

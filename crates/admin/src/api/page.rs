@@ -1,18 +1,19 @@
 //! The query parameters for paging.
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 const LIMIT_DEFAULT: usize = 100;
 
 /// The query of a list whose pages have at most `MAX` entries.
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-pub(super) struct Page<const MAX: usize> {
+pub struct Page<const MAX: usize> {
+    /// The most entries to return.
     #[cfg_attr(test, schemars(description = format!("The most entries to return: 1 to {MAX}, by default {LIMIT_DEFAULT}.")))]
-    limit: Option<usize>,
+    pub limit: Option<usize>,
     /// The `next` of the previous page.
-    pub(super) after: Option<String>,
+    pub after: Option<String>,
 }
 
 impl<const MAX: usize> Page<MAX> {

@@ -17,7 +17,8 @@ use crate::peer_query::{self, MissingNode, PeerQuery};
 use crate::route::Route;
 use crate::state::{self, SharedState};
 
-const LIMIT_MAX: usize = 1000;
+/// The most entries on one page.
+pub const LIMIT_MAX: usize = 1000;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -29,16 +30,18 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-#[derive(Deserialize)]
+/// The query of `GET /receivers`.
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Params {
+pub struct Params {
     /// The topic name.
-    topic: String,
+    pub topic: String,
+    /// The most entries to return.
     #[cfg_attr(test, schemars(description = format!("The most entries to return: 1 to {LIMIT_MAX}, by default 100.")))]
-    limit: Option<usize>,
+    pub limit: Option<usize>,
     /// The `next` of the previous page.
-    after: Option<String>,
+    pub after: Option<String>,
 }
 
 #[derive(Serialize)]

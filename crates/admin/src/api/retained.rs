@@ -16,7 +16,8 @@ use crate::extract::{Path, Query};
 use crate::route::Route;
 use crate::state::SharedState;
 
-const LIMIT_MAX: usize = 1000;
+/// The most entries on one page.
+pub const LIMIT_MAX: usize = 1000;
 /// The most bytes of a payload that the API returns.
 pub const PREVIEW_BYTES: usize = 4096;
 
@@ -43,16 +44,18 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-#[derive(Deserialize)]
+/// The query of `GET /retained`.
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Params {
+pub struct Params {
     /// Only topics that match this filter; by default `#`.
-    filter: Option<String>,
+    pub filter: Option<String>,
+    /// The most entries to return.
     #[cfg_attr(test, schemars(description = format!("The most entries to return: 1 to {LIMIT_MAX}, by default 100.")))]
-    limit: Option<usize>,
+    pub limit: Option<usize>,
     /// The `next` of the previous page.
-    after: Option<String>,
+    pub after: Option<String>,
 }
 
 #[derive(Serialize)]

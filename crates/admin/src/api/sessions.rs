@@ -17,7 +17,8 @@ use crate::extract::{Path, Query};
 use crate::route::Route;
 use crate::state::SharedState;
 
-const LIMIT_MAX: usize = 1000;
+/// The most entries on one page.
+pub const LIMIT_MAX: usize = 1000;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![

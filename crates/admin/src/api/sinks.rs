@@ -18,7 +18,7 @@ use crate::error::ApiError;
 use crate::extract::{Body, LIST_BYTES_MAX, Path};
 use crate::route::Route;
 use crate::state::SharedState;
-use settings::SinkSettings;
+pub use settings::SinkSettings;
 
 const NAME: &str = "The name of the sink: 1 to 64 ASCII letters, digits, dots, hyphens or underscores, beginning with a letter or digit.";
 const ABSENT: &str = "There is no such sink.";

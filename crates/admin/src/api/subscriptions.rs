@@ -16,7 +16,8 @@ use crate::peer_query::{self, PeerQuery};
 use crate::route::Route;
 use crate::state::{self, SharedState};
 
-const LIMIT_MAX: usize = 10_000;
+/// The most entries on one page.
+pub const LIMIT_MAX: usize = 10_000;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![

@@ -3,7 +3,7 @@
 //! A load balancer does not let its caller choose a node, and never reaches one that is not ready.
 //! So the responding node queries the selected ones.
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::nodes;
 use crate::error::ApiError;
@@ -16,34 +16,50 @@ pub(super) const UNKNOWN: &str = "There is no such node.";
 pub(super) const AMBIGUOUS: &str = "The name is ambiguous.";
 
 /// The query of a request about one node.
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-pub(super) struct Target {
+pub struct Target {
     /// The name or id of the node; by default the responding one.
-    pub(super) node: Option<String>,
+    pub node: Option<String>,
 }
 
 /// The query of a request about one node, or about all.
-#[derive(Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-pub(super) struct Targets {
+pub struct Targets {
     /// The name or id of the node; by default the responding one. It overrides `nodes`.
-    pub(super) node: Option<String>,
+    pub node: Option<String>,
     /// `all`: every node of the cluster.
-    nodes: Option<Nodes>,
+    pub nodes: Option<Nodes>,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Nodes {
+#[expect(missing_docs, reason = "comments would make the schema a oneOf")]
+pub enum Nodes {
     All,
 }
 
 impl Targets {
-    pub(super) const fn is_default(&self) -> bool {
+    /// Selects every node of the cluster.
+    pub const ALL: Self = Self {
+        node: None,
+        nodes: Some(Nodes::All),
+    };
+
+    /// Selects the node with this name or id.
+    pub fn named(node: &str) -> Self {
+        Self {
+            node: Some(node.to_owned()),
+            nodes: None,
+        }
+    }
+
+    /// Whether the request is about the responding node.
+    pub const fn is_default(&self) -> bool {
         self.node.is_none() && self.nodes.is_none()
     }
 

@@ -49,22 +49,23 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-#[derive(Deserialize)]
+/// The query of `GET /trace`.
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Params {
+pub struct Params {
     /// The client identifier to trace. This, `user` or `topic` is required, and all given must match.
-    client: Option<String>,
+    pub client: Option<String>,
     /// The user whose clients to trace.
-    user: Option<String>,
+    pub user: Option<String>,
     /// The topic filter to trace.
-    topic: Option<String>,
+    pub topic: Option<String>,
     /// Whether to include the first 1,024 bytes of each payload. This needs the scope `admin`.
     #[serde(default)]
-    payload: bool,
+    pub payload: bool,
     /// The duration in seconds, by default 120. The trace also ends when the connection is closed.
     #[cfg_attr(test, schemars(range(min = 1, max = SECONDS_MAX)))]
-    seconds: Option<u64>,
+    pub seconds: Option<u64>,
 }
 
 /// Requests the events of one node since the last poll.

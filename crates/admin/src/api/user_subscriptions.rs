@@ -55,17 +55,17 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// Subscription options. One that is left out stays unchanged; a new subscription has QoS 1 and no flags.
-#[derive(Default, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct SubscriptionOptions {
+pub struct SubscriptionOptions {
     /// The maximum QoS.
     #[cfg_attr(test, schemars(range(max = 2)))]
-    qos: Option<u8>,
+    pub qos: Option<u8>,
     /// The option No Local.
-    no_local: Option<bool>,
+    pub no_local: Option<bool>,
     /// The option Retain As Published.
-    retain_as_published: Option<bool>,
+    pub retain_as_published: Option<bool>,
 }
 
 /// The result of changing a subscription in all sessions of a user.

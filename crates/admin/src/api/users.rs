@@ -18,7 +18,8 @@ use crate::extract::{Body, Path, Query};
 use crate::route::Route;
 use crate::state::SharedState;
 
-const LIMIT_MAX: usize = 10_000;
+/// The most entries on one page.
+pub const LIMIT_MAX: usize = 10_000;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -146,46 +147,49 @@ pub struct User {
     pub limits: Limits,
 }
 
-// No `Debug`: it holds a password.
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+/// The request that adds or replaces a user. It holds a password, so it has no `Debug`.
+#[derive(Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(description = ""))]
 #[serde(deny_unknown_fields)]
-struct NewUser {
+pub struct NewUser {
     /// 1 to 1024 bytes. Either this or `password_hash` is required.
     #[cfg_attr(test, schemars(extend("format" = "password")))]
-    password: Option<String>,
+    pub password: Option<String>,
     /// An argon2id hash in PHC format, instead of `password`. From data format 3 on, also a hash of Mosquitto or EMQX; some need format 4.
     #[cfg_attr(test, schemars(extend("format" = "password")))]
-    password_hash: Option<String>,
+    pub password_hash: Option<String>,
     /// Whether the user bypasses the ACL rules.
     #[serde(default)]
-    superuser: bool,
+    pub superuser: bool,
     /// Whether to store keys for SCRAM-SHA-256 too.
-    #[serde(default)]
-    scram: bool,
-    #[serde(default)]
-    #[cfg_attr(test, schemars(with = "schema::Limits"))]
-    limits: Limits,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[cfg_attr(test, schemars(!skip_serializing_if))]
+    pub scram: bool,
+    /// The limits that override the configuration.
+    #[serde(default, skip_serializing_if = "Limits::are_usual")]
+    #[cfg_attr(test, schemars(with = "schema::Limits", description = ""))]
+    pub limits: Limits,
 }
 
-// No `Debug`: it holds a password.
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+/// The request that sets a user's password. It holds a password, so it has no `Debug`.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(description = ""))]
 #[serde(deny_unknown_fields)]
-struct NewPassword {
+pub struct NewPassword {
     /// 1 to 1024 bytes.
     #[cfg_attr(test, schemars(extend("format" = "password")))]
-    password: String,
+    pub password: String,
     /// Whether to store keys for SCRAM-SHA-256 too. By default, as before.
-    scram: Option<bool>,
+    pub scram: Option<bool>,
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+/// The request that sets whether a user is a superuser.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(description = ""))]
 #[serde(deny_unknown_fields)]
-struct Superuser {
+pub struct Superuser {
     /// Whether the user bypasses the ACL rules.
-    superuser: bool,
+    pub superuser: bool,
 }
 
 #[derive(Deserialize)]

@@ -6,12 +6,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use magpie_admin_client::{Method, NodeHttp, segment};
+use magpie_admin::api::chats;
+use magpie_admin::api::history_rules::HistoryLimits;
+use magpie_admin::api::memberships::{
+    MembersParams, MembershipChanges, MembershipName, NewMembership, Options,
+};
+use magpie_admin::api::page::Page;
+use magpie_admin_client::NodeHttp;
 use magpie_task::Backoff;
 use magpie_terminal::Interrupt;
-use serde::Serialize;
 use serde::de::IgnoredAny;
-use serde_json::{Value, json};
 
 use super::model::{CHATS_PER_USER, GROUP_SIZE, Model};
 use super::{STALLED_AFTER, stop_if_asked};
@@ -27,21 +31,8 @@ pub(super) struct Backend {
     model: Arc<Model>,
 }
 
-#[derive(Serialize)]
-struct Additions {
-    add: Vec<Addition>,
-}
-
-#[derive(Serialize)]
-struct Addition {
-    user: String,
-    filter: String,
-    publish: bool,
-    receipts: bool,
-}
-
 #[derive(serde::Deserialize)]
-struct Page {
+struct Members {
     memberships: Vec<IgnoredAny>,
 }
 
@@ -58,26 +49,29 @@ impl Backend {
 
     /// Checks that every node has chats, adds a history rule unless the prefix has one, and lets the probe publish.
     pub(super) fn prepare(&self) -> anyhow::Result<()> {
+        let query = chats::Params {
+            limit: Some(1),
+            ..chats::Params::default()
+        };
         for node in &self.nodes {
-            node.get::<Value>(&format!("/users/{}/chats?limit=1", Model::name(0)))?;
+            node.chats(&Model::name(0), &query).send()?;
         }
         let (node, filter) = (&self.nodes[0], format!("{}/#", self.model.prefix));
-        let rules: Value = node.get("/history-rules")?;
-        let mut rules = rules["rules"].as_array().into_iter().flatten();
-        if !rules.any(|it| it["filter"] == filter) {
-            let rule = json!({ "for_s": HISTORY_FOR.as_secs(), "bytes_max": HISTORY_BYTES });
-            node.send(
-                Method::PUT,
-                &format!("/history-rules/{}", segment(&filter)),
-                &rule,
-            )?;
+        let rules = node.history_rules().read()?.rules;
+        if !rules.iter().any(|it| it.filter == filter) {
+            let limits = HistoryLimits {
+                for_s: HISTORY_FOR.as_secs(),
+                bytes_max: Some(HISTORY_BYTES),
+                ..HistoryLimits::default()
+            };
+            node.set_history_rule(&filter, &limits).send()?;
         }
         let (user, topic) = self.model.probe();
-        node.send(
-            Method::PUT,
-            &membership_path(&user, &topic),
-            &json!({ "publish": true }),
-        )?;
+        let options = Options {
+            publish: Some(true),
+            ..Options::default()
+        };
+        node.add_membership(&user, &topic, &options).send()?;
         Ok(())
     }
 
@@ -107,30 +101,33 @@ impl Backend {
 
     fn add_users(&self, request: u32, users: std::ops::Range<u32>) -> anyhow::Result<()> {
         let of_user = |user| {
-            (0..CHATS_PER_USER).map(move |number| Addition {
+            (0..CHATS_PER_USER).map(move |number| NewMembership {
                 user: Model::name(user),
                 filter: self.model.chat(user, number).topic,
-                publish: true,
-                receipts: true,
+                publish: Some(true),
+                qos: None,
+                history: None,
+                receipts: Some(true),
             })
         };
-        let body = Additions {
+        let body = MembershipChanges {
             add: users.flat_map(of_user).collect(),
+            remove: Vec::new(),
         };
-        let report = self.retried(request, |node| {
-            node.send(Method::POST, "/memberships", &body)
-        })?;
-        match report["refused"][0]["error"].as_str() {
-            Some(error) => bail!("the import was refused: {error}"),
+        let report = self.retried(request, |node| node.change_memberships(&body).read())?;
+        match report.refused.first() {
+            Some(refused) => bail!("the import was refused: {}", refused.error),
             None => Ok(()),
         }
     }
 
     /// The first user's chats depend on the number of users, so they show an import with another number too.
     pub(super) fn check_imported(&self) -> anyhow::Result<()> {
-        let page: Value = self.retried(0, |node| {
-            node.get(&format!("/users/{}/memberships?limit=1000", Model::name(0)))
-        })?;
+        let query = Page {
+            limit: Some(1000),
+            after: None,
+        };
+        let page = self.retried(0, |node| node.memberships(&Model::name(0), &query).read())?;
         let found = page["memberships"]
             .as_array()
             .context("the response has no memberships")?;
@@ -153,9 +150,12 @@ impl Backend {
             stop_if_asked(interrupt)?;
             let user = (u64::from(number) * 7919 % u64::from(self.model.users)) as u32;
             let group = self.model.group(user, number).topic;
-            let page: Page = self.retried(number, |node| {
-                node.get(&format!("/memberships?filter={}", segment(&group)))
-            })?;
+            let query = MembersParams {
+                filter: group.clone(),
+                limit: None,
+                after: None,
+            };
+            let page: Members = self.retried(number, |node| node.members(&query).read_as())?;
             let found = page.memberships.len();
             // An earlier run with another number of users may have added some.
             ensure!(
@@ -167,11 +167,16 @@ impl Backend {
     }
 
     pub(super) fn join_singly(&self, count: u32, interrupt: &Interrupt) -> anyhow::Result<u64> {
-        let (options, mut done) = (json!({ "publish": true, "receipts": true }), 0);
+        let options = Options {
+            publish: Some(true),
+            receipts: Some(true),
+            ..Options::default()
+        };
+        let mut done = 0;
         for (number, (user, group)) in (0..).zip(self.model.joins(count)) {
             stop_if_asked(interrupt)?;
             self.retried(number, |node| {
-                node.send(Method::PUT, &membership_path(&user, &group), &options)
+                node.add_membership(&user, &group, &options).send()
             })?;
             done += 1;
         }
@@ -179,14 +184,13 @@ impl Backend {
     }
 
     pub(super) fn undo_joins(&self, count: u32) -> anyhow::Result<()> {
-        let joins = self
-            .model
-            .joins(count)
-            .map(|(user, filter)| json!({ "user": user, "filter": filter }));
-        for some in Vec::from_iter(joins).chunks(CHANGES_PER_REQUEST as usize) {
-            self.retried(0, |node| {
-                node.send(Method::POST, "/memberships", &json!({ "remove": some }))
-            })?;
+        for joins in Vec::from_iter(self.model.joins(count)).chunks(CHANGES_PER_REQUEST as usize) {
+            let name = |(user, filter)| MembershipName { user, filter };
+            let body = MembershipChanges {
+                add: Vec::new(),
+                remove: joins.iter().cloned().map(name).collect(),
+            };
+            self.retried(0, |node| node.change_memberships(&body).send())?;
         }
         Ok(())
     }
@@ -207,8 +211,4 @@ impl Backend {
             failures += 1;
         }
     }
-}
-
-fn membership_path(user: &str, filter: &str) -> String {
-    format!("/users/{user}/memberships/{}", segment(filter))
 }

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use magpie_admin_client::NodeHttp;
+use magpie_admin_client::{Check, NodeHttp};
 use magpie_client::Client;
 use magpie_codec::{QoS, TopicName};
 use parking_lot::Mutex;
@@ -132,7 +132,7 @@ async fn publish((mut client, topic): (Client, TopicName), noticed: Weak<Mutex<N
 
 fn check(number: usize, node: &NodeHttp, noticed: &Weak<Mutex<Noticed>>) {
     while let Some(noticed) = noticed.upgrade() {
-        if !node.health("/readyz").is_ok_and(|(is_ready, _)| is_ready) {
+        if !matches!(node.health(Check::Ready), Ok((true, _))) {
             noticed.lock().unready[number] += 1;
         }
         thread::sleep(CHECK_EVERY);

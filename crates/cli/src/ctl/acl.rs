@@ -8,12 +8,14 @@ mod rules_file;
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
-use clap::{Args, Subcommand, ValueEnum};
-use magpie_admin::api::acl::{AclRule, RemovedRule};
-use magpie_admin_client::{Method, NodeHttp};
-use serde::{Deserialize, Serialize};
+use clap::{Args, Subcommand};
+use magpie_access::RuleId;
+use magpie_admin::api::acl::preview::RuleChange;
+use magpie_admin::api::acl::{AclRule, NewRule};
+use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
+use self::foresight::addition;
 use self::import::ImportArgs;
 use super::preview::Care;
 use super::table::Table;
@@ -33,11 +35,11 @@ enum Command {
     /// matter. If clients would lose access, the command lists them, and asks for confirmation on a terminal.
     Add {
         /// Whether a match allows or denies the action
-        #[arg(required_unless_present = "file")]
-        effect: Option<Effect>,
+        #[arg(required_unless_present = "file", value_parser = ["allow", "deny"])]
+        effect: Option<String>,
         /// The action that the rule applies to; `all` means publish and subscribe
-        #[arg(required_unless_present = "file")]
-        action: Option<Action>,
+        #[arg(required_unless_present = "file", value_parser = ["publish", "subscribe", "all", "history"])]
+        action: Option<String>,
         /// Topic Filter; `%u` in it stands for the user name, `%c` for the client id
         #[arg(value_name = "PATTERN", required_unless_present = "file")]
         pattern: Option<String>,
@@ -68,22 +70,6 @@ enum Command {
         #[command(flatten)]
         who: Who,
     },
-}
-
-#[derive(Debug, Clone, Copy, ValueEnum, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum Effect {
-    Allow,
-    Deny,
-}
-
-#[derive(Debug, Clone, Copy, ValueEnum, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum Action {
-    Publish,
-    Subscribe,
-    All,
-    History,
 }
 
 /// The clients that a rule applies to; by default, everybody.
@@ -136,35 +122,43 @@ impl AclArgs {
                 if who.user_prefix.is_some() || who.client_prefix.is_some() {
                     capacity::check_prefixes(node)?;
                 }
-                let who = who.text().unwrap_or_else(|| String::from("everybody"));
-                let rule =
-                    json!({ "effect": effect, "action": action, "who": who, "pattern": pattern });
-                if !care.agrees(node, &json!({ "add": [rule] }), json)? {
+                let rule = NewRule {
+                    effect: effect.clone(),
+                    action: action.clone(),
+                    who: who.text().unwrap_or_else(|| String::from("everybody")),
+                    prefix: None,
+                    pattern: pattern.clone(),
+                };
+                if !care.agrees(node, &addition(&[&rule]), json)? {
                     return Ok(());
                 }
-                let added = node.send(Method::POST, "/acl", &rule)?;
+                let added = node.add_rule(&rule).send()?;
                 match json {
-                    true => println!("{added:#}"),
-                    false => println!("rule {} is active", added["id"]),
+                    true => println!("{added}"),
+                    false => println!("rule {} is active", added.json["id"]),
                 }
                 Ok(())
             }
             Command::Add { file, care, .. } => {
                 let standard_input = Path::new("-");
                 let rules = rules_file::read(node, file.as_deref().unwrap_or(standard_input))?;
-                if !care.agrees(node, &json!({ "add": rules }), json)? {
+                if !care.agrees(node, &addition(&rules), json)? {
                     return Ok(());
                 }
-                let added = node.send(Method::POST, "/acl", &rules)?;
+                let added = node.add_rules(&rules).send()?;
                 match json {
-                    true => println!("{added:#}"),
+                    true => println!("{added}"),
                     false => println!("{} rules are active", rules.len()),
                 }
                 Ok(())
             }
             Command::Import(args) => args.run(node, json),
             Command::Remove { ids, care } => {
-                if !care.agrees(node, &json!({ "remove": ids }), json)? {
+                let change = RuleChange {
+                    add: Vec::new(),
+                    remove: ids.iter().copied().map(RuleId).collect(),
+                };
+                if !care.agrees(node, &change, json)? {
                     return Ok(());
                 }
                 remove(node, ids, json)
@@ -177,10 +171,10 @@ impl AclArgs {
 fn remove(node: &NodeHttp, ids: &[u64], json: bool) -> anyhow::Result<()> {
     let mut left = None;
     for id in ids {
-        let Some(response) = node.delete_with_response(&format!("/acl/{id}"))? else {
+        let Some(response) = node.remove_rule(&id.to_string()).send_if_found()? else {
             bail!("there never was a rule {id}");
         };
-        left = RemovedRule::deserialize(response).ok().map(|it| it.left);
+        left = response.parse().ok().map(|it| it.left);
         if !json {
             println!("rule {id} is removed");
         }

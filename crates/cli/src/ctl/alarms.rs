@@ -3,14 +3,13 @@
 use magpie_admin::api::alarms::{AlarmList, Severity};
 use magpie_admin_client::NodeHttp;
 use magpie_audit::escape;
-use serde_json::Value;
 
 pub(super) fn alarms(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-    let value: Value = node.get("/alarms")?;
+    let answer = node.alarms().send()?;
     if json {
-        println!("{value:#}");
+        println!("{answer}");
     } else {
-        print!("{}", text(&serde_json::from_value(value)?));
+        print!("{}", text(&answer.parse()?));
     }
     Ok(())
 }

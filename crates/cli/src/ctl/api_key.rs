@@ -6,8 +6,8 @@ use anyhow::{Context as _, bail};
 use clap::builder::PossibleValue;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
-use magpie_admin::api::api_keys::ApiKey;
-use magpie_admin_client::{Method, NodeHttp, segment};
+use magpie_admin::api::api_keys::{ApiKey, NewApiKey};
+use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
 use super::paged::Paged;
@@ -74,15 +74,19 @@ impl ApiKeyArgs {
                 topics,
                 period,
             } => {
-                let for_s = period.map(|period| period.as_secs().max(1));
-                let body =
-                    json!({ "name": name, "scope": scope, "topics": topics, "for_s": for_s });
-                let added = node.send(Method::POST, "/api-keys", &body)?;
-                let secret = added["key"].as_str().with_context(|| {
+                let key = NewApiKey {
+                    name: name.clone(),
+                    scope: scope.clone(),
+                    topics: topics.clone(),
+                    for_s: period.map(|period| period.as_secs().max(1)),
+                    expires_ms: None,
+                };
+                let added = node.add_api_key(&key).send()?;
+                let secret = added.json["key"].as_str().with_context(|| {
                     format!("the response was cut off: remove the key \"{name}\" and add it again")
                 })?;
                 if json {
-                    println!("{added:#}");
+                    println!("{added}");
                 } else {
                     // Only the secret goes to standard output, so that it can be redirected to a file.
                     eprintln!("added the API key {name}; store it now, it cannot be shown again");
@@ -90,7 +94,7 @@ impl ApiKeyArgs {
                 }
             }
             Command::Remove { name } => {
-                if !node.delete(&format!("/api-keys/{}", segment(name)))? {
+                if node.remove_api_key(name).send_if_found()?.is_none() {
                     bail!("there is no API key \"{name}\"");
                 }
                 match json {
@@ -100,7 +104,7 @@ impl ApiKeyArgs {
             }
             Command::List => {
                 let all = magpie_access::API_KEYS_MAX;
-                let keys = Paged::<ApiKey>::read(node, ("/api-keys?", "keys"), all, all, None)?;
+                let keys = Paged::<ApiKey>::read("keys", all, None, |page| node.api_keys(&page))?;
                 keys.print(json, |keys| {
                     let mut table = Table::new(&["NAME", "SCOPE", "TOPICS", "CREATED", "EXPIRES"]);
                     for key in keys {

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow};
 use bytesize::ByteSize;
 use clap::Args;
-use magpie_admin::api::backup::{BaseBackup, LastBackup, NewBackup, StoredBackup};
-use magpie_admin_client::{Method, NodeHttp};
+use magpie_admin::api::backup::{BackupQuery, BaseBackup, NewBackup, StoredBackup};
+use magpie_admin_client::NodeHttp;
 use magpie_backup::{Header, Manifest, Name};
 use magpie_repository::{
     Catalog, Identities, Listing, Location, Output, Recipient, Sidecar, Upload, Wanted, is_misdated,
@@ -167,7 +167,7 @@ impl Job<'_> {
         let base = match args.incremental {
             true if let Some(why) = broken => Some(Err(why.to_string())),
             true => {
-                let last = self.node.get_if_supported::<LastBackup>("/backup/last")?;
+                let last = self.node.last_backup().read_if_supported()?;
                 let wanted = Wanted {
                     cluster: last.and_then(|it| ClusterId::parse(&it.cluster_id)),
                     now,
@@ -260,12 +260,9 @@ impl Job<'_> {
             base,
             per_partition: self.args.per_partition.then_some(true),
         };
-        let path = if self.args.no_history {
-            "/backup?history=false"
-        } else {
-            "/backup"
-        };
-        Download::start(self.node, path, request, self.interrupt.clone())
+        let history = self.args.no_history.then_some(false);
+        let call = self.node.backup(&BackupQuery { history }, &request);
+        Download::start(call, self.interrupt.clone())
     }
 
     fn output(
@@ -290,10 +287,7 @@ impl Job<'_> {
     ) -> String {
         let bytes = bytes + part_bytes;
         let started_ms = Some(header.started_ms);
-        if let Err(error) =
-            self.node
-                .send(Method::PUT, "/backup/last", &StoredBackup { started_ms })
-        {
+        if let Err(error) = self.node.record_backup(&StoredBackup { started_ms }).send() {
             eprintln!(
                 "magpie: warning: the backup is complete, but monitoring will not show it: {error:#}"
             );

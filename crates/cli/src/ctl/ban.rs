@@ -4,9 +4,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use magpie_admin::api::bans::Ban;
-use magpie_admin::api::disconnects::DisconnectPreview;
-use magpie_admin_client::{Method, NodeHttp, segment};
+use magpie_admin::api::bans::{Ban, NewBan};
+use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
 use super::paged::Paged;
@@ -72,18 +71,20 @@ impl BanArgs {
                 if !care.confirms(preview(node, target), json)? {
                     return Ok(());
                 }
-                let for_s = period.map(|period| period.as_secs().max(1));
-                let body = json!({ "reason": reason, "for_s": for_s });
-                let path = format!("/bans/{}", segment(target));
-                let added = node.send(Method::PUT, &path, &body)?;
+                let ban = NewBan {
+                    reason: reason.clone(),
+                    for_s: period.map(|period| period.as_secs().max(1)),
+                    until_ms: None,
+                };
+                let added = node.add_ban(target, &ban).send()?;
                 match json {
-                    true => println!("{added:#}"),
+                    true => println!("{added}"),
                     false => println!("{target} is banned"),
                 }
                 Ok(())
             }
             Command::Remove { target } => {
-                if !node.delete(&format!("/bans/{}", segment(target)))? {
+                if node.remove_ban(target).send_if_found()?.is_none() {
                     bail!("there is no ban of \"{target}\"");
                 }
                 match json {
@@ -98,7 +99,7 @@ impl BanArgs {
 }
 
 fn preview(node: &NodeHttp, target: &str) -> anyhow::Result<Preview> {
-    let effect: DisconnectPreview = node.get(&format!("/bans/{}/preview", segment(target)))?;
+    let effect = node.preview_ban(target).read()?;
     let stored = effect.target.clone();
     let mut preview = Preview::from(effect);
     // An address with bits beyond the prefix suggests a mistyped prefix, even if none of that network's clients is connected now.
@@ -110,7 +111,7 @@ fn preview(node: &NodeHttp, target: &str) -> anyhow::Result<Preview> {
 }
 
 fn list(node: &NodeHttp, limit: usize, after: Option<&str>, json: bool) -> anyhow::Result<()> {
-    let bans = Paged::<Ban>::read(node, ("/bans?", "bans"), 10_000, limit, after)?;
+    let bans = Paged::<Ban>::read("bans", limit, after, |page| node.bans(&page))?;
     bans.print(json, |bans| {
         let mut table = Table::new(&["TARGET", "LEFT", "REASON"]);
         for ban in bans {

@@ -3,9 +3,9 @@
 use anyhow::{anyhow, bail};
 use clap::{Args, Subcommand};
 use magpie_admin::api::MissingNode;
-use magpie_admin::api::clients::{Client, ClientList};
-use magpie_admin::api::status::Status;
-use magpie_admin_client::{NodeHttp, segment};
+use magpie_admin::api::clients::{Client, ClientList, Order, Params};
+use magpie_admin::api::target::Targets;
+use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
 use super::nodes::members;
@@ -99,7 +99,7 @@ impl ClientsArgs {
     }
 
     fn of_one(&self, node: &NodeHttp) -> anyhow::Result<Found> {
-        let status: Status = node.get("/status")?;
+        let status = node.status(&Targets::default()).read()?;
         let mut found = Found::default();
         if ignores_names(&status) {
             found.add(self.page(node)?, Some(status.node_name.clone()));
@@ -112,7 +112,7 @@ impl ClientsArgs {
 
     /// Fails if the named node does not respond, because an empty list would be wrong.
     fn of_named(&self, node: &NodeHttp, name: &str) -> anyhow::Result<Found> {
-        let page = self.page_of(node, &format!("node={}&", segment(name)), self.limit)?;
+        let page = self.page_of(node, &Targets::named(name), self.limit)?;
         if let Some(MissingNode { node, error }) = page.missing.iter().flatten().next() {
             bail!("{node} {error}");
         }
@@ -127,7 +127,7 @@ impl ClientsArgs {
         let up = || members.iter().filter(|member| member.state == "up");
         let limit = self.limit.saturating_mul(up().count().max(1));
         let mut found = Found::default();
-        let missing = match self.page_of(node, "nodes=all&", limit) {
+        let missing = match self.page_of(node, &Targets::ALL, limit) {
             Ok(mut page) => {
                 let missing = page.missing.take();
                 found.add(page, None);
@@ -173,7 +173,12 @@ impl ClientsArgs {
     }
 
     /// The clients of the nodes that `scope` selects.
-    fn page_of(&self, node: &NodeHttp, scope: &str, limit: usize) -> anyhow::Result<ClientList> {
+    fn page_of(
+        &self,
+        node: &NodeHttp,
+        scope: &Targets,
+        limit: usize,
+    ) -> anyhow::Result<ClientList> {
         let page = self.read(node, scope, 1000, limit)?;
         if page.missing.is_none() {
             bail!("the node {OLDER}, which knows its own clients only; upgrade it");
@@ -183,7 +188,7 @@ impl ClientsArgs {
 
     /// The clients of one node.
     fn page(&self, node: &NodeHttp) -> anyhow::Result<ClientList> {
-        let page = self.read(node, "", 10_000, self.limit)?;
+        let page = self.read(node, &Targets::default(), 10_000, self.limit)?;
         let is_older = page.clients.iter().any(|it| it.last_seen_ms.is_none());
         let is_filtered = self.user.is_some() || self.search.is_some() || self.address.is_some();
         if is_older && (is_filtered || self.slowest) {
@@ -198,42 +203,35 @@ impl ClientsArgs {
     fn read(
         &self,
         node: &NodeHttp,
-        scope: &str,
+        scope: &Targets,
         page_max: usize,
         limit: usize,
     ) -> anyhow::Result<ClientList> {
         let mut clients = Vec::new();
-        let mut after = String::new();
+        let mut after = None;
         loop {
-            let wanted = (limit - clients.len()).min(page_max);
-            let path = format!("/clients?{scope}limit={wanted}{}{after}", self.filters());
-            let mut page: ClientList = node.get(&path).map_err(explain_older)?;
+            let query = Params {
+                limit: Some((limit - clients.len()).min(page_max)),
+                after,
+                prefix: self.prefix.clone(),
+                user: self.user.clone(),
+                search: self.search.clone(),
+                address: self.address.clone(),
+                node: scope.node.clone(),
+                order: if self.slowest {
+                    Order::Waiting
+                } else {
+                    Order::Id
+                },
+                nodes: scope.nodes,
+            };
+            let mut page = node.clients(&query).read().map_err(explain_older)?;
             clients.append(&mut page.clients);
-            match &page.next {
-                Some(next) if clients.len() < limit => {
-                    after = format!("&after={}", segment(next));
-                }
-                _ => return Ok(ClientList { clients, ..page }),
+            if page.next.is_none() || clients.len() >= limit {
+                return Ok(ClientList { clients, ..page });
             }
+            after = page.next;
         }
-    }
-
-    fn filters(&self) -> String {
-        let mut filters = String::new();
-        for (name, value) in [
-            ("prefix", &self.prefix),
-            ("user", &self.user),
-            ("search", &self.search),
-            ("address", &self.address),
-        ] {
-            if let Some(value) = value {
-                filters += &format!("&{name}={}", segment(value));
-            }
-        }
-        if self.slowest {
-            filters += "&order=waiting";
-        }
-        filters
     }
 }
 

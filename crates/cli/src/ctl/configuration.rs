@@ -12,8 +12,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use magpie_admin::api::configuration::{APPLY_TIMEOUT, Comparison, DifferenceAction, Export};
-use magpie_admin_client::NodeHttp;
+use magpie_admin::api::configuration::{APPLY_TIMEOUT, Comparison, DifferenceAction, Params};
+use magpie_admin_client::{Call, NodeHttp};
 use magpie_audit::escape;
 use serde_json::json;
 
@@ -46,7 +46,7 @@ pub(super) struct ApplyArgs {
 }
 
 pub(super) fn export(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-    let export: Export = node.get("/configuration")?;
+    let export = node.configuration().read()?;
     if json {
         println!("{:#}", json!(export));
         return Ok(());
@@ -64,7 +64,9 @@ pub(super) fn export(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
 impl DiffArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<ExitCode> {
         let file = File::read(&self.file)?;
-        let mut comparison = submit(node, "/configuration/preview", &file, Duration::ZERO)?;
+        let node = node.within(APPLY_TIMEOUT);
+        let preview = || node.preview_configuration(&Params::default());
+        let mut comparison = submit(preview, &file, Duration::ZERO)?;
         // A cluster matches its own export, although `apply` would take over its files' values.
         comparison.differences.retain(|it| {
             it.section != "settings" || it.fields.iter().all(|it| it.field != "source")
@@ -77,15 +79,20 @@ impl DiffArgs {
 impl ApplyArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         let file = File::read(&self.file)?;
-        let preview = format!("/configuration/preview?prune={}", self.prune);
+        let node = node.within(APPLY_TIMEOUT);
+        let mut query = Params {
+            prune: self.prune,
+            confirm: false,
+        };
+        let preview = || node.preview_configuration(&query);
         if self.care.dry_run {
-            show(&submit(node, &preview, &file, self.wait)?, json);
+            show(&submit(preview, &file, self.wait)?, json);
             return Ok(());
         }
         let mut is_confirmed = self.care.yes;
         let is_asked = !is_confirmed && can_be_asked();
         if is_asked {
-            let planned = submit(node, &preview, &file, self.wait)?;
+            let planned = submit(preview, &file, self.wait)?;
             if changes(&planned) == 0 {
                 show(&planned, json);
                 return Ok(());
@@ -95,8 +102,8 @@ impl ApplyArgs {
             confirm("Apply these changes?")?;
             is_confirmed = planned.differences.iter().any(|it| it.risk.is_some());
         }
-        let path = format!("/configuration?prune={}&confirm={is_confirmed}", self.prune);
-        let applied = submit(node, &path, &file, self.wait)?;
+        query.confirm = is_confirmed;
+        let applied = submit(|| node.apply_configuration(&query), &file, self.wait)?;
         if is_asked && !json {
             warn(&applied);
         } else {
@@ -113,11 +120,14 @@ impl ApplyArgs {
     }
 }
 
-fn submit(node: &NodeHttp, path: &str, file: &File, wait: Duration) -> anyhow::Result<Comparison> {
-    let node = node.within(APPLY_TIMEOUT);
+fn submit(
+    call: impl Fn() -> Call<Comparison>,
+    file: &File,
+    wait: Duration,
+) -> anyhow::Result<Comparison> {
     let began = Instant::now();
     loop {
-        match node.submit(path, &file.json) {
+        match call().submit(&file.json) {
             Ok(outcome) => return outcome.map_err(|objection| file.locate(&objection)),
             Err((_, true)) if began.elapsed() < wait => std::thread::sleep(RETRY_AFTER),
             Err((error, _)) => return Err(error),

@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use clap::Args;
-use magpie_admin::api::drain::DrainPreview;
+use magpie_admin::api::drain::{DrainOptions, DrainPreview};
 use magpie_admin::api::status::Status;
-use magpie_admin_client::NodeHttp;
+use magpie_admin::api::target::{self, Targets};
+use magpie_admin_client::{Call, NodeHttp};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -51,7 +52,7 @@ struct Progress {
 impl DrainArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         // A load balancer may send each request to another node, and none to a draining one. So all requests name the node.
-        let before: Status = node.get("/status")?;
+        let before = node.status(&Targets::default()).read()?;
         let id = self.target.id(&before)?;
         if let Some(member) = before.members.iter().find(|it| it.id == id && it.set_aside) {
             eprintln!(
@@ -59,8 +60,7 @@ impl DrainArgs {
                 member.name
             );
         }
-        let named = format!("/drain?node={id}");
-        let effect = node.get::<DrainPreview>(&named);
+        let effect = node.preview_drain(&named(id)).read();
         let refusal = effect.as_ref().ok().and_then(|it| it.refusal.clone());
         let refusal = refusal.filter(|_| !self.force);
         // A node of an older release has no preview, refuses no drain, and rejects the parameters.
@@ -74,14 +74,15 @@ impl DrainArgs {
         if !is_confirmed {
             return Ok(());
         }
-        match has_preview {
-            true => node.post(&format!("{named}&force={}", self.force))?,
-            false => node.post("/drain")?,
-        }
+        let options = DrainOptions {
+            node: has_preview.then(|| id.to_owned()),
+            force: has_preview && self.force,
+        };
+        node.drain(&options).send()?;
         let progress = || {
-            let status: Status = node.get("/status")?;
+            let status = node.status(&Targets::default()).read()?;
             if has_preview && status.node_id != id {
-                return node.get(&named);
+                return node.preview_drain(&named(id)).read_as();
             }
             Ok(Progress {
                 node: status.node_name,
@@ -115,7 +116,7 @@ impl DrainArgs {
 
 impl UndrainArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-        let before: Status = node.get("/status")?;
+        let before = node.status(&Targets::default()).read()?;
         if ignores_names(&before) {
             let version = before.version;
             bail!("the node runs release {version}, which cannot end a drain; restart it");
@@ -124,16 +125,16 @@ impl UndrainArgs {
         if self.target.node.is_none() && !before.draining {
             check_others(node, &before)?;
         }
-        if !node.delete(&format!("/drain?node={id}"))? {
+        if node.undrain(&named(id)).send_if_found()?.is_none() {
             bail!("node {id} is no longer a member of the cluster");
         }
         let read_status = || {
             // Release 0.5.0 rejects the parameter, so it is only sent if it is needed.
-            let status: Status = node.get("/status")?;
+            let status = node.status(&Targets::default()).read()?;
             if status.node_id == id {
                 return Ok(status);
             }
-            node.get(&format!("/status?node={id}"))
+            node.status(&Targets::named(id)).read()
         };
         let status = wait(self.timeout, read_status, |it| it.ready || is_set_aside(it))
             .context("the drain has ended, but it is unknown whether the node is ready")?;
@@ -157,8 +158,8 @@ impl UndrainArgs {
 /// Reports the nodes that are draining, when the responding one is not. Through a load balancer
 /// that is an error, because the operator did not choose the responding node.
 fn check_others(node: &NodeHttp, responding: &Status) -> anyhow::Result<()> {
-    let all = node.is_proxied().then(|| node.get("/status?nodes=all"));
-    let all: Option<Status> = all.transpose()?;
+    let all = node.is_proxied().then(|| node.status(&Targets::ALL));
+    let all = all.map(Call::read).transpose()?;
     let status = all.as_ref().unwrap_or(responding);
     status.missing.iter().flatten().for_each(warn_missing);
     for other in status
@@ -176,6 +177,11 @@ fn check_others(node: &NodeHttp, responding: &Status) -> anyhow::Result<()> {
         eprintln!("magpie: {problem}");
     }
     Ok(())
+}
+
+fn named(id: &str) -> target::Target {
+    let node = Some(id.to_owned());
+    target::Target { node }
 }
 
 fn is_set_aside(status: &Status) -> bool {

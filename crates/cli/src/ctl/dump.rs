@@ -86,7 +86,7 @@ impl DumpArgs {
 fn fetch(node: &NodeHttp, request: &DumpRequest, bar: &mut ProgressBar) -> anyhow::Result<Page> {
     let mut failing_since = None;
     loop {
-        let (error, is_temporary) = match node.query("/dump", request) {
+        let (error, is_temporary) = match node.dump(request).read_large() {
             Ok(page) => return Ok(page),
             Err((error, _)) if request.after.is_none() => return Err(error),
             Err(failure) => failure,

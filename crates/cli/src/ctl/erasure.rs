@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use magpie_admin::api::erasures::{ErasedMessages, ErasureStatus};
-use magpie_admin_client::{Method, NodeHttp, segment};
-use serde_json::{Value, json};
+use magpie_admin::api::erasures::{ErasedMessages, ErasureStatus, Params};
+use magpie_admin_client::{Call, NodeHttp};
 
 use super::question::{can_be_asked, confirm};
 use super::sessions::last_seen;
@@ -64,9 +63,11 @@ enum Command {
 
 impl ErasureArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-        let response = match &self.command {
+        let patient = node.within(ERASE_WITHIN);
+        match &self.command {
             Command::Message { topic, id, wait } => {
-                erase(node, &format!("{}/{}", segment(topic), segment(id)), *wait)?
+                let query = Params { wait: *wait };
+                erase(patient.erase_message(topic, id, &query), json)
             }
             Command::Topic { topic, wait, yes } => {
                 if !yes && can_be_asked() {
@@ -74,29 +75,33 @@ impl ErasureArgs {
                         "This erases all messages of {topic}: its history, its queued messages and its retained message. Continue?"
                     ))?;
                 }
-                erase(node, &segment(topic), *wait)?
+                erase(patient.erase_topic(topic, &Params { wait: *wait }), json)
             }
-            Command::Export => return super::erasure_export::print(node),
-            Command::Status => node.get("/erasures")?,
-            Command::Flush => {
-                node.within(ERASE_WITHIN)
-                    .send(Method::POST, "/erasures/flush", &json!({}))?
-            }
-        };
-        match &self.command {
-            _ if json => println!("{response:#}"),
-            Command::Status | Command::Flush => print_status(&serde_json::from_value(response)?),
-            _ => println!("erased: {}", outcome(&serde_json::from_value(response)?)),
+            Command::Export => super::erasure_export::print(node),
+            Command::Status => status(node.erasures(), json),
+            Command::Flush => status(patient.flush_erasures(), json),
         }
-        Ok(())
     }
 }
 
-fn erase(node: &NodeHttp, path: &str, wait: bool) -> anyhow::Result<Value> {
-    let response = node
-        .within(ERASE_WITHIN)
-        .delete_with_response(&format!("/messages/{path}?wait={wait}"))?;
-    response.context("the topic or the id is empty, or the node is of an older version that cannot erase messages")
+fn erase(call: Call<ErasedMessages>, json: bool) -> anyhow::Result<()> {
+    let response = call.send_if_found()?.context("the topic or the id is empty, or the node is of an older version that cannot erase messages")?;
+    if json {
+        println!("{response}");
+    } else {
+        println!("erased: {}", outcome(&response.parse()?));
+    }
+    Ok(())
+}
+
+fn status(call: Call<ErasureStatus>, json: bool) -> anyhow::Result<()> {
+    let response = call.send()?;
+    if json {
+        println!("{response}");
+    } else {
+        print_status(&response.parse()?);
+    }
+    Ok(())
 }
 
 /// Says where erased messages still are.

@@ -5,7 +5,7 @@ use std::io::{self, BufWriter, Write as _};
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
-use magpie_admin::api::erasure_record::{ErasureEntry, ErasureRecord};
+use magpie_admin::api::erasure_record::{ErasureEntry, ErasureRecord, Params};
 use magpie_admin_client::NodeHttp;
 use magpie_restore::ErasureList;
 use magpie_state::{ClusterId, PartitionId};
@@ -15,7 +15,7 @@ const FILE_BYTES_MAX: usize = 2 << 30;
 
 /// Prints the record, one erasure on each line. If it fails, the output is not valid JSON.
 pub(super) fn print(node: &NodeHttp) -> anyhow::Result<()> {
-    let mut page: ErasureRecord = node.get("/erasures/record")?;
+    let mut page = node.erasure_record(&Params { after: None }).read()?;
     let mut out = BufWriter::new(io::stdout().lock());
     write!(
         out,
@@ -28,8 +28,10 @@ pub(super) fn print(node: &NodeHttp) -> anyhow::Result<()> {
             write!(out, "{separator}\n{}", serde_json::to_string(erasure)?)?;
             separator = ",";
         }
-        let Some(after) = page.next else { break };
-        page = node.get(&format!("/erasures/record?after={after}"))?;
+        if page.next.is_none() {
+            break;
+        }
+        page = node.erasure_record(&Params { after: page.next }).read()?;
     }
     writeln!(out, "\n]}}")?;
     Ok(out.flush()?)

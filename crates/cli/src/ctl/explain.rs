@@ -1,9 +1,8 @@
 //! `ctl explain`: why a user may or may not publish, subscribe or read history.
 
-use clap::{Args, ValueEnum};
-use magpie_admin::api::explain::Explanation;
-use magpie_admin_client::{NodeHttp, segment};
-use serde_json::Value;
+use clap::Args;
+use magpie_admin::api::explain::{Explanation, Params};
+use magpie_admin_client::NodeHttp;
 
 use super::{acl, membership};
 
@@ -11,7 +10,8 @@ use super::{acl, membership};
 #[derive(Args, Debug)]
 pub(super) struct ExplainArgs {
     /// The action to check
-    action: Action,
+    #[arg(value_parser = ["publish", "subscribe", "history"])]
+    action: String,
     /// User name; `-` for a client without one
     user: String,
     /// Topic, or the filter of a subscription
@@ -21,30 +21,17 @@ pub(super) struct ExplainArgs {
     client: Option<String>,
 }
 
-#[derive(Debug, Clone, Copy, ValueEnum)]
-enum Action {
-    Publish,
-    Subscribe,
-    History,
-}
-
 impl ExplainArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-        let action = match self.action {
-            Action::Publish => "publish",
-            Action::Subscribe => "subscribe",
-            Action::History => "history",
+        let query = Params {
+            action: serde_json::from_value(self.action.as_str().into())?,
+            topic: self.topic.clone(),
+            user: (self.user != "-").then(|| self.user.clone()),
+            client: self.client.clone(),
         };
-        let mut path = format!("/explain?action={action}&topic={}", segment(&self.topic));
-        if self.user != "-" {
-            path += &format!("&user={}", segment(&self.user));
-        }
-        if let Some(client) = &self.client {
-            path += &format!("&client={}", segment(client));
-        }
-        let answer: Value = node.get(&path)?;
+        let answer = node.explain(&query).send()?;
         if json {
-            println!("{answer:#}");
+            println!("{answer}");
             return Ok(());
         }
         let Explanation {
@@ -52,7 +39,7 @@ impl ExplainArgs {
             why,
             rules,
             memberships,
-        } = serde_json::from_value(answer)?;
+        } = answer.parse()?;
         println!("{}: {why}", if allowed { "allowed" } else { "refused" });
         if !rules.is_empty() {
             print!("{}", acl::table(&rules));

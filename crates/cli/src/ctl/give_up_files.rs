@@ -25,15 +25,15 @@ impl GiveUpFilesArgs {
             );
             confirm("Messages that are only in missing files will be lost for good. Continue?")?;
         }
-        let response = node.delete_with_response("/missing-files")?;
+        let response = node.give_up_files().send_if_found()?;
         let response = response.context("the node runs a release without this command")?;
         let GivenUpFiles {
             partitions,
             missing,
-        } = serde_json::from_value(response.clone())?;
+        } = response.parse()?;
         missing.iter().for_each(warn_missing);
         if json {
-            println!("{response:#}");
+            println!("{response}");
         } else if partitions.is_empty() {
             println!("no node waits for a file");
         } else {

@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
-use magpie_admin::api::history_rules::{HistoryRule, HistoryRuleList};
-use magpie_admin_client::{Method, NodeHttp, segment};
+use magpie_admin::api::history_rules::{HistoryLimits, HistoryRule};
+use magpie_admin_client::NodeHttp;
 use magpie_audit::escape;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::question::{can_be_asked, confirm};
 use super::sessions::last_seen;
@@ -80,18 +80,14 @@ impl HistoryArgs {
                 if !yes && can_be_asked() {
                     confirm_lower_limits(node, filter, *for_s, *bytes)?;
                 }
-                let mut body = json!({ "for_s": for_s, "bytes_max": bytes });
-                // A node of an older release refuses these fields.
-                if let Some(seconds) = edit_within_s {
-                    body["edit_within_s"] = json!(seconds);
-                }
-                if let Some(announces) = announce_erasures {
-                    body["announce_erasures"] = json!(announces);
-                }
-                if let Some(bytes) = user_bytes_per_day {
-                    body["user_bytes_per_day"] = json!(bytes);
-                }
-                set(node, filter, &body, json)
+                let limits = HistoryLimits {
+                    for_s: *for_s,
+                    bytes_max: *bytes,
+                    edit_within_s: *edit_within_s,
+                    announce_erasures: *announce_erasures,
+                    user_bytes_per_day: *user_bytes_per_day,
+                };
+                set(node, filter, &limits, json)
             }
             Command::List => list(node, json),
             Command::Remove { filter, yes } => remove(node, filter, *yes, json),
@@ -117,12 +113,12 @@ fn confirm_lower_limits(
     }
 }
 
-fn set(node: &NodeHttp, filter: &str, body: &Value, json: bool) -> anyhow::Result<()> {
-    let response = node.send(Method::PUT, &path(filter)?, body)?;
-    let rule: HistoryRule = serde_json::from_value(response.clone())?;
+fn set(node: &NodeHttp, filter: &str, body: &HistoryLimits, json: bool) -> anyhow::Result<()> {
+    let response = node.set_history_rule(not_empty(filter)?, body).send()?;
+    let rule = response.parse()?;
     warn(&rule.filter, &rule.warnings);
     match json {
-        true => println!("{response:#}"),
+        true => println!("{response}"),
         false => println!(
             "QoS 1 and 2 messages to {} are kept {}; QoS 0 messages have no history",
             escape(filter),
@@ -134,7 +130,7 @@ fn set(node: &NodeHttp, filter: &str, body: &Value, json: bool) -> anyhow::Resul
 
 fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
     if json {
-        println!("{:#}", node.get::<Value>("/history-rules")?);
+        println!("{}", node.history_rules().send()?);
         return Ok(());
     }
     let mut table = Table::new(&[
@@ -147,7 +143,7 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         "ERASURES",
         "USER PER DAY",
     ]);
-    for rule in node.get::<HistoryRuleList>("/history-rules")?.rules {
+    for rule in node.history_rules().read()?.rules {
         warn(&rule.filter, &rule.warnings);
         table.row([
             &rule.filter,
@@ -176,9 +172,8 @@ fn remove(node: &NodeHttp, filter: &str, yes: bool, json: bool) -> anyhow::Resul
             size.unwrap_or_default()
         ))?;
     }
-    if !node.delete(&path(filter)?)? {
-        return Err(absent());
-    }
+    let removal = node.remove_history_rule(not_empty(filter)?);
+    removal.send_if_found()?.ok_or_else(absent)?;
     match json {
         true => println!("{:#}", json!({ "removed": filter })),
         false => println!("the history rule {name} is removed, with its history"),
@@ -187,15 +182,15 @@ fn remove(node: &NodeHttp, filter: &str, yes: bool, json: bool) -> anyhow::Resul
 }
 
 fn find(node: &NodeHttp, filter: &str) -> anyhow::Result<Option<HistoryRule>> {
-    let rules = node.get::<HistoryRuleList>("/history-rules")?.rules;
+    let rules = node.history_rules().read()?.rules;
     Ok(rules.into_iter().find(|rule| rule.filter == filter))
 }
 
-fn path(filter: &str) -> anyhow::Result<String> {
+fn not_empty(filter: &str) -> anyhow::Result<&str> {
     if filter.is_empty() {
         bail!("the topic filter is empty");
     }
-    Ok(format!("/history-rules/{}", segment(filter)))
+    Ok(filter)
 }
 
 /// Prints the API's warnings about `subject` on standard error.

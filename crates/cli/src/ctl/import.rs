@@ -109,8 +109,8 @@ fn check_pages(documents: &[Value]) -> anyhow::Result<()> {
 /// # Errors
 /// The request fails.
 pub(super) fn data_format(node: &NodeHttp) -> anyhow::Result<u64> {
-    let upgrade: Value = node.get("/upgrade")?;
-    Ok(upgrade["format"].as_u64().unwrap_or(1))
+    let upgrade = node.upgrade().send()?;
+    Ok(upgrade.json["format"].as_u64().unwrap_or(1))
 }
 
 #[cfg(test)]

@@ -2,9 +2,8 @@
 
 use anyhow::bail;
 use clap::Args;
-use magpie_admin::api::kick::Kicked;
-use magpie_admin_client::{NodeHttp, segment};
-use serde::Deserialize as _;
+use magpie_admin::api::target::Targets;
+use magpie_admin_client::{Answer, NodeHttp};
 use serde_json::json;
 
 use super::nodes::members;
@@ -20,9 +19,8 @@ pub(super) struct KickArgs {
 impl KickArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         // The node asks the others: they may be on machines where only they reach their API.
-        let path = format!("/clients/{}?nodes=all", segment(&self.client));
-        let kicked = node.delete_with_response(&path)?;
-        if let Some(Ok(kicked)) = kicked.as_ref().map(Kicked::deserialize) {
+        let kicked = node.kick(&self.client, &Targets::ALL).send_if_found()?;
+        if let Some(Ok(kicked)) = kicked.as_ref().map(Answer::parse) {
             self.print(&kicked.node, json);
             return Ok(());
         }

@@ -2,13 +2,13 @@
 
 use anyhow::bail;
 use clap::{ArgGroup, Args, Subcommand};
-use magpie_admin::api::chats::Chat;
+use magpie_admin::api::chats::{self, Chat};
 use magpie_admin::api::memberships::{
-    HistoryAccess, MEMBERSHIPS_MAX, Membership, MembershipReport,
+    HistoryAccess, MEMBERSHIPS_MAX, MembersParams, Membership, MembershipReport, Options,
 };
-use magpie_admin_client::{Method, NodeHttp, segment};
+use magpie_admin::api::page::Page;
+use magpie_admin_client::{Answer, NodeHttp};
 use magpie_audit::escape;
-use serde_json::{Value, json};
 
 use super::paged::Paged;
 use super::sessions::last_seen;
@@ -89,12 +89,14 @@ impl MembershipArgs {
                 history,
                 receipts,
             } => {
-                let mut body = json!({ "publish": publish, "qos": qos, "history": history });
-                // A node of an earlier release does not know the field.
-                if *receipts {
-                    body["receipts"] = json!(true);
-                }
-                let response = node.send(Method::PUT, &path(user, filter), &body)?;
+                let options = Options {
+                    publish: Some(*publish),
+                    qos: Some(*qos),
+                    history: serde_json::from_value(history.as_str().into())?,
+                    // A node of an earlier release does not know the field.
+                    receipts: receipts.then_some(true),
+                };
+                let response = node.add_membership(user, filter, &options).send()?;
                 print(
                     response,
                     json,
@@ -103,19 +105,20 @@ impl MembershipArgs {
                 )
             }
             Command::Chats { user, limit, after } => {
-                let path = format!("/users/{}/chats?", segment(user));
-                let list = Paged::read(
-                    node,
-                    (&path, "chats"),
-                    MEMBERSHIPS_MAX,
-                    *limit,
-                    after.as_deref(),
-                )?;
+                let request = |page: Page<MEMBERSHIPS_MAX>| {
+                    let query = chats::Params {
+                        limit: page.limit.map(|it| it as u32),
+                        after: page.after,
+                        ..chats::Params::default()
+                    };
+                    node.chats(user, &query)
+                };
+                let list = Paged::read("chats", *limit, after.as_deref(), request)?;
                 list.print(json, chats_table);
                 Ok(())
             }
             Command::Remove { user, filter } => {
-                let Some(response) = node.delete_with_response(&path(user, filter))? else {
+                let Some(response) = node.remove_membership(user, filter).send_if_found()? else {
                     bail!("the node is of an older version, which has no memberships; upgrade it");
                 };
                 print(
@@ -131,20 +134,15 @@ impl MembershipArgs {
                 limit,
                 after,
             } => {
-                let path = match (user, filter.as_deref()) {
-                    (Some(user), _) => format!("/users/{}/memberships?", segment(user)),
-                    (None, filter) => format!(
-                        "/memberships?filter={}&",
-                        segment(filter.unwrap_or_default())
-                    ),
+                let request = |page| match user {
+                    Some(user) => node.memberships(user, &page),
+                    None => node.members(&MembersParams {
+                        filter: filter.clone().unwrap_or_default(),
+                        limit: page.limit,
+                        after: page.after,
+                    }),
                 };
-                let list = Paged::read(
-                    node,
-                    (&path, "memberships"),
-                    MEMBERSHIPS_MAX,
-                    *limit,
-                    after.as_deref(),
-                )?;
+                let list = Paged::read("memberships", *limit, after.as_deref(), request)?;
                 list.print(json, table);
                 Ok(())
             }
@@ -188,21 +186,17 @@ pub(super) fn table(memberships: &[Membership]) -> Table {
     table
 }
 
-fn path(user: &str, filter: &str) -> String {
-    format!("/users/{}/memberships/{}", segment(user), segment(filter))
-}
-
 fn print(
-    response: Value,
+    response: Answer<MembershipReport>,
     json: bool,
     [user, filter]: [&str; 2],
     [changed, unchanged]: [&str; 2],
 ) -> anyhow::Result<()> {
     if json {
-        println!("{response:#}");
+        println!("{response}");
         return Ok(());
     }
-    let report: MembershipReport = serde_json::from_value(response)?;
+    let report = response.parse()?;
     let verb = if report.changed > 0 {
         changed
     } else {

@@ -2,10 +2,9 @@
 
 use anyhow::bail;
 use clap::Args;
-use magpie_admin::api::nodes::{Node, NodeList};
-use magpie_admin::api::upgrade::Upgrade;
-use magpie_admin_client::{NodeHttp, segment};
-use serde_json::{Value, json};
+use magpie_admin::api::nodes::{Node, RemoveOptions};
+use magpie_admin_client::NodeHttp;
+use serde_json::json;
 
 use super::table::Table;
 use super::upgrade;
@@ -32,14 +31,14 @@ pub(super) fn state_with_cause(member: &Node) -> String {
 
 /// The members, by name.
 pub(super) fn members(node: &NodeHttp) -> anyhow::Result<Vec<Node>> {
-    let mut nodes = node.get::<NodeList>("/nodes")?.nodes;
+    let mut nodes = node.nodes().read()?.nodes;
     nodes.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
     Ok(nodes)
 }
 
 pub(super) fn nodes(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
     if json {
-        println!("{:#}", node.get::<Value>("/nodes")?);
+        println!("{}", node.nodes().send()?);
         return Ok(());
     }
     let mut table = Table::new(&[
@@ -66,7 +65,7 @@ pub(super) fn nodes(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
     }
     print!("{table}");
     // A node of 0.1.0 does not have this route.
-    let upgrade = node.get::<Upgrade>("/upgrade").ok();
+    let upgrade = node.upgrade().read().ok();
     if let Some(upgrade) = upgrade.filter(|upgrade| upgrade.to.is_some()) {
         println!("\n{}", upgrade::summary(&upgrade));
     }
@@ -86,8 +85,8 @@ pub(super) struct RemoveArgs {
 
 impl RemoveArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-        let query = if self.force { "?force=true" } else { "" };
-        if !node.delete(&format!("/nodes/{}{query}", segment(&self.node)))? {
+        let removal = node.remove_node(&self.node, &RemoveOptions { force: self.force });
+        if removal.send_if_found()?.is_none() {
             bail!(
                 "the cluster has no node \"{}\"; magpie ctl nodes lists them",
                 self.node

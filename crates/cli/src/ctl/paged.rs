@@ -2,7 +2,8 @@
 
 use anyhow::Context as _;
 use magpie_admin::api::MissingNode;
-use magpie_admin_client::{NodeHttp, segment};
+use magpie_admin::api::page::Page;
+use magpie_admin_client::Call;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -31,25 +32,22 @@ pub(super) fn warn_missing(missing: &MissingNode) {
 }
 
 impl<T: DeserializeOwned + Serialize> Paged<T> {
-    /// Reads at most `limit` rows behind `after`. `path` ends with its query or a `?`; the API gives at most `page_max` at a time.
-    ///
-    /// # Errors
-    /// As [`NodeHttp::get`].
-    pub(super) fn read(
-        node: &NodeHttp,
-        (path, name): (&str, &'static str),
-        page_max: usize,
+    /// Reads at most `limit` rows behind `after`, from the field `name` of each page.
+    pub(super) fn read<const MAX: usize, R: DeserializeOwned>(
+        name: &'static str,
         limit: usize,
         after: Option<&str>,
+        request: impl Fn(Page<MAX>) -> Call<R>,
     ) -> anyhow::Result<Self> {
         let mut rows = Vec::new();
         let mut next = after.map(ToOwned::to_owned);
         let mut missing: Option<Vec<MissingNode>> = None;
         while rows.len() < limit {
-            let wanted = (limit - rows.len()).min(page_max);
-            let after = next.map(|after| format!("&after={}", segment(&after)));
-            let path = format!("{path}limit={wanted}{}", after.unwrap_or_default());
-            let mut page: Map<String, Value> = node.get(&path)?;
+            let query = Page {
+                limit: Some((limit - rows.len()).min(MAX)),
+                after: next,
+            };
+            let mut page: Map<String, Value> = request(query).read_as()?;
             let mut take = |key| page.remove(key).unwrap_or_default();
             let (more, after) = (take(name), take("next"));
             let more: Vec<T> = serde_json::from_value(more).context(OTHER_VERSION)?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use clap::{Args, value_parser};
 use magpie_admin::api::rebalance::{RebalanceOptions, RebalancePreview, RebalanceStep, Spread};
-use magpie_admin_client::{Method, NodeHttp};
+use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
 use super::preview::{Care, Preview};
@@ -33,7 +33,7 @@ pub(super) struct RebalanceArgs {
 
 impl RebalanceArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-        let effect = node.get_if_supported::<RebalancePreview>("/rebalance")?;
+        let effect = node.preview_rebalance().read_if_supported()?;
         let effect = effect.context("the node runs an older release; upgrade all nodes first")?;
         if !self.care.confirms(Ok(preview(&effect)), json)? {
             return Ok(());
@@ -73,8 +73,7 @@ impl RebalanceArgs {
         let mut lacking = before.excess;
         let mut progressed = Instant::now();
         loop {
-            let step = node.send(Method::POST, "/rebalance", &options)?;
-            let step: RebalanceStep = serde_json::from_value(step)?;
+            let step = node.rebalance(&options).read()?;
             disconnected += step.disconnected;
             if step.done {
                 return Ok(RebalanceStep {

@@ -1,8 +1,9 @@
 //! `ctl receivers`.
 
 use clap::Args;
-use magpie_admin::api::receivers::Receiver;
-use magpie_admin_client::{NodeHttp, segment};
+use magpie_admin::api::page::Page;
+use magpie_admin::api::receivers::{LIMIT_MAX, Params, Receiver};
+use magpie_admin_client::NodeHttp;
 
 use super::paged::Paged;
 use super::table::Table;
@@ -23,10 +24,15 @@ pub(super) struct ReceiversArgs {
 
 impl ReceiversArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-        let path = format!("/receivers?topic={}&", segment(&self.topic));
+        let request = |page: Page<LIMIT_MAX>| {
+            node.receivers(&Params {
+                topic: self.topic.clone(),
+                limit: page.limit,
+                after: page.after,
+            })
+        };
         let after = self.after.as_deref();
-        let receivers =
-            Paged::<Receiver>::read(node, (&path, "receivers"), 1000, self.limit, after)?;
+        let receivers = Paged::<Receiver>::read("receivers", self.limit, after, request)?;
         receivers.print(json, |receivers| {
             let mut table = Table::new(&["CLIENT", "CONNECTED TO", "FILTER", "QOS"]);
             for it in receivers {

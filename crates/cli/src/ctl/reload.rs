@@ -47,12 +47,12 @@ impl ReloadArgs {
     fn request(&self, http: &HttpArgs) -> anyhow::Result<ReloadReport> {
         let node = http.node()?;
         let query = self.targets.query();
-        if query.is_empty() && node.is_proxied() {
+        if query.is_default() && node.is_proxied() {
             eprintln!(
                 "magpie: warning: only one node behind this address reloads; use --all-nodes"
             );
         }
-        node.within(TIMEOUT).reload(&query)
+        node.within(TIMEOUT).reload(&query).report()
     }
 }
 

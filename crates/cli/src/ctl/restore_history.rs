@@ -21,7 +21,6 @@ use super::sessions::last_seen;
 use crate::progress_bar::ProgressBar;
 use crate::stored_backup::{holds_backups, now, read_identities};
 
-const PATH: &str = "/restore/history";
 const PAUSE: Duration = Duration::from_millis(500);
 /// Above the time for which a node waits for a partition's leader.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
@@ -78,7 +77,7 @@ struct Progress {
 impl RestoreHistoryArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         // This finds a wrong address or token at once, which the fill would retry.
-        let status = node.get_if_supported::<AwaitedHistory>(PATH)?;
+        let status = node.awaited_history().read_if_supported()?;
         let status = status.context("the node runs a release that cannot restore history")?;
         let Some(source) = &self.source else {
             return self.give_up(node, &status, json);
@@ -153,9 +152,9 @@ impl RestoreHistoryArgs {
                 list(&status.partitions)
             ))?;
         }
-        let response = node.delete_with_response(PATH)?.unwrap_or_default();
-        match serde_json::from_value::<AwaitedHistory>(response.clone())?.partitions {
-            _ if json => println!("{response:#}"),
+        let response = node.give_up_history().send()?;
+        match response.parse()?.partitions {
+            _ if json => println!("{response}"),
             none if none.is_empty() => println!("the cluster awaits no history"),
             given_up => println!("the missing history of {} becomes a gap", list(&given_up)),
         }
@@ -268,7 +267,7 @@ impl Repository for Source<'_> {
 
 impl RunningCluster for Shown {
     fn call(&self, body: &[u8]) -> Result<Vec<u8>, CallError> {
-        let response = self.node.exchange(PATH, body);
+        let response = self.node.fill_history().exchange(body);
         response.map_err(|(error, is_temporary)| CallError {
             message: format!("{error:#}"),
             is_temporary,

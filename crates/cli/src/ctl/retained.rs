@@ -2,8 +2,9 @@
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use magpie_admin::api::retained::{PREVIEW_BYTES, RetainedDetails, RetainedMessage};
-use magpie_admin_client::{NodeHttp, segment};
+use magpie_admin::api::page::Page;
+use magpie_admin::api::retained::{LIMIT_MAX, PREVIEW_BYTES, Params, RetainedMessage};
+use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
 use super::paged::Paged;
@@ -65,19 +66,23 @@ fn list(
     after: Option<&str>,
     json: bool,
 ) -> anyhow::Result<()> {
-    let path = format!("/retained?filter={}&", segment(filter));
-    let messages = Paged::<RetainedMessage>::read(node, (&path, "messages"), 1000, limit, after)?;
+    let messages = Paged::read("messages", limit, after, |page: Page<LIMIT_MAX>| {
+        node.retained_messages(&Params {
+            filter: Some(filter.to_owned()),
+            limit: page.limit,
+            after: page.after,
+        })
+    })?;
     messages.print(json, table);
     Ok(())
 }
 
 fn show(node: &NodeHttp, topic: &str, json: bool) -> anyhow::Result<()> {
-    let path = format!("/retained/{}", segment(topic));
     if json {
-        println!("{:#}", node.get::<serde_json::Value>(&path)?);
+        println!("{}", node.retained(topic).send()?);
         return Ok(());
     }
-    let details: RetainedDetails = node.get(&path)?;
+    let details = node.retained(topic).read()?;
     println!("{}", table(std::slice::from_ref(&details.message)));
     println!("{}", details.payload_text);
     let bytes = details.message.payload_bytes;
@@ -90,7 +95,7 @@ fn show(node: &NodeHttp, topic: &str, json: bool) -> anyhow::Result<()> {
 }
 
 fn clear(node: &NodeHttp, topic: &str, json: bool) -> anyhow::Result<()> {
-    if !node.delete(&format!("/retained/{}", segment(topic)))? {
+    if node.clear_retained(topic).send_if_found()?.is_none() {
         bail!("there is no retained message of topic \"{topic}\"");
     }
     if json {

@@ -4,8 +4,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use magpie_admin::api::sessions::{Session, SessionDetails};
-use magpie_admin_client::{NodeHttp, segment};
+use magpie_admin::api::sessions::Session;
+use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
 use super::paged::Paged;
@@ -57,7 +57,7 @@ impl SessionsArgs {
 }
 
 fn list(node: &NodeHttp, limit: usize, after: Option<&str>, json: bool) -> anyhow::Result<()> {
-    let sessions = Paged::<Session>::read(node, ("/sessions?", "sessions"), 1000, limit, after)?;
+    let sessions = Paged::<Session>::read("sessions", limit, after, |page| node.sessions(&page))?;
     sessions.print(json, |sessions| {
         let mut table = Table::new(&[
             "CLIENT",
@@ -81,12 +81,11 @@ fn list(node: &NodeHttp, limit: usize, after: Option<&str>, json: bool) -> anyho
 }
 
 fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<()> {
-    let path = format!("/sessions/{}", segment(client));
     if json {
-        println!("{:#}", node.get::<serde_json::Value>(&path)?);
+        println!("{}", node.session(client).send()?);
         return Ok(());
     }
-    let session: SessionDetails = node.get(&path)?;
+    let session = node.session(client).read()?;
     let mut table = Table::new(&[
         "CLIENT",
         "CONNECTED TO",
@@ -135,7 +134,7 @@ fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<()> {
 }
 
 fn delete(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<()> {
-    if !node.delete(&format!("/sessions/{}", segment(client)))? {
+    if node.delete_session(client).send_if_found()?.is_none() {
         bail!("client \"{client}\" has no session");
     }
     if json {

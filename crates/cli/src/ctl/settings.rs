@@ -2,10 +2,8 @@
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use magpie_admin::api::settings::{SettingList, SettingsChange, SettingsChanged, Source};
-use magpie_admin_client::{Method, NodeHttp};
-use serde::Deserialize as _;
-use serde_json::Value;
+use magpie_admin::api::settings::{SettingsChange, Source};
+use magpie_admin_client::NodeHttp;
 
 use super::question;
 use super::table::{Table, or_dash};
@@ -56,10 +54,10 @@ impl SettingsArgs {
             }
         };
         request.confirm = target.yes || confirm_risk(node, request.clone())?;
-        let answer = node.send(Method::POST, "/settings", &request)?;
-        let result = SettingsChanged::deserialize(&answer)?;
+        let answer = node.change_settings(&request).send()?;
+        let result = answer.parse()?;
         match result.changes.first() {
-            _ if json => println!("{answer:#}"),
+            _ if json => println!("{answer}"),
             Some(it) => println!(
                 "{} is {} ({}); it was {} ({})",
                 it.name,
@@ -80,7 +78,7 @@ impl SettingsArgs {
 /// Returns whether the request has a risk, and fails unless the operator accepts it.
 fn confirm_risk(node: &NodeHttp, mut request: SettingsChange) -> anyhow::Result<bool> {
     request.dry_run = true;
-    let preview = SettingsChanged::deserialize(node.send(Method::POST, "/settings", &request)?)?;
+    let preview = node.change_settings(&request).read()?;
     let risk = preview.changes.into_iter().find_map(|it| {
         Some(format!(
             "if {} changes from {} to {}, {}",
@@ -96,13 +94,13 @@ fn confirm_risk(node: &NodeHttp, mut request: SettingsChange) -> anyhow::Result<
 }
 
 fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-    let answer: Value = node.get("/settings")?;
+    let answer = node.settings().send()?;
     if json {
-        println!("{answer:#}");
+        println!("{answer}");
         return Ok(());
     }
     let mut table = Table::new(&["NAME", "VALUE", "SOURCE", "FILES THAT DIFFER"]);
-    for setting in SettingList::deserialize(answer)?.settings {
+    for setting in answer.parse()?.settings {
         let others = setting.files.iter().filter(|it| it.value != setting.value);
         let others = Vec::from_iter(others.map(|it| format!("{}: {}", it.node, it.value)));
         let others = or_dash((!others.is_empty()).then(|| others.join(", ")));

@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::anyhow;
 use bytesize::ByteSize;
 use clap::{ArgGroup, Args, Subcommand};
-use magpie_admin::api::sinks::{BlockingMessage, Sink, SinkList, Skip};
-use magpie_admin_client::{Method, NodeHttp, segment};
+use magpie_admin::api::sinks::{BlockingMessage, Sink, SinkSettings, Skip};
+use magpie_admin_client::{Answer, NodeHttp};
 use magpie_audit::escape;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::history::warn;
 use super::question::{can_be_asked, confirm};
@@ -100,27 +100,29 @@ impl SinkArgs {
                 dead_letter_topic,
                 options,
             } => {
-                let mut body = options.body(&[])?;
-                body["filters"] = json!(filters);
-                body["from"] = json!(from);
-                body["dead_letter_topic"] = json!(dead_letter_topic);
-                return print(node.send(Method::POST, &path(name), &body)?, json);
+                let settings = SinkSettings {
+                    filters: Some(filters.clone()),
+                    from: Some(from.clone()),
+                    dead_letter_topic: dead_letter_topic.clone(),
+                    ..options.settings(&[])?
+                };
+                return print(&node.add_sink(name, &settings).send()?, json);
             }
             Command::Set {
                 name,
                 options,
                 clear,
             } => {
-                let body = options.body(clear)?;
-                return print(node.send(Method::PUT, &path(name), &body)?, json);
+                let settings = options.settings(clear)?;
+                return print(&node.set_sink(name, &settings).send()?, json);
             }
             Command::List => return list(node, json),
             Command::Pause { name } => {
-                node.post(&format!("{}/pause", path(name)))?;
+                node.pause_sink(name).send()?;
                 (name, "paused")
             }
             Command::Resume { name } => {
-                node.post(&format!("{}/resume", path(name)))?;
+                node.resume_sink(name).send()?;
                 (name, "resumed")
             }
             Command::Skip { name, message_id } => return skip(node, name, message_id, json),
@@ -138,11 +140,11 @@ impl SinkArgs {
 }
 
 /// Prints a sink that was added or changed.
-fn print(response: Value, json: bool) -> anyhow::Result<()> {
-    let sink: Sink = serde_json::from_value(response.clone())?;
+fn print(response: &Answer<Sink>, json: bool) -> anyhow::Result<()> {
+    let sink = response.parse()?;
     warn(&sink.name, &sink.warnings);
     if json {
-        println!("{response:#}");
+        println!("{response}");
         return Ok(());
     }
     let signed = match sink.secret_count {
@@ -163,10 +165,10 @@ fn print(response: Value, json: bool) -> anyhow::Result<()> {
 
 fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
     if json {
-        println!("{:#}", node.get::<Value>("/sinks")?);
+        println!("{}", node.sinks().send()?);
         return Ok(());
     }
-    let sinks = node.get::<SinkList>("/sinks")?.sinks;
+    let sinks = node.sinks().read()?.sinks;
     let mut table = Table::new(&[
         "NAME",
         "STATE",
@@ -255,10 +257,10 @@ fn print_notes(sink: &Sink) {
 }
 
 fn skip(node: &NodeHttp, name: &str, message_id: &str, json: bool) -> anyhow::Result<()> {
-    let body = Skip {
+    let skip = Skip {
         message_id: message_id.to_owned(),
     };
-    node.send(Method::POST, &format!("{}/skip", path(name)), &body)?;
+    node.skip_message(name, &skip).send()?;
     match json {
         true => println!("{:#}", json!({ "sink": name, "skipped": message_id })),
         false => {
@@ -271,16 +273,13 @@ fn skip(node: &NodeHttp, name: &str, message_id: &str, json: bool) -> anyhow::Re
 fn remove(node: &NodeHttp, name: &str, yes: bool) -> anyhow::Result<()> {
     let absent = || anyhow!("there is no sink \"{name}\"; magpie ctl sink list shows the sinks");
     if !yes && can_be_asked() {
-        let mut sinks = node.get::<SinkList>("/sinks")?.sinks.into_iter();
+        let mut sinks = node.sinks().read()?.sinks.into_iter();
         let sink = sinks.find(|sink| sink.name == name).ok_or_else(absent)?;
         confirm(&format!(
             "This deletes the sink {name} with its secrets and its backlog of {} undelivered messages. Continue?",
             sink.lag_messages
         ))?;
     }
-    node.delete(&path(name))?.then_some(()).ok_or_else(absent)
-}
-
-fn path(name: &str) -> String {
-    format!("/sinks/{}", segment(name))
+    node.remove_sink(name).send_if_found()?.ok_or_else(absent)?;
+    Ok(())
 }

@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use magpie_admin::api::restore::AwaitedHistory;
 use magpie_admin::api::status::Status;
 use magpie_admin_client::NodeHttp;
 use magpie_cluster::{ForeignSeed, SecretMatch};
-use serde_json::Value;
 
 use super::nodes::{shown_state, state_with_cause};
 use super::paged::warn_missing;
@@ -18,16 +16,15 @@ use super::target::Targets;
 const AWAITED_WITHIN: Duration = Duration::from_secs(1);
 
 pub(super) fn status(node: &NodeHttp, targets: &Targets, json: bool) -> anyhow::Result<()> {
-    let value: Value = node.get(&format!("/status{}", targets.query()))?;
+    let answer = node.status(&targets.query()).send()?;
     if json {
-        println!("{value:#}");
+        println!("{answer}");
     } else {
-        let mut status: Status = serde_json::from_value(value)?;
+        let mut status = answer.parse()?;
         if status.ready && !status.awaits_history {
             // The node may have no replica of the partitions that wait.
-            let awaited = node.within(AWAITED_WITHIN).get("/restore/history");
-            status.awaits_history =
-                awaited.is_ok_and(|it: AwaitedHistory| !it.partitions.is_empty());
+            let awaited = node.within(AWAITED_WITHIN).awaited_history().read();
+            status.awaits_history = awaited.is_ok_and(|it| !it.partitions.is_empty());
         }
         status.missing.iter().flatten().for_each(warn_missing);
         print!("{}", text(&status));

@@ -4,7 +4,7 @@
 use anyhow::bail;
 use clap::Args;
 use magpie_admin::api::status::Status;
-use magpie_admin_client::segment;
+use magpie_admin::api::target::{self, Nodes};
 
 /// The node that a command is about.
 #[derive(Args, Debug)]
@@ -54,12 +54,10 @@ pub(super) fn ignores_names(status: &Status) -> bool {
 }
 
 impl Targets {
-    /// The query with its `?`; empty for the responding node.
-    pub(super) fn query(&self) -> String {
-        match &self.one.node {
-            Some(node) => format!("?node={}", segment(node)),
-            None if self.all_nodes => String::from("?nodes=all"),
-            None => String::new(),
+    pub(super) fn query(&self) -> target::Targets {
+        target::Targets {
+            node: self.one.node.clone(),
+            nodes: self.all_nodes.then_some(Nodes::All),
         }
     }
 }

@@ -3,14 +3,12 @@
 use bytesize::ByteSize;
 use magpie_admin::api::top::TopList;
 use magpie_admin_client::NodeHttp;
-use serde::Deserialize as _;
-use serde_json::Value;
 
 use super::table::{Table, or_dash};
 
 pub(super) fn top(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-    let value: Value = node.get("/top")?;
-    let list = TopList::deserialize(&value)?;
+    let answer = node.top().send()?;
+    let list = answer.parse()?;
     for missing in &list.missing {
         eprintln!("magpie: warning: {} {}", missing.node, missing.error);
     }
@@ -23,7 +21,7 @@ pub(super) fn top(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         }
     }
     if json {
-        println!("{value:#}");
+        println!("{answer}");
     } else {
         print!("{}", table(&list));
     }

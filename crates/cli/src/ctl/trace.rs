@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
-use magpie_admin::api::trace::{TraceEvent, TraceLine};
-use magpie_admin_client::{NodeHttp, segment};
+use magpie_admin::api::trace::{Params, TraceEvent, TraceLine};
+use magpie_admin_client::NodeHttp;
 use magpie_audit::escape;
 use magpie_client::reason_in_words;
 use magpie_codec::ReasonCode;
@@ -42,17 +42,14 @@ impl TraceArgs {
         if seconds == 0 {
             bail!("--for: a trace takes at least a second");
         }
-        let mut path = format!("/trace?seconds={seconds}&payload={}", self.payload);
-        for (name, value) in [
-            ("client", &self.client),
-            ("user", &self.user),
-            ("topic", &self.topic),
-        ] {
-            if let Some(value) = value {
-                path += &format!("&{name}={}", segment(value));
-            }
-        }
-        let lines = node.lines(&path, self.duration + GRACE)?;
+        let trace = node.within(self.duration + GRACE).trace(&Params {
+            client: self.client.clone(),
+            user: self.user.clone(),
+            topic: self.topic.clone(),
+            payload: self.payload,
+            seconds: Some(seconds),
+        });
+        let lines = trace.stream().map_err(|(error, _)| error)?;
         let mut out = std::io::stdout().lock();
         if !json {
             eprintln!("tracing on all nodes for {seconds} s; Ctrl-C ends it");

@@ -2,9 +2,7 @@
 
 use clap::Args;
 use magpie_admin::api::upgrade::Upgrade;
-use magpie_admin_client::{Method, NodeHttp};
-use serde::Deserialize as _;
-use serde_json::Value;
+use magpie_admin_client::NodeHttp;
 
 /// Whether to begin or to cancel.
 #[derive(Args, Debug)]
@@ -17,14 +15,14 @@ pub(super) struct UpgradeArgs {
 impl UpgradeArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         let answer = if self.cancel {
-            node.delete_with_response("/upgrade")?.unwrap_or_default()
+            node.cancel_upgrade().send()?
         } else {
-            node.send(Method::POST, "/upgrade", &Value::Null)?
+            node.begin_upgrade().send()?
         };
         if json {
-            println!("{answer:#}");
+            println!("{answer}");
         } else {
-            println!("{}", summary(&Upgrade::deserialize(answer)?));
+            println!("{}", summary(&answer.parse()?));
         }
         Ok(())
     }

@@ -10,9 +10,8 @@ use std::path::PathBuf;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use magpie_admin::api::disconnects::DisconnectPreview;
-use magpie_admin::api::users::User;
-use magpie_admin_client::{Method, NodeHttp, segment};
+use magpie_admin::api::users::{NewPassword, NewUser, Superuser, User};
+use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
 use self::import::ImportArgs;
@@ -157,9 +156,13 @@ impl UserArgs {
                 if !json {
                     lockout::warn_before_adding_users(node);
                 }
-                let password = password::read(password.password_file.as_deref())?;
-                let body = json!({ "password": password, "superuser": superuser, "scram": scram });
-                node.send(Method::POST, &path(name), &body)?;
+                let user = NewUser {
+                    password: Some(password::read(password.password_file.as_deref())?),
+                    superuser: *superuser,
+                    scram: *scram,
+                    ..NewUser::default()
+                };
+                node.add_user(name, &user).send()?;
                 print(
                     json,
                     json!({ "added": name }),
@@ -174,16 +177,17 @@ impl UserArgs {
                 password,
             } => {
                 let password = password::read(password.password_file.as_deref())?;
-                let body = json!({ "password": password, "scram": scram });
-                node.send(Method::PUT, &format!("{}/password", path(name)), &body)?;
+                let scram = *scram;
+                node.set_password(name, &NewPassword { password, scram })
+                    .send()?;
                 let text = format!("the password of {name} is set; its connections are closed");
                 print(json, json!({ "changed": name }), &text);
                 Ok(())
             }
             Command::Superuser { name, superuser } => {
-                let body = json!({ "superuser": superuser });
-                node.send(Method::PUT, &format!("{}/superuser", path(name)), &body)?;
-                let not = if *superuser { " do not" } else { "" };
+                let superuser = *superuser;
+                node.set_superuser(name, &Superuser { superuser }).send()?;
+                let not = if superuser { " do not" } else { "" };
                 let text = format!("ACL rules{not} apply to {name}; its connections are closed");
                 print(json, json!({ "changed": name }), &text);
                 Ok(())
@@ -193,7 +197,7 @@ impl UserArgs {
                 if !care.confirms(preview_removal(node, name), json)? {
                     return Ok(());
                 }
-                if !node.delete(&path(name))? {
+                if node.remove_user(name).send_if_found()?.is_none() {
                     bail!("there is no user \"{name}\"");
                 }
                 let text = format!("user {name} is removed; its connections are closed");
@@ -219,17 +223,12 @@ impl UserArgs {
 
 /// A removal is never harmless: the password is lost, and offline clients need it too.
 fn preview_removal(node: &NodeHttp, name: &str) -> anyhow::Result<Preview> {
-    let effect: DisconnectPreview = node.get(&format!("{}/removal/preview", path(name)))?;
-    let mut preview = Preview::from(effect);
+    let mut preview = Preview::from(node.preview_user_removal(name).read()?);
     preview.text += &format!(
         "No client can log in with the password of {name} after this. Sessions and ACL rules are kept.\n"
     );
     preview.is_harmless = false;
     Ok(preview)
-}
-
-fn path(name: &str) -> String {
-    format!("/users/{}", segment(name))
 }
 
 fn print(json: bool, as_json: serde_json::Value, text: &str) {
@@ -241,7 +240,7 @@ fn print(json: bool, as_json: serde_json::Value, text: &str) {
 }
 
 fn list(node: &NodeHttp, limit: usize, after: Option<&str>, json: bool) -> anyhow::Result<()> {
-    let users = Paged::<User>::read(node, ("/users?", "users"), 10_000, limit, after)?;
+    let users = Paged::<User>::read("users", limit, after, |page| node.users(&page))?;
     users.print(json, |users| {
         let mut table = Table::new(&["NAME", "SUPERUSER", "SCRAM", "LIMITS"]);
         let yes = |is: bool| if is { "yes" } else { "-" };

@@ -2,12 +2,13 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use magpie_tests::run;
+use magpie_tests::{output, run, shell};
 use serde_json::{Value, json};
 
-/// Answers requests, each with a connection of its own, by their method and path, until the test ends. Gives its address.
+/// Answers requests, each with a connection of its own, by their method, path and body, until the test ends. Gives its address.
 fn serve(answer: fn(&str) -> Value) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -34,9 +35,9 @@ fn converse(mut stream: TcpStream, answer: fn(&str) -> Value) {
             break;
         }
     }
-    lines.read_exact(&mut vec![0; length]).unwrap();
-    let asked = request.replace("/api/v1", "");
-    let body = answer(asked.trim_end_matches(" HTTP/1.1\r\n")).to_string();
+    let mut asked = request.replace("/api/v1", "").replace("HTTP/1.1\r\n", "");
+    lines.take(length).read_to_string(&mut asked).unwrap();
+    let body = answer(asked.trim_end()).to_string();
     let head = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close";
     // Whoever asked may be gone.
     let _ = write!(
@@ -58,6 +59,68 @@ fn parameter<'a>(asked: &'a str, name: &str) -> Option<&'a str> {
     parameters
         .into_iter()
         .find_map(|(found, value)| (found == name).then_some(value))
+}
+
+/// An older node refuses a field that it does not know, even if it is `null`, `false` or empty.
+#[test]
+fn a_request_omits_what_the_command_line_leaves_unset() {
+    static ASKED: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    let node = serve(|asked| {
+        ASKED.lock().unwrap().push(asked.to_owned());
+        json!({ "users": [], "total": 0, "nodes": [] })
+    });
+    for (line, expected) in [
+        ("status", "GET /status"),
+        ("remove 'a/b c?ä'", "DELETE /nodes/a%2Fb%20c%3F%C3%A4"),
+        ("clients --all-nodes", "GET /clients?limit=100&nodes=all"),
+        ("retained list", "GET /retained?filter=%23&limit=100"),
+        ("diff /dev/null", "POST /configuration/preview {}"),
+        ("user erase ann", "DELETE /users/ann/data"),
+        (
+            "user import -",
+            r#"POST /users/ann {"password":"pw","superuser":false}"#,
+        ),
+        ("user subscribe ann a", "PUT /users/ann/subscriptions/a {}"),
+        (
+            "acl remove 7",
+            r#"POST /acl/preview?nodes=all {"remove":[7]}"#,
+        ),
+        (
+            "history set a --for 1s",
+            r#"PUT /history-rules/a {"for_s":1}"#,
+        ),
+        (
+            "membership add ann a",
+            r#"PUT /users/ann/memberships/a {"history":"joined","publish":false,"qos":1}"#,
+        ),
+        // A value that removes a setting is not unset.
+        (
+            "sink set a --clear tls,secrets",
+            r#"PUT /sinks/a {"probe":true,"secrets":[],"tls":false}"#,
+        ),
+    ] {
+        let users = r#"[{"user_id":"ann","password":"pw"}]"#;
+        let command = format!("echo '{users}' | magpie ctl --http {node} {line}");
+        let (_, printed) = output(&mut shell(&command));
+        let asked = std::mem::take(&mut *ASKED.lock().unwrap());
+        assert!(
+            asked.iter().any(|it| it == expected),
+            "{line}: {asked:?}\n{printed}"
+        );
+    }
+}
+
+#[test]
+fn json_output_keeps_the_fields_of_a_newer_node() {
+    let node = serve(|_| json!({ "newer": 1 }));
+    for command in ["status", "upgrade"] {
+        let (code, out, error) = run(&["ctl", "--http", &node, "--json", command]);
+        assert_eq!(
+            (code, out.as_str()),
+            (0, "{\n  \"newer\": 1\n}\n"),
+            "{error}"
+        );
+    }
 }
 
 #[test]

@@ -35,16 +35,18 @@ pub(in crate::api) fn routes() -> Vec<Route> {
 }
 
 /// A change of the ACL rules.
-#[derive(Deserialize, Default)]
+#[derive(Serialize, Deserialize, Default)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
-struct RuleChange {
+pub struct RuleChange {
     /// The rules to add.
-    #[cfg_attr(test, schemars(with = "Vec<super::schema::NewRule>"))]
-    add: Vec<Value>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schemars(with = "Vec<super::NewRule>"))]
+    pub add: Vec<Value>,
     /// The ids of the rules to remove.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(test, schemars(with = "Vec<u64>"))]
-    remove: Vec<RuleId>,
+    pub remove: Vec<RuleId>,
 }
 
 /// The effect of a change of the ACL rules.

@@ -21,16 +21,17 @@ pub(super) struct MembershipList {
     next: Option<String>,
 }
 
-#[derive(Deserialize)]
+/// The query that lists a group's members.
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-pub(super) struct MembersParams {
+pub struct MembersParams {
     /// The group's topic filter, exactly as in its memberships.
-    filter: String,
+    pub filter: String,
     /// The most entries to return: 1 to 1000, by default 100.
-    limit: Option<usize>,
+    pub limit: Option<usize>,
     /// The `next` of the previous page.
-    after: Option<String>,
+    pub after: Option<String>,
 }
 
 pub(super) async fn of_user(

@@ -8,70 +8,70 @@ use magpie_cluster::NewSink;
 use magpie_failpoint::wall_ms;
 use magpie_sink::{Compression, ContentType, Destination, Invalid, MqttVersion, Sasl};
 use magpie_state::SinkStart;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::api::history_rules::stored_filter;
 use crate::error::ApiError;
 
 /// The settings of a sink.
-#[derive(Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct SinkSettings {
+pub struct SinkSettings {
     /// 1 to 32 topic filters. `$events/` topics match only a filter that names them. It cannot be changed later.
-    filters: Option<Vec<String>>,
+    pub filters: Option<Vec<String>>,
     /// The first message: `now` (the default), `all` of history, or a time in history as RFC 3339 or Unix milliseconds. It cannot be changed later.
-    pub(super) from: Option<String>,
+    pub from: Option<String>,
     /// The topic for messages that the receiver rejects; by default `$events/dead-letters/NAME`. It cannot be changed later.
-    dead_letter_topic: Option<String>,
+    pub dead_letter_topic: Option<String>,
     /// `http://...`, `https://...`, `kafka://HOST:PORT,.../TOPIC`, `mqtt://HOST:PORT,...` or `mqtts://HOST:PORT,...`.
-    url: Option<String>,
+    pub url: Option<String>,
     /// The most messages in one request, up to 10,000. By default, and with 0, an HTTP request holds one event instead of an array.
-    batch: Option<u32>,
+    pub batch: Option<u32>,
     /// HTTP: up to two Standard Webhooks secrets. Each request is signed with all of them.
-    secrets: Option<Vec<String>>,
+    pub secrets: Option<Vec<String>>,
     /// HTTP: extra request headers by name. Their values are never shown.
-    headers: Option<BTreeMap<String, String>>,
+    pub headers: Option<BTreeMap<String, String>>,
     /// HTTP: `cloudevents` (the default), or `json` for the Content-Type `application/json`.
     #[cfg_attr(test, schemars(with = "Option<String>"))]
-    content_type: Option<ContentType>,
+    pub content_type: Option<ContentType>,
     /// The sink's own certificate chain as PEM text. An empty string removes it, and its key.
-    client_certificate: Option<String>,
+    pub client_certificate: Option<String>,
     /// Its private key as PEM text. It is never shown.
-    client_key: Option<String>,
+    pub client_key: Option<String>,
     /// CA certificates as PEM text, to trust instead of the system's. An empty string removes them.
-    ca: Option<String>,
+    pub ca: Option<String>,
     /// Kafka: whether to connect with TLS. `ca` implies it.
-    tls: Option<bool>,
+    pub tls: Option<bool>,
     /// Kafka: `plain`, `scram-sha-256` or `scram-sha-512`. An empty string switches SASL off.
-    sasl_mechanism: Option<String>,
+    pub sasl_mechanism: Option<String>,
     /// Kafka: the SASL user.
-    sasl_username: Option<String>,
+    pub sasl_username: Option<String>,
     /// Kafka: the SASL password.
-    sasl_password: Option<String>,
+    pub sasl_password: Option<String>,
     /// Kafka: `none` (the default), `gzip` or `lz4`.
     #[cfg_attr(test, schemars(with = "Option<String>"))]
-    compression: Option<Compression>,
+    pub compression: Option<Compression>,
     /// MQTT: the levels that precede each topic. An empty string removes them.
-    topic_prefix: Option<String>,
+    pub topic_prefix: Option<String>,
     /// MQTT: the user name. An empty string removes it, and the password.
-    username: Option<String>,
+    pub username: Option<String>,
     /// MQTT: the password. It is never shown.
-    password: Option<String>,
+    pub password: Option<String>,
     /// MQTT: `5`, `3.1.1`, or `auto` (the default), which uses 3.1.1 if the broker refuses 5.
     #[cfg_attr(test, schemars(with = "Option<String>"))]
-    mqtt_version: Option<MqttVersion>,
+    pub mqtt_version: Option<MqttVersion>,
     /// The most messages a second on each connection; 0 removes the limit. It needs data format 6.
-    rate: Option<u32>,
+    pub rate: Option<u32>,
     /// 100 rejections in a row pause the sink only if they concern this many senders, at most 255;
     /// 0 removes the condition. It needs data format 7.
-    pause_senders: Option<u8>,
+    pub pause_senders: Option<u8>,
     /// The timeout of one attempt: 100 to 120,000 milliseconds, by default 15,000.
-    timeout_ms: Option<u32>,
+    pub timeout_ms: Option<u32>,
     /// The budget of one copy of the backlog: at least 64 KiB, by default 1 GiB.
-    pub(super) bytes_max: Option<u64>,
+    pub bytes_max: Option<u64>,
     /// Whether to try a new or changed destination first; true by default.
-    pub(crate) probe: Option<bool>,
+    pub probe: Option<bool>,
 }
 
 impl SinkSettings {

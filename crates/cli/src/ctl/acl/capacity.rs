@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use anyhow::bail;
 use magpie_access::{RULES_MAX, Rule};
 use magpie_admin::api::LIST_BYTES_MAX;
-use magpie_admin::api::acl::{AclRule, RuleList};
+use magpie_admin::api::acl::{AclRule, Params};
 use magpie_admin_client::NodeHttp;
 use magpie_state::Version;
 use serde_json::json;
@@ -21,11 +21,12 @@ pub(super) const FILE_BYTES_MAX: usize = 16 << 20;
 /// A request fails.
 pub(super) fn existing(node: &NodeHttp) -> anyhow::Result<Vec<AclRule>> {
     let mut rules = Vec::new();
-    let mut next = Some(0);
-    while let Some(after) = next {
-        let page: RuleList = node.get(&format!("/acl?limit=1000&after={after}"))?;
+    let mut after = Some(0);
+    while after.is_some() {
+        let limit = Some(1000);
+        let page = node.rules(&Params { limit, after }).read()?;
         rules.extend(page.rules);
-        next = page.next;
+        after = page.next;
     }
     Ok(rules)
 }

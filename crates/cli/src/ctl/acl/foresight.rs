@@ -1,9 +1,11 @@
 //! Shows which clients would lose access through a change of the ACL rules, before it is made.
 
 use anyhow::bail;
-use magpie_admin::api::acl::preview::AclPreview;
 use magpie_admin::api::acl::preview::offline::OfflinePreview;
-use magpie_admin_client::{Method, NodeHttp};
+use magpie_admin::api::acl::preview::{AclPreview, RuleChange};
+use magpie_admin::api::target::Targets;
+use magpie_admin_client::NodeHttp;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::ctl::lockout;
@@ -19,11 +21,19 @@ struct Foresight {
     silent: Vec<String>,
 }
 
+/// The change that adds these rules.
+pub(super) fn addition(rules: &[impl Serialize]) -> RuleChange {
+    RuleChange {
+        add: rules.iter().map(|rule| json!(rule)).collect(),
+        remove: Vec::new(),
+    }
+}
+
 /// The preview of a change as JSON, without a prompt.
 ///
 /// # Errors
 /// The node does not answer.
-pub(super) fn foresee(node: &NodeHttp, change: &Value) -> anyhow::Result<Value> {
+pub(super) fn foresee(node: &NodeHttp, change: &RuleChange) -> anyhow::Result<Value> {
     Ok(Foresight::ask(node, change)?.json())
 }
 
@@ -53,7 +63,7 @@ impl Care {
     pub(super) fn agrees(
         &self,
         node: &NodeHttp,
-        change: &Value,
+        change: &RuleChange,
         json: bool,
     ) -> anyhow::Result<bool> {
         let preview = Foresight::ask(node, change).map(|foresight| Preview {
@@ -67,12 +77,11 @@ impl Care {
 
 impl Foresight {
     /// The node queries the others, whose APIs may not be reachable from here.
-    fn ask(node: &NodeHttp, change: &Value) -> anyhow::Result<Self> {
-        Self::new(node.send(Method::POST, "/acl/preview?nodes=all", change)?)
+    fn ask(node: &NodeHttp, change: &RuleChange) -> anyhow::Result<Self> {
+        Self::new(node.preview_rules(&Targets::ALL, change).read()?)
     }
 
-    fn new(response: Value) -> anyhow::Result<Self> {
-        let mut preview: AclPreview = serde_json::from_value(response)?;
+    fn new(mut preview: AclPreview) -> anyhow::Result<Self> {
         let Some((offline, missing)) = preview.away.take().zip(preview.missing.take()) else {
             bail!(
                 "the node is of an older version, which cannot preview a change for all nodes; upgrade it"
@@ -168,11 +177,12 @@ mod tests {
 
     #[test]
     fn a_change_is_harmless_only_if_every_node_says_so() {
+        let parse = |it| Foresight::new(serde_json::from_value(it).unwrap()).unwrap();
         let harmless = json!({
             "closes": false, "opens": false, "locks_out_anonymous": false, "connected": 3, "losing": 0, "clients": [], "missing": [],
             "away": { "checked": 2, "complete": true, "losing": 0, "clients": [] },
         });
-        assert!(Foresight::new(harmless.clone()).unwrap().is_harmless());
+        assert!(parse(harmless.clone()).is_harmless());
         let silent = json!([{ "node": "node3", "error": "does not answer" }]);
         for (field, value, told) in [
             ("/closes", json!(true), "There is no rule yet"),
@@ -183,7 +193,7 @@ mod tests {
         ] {
             let mut preview = harmless.clone();
             *preview.pointer_mut(field).unwrap() = value;
-            let foresight = Foresight::new(preview).unwrap();
+            let foresight = parse(preview);
             assert!(!foresight.is_harmless(), "{field}");
             assert!(foresight.text().contains(told), "{}", foresight.text());
         }

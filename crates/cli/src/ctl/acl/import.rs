@@ -17,13 +17,13 @@ use std::path::PathBuf;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use magpie_access::{RULES_MAX, Rule};
-use magpie_admin_client::{Method, NodeHttp};
+use magpie_admin_client::NodeHttp;
 use magpie_audit::escape;
 use serde::Serialize;
 use serde_json::json;
 
 use self::mosquitto::Dialect;
-use super::capacity;
+use super::{capacity, foresight};
 use crate::ctl::import::{self, Place, json_documents, rows};
 use crate::ctl::preview::Care;
 
@@ -91,11 +91,11 @@ impl ImportArgs {
         precedence::resolve(&mut imported, &existing);
         let rules = imported.rules();
         capacity::check(node, &existing, &rules).with_context(|| file.clone())?;
-        let change = json!({ "add": rules });
+        let change = foresight::addition(&rules);
         let mut report = json!({ "lines": imported.lines, "notes": imported.notes() });
         match (json, self.care.dry_run) {
             (true, true) => {
-                report["foresight"] = super::foresight::foresee(node, &change)?;
+                report["foresight"] = foresight::foresee(node, &change)?;
                 println!("{report:#}");
             }
             (false, true) => print!("{}", imported.report()),
@@ -112,7 +112,7 @@ impl ImportArgs {
         if !self.care.agrees(node, &change, json)? {
             return Ok(());
         }
-        node.send(Method::POST, "/acl", &rules)?;
+        node.add_rules(&rules).send()?;
         match json {
             true => println!("{report:#}"),
             false => println!("imported {} rules", rules.len()),

@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use bytes::{Buf as _, Bytes};
-use magpie_admin_client::NodeHttp;
+use magpie_admin_client::Call;
 use magpie_terminal::Interrupt;
-use serde::Serialize;
 
 const CHUNK_BYTES: usize = 64 << 10;
 /// Chunks received ahead of the verification.
@@ -29,16 +28,11 @@ pub(super) struct Download {
 
 impl Download {
     /// Sends the request. If the node refuses it, the first read fails.
-    pub(super) fn start(
-        node: &NodeHttp,
-        path: &'static str,
-        request: impl Serialize + Send + 'static,
-        interrupt: Interrupt,
-    ) -> Self {
+    pub(super) fn start(call: Call<()>, interrupt: Interrupt) -> Self {
         let (sender, chunks) = mpsc::sync_channel(CHUNKS_AHEAD);
-        let node = node.within(TOTAL_MAX);
+        let call = call.within(TOTAL_MAX);
         std::thread::spawn(move || {
-            if let Err(error) = receive(&node, path, &request, &sender) {
+            if let Err(error) = receive(call, &sender) {
                 // The receiver is gone if the command has already failed.
                 let _ = sender.send(Err(error));
             }
@@ -75,13 +69,8 @@ impl Download {
     }
 }
 
-fn receive(
-    node: &NodeHttp,
-    path: &str,
-    request: &impl Serialize,
-    chunks: &SyncSender<anyhow::Result<Bytes>>,
-) -> anyhow::Result<()> {
-    let mut body = node.download(path, request)?;
+fn receive(call: Call<()>, chunks: &SyncSender<anyhow::Result<Bytes>>) -> anyhow::Result<()> {
+    let mut body = call.stream().map_err(|(error, _)| error)?;
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         let count = body.read(&mut buffer);

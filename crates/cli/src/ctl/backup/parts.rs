@@ -119,7 +119,7 @@ fn take_with_retries(
                 .and_then(|it| it.indexes.get(usize::from(partition.0)).copied()),
             index,
         };
-        let download = Download::start(job.node, "/backup/part", request, job.interrupt.clone());
+        let download = Download::start(job.node.backup_part(&request), job.interrupt.clone());
         let open =
             |_: &Header, bytes| job.output(location.create(file, bytes), location.path(file));
         attempts += 1;

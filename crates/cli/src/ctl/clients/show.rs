@@ -1,8 +1,9 @@
 //! `ctl clients show`.
 
-use magpie_admin::api::clients::ClientList;
+use magpie_admin::api::clients::Params;
 use magpie_admin::api::subscriptions::Subscription;
-use magpie_admin_client::{NodeHttp, segment};
+use magpie_admin::api::target::Nodes;
+use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
 use super::table;
@@ -14,17 +15,17 @@ use crate::ctl::table::{Table, or_dash};
 const SUBSCRIPTIONS_MAX: usize = 100_000;
 
 pub(super) fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<()> {
-    let path = format!("/clients/{}/subscriptions?", segment(client));
-    let subscriptions = Paged::<Subscription>::read(
-        node,
-        (&path, "subscriptions"),
-        10_000,
-        SUBSCRIPTIONS_MAX,
-        None,
-    )?;
+    let request = |page| node.subscriptions(client, &page);
+    let subscriptions =
+        Paged::<Subscription>::read("subscriptions", SUBSCRIPTIONS_MAX, None, request)?;
     // The shortest id that begins with it is the first one.
-    let path = format!("/clients?nodes=all&limit=1&prefix={}", segment(client));
-    let mut page: ClientList = node.get(&path)?;
+    let query = Params {
+        limit: Some(1),
+        prefix: Some(client.to_owned()),
+        nodes: Some(Nodes::All),
+        ..Params::default()
+    };
+    let mut page = node.clients(&query).read()?;
     page.clients.retain(|it| it.id == client);
     let connected = page.clients.first();
     // One that is found is on no other node.

@@ -2,7 +2,8 @@
 
 use anyhow::bail;
 use clap::Args;
-use magpie_admin_client::{NodeHttp, segment};
+use magpie_admin::api::messages::Params;
+use magpie_admin_client::NodeHttp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -10,7 +11,7 @@ use crate::ctl::sessions::last_seen;
 use crate::ctl::table::Table;
 
 /// The most messages that the API returns at once.
-const PAGE_MAX: usize = 1000;
+const PAGE_MAX: u32 = 1000;
 /// The table shows this many characters of a payload.
 const PAYLOAD_CHARS_MAX: usize = 200;
 
@@ -67,18 +68,16 @@ impl ShowArgs {
         }
         print!("{table}");
         if let Some(next) = page.next {
-            let (flag, next) = (self.cursor(), magpie_audit::escape(&next));
+            let flag = if self.is_forward() { "after" } else { "before" };
+            let next = magpie_audit::escape(&next);
             println!("there are more; --{flag} {next} shows them");
         }
         Ok(())
     }
 
-    /// The name of the parameter that takes `next`.
-    const fn cursor(&self) -> &'static str {
-        match self.after.is_some() || self.from.is_some() {
-            true => "after",
-            false => "before",
-        }
+    /// Whether the oldest messages come first, so that `after` takes `next`.
+    const fn is_forward(&self) -> bool {
+        self.after.is_some() || self.from.is_some()
     }
 
     /// Joins pages until the limit is reached. A page may be short although more follow.
@@ -87,18 +86,19 @@ impl ShowArgs {
             next: self.before.clone().or_else(|| self.after.clone()),
             ..Page::default()
         };
-        let limit = self.limit as usize;
         loop {
-            let wanted = (limit - all.messages.len()).min(PAGE_MAX);
-            let mut path = format!("/messages/{}?limit={wanted}", segment(&self.topic));
-            for (name, value) in [(self.cursor(), &all.next), ("from", &self.from)] {
-                path.extend(value.as_ref().map(|it| format!("&{name}={}", segment(it))));
-            }
-            let page: Page = node.get(&path)?;
+            let query = Params {
+                limit: Some((self.limit - all.messages.len() as u32).min(PAGE_MAX)),
+                before: all.next.clone().filter(|_| !self.is_forward()),
+                after: all.next.clone().filter(|_| self.is_forward()),
+                from: self.from.clone(),
+                amends_upto: None,
+            };
+            let page: Page = node.messages(&self.topic, &query).read_as()?;
             all.messages.extend(page.messages);
             all.gap |= page.gap;
             (all.next, all.complete_from_ms) = (page.next, page.complete_from_ms);
-            if all.next.is_none() || all.messages.len() >= limit {
+            if all.next.is_none() || all.messages.len() >= self.limit as usize {
                 return Ok(all);
             }
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use clap::{Args, ValueEnum};
-use serde_json::{Value, json};
+use magpie_admin::api::sinks::SinkSettings;
 
 use crate::ctl::history::parse_size;
 
@@ -101,61 +101,71 @@ pub(super) enum Setting {
 }
 
 impl Options {
-    /// The body of the request. It has only the settings that are given, so that a node of an earlier release understands it.
-    pub(super) fn body(&self, clear: &[Setting]) -> anyhow::Result<Value> {
-        let url = self.url_file.as_deref().map(read_secret).transpose()?;
-        let secrets = self.secret_file.as_deref().map(read_secret).transpose()?;
-        let secrets = secrets.as_deref().map(lines);
-        let mut body = json!({
-            "url": url.as_deref().map(str::trim).or(self.url.as_deref()),
-            "secrets": secrets.map(|lines| lines.map(|(_, line)| line).collect::<Vec<_>>()),
-            "headers": self.header_file.as_deref().map(read_headers).transpose()?,
-            "batch": self.batch,
-            "rate": self.rate,
-            "pause_senders": self.pause_senders,
-            "bytes_max": self.bytes,
-            "timeout_ms": self.timeout.map(|it| u32::try_from(it.as_millis()).unwrap_or(u32::MAX)),
-            "ca": self.receiver_ca.as_deref().map(read_pem).transpose()?,
-            "tls": self.tls.then_some(true),
-            "sasl_mechanism": self.sasl,
-            "sasl_username": self.sasl_user,
-            "sasl_password": self.sasl_password_file.as_deref().map(read_sasl_password).transpose()?,
-            "client_certificate": self.client_cert.as_deref().map(read_chain).transpose()?,
-            "client_key": self.client_key.as_deref().map(read_text).transpose()?,
-            "content_type": self.content_type,
-            "compression": self.compression,
-            "topic_prefix": self.topic_prefix,
-            "username": self.username,
-            "password": self.password_file.as_deref().map(read_mqtt_password).transpose()?,
-            "mqtt_version": self.mqtt_version,
-        });
-        let fields = body.as_object_mut().expect("an object");
-        fields.retain(|_, value| !value.is_null());
-        if clear.is_empty() && fields.is_empty() {
+    /// The settings that are given or cleared; the others are unset.
+    pub(super) fn settings(&self, cleared: &[Setting]) -> anyhow::Result<SinkSettings> {
+        let url = read(&self.url_file, read_secret)?.map(|it| it.trim().to_owned());
+        let secrets = read(&self.secret_file, read_secret)?;
+        let milliseconds = |it: Duration| u32::try_from(it.as_millis()).unwrap_or(u32::MAX);
+        let mut body = SinkSettings {
+            url: url.or_else(|| self.url.clone()),
+            secrets: secrets.map(|text| lines(&text).map(|(_, line)| line.to_owned()).collect()),
+            headers: read(&self.header_file, read_headers)?,
+            batch: self.batch,
+            rate: self.rate,
+            pause_senders: self.pause_senders,
+            bytes_max: self.bytes,
+            timeout_ms: self.timeout.map(milliseconds),
+            ca: read(&self.receiver_ca, read_pem)?,
+            tls: self.tls.then_some(true),
+            sasl_mechanism: self.sasl.clone(),
+            sasl_username: self.sasl_user.clone(),
+            sasl_password: read(&self.sasl_password_file, read_sasl_password)?,
+            client_certificate: read(&self.client_cert, read_chain)?,
+            client_key: read(&self.client_key, read_text)?,
+            content_type: serde_json::from_value(self.content_type.clone().into())?,
+            compression: serde_json::from_value(self.compression.clone().into())?,
+            topic_prefix: self.topic_prefix.clone(),
+            username: self.username.clone(),
+            password: read(&self.password_file, read_mqtt_password)?,
+            mqtt_version: serde_json::from_value(self.mqtt_version.clone().into())?,
+            ..SinkSettings::default()
+        };
+        if cleared.is_empty() && body == SinkSettings::default() {
             bail!("give at least one setting to change; --help lists them");
         }
-        for setting in clear {
-            let (field, nothing) = match setting {
-                Setting::Secrets => ("secrets", json!([])),
-                Setting::Headers => ("headers", json!({})),
-                Setting::Ca => ("ca", json!("")),
-                Setting::Tls => ("tls", json!(false)),
-                Setting::Sasl => ("sasl_mechanism", json!("")),
-                Setting::Batch => ("batch", json!(0)),
-                Setting::Rate => ("rate", json!(0)),
-                Setting::PauseSenders => ("pause_senders", json!(0)),
-                Setting::ClientCert => ("client_certificate", json!("")),
-                Setting::TopicPrefix => ("topic_prefix", json!("")),
-                Setting::Login => ("username", json!("")),
-            };
-            if !body[field].is_null() && body[field] != nothing {
-                bail!("{field} is both set and cleared");
-            }
-            body[field] = nothing;
+        for setting in cleared {
+            match setting {
+                Setting::Secrets => clear("secrets", &mut body.secrets),
+                Setting::Headers => clear("headers", &mut body.headers),
+                Setting::Ca => clear("ca", &mut body.ca),
+                Setting::Tls => clear("tls", &mut body.tls),
+                Setting::Sasl => clear("sasl_mechanism", &mut body.sasl_mechanism),
+                Setting::Batch => clear("batch", &mut body.batch),
+                Setting::Rate => clear("rate", &mut body.rate),
+                Setting::PauseSenders => clear("pause_senders", &mut body.pause_senders),
+                Setting::ClientCert => clear("client_certificate", &mut body.client_certificate),
+                Setting::TopicPrefix => clear("topic_prefix", &mut body.topic_prefix),
+                Setting::Login => clear("username", &mut body.username),
+            }?;
         }
-        body["probe"] = json!(!self.no_probe);
+        body.probe = Some(!self.no_probe);
         Ok(body)
     }
+}
+
+/// The API removes a setting that is sent as empty, zero or false.
+fn clear<T: Default + PartialEq>(name: &str, field: &mut Option<T>) -> anyhow::Result<()> {
+    if *field.get_or_insert_default() != T::default() {
+        bail!("{name} is both set and cleared");
+    }
+    Ok(())
+}
+
+fn read<T>(
+    path: &Option<PathBuf>,
+    reader: fn(&Path) -> anyhow::Result<T>,
+) -> anyhow::Result<Option<T>> {
+    path.as_deref().map(reader).transpose()
 }
 
 /// An empty file is an error: it would switch authentication off unnoticed.

@@ -3,10 +3,9 @@
 use anyhow::bail;
 use clap::Args;
 use magpie_admin::api::devices::Device;
-use magpie_admin::api::erase::Erased;
+use magpie_admin::api::erase::Params;
 use magpie_admin_client::NodeHttp;
 
-use super::path;
 use crate::ctl::erasure::{ERASE_WITHIN, outcome};
 use crate::ctl::paged::{Paged, warn_missing};
 use crate::ctl::question::{can_be_asked, confirm};
@@ -36,8 +35,7 @@ pub(super) fn list(
     after: Option<&str>,
     json: bool,
 ) -> anyhow::Result<()> {
-    let path = format!("{}/devices?", path(name));
-    let devices = Paged::<Device>::read(node, (&path, "devices"), 1000, limit, after)?;
+    let devices = Paged::<Device>::read("devices", limit, after, |it| node.devices(name, &it))?;
     devices.print(json, |devices| {
         let mut table = Table::new(&[
             "CLIENT",
@@ -69,23 +67,26 @@ pub(super) fn list(
 }
 
 pub(super) fn erase(node: &NodeHttp, args: &EraseArgs, json: bool) -> anyhow::Result<()> {
-    let (name, wait) = (&args.name, args.wait);
-    let (which, query) = match args.messages {
-        true => ("messages", format!("?messages=true&wait={wait}")),
-        false => ("retained messages", String::new()),
+    let name = &args.name;
+    let which = if args.messages {
+        "messages"
+    } else {
+        "retained messages"
     };
     if !args.yes && can_be_asked() {
         confirm(&format!(
             "This deletes all sessions of {name} with their queued messages, and all {which} that {name} has published. Continue?"
         ))?;
     }
-    let response = node
-        .within(ERASE_WITHIN)
-        .delete_with_response(&format!("{}/data{query}", path(name)))?;
-    let Some(response) = response else {
+    let query = Params {
+        messages: args.messages,
+        wait: args.wait,
+    };
+    let erasure = node.within(ERASE_WITHIN).erase_user(name, &query);
+    let Some(response) = erasure.send_if_found()? else {
         bail!("the node is of an older version, which cannot do this; upgrade it");
     };
-    let erased: Erased = serde_json::from_value(response.clone())?;
+    let erased = response.parse()?;
     erased.missing.iter().for_each(warn_missing);
     if args.messages && erased.messages.is_none() {
         bail!(
@@ -93,7 +94,7 @@ pub(super) fn erase(node: &NodeHttp, args: &EraseArgs, json: bool) -> anyhow::Re
         );
     }
     if json {
-        println!("{response:#}");
+        println!("{response}");
         return Ok(());
     }
     println!(

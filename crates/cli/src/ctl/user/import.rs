@@ -13,14 +13,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use anyhow::{Context as _, bail};
 use clap::Args;
 use magpie_access::{USERS_MAX, check_name};
-use magpie_admin::api::users::UserList;
-use magpie_admin_client::{Method, NodeHttp, segment};
+use magpie_admin::api::page::Page;
+use magpie_admin::api::users::NewUser;
+use magpie_admin_client::NodeHttp;
 use magpie_audit::escape;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use self::secret::{Hashing, Secret};
-use super::path;
 use crate::ctl::import::{self, Place, json_documents, rows};
 use crate::ctl::lockout;
 use crate::ctl::question::{can_be_asked, confirm};
@@ -162,13 +162,14 @@ fn report(entries: &[Entry], note: Option<&str>) -> String {
 
 fn existing_names(node: &NodeHttp) -> anyhow::Result<HashSet<String>> {
     let mut names = HashSet::new();
-    let mut after = String::new();
+    let mut after = None;
     loop {
-        let page: UserList = node.get(&format!("/users?limit=5000{after}"))?;
+        let limit = Some(5000);
+        let page = node.users(&Page { limit, after }).read()?;
         names.extend(page.users.into_iter().map(|user| user.name));
-        match page.next {
-            Some(next) => after = format!("&after={}", segment(&next)),
-            None => return Ok(names),
+        after = page.next;
+        if after.is_none() {
+            return Ok(names);
         }
     }
 }
@@ -215,13 +216,16 @@ fn add(node: &NodeHttp, entries: &mut [Entry]) {
         loop {
             let at = next.fetch_add(1, Ordering::Relaxed);
             let Some(entry) = entries.get(at) else { return };
-            let mut body = json!({ "superuser": entry.superuser });
+            let mut user = NewUser {
+                superuser: entry.superuser,
+                ..NewUser::default()
+            };
             match &entry.secret {
-                Ok(Secret::Password(password)) => body["password"] = json!(password),
-                Ok(Secret::Hash(hash)) => body["password_hash"] = json!(hash),
+                Ok(Secret::Password(password)) => user.password = Some(password.clone()),
+                Ok(Secret::Hash(hash)) => user.password_hash = Some(hash.clone().into()),
                 Err(_) => continue,
             }
-            if let Err(error) = node.send(Method::POST, &path(&entry.name), &body) {
+            if let Err(error) = node.add_user(&entry.name, &user).send() {
                 failed.lock().push((at, format!("{error:#}")));
             }
         }

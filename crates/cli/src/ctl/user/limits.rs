@@ -3,11 +3,10 @@
 use bytesize::ByteSize;
 use clap::Args;
 use magpie_access::Limits;
-use magpie_admin::api::users::User;
-use magpie_admin_client::{Method, NodeHttp};
+use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
-use super::{path, print};
+use super::print;
 
 /// The limits to set. The others stay unchanged.
 #[derive(Args, Debug)]
@@ -87,7 +86,7 @@ pub(super) fn run(
     args: &LimitsArgs,
     json: bool,
 ) -> anyhow::Result<()> {
-    let user: User = node.get(&path(name))?;
+    let user = node.user(name).read()?;
     if args.is_empty() {
         let text = match user.limits == Limits::default() {
             true => format!("the limits of {name} are as configured"),
@@ -97,7 +96,7 @@ pub(super) fn run(
         return Ok(());
     }
     let limits = args.over(user.limits);
-    node.send(Method::PUT, &format!("{}/limits", path(name)), &limits)?;
+    node.set_limits(name, &limits).send()?;
     let text = format!(
         "the limits of {name} are set: {}; its connections are closed",
         text(limits)

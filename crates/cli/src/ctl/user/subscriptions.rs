@@ -2,12 +2,10 @@
 
 use anyhow::bail;
 use clap::Args;
-use magpie_admin::api::user_subscriptions::{ChangeReport, RefusedClient};
-use magpie_admin_client::{Method, NodeHttp, segment};
+use magpie_admin::api::user_subscriptions::{ChangeReport, RefusedClient, SubscriptionOptions};
+use magpie_admin_client::{Answer, NodeHttp};
 use magpie_audit::escape;
-use serde_json::{Value, json};
 
-use super::path;
 use crate::ctl::paged::warn_missing;
 
 /// Subscription options. One that is left out stays unchanged.
@@ -31,17 +29,12 @@ pub(super) fn subscribe(
     options: &Options,
     json: bool,
 ) -> anyhow::Result<()> {
-    let mut body = json!({});
-    if let Some(qos) = options.qos {
-        body["qos"] = json!(qos);
-    }
-    if let Some(no_local) = options.no_local {
-        body["no_local"] = json!(no_local);
-    }
-    if let Some(retain_as_published) = options.retain_as_published {
-        body["retain_as_published"] = json!(retain_as_published);
-    }
-    let response = node.send(Method::PUT, &subscription_path(name, filter), &body)?;
+    let options = SubscriptionOptions {
+        qos: options.qos,
+        no_local: options.no_local,
+        retain_as_published: options.retain_as_published,
+    };
+    let response = node.subscribe_user(name, filter, &options).send()?;
     print(&response, json, |changed, unchanged| {
         format!("{changed} sessions of {name} are subscribed to {filter}; {unchanged} were before")
     })
@@ -53,7 +46,7 @@ pub(super) fn unsubscribe(
     filter: &str,
     json: bool,
 ) -> anyhow::Result<()> {
-    let Some(response) = node.delete_with_response(&subscription_path(name, filter))? else {
+    let Some(response) = node.unsubscribe_user(name, filter).send_if_found()? else {
         bail!("the node is of an older version, which cannot do this; upgrade it");
     };
     print(&response, json, |changed, unchanged| {
@@ -63,18 +56,14 @@ pub(super) fn unsubscribe(
     })
 }
 
-fn subscription_path(name: &str, filter: &str) -> String {
-    format!("{}/subscriptions/{}", path(name), segment(filter))
-}
-
 fn print(
-    response: &Value,
+    response: &Answer<ChangeReport>,
     json: bool,
     sentence: impl FnOnce(usize, usize) -> String,
 ) -> anyhow::Result<()> {
-    let report: ChangeReport = serde_json::from_value(response.clone())?;
+    let report = response.parse()?;
     if json {
-        println!("{response:#}");
+        println!("{response}");
     } else {
         println!("{}", sentence(report.changed.len(), report.unchanged.len()));
     }
