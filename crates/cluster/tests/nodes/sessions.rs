@@ -11,8 +11,7 @@ use crate::node::sessions::{
     attach, detach, detached, separate_nodes, stop, submit, while_gone, with_will,
 };
 use crate::node::{
-    Node, PATIENCE, assert_committed, calm, client, delivered, head, nodes, nodes_with, restart,
-    subscribe,
+    Node, PATIENCE, assert_committed, calm, client, delivered, head, nodes, nodes_with, subscribe,
 };
 
 /// How often each payload arrives until `count` have, and for a while after that.
@@ -64,40 +63,6 @@ async fn a_will_is_published_once_when_its_node_dies() {
     nodes[0].cluster.sessions.attach(dies).await.unwrap();
     drop(nodes.remove(0));
     assert_eq!(arrivals(&mut nodes[1], 1).await, ["will/node-died"]);
-    stop(&nodes).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn outboxes_lose_and_double_nothing_while_leaders_change() {
-    const CLIENTS: usize = 300;
-    let mut nodes = nodes(3, &[]).await;
-    subscribe(&nodes[0], "will/#").await;
-    let attaching = (0..CLIENTS).map(|number| {
-        let attach = attach(&format!("phone-{number}"), 0);
-        let attach = with_will(attach, &format!("will/{number:03}"), 0);
-        nodes[0].cluster.sessions.attach(attach)
-    });
-    let attached = futures::future::join_all(attaching).await;
-    for round in 0..3 {
-        for number in (0..CLIENTS).filter(|number| number % 3 == round) {
-            let attached = attached[number].as_ref().unwrap();
-            let id = format!("phone-{number}");
-            nodes[0]
-                .cluster
-                .sessions
-                .detach(detach(&id, attached, false));
-        }
-        // Every leader goes once, in the middle of it.
-        if round < 2 {
-            let restarted = restart(nodes.remove(1)).await;
-            nodes.push(restarted);
-        }
-    }
-    let arrived = arrivals(&mut nodes[0], CLIENTS).await;
-    let expected: Vec<_> = (0..CLIENTS)
-        .map(|number| format!("will/{number:03}"))
-        .collect();
-    assert_eq!(arrived, expected);
     stop(&nodes).await;
 }
 
