@@ -13,7 +13,7 @@ use magpie_state::{
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::node::{Node, PATIENCE, calm, nodes_without_tails as nodes, restart};
+use crate::node::{Node, PATIENCE, calm, nodes_without_tails as nodes, restart, until};
 
 /// Publishes messages to one topic each, in batches, and waits until they are committed.
 async fn publish(node: &Node, messages: &[(String, String)]) {
@@ -372,11 +372,8 @@ fn big(number: usize, topic: String) -> (String, String) {
 
 /// Waits until all that is left of a topic that nobody needs are some of its last messages.
 async fn trimmed(cluster: &Cluster, topic: &str, at_most: usize) {
-    let deadline = Instant::now() + PATIENCE;
-    while fetch_all(cluster, topic, 1 << 20).await.len() > at_most {
-        assert!(Instant::now() < deadline, "{topic} is never trimmed");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let is_trimmed = async || fetch_all(cluster, topic, 1 << 20).await.len() <= at_most;
+    until(&format!("{topic} is trimmed"), is_trimmed).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
