@@ -13,7 +13,7 @@ A = b"\x00\x01"
 
 
 def answer(question):
-    """Of one question: the address 127.0.0.1 to whoever asks for an address of IPv4, and else that there is none."""
+    """Answers a query for the IPv4 address of a name in `.test` with 127.0.0.1, and any other query with no record."""
     end = question.index(b"\x00", 12) + 5
     asked = question[12:end]
     is_known = asked[-4:-2] == A and b"\x04test\x00" in asked

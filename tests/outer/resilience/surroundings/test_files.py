@@ -1,4 +1,4 @@
-"""Files that a node finds: a data directory of somebody else or on a fresh volume, settings and secrets as people save them."""
+"""Files that a node finds: a data directory of another user or on a fresh volume, settings and secrets as people save them."""
 
 import os
 import tempfile

@@ -64,7 +64,7 @@ def test_all_nodes_come_back_under_new_addresses(magpie):
 
 
 def test_a_node_restarts_although_its_program_was_replaced(magpie, tmp_path):
-    """A node stands still until it is declared down. When it goes on, the file that it was started from has been replaced."""
+    """A node is frozen until it is declared down. When it resumes, the file that it was started from has been replaced."""
     program = tmp_path / "magpie"
     copy(magpie, program)
     with Cluster(program, settings=DOWN_AFTER) as cluster:

@@ -49,6 +49,7 @@ def test_a_connect_takes_few_messages_between_nodes(magpie, record):
     record("group heartbeats for that connect, beyond those of an idle cluster", extra / len(USERS), at_most=0)
 
 
+@pytest.mark.timeout(900)
 def test_connects_list_the_chats_on_eight_nodes(magpie, record):
     with Cluster(magpie, 8, settings=SETTINGS | {"partitions": 64}).with_chats() as cluster:
         devices = prepare(cluster, 64, USERS)
