@@ -2,28 +2,24 @@
 
 The tables are those of docs/guides/database.md, with a chat for every ten messages. Sampled users
 must see in the restored node what SQL gives. A million messages take up to 2 GB in $TMPDIR.
-
-    python tests/outer/database/scale.py --magpie target/release/magpie --messages 10000000
 """
 
-import argparse
 import contextlib
 import json
 import os
 import random
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parent.parent))
-
-import library
-from rig import check_equal, parse_lines, restored
-from source import Source
+import pytest
 
 from kit.programs import output
-from report import Suite, check, say
+from storage.database import library
+from storage.database.reading import parse_lines, restored
+from storage.database.source import Source
+
+pytestmark = pytest.mark.timeout(0)
 
 MEMORY_MAX_MIB = 1024
 PARTITIONS = "8"
@@ -36,20 +32,15 @@ COUNTS = """
 """
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--magpie", type=Path, required=True)
-    parser.add_argument("--messages", type=int, default=10_000_000, help="at least 10,000")
-    parser.add_argument("--users", type=int, default=10, help="the size of the sample")
-    parser.add_argument("--seed", type=int)
-    arguments = parser.parse_args()
-    if arguments.messages < 10_000:
-        parser.error("--messages must be at least 10000")
-    suite = Suite("database scale", arguments.seed)
-    tenth, full = (Trial(arguments.magpie.resolve(), size) for size in (arguments.messages // 10, arguments.messages))
-    if all(suite.step(f"{trial.messages:,} messages", trial.run, suite.seed, arguments.users) for trial in (tenth, full)):
-        say(f"       a tenth of the import takes {tenth.seconds[IMPORT] / full.seconds[IMPORT]:.3f} of its time")
-    return suite.end()
+def test_database_import(magpie, seed, parameter):
+    """`users` is the size of the sample."""
+    messages = parameter("messages", 10_000_000)
+    assert messages >= 10_000
+    tenth, full = Trial(magpie, messages // 10), Trial(magpie, messages)
+    for trial in (tenth, full):
+        print(f"== {trial.messages:,} messages")
+        print(trial.run(seed, parameter("users", 10)))
+    print(f"a tenth of the import takes {tenth.seconds[IMPORT] / full.seconds[IMPORT]:.3f} of its time")
 
 
 class Trial:
@@ -66,11 +57,11 @@ class Trial:
             self.load(source, seed)
             peak_mib = self.measure_import(source, home / "imported")
             with self.timed("magpie restore, and the start of one node"):
-                node = nodes.enter_context(restored(self.magpie, home / "imported", PARTITIONS=PARTITIONS))
+                node = nodes.enter_context(restored(self.magpie, home / "imported", {"partitions": PARTITIONS}))
             # User 0 is usually a member of the busiest chat.
             sample = {0, *random.Random(seed).choices(range(self.users), k=sample_size - 1)}
             remark = library.compare(node, source, sample, lambda topics: read_ids(home / "imported/ids.jsonl", topics))
-        check(peak_mib < MEMORY_MAX_MIB, f"{remark}, but the import took {peak_mib} MiB")
+        assert peak_mib < MEMORY_MAX_MIB, f"{remark}, but the import took {peak_mib} MiB"
         return remark
 
     def load(self, source: Source, seed: int) -> None:
@@ -91,9 +82,9 @@ class Trial:
             report = json.loads(output(["time", "--format=%M", f"--output={usage}", *command], 1800))
         peak_mib = int(usage.read_text()) // 1024
         input_mib = sum(file.stat().st_size for file in files) >> 20
-        say(f"       {self.seconds[IMPORT] / self.seconds[POSTGRES]:.2f} times PostgreSQL's time, with a peak of {peak_mib} MiB")
-        say(f"       {report['messages']:,} messages with edits and reactions, {report['memberships']:,} memberships, {input_mib:,} MiB of input")
-        check_equal("the counts", [(report["messages"], report["memberships"])], source.query(COUNTS))
+        print(f"{self.seconds[IMPORT] / self.seconds[POSTGRES]:.2f} times PostgreSQL's time, with a peak of {peak_mib} MiB")
+        print(f"{report['messages']:,} messages with edits and reactions, {report['memberships']:,} memberships, {input_mib:,} MiB of input")
+        assert [(report["messages"], report["memberships"])] == source.query(COUNTS)
         return peak_mib
 
     @contextlib.contextmanager
@@ -101,14 +92,10 @@ class Trial:
         started = time.monotonic()
         yield
         self.seconds[name] = time.monotonic() - started
-        say(f"       {name}: {self.seconds[name]:.1f} s")
+        print(f"{name}: {self.seconds[name]:.1f} s")
 
 
 def read_ids(file: Path, topics: set[str]) -> dict[str, int]:
     """Parses only the lines of these topics, among millions."""
     lines = output(["grep", "--fixed-strings", "\n".join(map(json.dumps, topics)), str(file)], 600)
     return {line["new_id"]: int(line["id"]) for line in parse_lines(lines)}
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,36 +1,30 @@
-"""Measures backup and restore with many sessions. It is not part of any run, and needs a release build and an idle machine.
+"""Measures backup and restore with many sessions.
 
-    python -B tests/outer/recovery/scale.py --magpie target/release/magpie --sessions 1000000
-
-It creates the sessions with one queued message each, and prints time and peak memory of both commands, and the latency of
+It creates the sessions with one queued message each, and prints the time and peak memory of both commands, and the latency of
 acknowledgements with and without a backup. Run it again with a tenth of the sessions to see how the memory grows.
 """
 
-import argparse
 import asyncio
 import contextlib
 import json
 import os
-import re
 import resource
-import subprocess
-import sys
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+import pytest
 
 import packets
+from benchmarks.probing import measure, probed
+from kit import programs
+from kit.cluster import Cluster, Node
 from kit.mqtt.blocking import Client
-from nodes import Cluster, Node
-from report import check
+
+pytestmark = pytest.mark.timeout(0)
 
 CONCURRENT_CLIENTS = 2000
 RETRIES = 30
 PUBLISH_WINDOW = 100
-PROBE_EVERY_S = 0.002
 # The cluster finishes the checkpoints of the setup in this time.
 SETTLE_S = 35
 
@@ -41,7 +35,7 @@ async def create_sessions(ports: list[int], count: int) -> None:
         with contextlib.closing(writer):
             writer.write(packets.connect(f"device-{number}", 4, clean=False) + packets.subscribe([f"inbox/{number}"], qos=1, version=4))
             answers = await reader.readexactly(9)
-            check(answers[3] == 0 and answers[8] == 1, f"device-{number} was refused: {answers.hex()}")
+            assert answers[3] == 0 and answers[8] == 1, f"device-{number} was refused: {answers.hex()}"
             writer.write(packets.GOODBYE)
             await reader.read()
 
@@ -68,91 +62,35 @@ def queue_messages(port: int, count: int, size: int) -> None:
     client.close()
 
 
-def probe(port: int, stop: threading.Event) -> list[float]:
-    """Publishes to all partitions in turn until `stop`, and returns the sorted times to PUBACK in milliseconds."""
-    client = Client(port, "probe", 4, keep_alive_s=0)
-    times: list[float] = []
-    while not stop.wait(PROBE_EVERY_S):
-        started = time.monotonic()
-        client.publish(f"probe/{len(times) % 100}", b"x")
-        times.append((time.monotonic() - started) * 1000)
-    client.close()
-    return sorted(times)
+def measure_backup(nodes: list[Node], file: Path, idle_s: float) -> None:
+    print(probed(nodes[1], lambda: time.sleep(idle_s)))
+    for node in nodes:
+        # This resets the peak.
+        Path(f"/proc/{node.process.pid}/clear_refs").write_text("5")
+    before = [node.memory_bytes() for node in nodes]
+    print("backup:", probed(nodes[1], lambda: measure([nodes[0].magpie, "ctl", "backup", file], nodes[0].ctl_variables)))
+    for node, resident in zip(nodes, before, strict=True):
+        print(f"{node.name}: {resident >> 20} MiB before the backup, peak {(node.memory_bytes('VmHWM') - resident) >> 20:+} MiB")
 
 
-def latency(times: list[float]) -> str:
-    return f"p50 {times[len(times) // 2]:.1f} ms, p99 {times[len(times) * 99 // 100]:.1f} ms, max {times[-1]:.1f} ms ({len(times)} messages)"
-
-
-def memory_mib(pid: int, field: str) -> float:
-    """Returns 0 if the process has ended."""
-    found = re.search(rf"{field}:\s+(\d+) kB", Path(f"/proc/{pid}/status").read_text())
-    return int(found[1]) / 1024 if found else 0
-
-
-def measure(command: list[str]) -> str:
-    """Runs a command, and describes its duration and peak memory. The peak is sampled, because the one in rusage includes this interpreter."""
-    started, peak = time.monotonic(), 0.0
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
-        while process.poll() is None:
-            peak = max(peak, memory_mib(process.pid, "VmHWM"))
-            time.sleep(0.01)
-    check(process.returncode == 0, f"{command} ended with {process.returncode}")
-    return f"{time.monotonic() - started:.1f} s, peak memory {peak:.0f} MiB"
-
-
-def measure_backup(magpie: str, nodes: list[Node], token: Path, file: Path, baseline_s: float) -> None:
-    with ThreadPoolExecutor() as pool:
-        stop = threading.Event()
-        probing = pool.submit(probe, nodes[1].mqtt, stop)
-        time.sleep(baseline_s)
-        stop.set()
-        print(f"PUBACK without a backup: {latency(probing.result())}")
-
-        pids = [node.process.pid for node in nodes]
-        for pid in pids:
-            # Resets the peak.
-            Path(f"/proc/{pid}/clear_refs").write_text("5")
-        before = [memory_mib(pid, "VmRSS") for pid in pids]
-        stop.clear()
-        probing = pool.submit(probe, nodes[1].mqtt, stop)
-        try:
-            print("backup:", measure([magpie, "ctl", "--http", f"127.0.0.1:{nodes[0].http}", "--token-file", str(token), "backup", str(file)]))
-        finally:
-            stop.set()
-        print(f"PUBACK during the backup: {latency(probing.result())}")
-    for node, pid, resident in zip(nodes, pids, before, strict=True):
-        print(f"{node.name}: {resident:.0f} MiB before the backup, peak {memory_mib(pid, 'VmHWM') - resident:+.0f} MiB")
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--magpie", required=True, help="the binary")
-    parser.add_argument("--sessions", type=int, default=1_000_000)
-    parser.add_argument("--size", type=int, default=100, help="payload bytes")
-    parser.add_argument("--baseline", type=float, default=30, help="seconds of latency measurement without a backup")
-    parser.add_argument("--history", action="store_true", help="also keep the messages in history")
-    parser.add_argument("--partitions", default="8", help="the number of partitions to restore to")
-    options = parser.parse_args()
+def test_restore_sessions(magpie, parameter):
+    """`history=1` also keeps the messages in history. `partitions` is the number to restore to, and `idle_s` the time without a backup."""
+    sessions = parameter("sessions", 1_000_000)
+    has_history = bool(parameter("history", 0))
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    cluster = Cluster(options.magpie)
+    cluster = Cluster(magpie)
     file = cluster.home / "magpie.backup"
     with cluster.keeping_home():
         with cluster:
-            asyncio.run(create_sessions([node.mqtt for node in cluster.nodes], options.sessions))
-            if options.history:
-                ctl = [options.magpie, "ctl", "--http", f"127.0.0.1:{cluster.nodes[0].http}", "--token-file", str(cluster.home / "token")]
-                subprocess.run([*ctl, "history", "set", "inbox/#", "--for", "1d"], capture_output=True, check=True)
-            queue_messages(cluster.nodes[0].mqtt, options.sessions, options.size)
+            asyncio.run(create_sessions([node.mqtt for node in cluster.nodes], sessions))
+            if has_history:
+                cluster.nodes[0].ctl("history", "set", "inbox/#", "--for", "1d")
+            queue_messages(cluster.nodes[0].mqtt, sessions, parameter("payload_bytes", 100))
             time.sleep(SETTLE_S)
-            measure_backup(options.magpie, cluster.nodes, cluster.home / "token", file, options.baseline)
-        found = json.loads(subprocess.run([options.magpie, "inspect", "--json", str(file)], capture_output=True, check=True).stdout)
-        check(found["sessions"] == options.sessions <= found["messages"], f"the backup is incomplete: {found}")
-        check(found["history_messages"] == options.history * options.sessions, f"the history is incomplete: {found}")
+            measure_backup(cluster.nodes, file, parameter("idle_s", 30.0))
+        found = json.loads(programs.output([magpie, "inspect", "--json", file], 1800))
+        assert found["sessions"] == sessions <= found["messages"]
+        assert found["history_messages"] == has_history * sessions
         print(f"file: {found['sessions']} sessions, {found['bytes'] / 2**20:.1f} MiB, rows uncompressed {found['uncompressed_bytes'] / 2**20:.1f} MiB")
-        print("restore:", measure([options.magpie, "restore", str(file), "--partitions", options.partitions, "--data-dir", str(cluster.home / "restored")]))
-
-
-if __name__ == "__main__":
-    main()
+        print("restore:", measure([magpie, "restore", file, "--partitions", parameter("partitions", 8), "--data-dir", cluster.home / "restored"]))

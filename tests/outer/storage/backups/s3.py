@@ -2,31 +2,29 @@
 
 import contextlib
 import json
+import os
 import socket
-import subprocess
 import tempfile
 import threading
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
-from nodes import free_ports, http
-from report import check, wait_until
+from kit import programs
+from kit.api import Http
+from kit.cluster import free_ports
+from report import check
 
 BUCKET = "backups"
 KEY, SECRET = "operator", "the-operators-secret"
 
 
 class S3:
-    """`environment` leads through the proxy, which cuts all connections once `budget` bytes have been sent to the server."""
+    """The proxy cuts all connections once `budget` bytes have been sent to the server."""
 
     def __init__(self, port: int, filer: int, listener: socket.socket):
         self.port, self.filer = port, filer
         self.budget = float("inf")
-        self.environment = {
-            "AWS_ENDPOINT_URL": f"http://127.0.0.1:{listener.getsockname()[1]}", "AWS_ALLOW_HTTP": "true", "AWS_EC2_METADATA_DISABLED": "true",
-            "AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET,
-        }
         threading.Thread(target=self._accept, args=(listener,), daemon=True).start()
 
     def _accept(self, listener: socket.socket) -> None:
@@ -44,21 +42,22 @@ class S3:
         with contextlib.suppress(OSError):
             target.shutdown(socket.SHUT_RDWR)
 
-    def file(self, path: str, method: str = "GET") -> bytes:
-        """Accesses the server's files directly, without the S3 protocol."""
-        request = urllib.request.Request(f"http://127.0.0.1:{self.filer}/buckets/{BUCKET}/{path}", method=method, headers={"Accept": "application/json"})
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60) as response:
-            return bytes(response.read())
+    def file(self, path: str) -> bytes:
+        """Reads a file of the server directly, without the S3 protocol."""
+        response = Http("127.0.0.1", self.filer).request("GET", f"/buckets/{BUCKET}/{path}", headers={"Accept": "application/json"})
+        check(response.status == 200, f"{path} gets {response.status}")
+        return response.body
 
     def names(self, prefix: str) -> list[str]:
         return sorted(Path(it["FullPath"]).name for it in json.loads(self.file(f"{prefix}/?limit=1000"))["Entries"] or [])
 
 
 @contextlib.contextmanager
-def serving() -> Iterator[S3]:
+def serving(has_proxy: bool = True) -> Iterator[S3]:
+    """Meanwhile, the environment leads all programs to this server, and has no other endpoint or credentials."""
     base = free_ports(8)
     ports = {f"-{service}.port{kind}": base + number for number, (service, kind) in enumerate((s, k) for s in ("master", "volume", "filer", "s3") for k in ("", ".grpc"))}
-    with tempfile.TemporaryDirectory(prefix="magpie-s3-") as home, socket.create_server(("127.0.0.1", 0)) as listener, open(f"{home}/log", "w") as log:
+    with tempfile.TemporaryDirectory(prefix="magpie-s3-") as home, socket.create_server(("127.0.0.1", 0)) as listener:
         identity = {"name": KEY, "credentials": [{"accessKey": KEY, "secretKey": SECRET}], "actions": ["Admin", "Read", "Write", "List"]}
         Path(home, "s3.json").write_text(json.dumps({"identities": [identity]}))
         command = [
@@ -66,11 +65,14 @@ def serving() -> Iterator[S3]:
             "-master.telemetry=false", "-master.raftHashicorp", "-master.electionTimeout=1s", "-master.volumeSizeLimitMB=1024", "-volume.max=100",
             *(f"{flag}={port}" for flag, port in ports.items()),
         ]
-        with subprocess.Popen(command, cwd=home, stdin=subprocess.DEVNULL, stdout=log, stderr=log) as server:
-            try:
-                wait_until("the S3 server answers", 90, lambda: http(ports["-s3.port"], "/healthz")[0] == 200, 0.2)
-                status, text = http(ports["-filer.port"], f"/buckets/{BUCKET}/", "POST")
-                check(status == 201, f"the bucket was not created: {status} {text}")
-                yield S3(ports["-s3.port"], ports["-filer.port"], listener)
-            finally:
-                server.kill()
+        environment = {name: value for name, value in os.environ.items() if not name.upper().startswith("AWS_") and "PROXY" not in name.upper()}
+        endpoint = f"http://127.0.0.1:{listener.getsockname()[1] if has_proxy else ports['-s3.port']}"
+        environment |= {
+            "AWS_ENDPOINT_URL": endpoint,
+            "AWS_ALLOW_HTTP": "true", "AWS_EC2_METADATA_DISABLED": "true", "AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET,
+        }
+        with mock.patch.dict(os.environ, environment, clear=True), programs.running(command, Path(home, "log"), cwd=home) as server:
+            server.wait_until("the S3 server answers", lambda: Http("127.0.0.1", ports["-s3.port"], seconds=3).request("GET", "/healthz").status == 200, 90)
+            response = Http("127.0.0.1", ports["-filer.port"]).request("POST", f"/buckets/{BUCKET}/")
+            check(response.status == 201, f"the bucket was not created: {response.status} {response.text}")
+            yield S3(ports["-s3.port"], ports["-filer.port"], listener)

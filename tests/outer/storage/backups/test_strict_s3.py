@@ -13,10 +13,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from urllib.parse import parse_qs, urlsplit
 
-from rig import Operator, keep_history, send
-from s3 import S3
+import pytest
 
-from report import check
+from kit.programs import run
+from storage.backups.taking import backup
+
+pytestmark = pytest.mark.default
 
 PLACE = "s3://bucket/magpie"
 MODIFIED = {"Last-Modified": "Thu, 31 Dec 2026 00:00:00 GMT", "ETag": '"1"'}
@@ -116,32 +118,29 @@ def serving(bucket: Bucket) -> Iterator[dict[str, str]]:
             server.shutdown()
 
 
-def demands(operator: Operator, _: S3) -> None:
-    with operator.cluster(1) as cluster:
+def test_buckets_with_object_lock_or_without_checksums_and_bulk_delete_are_written_pruned_and_read(magpie, new_cluster):
+    with new_cluster(1) as cluster:
         for bucket in (Bucket(has_lock=True), Bucket(has_lock=False)):
             with serving(bucket) as variables:
-                taken = [operator.backup(cluster.nodes[0], PLACE, "--full-every", "0s", "--keep", "1", **variables) for _ in range(2)]
+                taken = [backup(cluster.nodes[0], PLACE, "--full-every", "0s", "--keep", "1", **variables) for _ in range(2)]
                 key = f"magpie/{taken[1]['name']}"
-                check(sorted(bucket.objects) == [key, f"{key}.json"] and not bucket.uploads, f"left: {list(bucket.objects)}, {list(bucket.uploads)}")
-                check(("noncurrent versions" in taken[1]["notes"]) == bucket.has_lock, taken[1]["notes"])
+                assert sorted(bucket.objects) == [key, f"{key}.json"] and not bucket.uploads, f"left: {list(bucket.objects)}, {list(bucket.uploads)}"
+                assert ("noncurrent versions" in taken[1]["notes"]) == bucket.has_lock, taken[1]["notes"]
                 bucket.objects["magpie.backup"] = bucket.objects[key]
-                operator.run("inspect", "s3://bucket/magpie.backup", **variables)
+                run([magpie, "inspect", "s3://bucket/magpie.backup"], variables=variables)
                 bucket.is_readable = False
-                notes = operator.backup(cluster.nodes[0], PLACE, "--keep", "1", **variables)["notes"]
-                check("s3:GetObject" in notes and "<" not in notes and "backups remove" not in notes and key in bucket.objects, notes)
+                notes = backup(cluster.nodes[0], PLACE, "--keep", "1", **variables)["notes"]
+                assert "s3:GetObject" in notes and "<" not in notes and "backups remove" not in notes and key in bucket.objects, notes
 
 
-def slow_link(operator: Operator, _: S3) -> None:
+@pytest.mark.long
+@pytest.mark.timeout(1500)
+def test_a_backup_passes_a_slow_link(magpie, new_cluster):
     """Three parts take longer than a node waits for a client that reads nothing."""
-    with operator.cluster(1) as cluster, serving(Bucket(has_lock=False, bytes_per_s=180_000)) as variables:
-        keep_history(node := cluster.nodes[0])
+    with new_cluster(1) as cluster, serving(Bucket(has_lock=False, bytes_per_s=180_000)) as variables:
+        node = cluster.nodes[0]
+        node.api.keep_history()
         for number in range(100):
-            send(node, f"chat/{number}", os.urandom(1 << 17).hex())
-        check(operator.backup(node, PLACE, **variables)["bytes"] > 48 << 20, "the backup fits into the buffers")
-        check(json.loads(operator.run("inspect", "--json", PLACE, **variables).stdout)["history_messages"] == 100, "the backup is incomplete")
-
-
-CASES = {
-    "a bucket with Object Lock, and one without checksums or bulk delete, are written, pruned and read": demands,
-    "a backup passes a link of 1.4 Mbit/s": slow_link,
-}
+            node.api.publish(f"chat/{number}", os.urandom(1 << 17).hex())
+        assert backup(node, PLACE, **variables)["bytes"] > 48 << 20, "the backup fits into the buffers"
+        assert json.loads(run([magpie, "inspect", "--json", PLACE], 600, variables=variables).stdout)["history_messages"] == 100, "the backup is incomplete"

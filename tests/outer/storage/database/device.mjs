@@ -1,7 +1,7 @@
 // Prints a user's chat list and all messages as the chat library shows them.
 // The arguments are the broker's URL, the user and a token.
 import { argv, stdout } from 'node:process';
-import { connect } from '../../../crates/chat-js/src/index.ts';
+import { connect } from '../../../../crates/chat-js/src/index.ts';
 
 function until(state, holds) {
   return new Promise((resolve, reject) => {

@@ -5,13 +5,13 @@ import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from rig import check_equal
-from source import CHECKOUT, HERE, Source
-
+from kit import ROOT
+from kit.cluster import Node
 from kit.logins import token
 from kit.programs import output
-from nodes import Node
 from report import check
+from storage.database.reading import check_equal
+from storage.database.source import HERE, Source
 
 # Takes topics, and returns the old id for each of their new ids.
 IdMap = Callable[[set[str]], dict[str, int]]
@@ -19,8 +19,8 @@ IdMap = Callable[[set[str]], dict[str, int]]
 
 def compare(node: Node, source: Source, users: Iterable[int], id_map: IdMap) -> str:
     device = Path(source.home) / "device.cjs"
-    esbuild = CHECKOUT / "crates/chat-js/node_modules/.bin/esbuild"
-    output([str(esbuild), str(HERE / "device.mjs"), "--bundle", "--platform=node", f"--outfile={device}"], 120)
+    esbuild = ROOT / "crates/chat-js/node_modules/.bin/esbuild"
+    output([esbuild, HERE / "device.mjs", "--bundle", "--platform=node", f"--outfile={device}"], 120)
     views = {user: source.view(user) for user in users}
     rows = [row for view in views.values() for row in view]
     check(any(row["unread"] for row in rows), "the sample has no unread messages")

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 
-from rig import Json
+from kit.api import Json
 
 DAY_MS = 86_400_000
 USERS = ["ann", "ben", "17", "지민", "eve"]

@@ -4,13 +4,13 @@ import contextlib
 import functools
 import json
 
-from model import USERS, Chat, Message
-from rig import Json, chat_list, check_equal, getter, messages, pages, path
-
 import packets
-from chats.rig import ask, call, device, take
+from kit.api import Json, path
+from kit.chats import ask, device, take
+from kit.cluster import Node
 from kit.mqtt.blocking import Client
-from nodes import Node
+from storage.database.model import USERS, Chat, Message
+from storage.database.reading import chat_list, check_equal, getter, messages, pages
 
 RELATIONS = {"magpie-edits": "edits", "magpie-deletes": "deletes", "replies-to": "replies_to", "reacts-to": "reacts_to"}
 
@@ -42,7 +42,7 @@ class Oracle:
             check_equal(f"{what}, from {start_ms}", forwards, [it for it in found if it["published_ms"] >= start_ms])
 
     def check_lists(self, what: str, user: str, chats: dict[str, Chat]) -> None:
-        memberships = {it["filter"]: it for it in call(self.node, "GET", path("users", user, "memberships"))["memberships"]}
+        memberships = {it["filter"]: it for it in self.node.api.get(path("users", user, "memberships"))["memberships"]}
         rows = {row["topic"]: row for row in chat_list(self.node, user)}
         check_equal(f"{what}, the topics", [sorted(memberships), sorted(rows)], [sorted(chats)] * 2)
         for topic, chat in chats.items():

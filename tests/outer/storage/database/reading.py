@@ -5,37 +5,24 @@ import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote, urlencode
 
-from chats.rig import call, configured
-from kit.programs import output
-from nodes import CALM, Node
+from kit.api import Json, path
+from kit.cluster import CALM, Cluster, Node
 from report import Failure, check
-
-Json = dict[str, Any]
 
 
 @contextlib.contextmanager
-def restored(magpie: Path, backup: Path, **settings: str) -> Iterator[Node]:
-    cluster = configured(magpie, 1, CALM, **settings)
-    with cluster.keeping_home():
-        output([str(magpie), "restore", str(backup), "--data-dir", str(cluster.nodes[0].directory)], 1800)
-        with cluster:
-            # Without a rule, members could read more than their memberships allow.
-            call(cluster.nodes[0], "POST", "/acl", {"effect": "allow", "action": "subscribe", "who": "everybody", "pattern": "user/%u"}, 201)
-            yield cluster.nodes[0]
-
-
-def ctl_variables(node: Node) -> dict[str, str]:
-    return {"MAGPIE_HTTP_LISTEN": f"{node.host}:{node.http}", "MAGPIE_API_TOKEN_FILE": str(node.log.with_name("token"))}
-
-
-def path(*segments: object) -> str:
-    return "".join(f"/{quote(str(segment), safe='')}" for segment in segments)
+def restored(magpie: Path, backup: Path, settings: dict[str, object]) -> Iterator[Node]:
+    cluster = Cluster(magpie, 1, CALM, settings).with_chats()
+    (node,) = cluster.nodes
+    with cluster.restored(backup):
+        # Without a rule, members could read more than their memberships allow.
+        node.api.call("POST", "/acl", {"effect": "allow", "action": "subscribe", "who": "everybody", "pattern": "user/%u"}, 201)
+        yield node
 
 
 def pages(request: Callable[[Json], Json], cursor: str, **query: Any) -> Iterator[Json]:
-    """Follows `next`, which it passes as the parameter `cursor`."""
+    """Follows `next`, which it passes as the parameter `cursor`. The request may use HTTP or MQTT."""
     yield (page := request(query))
     query.pop("from", None)
     while page["next"]:
@@ -43,7 +30,7 @@ def pages(request: Callable[[Json], Json], cursor: str, **query: Any) -> Iterato
 
 
 def getter(node: Node, *segments: object) -> Callable[[Json], Json]:
-    return lambda query: call(node, "GET", f"{path(*segments)}?{urlencode(query)}")
+    return lambda query: node.api.get(path(*segments), **query)
 
 
 def messages(request: Callable[[Json], Json], cursor: str, **query: Any) -> Iterator[Json]:
@@ -53,7 +40,7 @@ def messages(request: Callable[[Json], Json], cursor: str, **query: Any) -> Iter
 
 
 def chat_list(node: Node, user: object) -> list[Json]:
-    rows = [row for page in pages(getter(node, "users", user, "chats"), "after", limit=10) for row in page["chats"]]
+    rows = [row for page in node.api.pages(path("users", user, "chats"), limit=10) for row in page["chats"]]
     check(not any(row.get("incomplete") or row.get("gap") for row in rows), f"the list of {user} is incomplete: {rows}")
     return rows
 

@@ -1,22 +1,20 @@
 """The messenger in PostgreSQL: the guide's tables, their rows, and what its users see."""
 
 import json
-import re
-import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
 from psycopg.rows import dict_row
-from rig import Json
 
+from kit.api import Json
+from kit.manual import blocks
 from kit.programs import output
-from report import check
-from sinks.postgres import Postgres
+from storage.sinks.postgres import Postgres
 
 HERE = Path(__file__).resolve().parent
-CHECKOUT = HERE.parents[2]
+GUIDE = "guides/database.md"
 SHARDS = 2
 
 INDEXES = """
@@ -45,19 +43,13 @@ TIMELINE = """
 """
 
 
-def guide_blocks(language: str) -> list[str]:
-    return re.findall(rf"```{language}\n(.*?)```", (CHECKOUT / "docs/guides/database.md").read_text(), re.DOTALL)
-
-
 class Source(Postgres):
     def psql(self, script: str, directory: Path | None = None) -> None:
-        command = [self.programs / "psql", self.url, "-XqAt", "--set=ON_ERROR_STOP=on"]
-        done = subprocess.run(command, input=script, cwd=directory, capture_output=True, text=True, timeout=1800, check=False)
-        check(done.returncode == 0, f"psql: {done.stderr}")
+        output([self.programs / "psql", self.url, "-XqAt", "--set=ON_ERROR_STOP=on"], 1800, stdin=script, cwd=directory)
 
     def generate(self, messages: int, users: int, seed: int) -> None:
         """Creates the guide's tables, and the files of their rows."""
-        self.psql(guide_blocks("sql")[0])
+        self.psql(blocks(GUIDE, "sql")[0])
         options = {"messages": messages, "users": users, "seed": seed, "shards": SHARDS, "nowMs": time.time() * 1000}
         commands = [["node", str(HERE / "rows.mjs"), json.dumps(options | {"shard": shard})] for shard in range(SHARDS)]
         with ThreadPoolExecutor() as pool:

@@ -7,8 +7,8 @@ from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from random import Random
 
-from model import Chat, Message
-from rig import Json
+from kit.api import Json
+from storage.database.model import Chat, Message
 
 
 def write(random: Random, chats: list[Chat], other_lines: list[Json], directory: Path) -> list[Path]:

@@ -5,16 +5,18 @@ import os
 import re
 from pathlib import Path
 
-import library
 import psycopg
-from rig import check_equal, ctl_variables
-from source import Source, guide_blocks
+import pytest
 
-from chats.rig import call, configured
+from kit.cluster import CALM, READY_WITHIN_S, Cluster
+from kit.manual import blocks
 from kit.programs import output
-from nodes import CALM, READY_WITHIN_S, Cluster
-from recovery.operating import wait_replicated
-from report import check, wait_until
+from report import wait_until
+from storage.database import library
+from storage.database.source import GUIDE, Source
+from storage.inspection import wait_replicated
+
+pytestmark = pytest.mark.default
 
 PARTITIONS = 2
 # User 0 gets an empty chat, and one of several pages whose messages share one time, are stored
@@ -38,24 +40,24 @@ class Shell:
     def __init__(self, magpie: Path, cluster: Cluster, source: Source, definitions: str) -> None:
         first = cluster.nodes[0]
         variables = {"DATABASE": source.url, "DATA": str(first.directory), "OWNER": str(os.getuid()), "PARTITIONS": str(PARTITIONS)}
-        check_equal("the guide's variables", re.findall(r"^(\w+)=", definitions, re.MULTILINE), list(variables))
-        self.environment = os.environ | variables | ctl_variables(first) | {"BINARY": str(magpie)}
+        assert re.findall(r"^(\w+)=", definitions, re.MULTILINE) == list(variables)
+        self.environment = os.environ | variables | first.ctl_variables | {"BINARY": str(magpie)}
         self.directory = cluster.home
 
     def run(self, block: str) -> str:
         return output(["bash", "-euc", f'magpie() {{ "$BINARY" "$@"; }}\n{block}'], 300, env=self.environment, cwd=self.directory)
 
 
-def run(magpie: Path, seed: int) -> str:
-    _, export_sql, stop_writes, load_ids, roll_back = guide_blocks("sql")
-    definitions, export, restore, start, configure, clean_up = guide_blocks("sh")
-    cluster = configured(magpie, 3, CALM, PARTITIONS=str(PARTITIONS))
+def test_the_guide_works_as_printed_and_the_chat_library_shows_what_sql_gives(magpie, seed):
+    _, export_sql, stop_writes, load_ids, roll_back = blocks(GUIDE, "sql")
+    definitions, export, restore, start, configure, clean_up = blocks(GUIDE, "sh")
+    cluster = Cluster(magpie, 3, CALM, {"partitions": PARTITIONS}).with_chats()
     with cluster.keeping_home(), Source() as source:
         source.generate(messages=1000, users=25, seed=seed)
         source.copy_and_index()
         source.psql(f"{AWKWARD_ROWS} CREATE ROLE backend LOGIN; GRANT ALL ON messages, reactions, members TO backend;")
         source.psql(stop_writes)
-        check(not backend_can_write(source), "the old backend can still write")
+        assert not backend_can_write(source), "the old backend can still write"
 
         shell = Shell(magpie, cluster, source, definitions)
         (cluster.home / "export.sql").write_text(export_sql)
@@ -63,9 +65,9 @@ def run(magpie: Path, seed: int) -> str:
         (cluster_id,) = set(re.findall(r"--cluster-id (\w+)", shell.run(restore)))
         for node in cluster.nodes:
             node.environment["MAGPIE_CLUSTER_ID"] = cluster_id
-            del node.environment["MAGPIE_CLUSTER__CHATS"]
+            del node.defaults["MAGPIE_CLUSTER__CHATS"]
         commands, last = start.rstrip().rsplit("\n", 1)
-        check_equal("the command that starts the node", last, "systemctl start magpie")
+        assert last == "systemctl start magpie"
         shell.run(commands)
         with contextlib.ExitStack() as running:
             running.push(cluster)
@@ -74,14 +76,13 @@ def run(magpie: Path, seed: int) -> str:
                 wait_until(f"{node.name} is ready", READY_WITHIN_S, node.is_ready)
             wait_replicated(cluster.nodes, PARTITIONS)
             shell.run(configure)
-            stranger = call(cluster.nodes[0], "GET", "/explain?action=history&user=1&topic=chat%2F1001")
-            check(not stranger["allowed"], f"a user can read another's chat: {stranger}")
+            stranger = cluster.nodes[0].api.get("/explain?action=history&user=1&topic=chat%2F1001")
+            assert not stranger["allowed"], f"a user can read another's chat: {stranger}"
             source.psql(load_ids, directory=cluster.home)
             shell.run(clean_up)
-            remark = library.compare(cluster.nodes[2], source, [0, 1 + seed % 24], lambda _: dict(source.query("SELECT new_id, id FROM magpie_ids")))
+            print(library.compare(cluster.nodes[2], source, [0, 1 + seed % 24], lambda _: dict(source.query("SELECT new_id, id FROM magpie_ids"))))
         source.psql(roll_back)
-        check(backend_can_write(source), "the old backend cannot write after the rollback")
-        return remark
+        assert backend_can_write(source), "the old backend cannot write after the rollback"
 
 
 def backend_can_write(source: Source) -> bool:

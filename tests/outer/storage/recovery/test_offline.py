@@ -5,13 +5,26 @@ import json
 import shutil
 import subprocess
 import time
+from dataclasses import replace
 
-from operating import PATIENCE_S, ctl_of, fetch, phone, publish, restored, run, sources_in, stored_messages, subscribe_offline, wait_caught_up, wait_replicated
+import pytest
 
+import packets
 from clients import Paho
-from nodes import Cluster, http
-from report import check, wait_until
-from wire_client import Lost, Wire
+from kit import programs
+from kit.cluster import Cluster
+from kit.mqtt.blocking import Client
+from report import wait_until
+from storage.inspection import wait_replicated
+from storage.recovery.operating import PATIENCE_S, fetch, phone, sources_in, subscribe_offline, wait_caught_up
+
+pytestmark = pytest.mark.release
+
+
+def run(magpie, *arguments, **options):
+    """Returns all output of a command."""
+    done = programs.run([magpie, *arguments], 2 * PATIENCE_S, **options)
+    return done.stdout + done.stderr
 
 
 def fingerprint(directory):
@@ -21,99 +34,100 @@ def fingerprint(directory):
 
 def chat(node, prefix):
     """Publishes to enough topics to reach all partitions, and returns the ids by payload."""
-    return {f"{prefix} {number}": publish(node, f"chat/{number}", f"{prefix} {number}") for number in range(32)}
+    return {f"{prefix} {number}": node.api.publish(f"chat/{number}", f"{prefix} {number}") for number in range(32)}
 
 
-def ids_and_sessions(options):
-    magpie, old = options.magpie, Cluster(options.magpie, 1)
+def test_ids_stay_and_never_repeat_and_session_present_is_0_once_or_1_on_request(magpie):
+    old = Cluster(magpie, 1)
     with old.keeping_home():
         backup = old.home / "backup"
         with old:
             (node,) = old.nodes
             subscribe_offline(node)
             queued = chat(node, "queued")
-            keyed = publish(node, "orders", "once", key="17")
-            run(magpie, *ctl_of(node), "backup", backup)
+            keyed = node.api.publish("orders", "once", key="17")
+            node.ctl("backup", backup)
             used = [*queued.values(), *chat(node, "lost").values()]
         for flags, present in (((), False), (("--resume-sessions",), True)):
-            with restored(magpie, backup, *flags, "--partitions", 8 if present else 24, count=1, environment={"MAGPIE_CLUSTER__LOG_RETAIN": "1s"}) as new:
+            new = Cluster(magpie, 1, settings={"cluster.log_retain": "1s"})
+            with new.restored(backup, *flags, "--partitions", 8 if present else 24) as plan:
                 (node,) = new.nodes
-                check("are undone" in new.plan, f"no warning about revocations: {new.plan}")
+                assert "are undone" in plan, f"no warning about revocations: {plan}"
                 fresh = chat(node, "new")
-                check(min(fresh.values()) > max(used), "a new message id is not above all earlier ones")
+                assert min(fresh.values()) > max(used), "a new message id is not above all earlier ones"
                 used += fresh.values()
                 wait_for_messages(node, "only the queued messages are left", 64)
                 node.kill()
                 # The logs of this source are trimmed, and its indexes are those of a restore.
-                with restored(magpie, "--from-data-dir", node.directory, "--yes", *flags, "--partitions", 48, count=1) as again:
-                    check(fetch(again.nodes[0], 64, present) == queued | fresh, "a second restore changed the messages or their ids")
+                again = Cluster(magpie, 1)
+                with again.restored("--from-data-dir", node.directory, "--yes", *flags, "--partitions", 48):
+                    assert fetch(again.nodes[0], 64, present) == queued | fresh, "a second restore changed the messages or their ids"
                 node.start()
                 new.wait_ready()
-                check(fetch(node, 64, present) == queued | fresh, "the messages or their ids differ")
+                assert fetch(node, 64, present) == queued | fresh, "the messages or their ids differ"
                 fetch(node, 0, True)
                 wait_for_messages(node, "the delivered messages are deleted", 0)
-                check(publish(node, "orders", "once", key="17") == keyed, "the idempotency key is forgotten")
-                large_numbers_are_exact(magpie, node)
+                assert node.api.publish("orders", "once", key="17") == keyed, "the idempotency key is forgotten"
+                large_numbers_are_exact(node)
 
 
 def wait_for_messages(node, what, kept):
-    wait_until(what, PATIENCE_S, lambda: stored_messages(node) == (0, kept), 0.2)
+    """Waits until the logs are trimmed, and the node keeps so many messages for sessions."""
+    wait_until(what, PATIENCE_S, lambda: (node.api.metric("magpie_messages_young"), node.api.metric("magpie_messages_kept")) == (0, kept), 0.2)
 
 
-def large_numbers_are_exact(magpie, node):
+def large_numbers_are_exact(node):
     """Positions and epochs exceed 2^53 after a restore."""
     def integers(value):
-        check(not isinstance(value, float) or abs(value) < 2**53, f"{value} was rounded")
+        assert not isinstance(value, float) or abs(value) < 2**53, f"{value} was rounded"
         children = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
         return [value] if isinstance(value, int) else [number for child in children for number in integers(child)]
 
-    client = Wire(node, "online")
+    client = Client(node.mqtt, "online", 4, clean=False)
     try:
-        large = sorted(number for number in integers(json.loads(node.session("online"))) if number > 2**53)
-        shown = integers(json.loads(run(magpie, *ctl_of(node), "--json", "sessions", "show", "online")))
-        check(large and sorted(number for number in shown if number > 2**53) == large, f"the API has {large}, and ctl {shown}")
+        large = sorted(number for number in integers(node.api.get("/sessions/online")) if number > 2**53)
+        shown = integers(node.ctl_json("sessions", "show", "online"))
+        assert large and sorted(number for number in shown if number > 2**53) == large, f"the API has {large}, and ctl {shown}"
         for command in (("status",), ("nodes",), ("clients",), ("sessions", "list"), ("sessions", "show", "phone")):
-            run(magpie, *ctl_of(node), *command)
-            integers(json.loads(run(magpie, *ctl_of(node), "--json", *command)))
+            node.ctl(*command)
+            integers(node.ctl_json(*command))
     finally:
         client.close()
 
 
-def keys_memberships_and_push_events(options):
-    magpie, old, ann = options.magpie, Cluster(options.magpie, 1), ("ann", "correct horse")
-    old.nodes[0].environment = {"MAGPIE_CLUSTER__PUSH_FILTERS": "team/#", "MAGPIE_CLUSTER__PUSH_INTERVAL": "1s"}
+def test_api_keys_memberships_and_push_events_work_after_a_restore(magpie):
+    ann = "ann", "correct horse"
+    settings = {"cluster.push_filters": "team/#", "cluster.push_interval": "1s"}
+    old = Cluster(magpie, 1, settings=settings)
     with old.keeping_home():
         with old:
             (node,) = old.nodes
-            run(magpie, *ctl_of(node), "user", "add", ann[0], answer=f"{ann[1]}\n")
-            key = json.loads(run(magpie, *ctl_of(node), "--json", "api-key", "add", "ci", "--scope", "read"))["key"]
+            node.ctl("user", "add", ann[0], stdin=f"{ann[1]}\n")
+            key = node.ctl_json("api-key", "add", "ci", "--scope", "read")["key"]
             phone(node, user=ann).close()
-            run(magpie, *ctl_of(node), "membership", "add", "ann", "team/#")
-            run(magpie, *ctl_of(node), "acl", "add", "allow", "subscribe", "$events/#", "--yes")
-            expected = {"before": publish(node, "team/1", "before")}
-            run(magpie, *ctl_of(node), "backup", old.home / "backup")
-        with restored(magpie, old.home / "backup", count=1, environment=node.environment) as new:
+            node.ctl("membership", "add", "ann", "team/#")
+            node.ctl("acl", "add", "allow", "subscribe", "$events/#", "--yes")
+            expected = {"before": node.api.publish("team/1", "before")}
+            node.ctl("backup", old.home / "backup")
+        new = Cluster(magpie, 1, settings=settings)
+        with new.restored(old.home / "backup"):
             (node,) = new.nodes
-            code, body = http(node.http, "/api/v1/users/ann/memberships", token=key, seconds=30)
-            check(code == 200 and "team/#" in body, f"the API key or the membership is missing: {code} {body}")
+            assert [it["filter"] for it in replace(node.api, token=key).get("/users/ann/memberships")["memberships"]] == ["team/#"]
             worker = Paho(node.mqtt, 5)
             try:
-                check(worker.subscribe(("$events/push/#", 1)) == [1], "the subscription was refused")
-                expected["after"] = publish(node, "team/2", "after")
+                assert worker.subscribe(("$events/push/#", 1)) == [1], "the subscription was refused"
+                expected["after"] = node.api.publish("team/2", "after")
                 while (event := json.loads(worker.take(1, PATIENCE_S)[0].payload))["topic"] != "team/2":
                     pass
             finally:
                 worker.close()
-            check((event["id"], event["clients"]) == (expected["after"], {"phone": "ann"}), f"the push event is {event}")
-            check(fetch(node, 2, False, ann) == expected, "the member's messages or their ids differ")
+            assert (event["id"], event["clients"]) == (expected["after"], {"phone": "ann"}), f"the push event is {event}"
+            assert fetch(node, 2, False, ann) == expected, "the member's messages or their ids differ"
 
 
-def cold_copies_and_an_old_node(options):
-    magpie = options.magpie
-    cluster = Cluster(magpie)
+def test_the_newer_cold_copy_is_chosen_and_a_node_of_the_old_cluster_is_refused(magpie):
+    cluster = Cluster(magpie, settings={"cluster.down_after": "5s"})
     one, two, three = cluster.nodes
-    for node in cluster.nodes:
-        node.environment = {"MAGPIE_CLUSTER__DOWN_AFTER": "5s"}
     with cluster:
         wait_replicated(cluster.nodes)
         subscribe_offline(one)
@@ -127,57 +141,54 @@ def cold_copies_and_an_old_node(options):
         shutil.rmtree(one.directory)
 
         summary = json.loads(run(magpie, "inspect", "--json", three.directory))
-        check((summary["sessions"], summary["messages"]) == (1, 64), f"inspect found {summary}")
+        assert (summary["sessions"], summary["messages"]) == (1, 64), f"inspect found {summary}"
         before = [fingerprint(source) for source in (older, three.directory)]
-        plan = run(magpie, "restore", "--from-data-dir", three.directory, older, "--data-dir", one.directory, answer="y\n")
-        check(set(sources_in(plan).values()) == {str(three.directory)}, f"the newer directory was not chosen: {plan}")
-        check([fingerprint(source) for source in (older, three.directory)] == before, "a source was changed")
+        plan = run(magpie, "restore", "--from-data-dir", three.directory, older, "--data-dir", one.directory, stdin="y\n")
+        assert set(sources_in(plan).values()) == {str(three.directory)}, f"the newer directory was not chosen: {plan}"
+        assert [fingerprint(source) for source in (older, three.directory)] == before, "a source was changed"
 
         # The survivor still runs at a seed's address.
         for node in (three, one, two):
             node.start()
         wait_until("the new cluster is ready", PATIENCE_S, lambda: one.is_ready() and two.is_ready())
-        check(fetch(two, 64, False) == expected, "the messages or their ids differ")
+        assert fetch(two, 64, False) == expected, "the messages or their ids differ"
         wait_until("the old node names the runbook", PATIENCE_S, lambda: "docs/guides/recovery.md" in three.readiness()[1])
-        check(not three.is_ready(), "the old node is ready")
-        try:
-            Wire(three, "phone", seconds=3).close()
-            check(False, "the old node accepts clients")
-        except Lost:
-            pass
+        assert not three.is_ready(), "the old node is ready"
+        with pytest.raises((packets.Closed, TimeoutError)):
+            Client(three.mqtt, "phone", 4, clean=False)
         for status in (one.status(), two.status()):
-            check(sorted(member["name"] for member in status["members"]) == ["node1", "node2"], f"the members are {status['members']}")
-            check(not status["foreign_seeds"], f"the old node counts as a split: {status['foreign_seeds']}")
+            assert sorted(member["name"] for member in status["members"]) == ["node1", "node2"], f"the members are {status['members']}"
+            assert not status["foreign_seeds"], f"the old node counts as a split: {status['foreign_seeds']}"
         three.kill()
         shutil.rmtree(three.directory)
         three.start()
         cluster.wait_ready()
 
 
-def refusals(options):
-    magpie, old, new = options.magpie, Cluster(options.magpie, 1), Cluster(options.magpie, 1)
+def test_bad_sources_are_refused_and_an_interrupted_restore_does_not_start(magpie):
+    old, new = Cluster(magpie, 1), Cluster(magpie, 1)
     source, target, backup = old.nodes[0].directory, new.nodes[0].directory, old.home / "backup"
 
     def refused(reason, *arguments, into=target, answer=""):
-        output = run(magpie, "restore", *arguments, "--data-dir", into, code=1, answer=answer)
-        check(reason in output, f"{reason!r} is not in: {output}")
-        check(sorted(path.name for path in target.rglob("*")) == ["LOCK", "restoring"], f"a refusal left more or less than its mark: {output}")
+        output = run(magpie, "restore", *arguments, "--data-dir", into, code=1, stdin=answer)
+        assert reason in output, f"{reason!r} is not in: {output}"
+        assert sorted(path.name for path in target.rglob("*")) == ["LOCK", "restoring"], f"a refusal left more or less than its mark: {output}"
         return output
 
     with old.keeping_home(), new.keeping_home():
         with old:
             subscribe_offline(old.nodes[0])
-            run(magpie, *ctl_of(old.nodes[0]), "backup", backup)
+            old.nodes[0].ctl("backup", backup)
             refused("stop that node", "--from-data-dir", source, "--yes")
-            check("stop that node" in run(magpie, "inspect", source, code=1), "a running node's directory was inspected")
+            assert "stop that node" in run(magpie, "inspect", source, code=1), "a running node's directory was inspected"
         before = fingerprint(source)
         refused("not empty", backup, into=source)
         refused("is inside", "--from-data-dir", source, "--yes", into=source / "new")
         refused("use --from-data-dir", source)
         refused("as a data directory", "--from-data-dir", old.home, "--yes")
         for answer in ("n\n", ""):
-            check("MAY BE MISSING" in refused("--yes", "--from-data-dir", source, answer=answer), "the plan was not printed")
-        check(fingerprint(source) == before, "a source was changed")
+            assert "MAY BE MISSING" in refused("--yes", "--from-data-dir", source, answer=answer), "the plan was not printed"
+        assert fingerprint(source) == before, "a source was changed"
         whole, bad = backup.read_bytes(), old.home / "bad"
         middle = len(whole) // 2
         for reason, content in (("truncated", whole[:-3]), ("at byte", whole[:middle] + bytes([whole[middle] ^ 1]) + whole[middle + 1:])):
@@ -186,20 +197,20 @@ def refusals(options):
 
         interrupt(magpie, backup, target)
         new.nodes[0].start()
-        check(new.nodes[0].process.wait(PATIENCE_S) == 1 and "did not finish" in new.nodes[0].log_tail(), "a node started after an interrupted restore")
+        assert new.nodes[0].process.wait(PATIENCE_S) == 1 and "did not finish" in new.nodes[0].log_tail(), "a node started after an interrupted restore"
         subprocess.run([magpie, "restore", "-", "--data-dir", target], input=whole, capture_output=True, timeout=PATIENCE_S, check=True)
         with new:
             fetch(new.nodes[0], 0, False)
             fetch(new.nodes[0], 0, True)
         output = run(magpie, "restore", "--from-data-dir", target, backup, "--yes", "--data-dir", new.home / "mixed", code=1)
-        check("one cluster" in output, f"sources of two clusters: {output}")
+        assert "one cluster" in output, f"sources of two clusters: {output}"
 
         with min((source / "log").glob("*.log")).open("r+b") as segment:
             segment.seek(4096 + 8)
             segment.write(b"damage")
-        check("damaged at byte 4096" in run(magpie, "inspect", source, code=1), "inspect does not name the damage")
+        assert "damaged at byte 4096" in run(magpie, "inspect", source, code=1), "inspect does not name the damage"
         old.nodes[0].start()
-        check(old.nodes[0].process.wait(PATIENCE_S) == 71 and "Do not delete" in old.nodes[0].log_tail(), f"no advice: {old.nodes[0].log_tail()}")
+        assert old.nodes[0].process.wait(PATIENCE_S) == 71 and "Do not delete" in old.nodes[0].log_tail(), f"no advice: {old.nodes[0].log_tail()}"
 
 
 def interrupt(magpie, backup, target):
@@ -213,12 +224,4 @@ def interrupt(magpie, backup, target):
         if not (target / "FORMAT").exists():
             return
         shutil.rmtree(target)
-    check(False, "each restore finished before it could be killed")
-
-
-CASES = {
-    "message ids stay and never repeat; Session Present is 0 once, or 1 on request": ids_and_sessions,
-    "API keys, memberships and push events work after a restore": keys_memberships_and_push_events,
-    "cold copies of different ages; a node of the old cluster is refused": cold_copies_and_an_old_node,
-    "bad sources are refused, and an interrupted restore does not start": refusals,
-}
+    pytest.fail("each restore finished before it could be killed")

@@ -7,15 +7,19 @@ interruption.
 import os
 import re
 import shutil
-import subprocess
-from pathlib import Path
 
-from operating import PATIENCE_S, ctl_of, fetch, publish, run, subscribe_offline, wait_caught_up, wait_replicated
+import pytest
 
-from nodes import Cluster
-from report import check, wait_until
+from kit import programs
+from kit.cluster import Cluster
+from kit.manual import DOCS
+from report import wait_until
+from storage.inspection import wait_replicated
+from storage.recovery.operating import PATIENCE_S, fetch, subscribe_offline, wait_caught_up
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/guides/recovery.md"
+pytestmark = pytest.mark.release
+
+PAGE = DOCS / "guides/recovery.md"
 
 
 class Runbook:
@@ -47,14 +51,14 @@ class Runbook:
             wait_until(f"{node.name} is ready", PATIENCE_S, node.is_ready)
         else:
             variables = {"DATA": node.directory, "OLD": self.old_of(node), "NODE": node.name, "BACKUP": self.backup, "OWNER": os.getuid()}
-            check(set(variables) == self.names, f"the page defines {self.names}")
-            variables |= {"MAGPIE_HTTP_LISTEN": f"{node.host}:{node.http}", "MAGPIE_API_TOKEN_FILE": node.log.with_name("token"), "BINARY": self.magpie}
+            assert set(variables) == self.names, f"the page defines {self.names}"
+            variables |= node.ctl_variables | {"BINARY": self.magpie}
             script = f'magpie() {{ "$BINARY" "$@"; }}\n{command}'
-            environment = os.environ | {name: str(value) for name, value in variables.items()}
-            done = subprocess.run(["bash", "-euc", script], env=environment, input="y\n", capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+            environment = {name: str(value) for name, value in variables.items()}
+            done = programs.run(["bash", "-euc", script], PATIENCE_S, code=None, stdin="y\n", variables=environment)
             is_restore = command.startswith("magpie restore")
             is_expected = "not empty" in done.stderr if is_restore and is_repeated else done.returncode == 0
-            check(is_expected, f"{command} on {node.name}: {done.stdout}{done.stderr}")
+            assert is_expected, f"{command} on {node.name}: {done.stdout}{done.stderr}"
             if is_restore and not is_repeated:
                 self.cluster_id = re.search(r"--cluster-id (\w+)", done.stdout)[1]
 
@@ -71,49 +75,45 @@ def lose_disks(*nodes):
         shutil.rmtree(Runbook.old_of(node), ignore_errors=True)
 
 
-def all_procedures(options):
-    cluster, elsewhere = Cluster(options.magpie), Cluster(options.magpie)
-    one, two, three = nodes = cluster.nodes
-    book = Runbook(options.magpie, cluster.home / "backup")
+def test_the_commands_work_as_printed(magpie):
     # A replacement waits for this time.
-    for node in nodes:
-        node.environment = {"MAGPIE_CLUSTER__DOWN_AFTER": "5s"}
+    cluster = Cluster(magpie, settings={"cluster.down_after": "5s"})
+    elsewhere = Cluster(magpie)
+    one, two, three = nodes = cluster.nodes
+    book = Runbook(magpie, cluster.home / "backup")
     with elsewhere.keeping_home(), cluster:
         subscribe_offline(one)
-        expected = {"first": publish(one, "chat/1", "first")}
-        run(options.magpie, *ctl_of(one), "backup", book.backup)
+        expected = {"first": one.api.publish("chat/1", "first")}
+        one.ctl("backup", book.backup)
 
         book.follow("One node has lost its data", {"the affected node": [three]})
         wait_replicated(nodes)
 
-        expected["second"] = publish(one, "chat/2", "second")
+        expected["second"] = one.api.publish("chat/2", "second")
         wait_caught_up([three], nodes)
         lose_disks(one, two)
         shutil.rmtree(book.old_of(three))
         book.follow("A majority has lost its data", {"every node": nodes, "each survivor": [three], "the first node": [three], "the other nodes": [one, two]})
 
-        expected["third"] = publish(one, "chat/3", "third")
+        expected["third"] = one.api.publish("chat/3", "third")
         book.backup.unlink()
-        run(options.magpie, *ctl_of(two), "backup", book.backup)
+        two.ctl("backup", book.backup)
         lose_disks(*nodes)
         book.follow("All data is lost", {"the first node": [one], "the other nodes": [two, three]})
-        check(fetch(two, 3, False) == expected, "the messages or their ids differ")
+        assert fetch(two, 3, False) == expected, "the messages or their ids differ"
 
-        expected = {"split": publish(one, "chat/5", "split")}
+        expected = {"split": one.api.publish("chat/5", "split")}
         book.backup.unlink()
         book.follow("Raise the number of partitions", {"one node": [one], "every node": nodes, "the node with the backup": [one], "the other nodes": [two, three]})
-        check(fetch(two, 1, True) == expected, "the messages or their ids differ")
+        assert fetch(two, 1, True) == expected, "the messages or their ids differ"
         wait_replicated(nodes, 32)
 
-        expected = {"fourth": publish(one, "chat/4", "fourth")}
+        expected = {"fourth": one.api.publish("chat/4", "fourth")}
         book.backup.unlink()
         roles = {"one old node": [one], "every old node": nodes, "the first new node": elsewhere.nodes[:1], "the other new nodes": elsewhere.nodes[1:]}
         try:
             book.follow("Move to another data center", roles)
-            check(fetch(elsewhere.nodes[2], 1, True) == expected, "the messages or their ids differ")
+            assert fetch(elsewhere.nodes[2], 1, True) == expected, "the messages or their ids differ"
         finally:
             elsewhere.__exit__(None, None, None)
-    check(not any(book.blocks.values()), f"commands were not run: {book.blocks}")
-
-
-CASES = {"the runbook's commands work as printed": all_procedures}
+    assert not any(book.blocks.values()), f"commands were not run: {book.blocks}"

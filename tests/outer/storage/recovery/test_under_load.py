@@ -1,24 +1,29 @@
 """A cluster is lost under the durability suite's load, with a share group added. Its oracle then judges the restored cluster."""
 
 import base64
-import functools
+import os
 import signal
 import subprocess
 import time
 from collections import namedtuple
 
-from operating import PATIENCE_S, ctl_of, groups_of, history_of, restored, run, sources_in, total, wait_caught_up, wait_replicated
+import pytest
 
 import packets
 from durable_clients import Client, Publisher, Subscriber
 from durable_rig import Rig, told
-from nodes import Cluster
-from report import Failure, check, wait_until
-from wire_client import SUBACK, Wire
+from kit.api import path
+from kit.cluster import Cluster
+from kit.mqtt import blocking
+from report import Failure, wait_until
+from storage.inspection import wait_replicated
+from storage.recovery.operating import PATIENCE_S, groups_of, sources_in, wait_caught_up
+
+pytestmark = pytest.mark.release
 
 SHARED = "$share/workers/t/#"
 # In the long run, logs are trimmed during the load, so that queued messages are rows of the store too.
-TRIMMING = {"MAGPIE_CLUSTER__LOG_RETAIN": "5s"}
+TRIMMING = {"cluster.log_retain": "5s"}
 
 # The arguments of `magpie restore`, and since when writes may be missing from a backup and from a directory among them.
 Loss = namedtuple("Loss", "arguments backup_at directories_at", defaults=(None, None))
@@ -56,9 +61,8 @@ class Load(Rig):
         for worker in self.workers:
             worker.start()
         wait_until("the workers subscribe", PATIENCE_S, lambda: all(worker.suback == [2] for worker in self.workers))
-        stuck = Wire(self.cluster.nodes[0], "stuck")
-        stuck.subscribe(SHARED)
-        stuck.expect(SUBACK)
+        stuck = blocking.Client(self.cluster.nodes[0].mqtt, "stuck", 4, clean=False)
+        stuck.subscribe(SHARED, qos=2)
         super().start()
         self.parked = [f"parked{number}" for number in range(len(self.cluster.nodes))]
         pairs = zip(self.cluster.nodes, self.parked)
@@ -95,7 +99,7 @@ class Load(Rig):
                 publisher, number = payload.split(b" ", 2)[:2]
                 found.add((publisher.decode(), int(number)))
         promised = {key for key, sent in list(self.oracle.sent.items()) if sent.acknowledged and sent.topic.startswith("t/") and is_promised(key, sent)}
-        check(promised and any(self.history.values()), "there is no history to compare")
+        assert promised and any(self.history.values()), "there is no history to compare"
         return wrong + [("history", f"{node.name} lacks {key}") for key in promised - found]
 
     def move_to(self, cluster, is_promised):
@@ -107,7 +111,7 @@ class Load(Rig):
         for owed in oracle.owed.values():
             owed -= {key for key in owed if not is_promised(oracle.sent[key])}
         queued = oracle.waiting()
-        check(queued > 0, "no message was queued")
+        assert queued > 0, "no message was queued"
 
         self.mortals, self.sleepers = [], []
         self.subscribers = [Subscriber(self, one.name, one.version, one.filters) for one in self.subscribers]
@@ -138,10 +142,14 @@ class Load(Rig):
         wrong += [(kind, words) for kind, words in oracle.judge()[1] if kind != "doubles" or " of pub10" in words]
         wrong += [("wills", f"the cancelled will {will} was published") for will in self.cancelled_wills if self.wills.came[will]]
         wrong += self.judge_history(cluster.nodes[0], lambda key, sent: key not in old or is_promised(sent))
-        wrong += [("history", f"{node.name} reports a loss") for node in cluster.nodes if total(node, "magpie_history_losses_total")]
+        wrong += [("history", f"{node.name} reports a loss") for node in cluster.nodes if node.api.metric("magpie_history_losses_total")]
         told(wrong)
-        check(not wrong, f"{len(wrong)} promises are broken")
-        return f"{queued} queued deliveries and {len(self.due_wills)} wills arrived"
+        assert not wrong, f"{len(wrong)} promises are broken"
+        print(f"{queued} queued deliveries and {len(self.due_wills)} wills arrived")
+
+
+def history_of(node, topic):
+    return [message for page in node.api.pages(path("messages", topic), limit=1000, **{"from": 0}) for message in page["messages"]]
 
 
 def partition_of(topic):
@@ -152,35 +160,36 @@ def partition_of(topic):
     return ((value ^ value >> 32) * 0x9E3779B97F4A7C15 % 2**64 >> 32) % 8
 
 
-def backup_while_a_node_dies(options, cluster):
-    first, victim = cluster.nodes[0], options.random.choice(cluster.nodes[1:])
+def backup_while_a_node_dies(random, cluster):
+    first, victim = cluster.nodes[0], random.choice(cluster.nodes[1:])
     backup = cluster.home / "backup"
     # The backup cannot finish before the kill: it waits for the frozen node, or for the elections that replace it.
     victim.signal(signal.SIGSTOP)
     began = time.monotonic()
-    with subprocess.Popen([options.magpie, *map(str, ctl_of(first)), "backup", backup], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as process:
+    command = [first.magpie, "ctl", "backup", backup]
+    with subprocess.Popen(command, env=os.environ | first.ctl_variables, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as process:
         time.sleep(0.5)
         was_running = process.poll() is None
         victim.kill()
         errors = process.communicate(timeout=2 * PATIENCE_S)[1]
-    check(was_running and process.returncode == 0, f"the backup exited with {process.returncode}, running at the kill: {was_running}: {errors}")
+    assert was_running and process.returncode == 0, f"the backup exited with {process.returncode}, running at the kill: {was_running}: {errors}"
     return Loss([backup], backup_at=began)
 
 
-def one_of_three(options, cluster):
-    survivor, now = options.random.choice(cluster.nodes), time.monotonic()
+def one_of_three(random, cluster):
+    survivor, now = random.choice(cluster.nodes), time.monotonic()
     wait_caught_up([survivor], cluster.nodes)
     return Loss(["--from-data-dir", survivor.directory, "--yes"], directories_at=now)
 
 
-def two_of_five(options, cluster):
+def two_of_five(random, cluster):
     """The survivors are the two nodes without a replica of one partition, so that one comes from the backup."""
     backup, began = cluster.home / "backup", time.monotonic()
-    run(options.magpie, *ctl_of(cluster.nodes[0]), "backup", backup)
+    cluster.nodes[0].ctl("backup", backup)
     time.sleep(1)
-    lost = str(options.random.randrange(8))
+    lost = str(random.randrange(8))
     survivors, now = [node for node in cluster.nodes if lost not in groups_of(node)], time.monotonic()
-    check(len(survivors) == 2, f"{5 - len(survivors)} nodes have partition {lost}")
+    assert len(survivors) == 2, f"{5 - len(survivors)} nodes have partition {lost}"
     wait_caught_up(survivors, cluster.nodes)
     return Loss(["--from-data-dir", *(node.directory for node in survivors), backup, "--yes"], began, now)
 
@@ -188,47 +197,47 @@ def two_of_five(options, cluster):
 def wait_history_copied(nodes):
     """Waits until every node has history files, and no hole between them."""
     def has_copied(node):
-        return total(node, "magpie_history_bytes") > 0 and total(node, "magpie_history_holes") == 0
+        return node.api.metric("magpie_history_bytes") > 0 and node.api.metric("magpie_history_holes") == 0
 
     # The holes of the newest replica reach the metric within this time.
     time.sleep(2)
     wait_until("the nodes that joined copy the history", PATIENCE_S, lambda: all(map(has_copied, nodes)), 0.2)
 
 
-def lose_and_restore(count, before_the_loss, options, partitions=8):
-    old = Cluster(options.magpie, count)
-    for node in old.nodes:
-        node.environment = TRIMMING if options.long else {}
-    load = Load(old, options.random)
+@pytest.mark.parametrize(("count", "before_the_loss", "partitions"), [
+    pytest.param(3, backup_while_a_node_dies, 8, id="a backup during which a node is killed"),
+    pytest.param(3, one_of_three, 8, id="one survivor of three"),
+    # These take a minute each. The binary's tests restore to more partitions without a load.
+    pytest.param(5, two_of_five, 8, id="two survivors of five, and a backup", marks=pytest.mark.long),
+    pytest.param(3, backup_while_a_node_dies, 32, id="8 partitions restored to 32", marks=pytest.mark.long),
+])
+@pytest.mark.parametrize("_round", [1, pytest.param(2, marks=pytest.mark.long), pytest.param(3, marks=pytest.mark.long)])
+def test_all_promises_hold_after_a_restore(magpie, long, random, _round, count, before_the_loss, partitions):
+    settings = TRIMMING if long else {}
+    old = Cluster(magpie, count, settings=settings)
+    load = Load(old, random)
     with old.keeping_home():
         try:
             with old:
-                run(options.magpie, *ctl_of(old.nodes[0]), "history", "set", "t/#", "--for", "1d")
+                old.nodes[0].ctl("history", "set", "t/#", "--for", "1d")
                 load.start()
-                time.sleep(40 if options.long else 2)
+                time.sleep(40 if long else 2)
                 load.note_promises()
-                loss = before_the_loss(options, old)
+                loss = before_the_loss(random, old)
                 time.sleep(0.5)
                 for node in old.nodes:
                     node.process.kill()
             load.stop()
-            with restored(options.magpie, *loss.arguments, "--partitions", partitions, environment=old.nodes[0].environment) as new:
-                is_backup = {number: source.endswith("backup") for number, source in sources_in(new.plan).items()}
+            new = Cluster(magpie, settings=settings)
+            with new.restored(*loss.arguments, "--partitions", partitions) as plan:
+                is_backup = {number: source.endswith("backup") for number, source in sources_in(plan).items()}
                 expected = {kind for kind, at in ((True, loss.backup_at), (False, loss.directories_at)) if at}
-                check(set(is_backup.values()) == expected, f"unexpected sources: {new.plan}")
+                assert set(is_backup.values()) == expected, f"unexpected sources: {plan}"
                 # The nodes that joined must have everything without the restored one.
                 wait_replicated(new.nodes, partitions)
                 wait_history_copied(new.nodes)
                 new.nodes.pop(0).kill()
                 new.wait_ready()
-                return load.move_to(new, lambda sent: sent.acknowledged < (loss.backup_at if is_backup[partition_of(sent.topic)] else loss.directories_at))
+                load.move_to(new, lambda sent: sent.acknowledged < (loss.backup_at if is_backup[partition_of(sent.topic)] else loss.directories_at))
         finally:
             load.stop()
-
-
-CASES = {
-    "under load: from a backup during which a node is killed": functools.partial(lose_and_restore, 3, backup_while_a_node_dies),
-    "under load: from one survivor of three": functools.partial(lose_and_restore, 3, one_of_three),
-    "under load: from two survivors of five, and a backup": functools.partial(lose_and_restore, 5, two_of_five),
-    "under load: 8 partitions restored to 32": functools.partial(lose_and_restore, 3, backup_while_a_node_dies, partitions=32),
-}

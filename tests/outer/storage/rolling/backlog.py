@@ -1,8 +1,8 @@
 """Queued messages that leave the log for payload files at each stage of an upgrade."""
 
 import packets
+from kit.cluster import Cluster, Node
 from kit.mqtt.blocking import Client
-from nodes import Cluster, Node, http
 from report import check, wait_until
 
 TOPIC = "backlog"
@@ -32,7 +32,7 @@ class Backlog:
             raw.publish(TOPIC, self.sent[-1])
         raw.close()
         # A batch of erasures trims every log.
-        wait_until("the logs are trimmed", 60, lambda: http(node.http, "/api/v1/erasures/flush", "POST", token=node.token, seconds=60)[0] == 200)
+        wait_until("the logs are trimmed", 60, lambda: node.api.attempt("POST", "/erasures/flush").status == 200)
         for it in self.cluster.nodes:
             filed = b"".join(file.read_bytes() for file in it.directory.glob("payloads/*"))
             check(self.sent[-1] in filed, f"the payload files of {it.name} have {len(filed)} bytes")

@@ -1,6 +1,6 @@
 """A chat that goes on during a rolling upgrade. Each acknowledged message must reach its history, a replay, a member's devices, a sink and a
 bridge, in order. Meanwhile the member's read marker moves, and the messages of a second topic are edited, deleted and scheduled.
-After each step, the nodes must agree on the changed chats, serve watches, announce an erasure, and write a backup by partition."""
+After each step, the nodes must agree on the changed chats, serve watches, announce an erasure, dump the chat, and write a backup by partition."""
 
 import contextlib
 import itertools
@@ -9,20 +9,19 @@ import re
 import tempfile
 import threading
 import time
-import urllib.error
-import urllib.parse
-import urllib.request
-from http.client import HTTPException
+from dataclasses import replace
 
 import packets
 from kit import webhook
+from kit.api import path
+from kit.chats import marker_path
 from kit.mqtt.background import Recorder
 from kit.mqtt.blocking import Client
 from report import Failure, check, wait_until
-from stored_features import BEN, api, ctl, history, other_broker
+from storage.inspection import history
+from storage.stored.features import BEN, other_broker
 
 TOPIC = "chat/42"
-QUOTED = urllib.parse.quote(TOPIC, safe="")
 AMENDED = "chat/amended"
 WATCHED = "chat/watched"
 PASSWORD = "correct horse"
@@ -56,15 +55,15 @@ class Chat:
         url = self.ends.enter_context(webhook.receiving(self._take))
         # The rule and the sink cover the other clients' load too.
         for topics in ("chat/#", "t/#"):
-            ctl(self.magpie, node, "history", "set", topics, "--for", "1d", "--edit-within", "1h", "--announce-erasures")
-        ctl(self.magpie, node, "sink", "add", "archive", "--filter", "chat/#", "--filter", "t/#", "--url", url)
+            self._ctl("history", "set", topics, "--for", "1d", "--edit-within", "1h", "--announce-erasures", "--user-bytes-per-day", "1GiB")
+        self._ctl("sink", "add", "archive", "--filter", "chat/#", "--filter", "t/#", "--url", url, "--pause-senders", 7)
         url, self.beyond_bridge = self.ends.enter_context(other_broker(self.magpie))
-        ctl(self.magpie, node, "sink", "add", "bridge", "--filter", TOPIC, "--url", url, "--rate", "1000")
-        ctl(self.magpie, node, "user", "add", "ben", stdin=BEN[3])
-        ctl(self.magpie, node, "membership", "add", "ben", TOPIC)
-        ctl(self.magpie, node, "user", "add", "dan", stdin=PASSWORD)
-        api(node, "POST", "/memberships", {"add": [{"user": user, "filter": WATCHED, "receipts": True} for user in ("dan", "eve")]})
-        self.sync = api(node, "GET", "/users/ben/chats")["sync"]
+        self._ctl("sink", "add", "bridge", "--filter", TOPIC, "--url", url, "--rate", "1000")
+        self._ctl("user", "add", "ben", stdin=BEN[3])
+        self._ctl("membership", "add", "ben", TOPIC)
+        self._ctl("user", "add", "dan", stdin=PASSWORD)
+        node.api.call("POST", "/memberships", {"add": [{"user": user, "filter": WATCHED, "receipts": True} for user in ("dan", "eve")]})
+        self.sync = node.api.chats("ben")["sync"]
         self.stays = self.ends.enter_context(self._device("online", 0))
         with self._device("offline", 1) as device:
             self._publish()
@@ -102,12 +101,12 @@ class Chat:
             check(self._history(node) == self.ids[1:], f"the history on {node.name} differs from the {len(self.ids)} acknowledged messages")
             self._verify_marker(node)
             self._verify_amendments(node)
+            self._verify_dump(node)
         self._verify_changes()
         self._verify_watches()
         self._verify_erasure_notice()
-        self._verify_mentions_and_clearing()
         with tempfile.TemporaryDirectory(prefix="magpie-outer-") as backups:
-            ctl(self.magpie, self.nodes[0], "backup", backups, "--per-partition")
+            self._ctl("backup", backups, "--per-partition")
         self._check_arrival("the online device", lambda: texts_of(self.stays.got), self.texts)
         with self._device("offline", 1) as device:
             self._check_arrival("the offline device", lambda: texts_of(self.at_offline_device + device.got), self.texts)
@@ -117,58 +116,48 @@ class Chat:
         with self._device("replay", 2, is_persistent=False) as device:
             device.subscribe([f"$from/{self.ids[0]}/{TOPIC}"])
             self._check_arrival("the replay", lambda: texts_of(device.got), self.texts[1:])
-        members = api(self.nodes[0], "GET", f"/memberships?filter={QUOTED}")["memberships"]
+        members = self.nodes[0].api.get("/memberships", filter=TOPIC)["memberships"]
         check([member["user"] for member in members] == ["ben"], f"the members are {members}")
         return f"{len(self.ids)} messages in history, a replay, two devices of a member, a sink and a bridge; {len(self.scheduled)} edited, deleted and scheduled"
 
     def _verify_marker(self, node):
-        [row] = api(node, "GET", "/users/ben/chats?count_max=1000")["chats"]
+        [row] = node.api.chats("ben", count_max=1000)["chats"]
         expected = self.ids[self.read - 1], min(len(self.ids) - self.read, 1000), self.ids[-1]
         check((row["read"], row["unread"], row["newest"]["id"]) == expected, f"{self.read} of {len(self.ids)} are read, but {node.name} has {row}")
 
     def _verify_changes(self):
         """The chat has changed since the `sync` of the previous step, and not since that of another node."""
         for node, expected in zip(self.nodes, ([TOPIC], [], []), strict=True):
-            page = api(node, "GET", f"/users/ben/chats?since={urllib.parse.quote(self.sync)}")
+            page = node.api.chats("ben", since=self.sync)
             check([row["topic"] for row in page["chats"]] == expected and not page.get("reset"), f"the changes on {node.name} are {page}")
             self.sync = page["sync"]
 
     def _verify_watches(self):
         """A watch on each node sees a marker that is moved through the next node."""
         for node, other in itertools.pairwise([*self.nodes, self.nodes[0]]):
-            read = api(other, "POST", "/publish", {"topic": WATCHED, "payload": "seen"})["id"]
+            read = other.api.publish(WATCHED, "seen")
             with contextlib.closing(Client(node.mqtt, f"watcher-{node.name}", username="dan", password=PASSWORD)) as client:
                 client.send(packets.publish(f"$chats/{WATCHED}", b'{"watch": true}'))
                 answer = next_of_chats(client)
                 check([it["user"] for it in answer.get("members", [])] == ["dan", "eve"], f"a watch on {node.name} begins with {answer}")
-                api(other, "PUT", f"/users/eve/chats/{urllib.parse.quote(WATCHED, safe='')}", {"read": read})
+                other.api.call("PUT", marker_path("eve", WATCHED), {"read": read})
                 notice = next_of_chats(client)
                 check(notice == {"event": "member_read", "topic": WATCHED, "user": "eve", "read": read}, f"a watch on {node.name} got {notice}")
 
     def _verify_erasure_notice(self):
         erased = self._send(WATCHED, f"erased {len(self.ids)}")
-        ctl(self.magpie, self.nodes[0], "erasure", "message", WATCHED, erased)
+        self._ctl("erasure", "message", WATCHED, erased)
         for node in self.nodes:
-            *_, previous, notice = history(node, node.token, WATCHED)
+            *_, previous, notice = history(node.api, WATCHED)
             check(previous["id"] != erased and f"message:{erased}" in json.dumps(notice), f"after an erasure, {node.name} has {previous} and {notice}")
 
-    def _verify_mentions_and_clearing(self):
-        """Both have no effect before data format 7, on a node of either release."""
-        for node in self.nodes:
-            is_enabled = int((node.directory / "FORMAT").read_text()) >= 7
-            mention = api(node, "POST", "/publish", {"topic": WATCHED, "user_properties": {"magpie-mention": "eve"}})["id"]
-            [before] = api(node, "GET", "/users/eve/chats")["chats"]
-            try:
-                api(node, "PUT", f"/users/eve/chats/{urllib.parse.quote(WATCHED, safe='')}", {"clear": mention})
-            except urllib.error.HTTPError as error:
-                check(not is_enabled and error.code in (400, 409), f"{node.name} answers a clear with {error}")
-            [after] = api(node, "GET", "/users/eve/chats")["chats"]
-            found = before.get("mentions", 0), after["newest"] is None
-            check(found == (int(is_enabled), is_enabled), f"around a clear, {node.name} lists {before} and {after}")
+    def _verify_dump(self, node):
+        lines = map(json.loads, node.ctl("dump", "--topic", TOPIC, magpie=self.magpie).stdout.splitlines())
+        check([it["id"] for it in lines if it["type"] == "message"] == self.ids, f"the dump on {node.name} differs from the acknowledged messages")
 
     def _verify_amendments(self, node):
-        wait_until("the scheduled messages are published or cancelled", WITHIN_S, lambda: not api(node, "GET", "/delayed")["messages"], every=0.2)
-        messages = history(node, node.token, AMENDED)
+        wait_until("the scheduled messages are published or cancelled", WITHIN_S, lambda: not node.api.get("/delayed")["messages"], every=0.2)
+        messages = history(node.api, AMENDED)
         due = [it["payload"] for it in messages if it["payload"] in self.scheduled]
         check(sorted(due) == sorted(self.scheduled), f"{node.name} has {due} of {len(self.scheduled)} scheduled messages")
         found = [(it["id"], it.get("edits"), it.get("deletes")) for it in messages if it["payload"] not in self.scheduled]
@@ -178,19 +167,22 @@ class Chat:
         """A device of the member. A persistent session gets the chat through the membership alone."""
         return contextlib.closing(Recorder(f"member-{name}", self.nodes[number], is_persistent, BEN[1::2], version=4))
 
+    def _ctl(self, *arguments, **options):
+        self.nodes[0].ctl(*arguments, magpie=self.magpie, **options)
+
     def _take(self, body):
         self.at_sink.extend(re.findall(r"chat message \d+", body.decode()))
         return 204
 
-    def _request(self, method, path, body=None):
+    def _request(self, method, route, body=None):
         """Tries the nodes in turn until one succeeds."""
         deadline = time.monotonic() + WITHIN_S
         for node in itertools.islice(itertools.cycle(self.nodes), len(self.ids) % len(self.nodes), None):
-            try:
-                return api(node, method, path, body)
-            except (OSError, HTTPException) as error:
-                check(time.monotonic() < deadline, f"{method} {path} keeps failing: {error}")
-                time.sleep(0.1)
+            response = replace(node.api, seconds=15).attempt(method, route, body)
+            if 200 <= response.status < 300:
+                return response.json
+            check(time.monotonic() < deadline, f"{method} {route} keeps failing: {response.status} {response.text}")
+            time.sleep(0.1)
 
     def _send(self, topic, text, **fields):
         return self._request("POST", "/publish", {"topic": topic, "payload": text, "qos": 1, "key": text, **fields})["id"]
@@ -203,7 +195,7 @@ class Chat:
     def _mark(self):
         """Leaves half of the messages unread, so that the count covers those of earlier steps."""
         self.read = len(self.ids) // 2 + 1
-        self._request("PUT", f"/users/ben/chats/{QUOTED}", {"read": self.ids[self.read - 1]})
+        self._request("PUT", marker_path("ben", TOPIC), {"read": self.ids[self.read - 1]})
 
     def _amend(self):
         number = len(self.scheduled)
@@ -220,13 +212,9 @@ class Chat:
 
     def _history(self, node):
         """The ids after the first message."""
-        ids, after = [], self.ids[0]
-        while after:
-            page = api(node, "GET", f"/messages/{QUOTED}?limit=1000&after={after}")
-            check(not page["gap"], f"{node.name} reports a gap after {after}")
-            ids += [message["id"] for message in page["messages"]]
-            after = page["next"]
-        return ids
+        pages = list(node.api.pages(path("messages", TOPIC), limit=1000, after=self.ids[0]))
+        check(not any(page["gap"] for page in pages), f"{node.name} reports a gap")
+        return [message["id"] for page in pages for message in page["messages"]]
 
     @staticmethod
     def _check_arrival(name, received, expected):

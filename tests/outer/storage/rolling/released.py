@@ -1,60 +1,65 @@
-#!/usr/bin/env python3
 """Builds the last release from the history of this repository, and keeps the binary in `$CI_CACHE/released`.
 
-It is a debug build, which is quicker to make, and begins with what `cargo test --workspace` has made of the libraries, if `CARGO_TARGET_DIR` has that.
-It shares no directory with today's build: cargo tells crates of one name and version apart by their place in the workspace, not by their content.
+It is a debug build that reuses the libraries of `cargo test --workspace`, so only our own crates are compiled. It needs its own target
+directory, because cargo identifies a crate by its place in the workspace and not by its content.
+
+To build it ahead of the suite, run `python -m storage.rolling.released` in `tests/outer`.
 """
 
+import fcntl
 import os
 import shutil
 import signal
 import subprocess
-import sys
 import tempfile
-import time
 from pathlib import Path
 
-from report import Failure, say
+from kit import CACHE, ROOT, programs
 
-ROOT = Path(__file__).parents[2]
-CACHE = Path(os.environ.get("CI_CACHE") or Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "magpie-ci"))
-NAME, COMMIT = "0.5.0", "c9471d7abcc1b81c2da365c2662258e603c0458d"
+NAME, COMMIT = "0.6.0", "7e6aa0b51dfa91e1a0097e6f13b163a58171a18a"
 BINARY = CACHE / "released" / f"{NAME}-{COMMIT[:10]}" / "magpie"
+MISSING = f"this shallow clone does not have the last release; get it with `git fetch --depth 1 origin {COMMIT}`"
 
 
-def build():
+def binary() -> Path | None:
+    """Returns None in a shallow clone without the release. It waits for a build that another process has begun."""
     BINARY.parent.mkdir(parents=True, exist_ok=True)
-    began = time.monotonic()
-    with tempfile.TemporaryDirectory(prefix="building-", dir=BINARY.parent) as home:
-        sources = Path(home, "sources")
-        sources.mkdir()
-        packed = subprocess.run(["git", "-C", str(ROOT), "archive", COMMIT], capture_output=True, check=False)
-        if packed.returncode != 0:
-            raise Failure(f"release {NAME} is built from commit {COMMIT}, which this clone does not have. A shallow clone gets it with: "
-                          f"git fetch --depth 1 origin {COMMIT}\n{packed.stderr.decode()}")
-        subprocess.run(["tar", "-x", "-C", str(sources)], input=packed.stdout, check=True)
-        copy_libraries(Path(home, "target", "debug"))
-        copy_profiles(sources / "Cargo.toml")
-        environment = {**os.environ, "CARGO_TARGET_DIR": f"{home}/target"}
-        # With the same features as today's tests. Any integration test of its package has the binary built.
-        (sources / "crates/cli/tests/empty.rs").write_text("//! Empty.\n")
-        command = [os.environ.get("CARGO", "cargo"), "test", "--locked", "--workspace", "--no-run", "--test", "empty"]
-        subprocess.run(command, cwd=sources, env=environment, check=True)
-        # Whoever ends this process earlier leaves no half of a binary.
-        Path(home, "target", "debug", "magpie").rename(BINARY)
-    say(f"built {NAME} in {time.monotonic() - began:.0f} s")
+    with BINARY.with_name("lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not BINARY.exists():
+            has_commit = programs.run(["git", "cat-file", "-e", COMMIT], cwd=ROOT, code=None).returncode == 0
+            if not has_commit and programs.output(["git", "rev-parse", "--is-shallow-repository"], cwd=ROOT).strip() == "true":
+                return None
+            with tempfile.TemporaryDirectory(prefix="building-", dir=BINARY.parent) as home:
+                build(Path(home))
+    return BINARY
 
 
-def copy_profiles(to: Path) -> None:
-    """Replaces the profiles at the end of a manifest with today's, or the libraries would be built again."""
+def build(home: Path) -> None:
+    programs.run(["git", "archive", "--output", home / "sources.tar", COMMIT], cwd=ROOT)
+    programs.run(["tar", "-xf", "sources.tar"], cwd=home)
+    copy_libraries(home / "target/debug")
+    copy_profiles(home / "Cargo.toml")
+    shutil.copytree(ROOT / ".cargo", home / ".cargo", dirs_exist_ok=True)
+    # A test of the package `cli` builds the binary, and its libraries get the same features as in today's tests.
+    (home / "crates/cli/tests/empty.rs").write_text("//! Empty.\n")
+    command = [os.environ.get("CARGO", "cargo"), "test", "--locked", "--workspace", "--no-run", "--test", "empty"]
+    subprocess.run(command, cwd=home, env=os.environ | {"CARGO_TARGET_DIR": f"{home}/target", "CARGO_INCREMENTAL": "0"}, check=True)
+    # An interrupted build leaves no partial binary.
+    (home / "target/debug/magpie").rename(BINARY)
+
+
+def copy_profiles(manifest: Path) -> None:
+    """Gives the libraries today's profiles, or they would be built again. Our own crates get no more optimization than in the release."""
     start = "\n[profile."
-    head = to.read_text().partition(start)[0]
-    profiles = (ROOT / "Cargo.toml").read_text().partition(start)[2]
-    to.write_text(head + start + profiles)
+    head, _, released = manifest.read_text().partition(start)
+    today = (ROOT / "Cargo.toml").read_text().partition(start)[2]
+    lines = [line for line in today.splitlines(keepends=True) if not line.startswith("magpie-") or line in released.partition(start + "simulation")[0]]
+    manifest.write_text(head + start + "".join(lines))
 
 
-def copy_libraries(to):
-    """All but our own crates and what is linked of them."""
+def copy_libraries(to: Path) -> None:
+    """Copies everything except our own crates and the linked programs."""
     built = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target", "debug")
     if not built.is_dir():
         return
@@ -67,16 +72,7 @@ def copy_libraries(to):
         shutil.copytree(built / part, to / part, ignore=is_ours)
 
 
-def main():
-    # Whoever ends this process leaves no half of a build.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    if not BINARY.exists():
-        try:
-            build()
-        except Failure as error:
-            sys.exit(f"released.py: {error}")
-    return 0
-
-
 if __name__ == "__main__":
-    sys.exit(main())
+    # A time limit must not leave the temporary directory behind.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    print(binary() or f"SKIPPED the whole step: {MISSING}")

@@ -4,7 +4,7 @@ import contextlib
 import socket
 import threading
 
-from nodes import free_ports
+from kit.cluster import free_ports
 
 OPEN = "open"
 # Connections are refused, and existing ones are reset.

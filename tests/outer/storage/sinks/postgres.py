@@ -7,17 +7,18 @@ import signal
 import subprocess
 import sys
 import tempfile
-import urllib.request
 from datetime import UTC, datetime
 from pathlib import Path
 
 import psycopg
 from standardwebhooks import Webhook
 
-from nodes import free_ports, http
+from kit.api import Http
+from kit.cluster import free_ports
+from kit.manual import DOCS
 from report import check, wait_until
 
-EXAMPLE = Path(__file__).resolve().parents[3] / "docs/examples/postgres-sink/receiver.py"
+EXAMPLE = DOCS / "examples/postgres-sink/receiver.py"
 
 
 class Postgres:
@@ -100,7 +101,8 @@ class ExampleReceiver:
         now = datetime.now(UTC)
         signature = Webhook(self.secret_file.read_text().strip()).sign("1", now, body)
         headers = {"webhook-id": "1", "webhook-timestamp": str(int(now.timestamp())), "webhook-signature": signature}
-        urllib.request.urlopen(urllib.request.Request(f"http://127.0.0.1:{self.port}/events", body.encode(), headers), timeout=30).close()
+        response = Http("127.0.0.1", self.port).request("POST", "/events", body.encode(), headers)
+        check(200 <= response.status < 300, f"the receiver answers with {response.status} {response.text}")
 
     def kill(self):
         if self.process:
@@ -109,4 +111,4 @@ class ExampleReceiver:
 
     def _is_ready(self):
         check(self.process.poll() is None, f"the example receiver ended:\n{self.log.read_text()}")
-        return http(self.port, "/events")[0] == 405
+        return Http("127.0.0.1", self.port, seconds=3).request("GET", "/events").status == 405

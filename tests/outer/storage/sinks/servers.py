@@ -1,13 +1,11 @@
-"""Other people's servers, each on a port of its own: Mosquitto, Express and tansu."""
+"""Receivers, each on its own port: Mosquitto, Express, tansu and an HTTPS server."""
 
 import contextlib
-import os
-import shutil
 import socket
-import subprocess
 
-from nodes import free_ports
-from report import check, wait_until
+from kit import mosquitto as broker
+from kit import programs, webhook
+from kit.cluster import free_ports
 
 # Prints the parsed body of each request.
 EXPRESS = """
@@ -20,30 +18,22 @@ express().use(express.json()).post('/', (request, response) => {
 
 
 @contextlib.contextmanager
-def running(command, log, port=None, **options):
-    """Yields the process, once it listens if it has a port. Its output goes to the file `log`."""
-    with log.open("w") as output, subprocess.Popen(list(map(str, command)), stdout=output, stderr=output, **options) as process:
-        def listens():
-            check(process.poll() is None, f"{command[0]} has ended: {log.read_text()}")
-            with socket.socket() as probe:
-                return probe.connect_ex(("127.0.0.1", port)) == 0
-        try:
-            if port:
-                wait_until(f"{command[0]} listens", 30, listens)
-            yield process
-        finally:
-            process.kill()
+def listening(command, log, port):
+    """Runs a program, and waits until it listens."""
+    def listens():
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    with programs.running(command, log) as program:
+        program.wait_until(f"{command[0]} listens", listens, 30)
+        yield
 
 
 @contextlib.contextmanager
 def mosquitto(home, *settings):
     """Yields its port. It keeps all messages for a slow subscriber."""
     port = free_ports(1)
-    config = home / f"mosquitto-{port}.conf"
-    lines = [f"listener {port} 127.0.0.1", "allow_anonymous true", "max_queued_messages 0", "set_tcp_nodelay true", *settings]
-    # It would otherwise switch to a user that cannot read the files.
-    config.write_text("\n".join(lines + ["user root"] * (os.geteuid() == 0)) + "\n")
-    with running([shutil.which("mosquitto") or "/usr/sbin/mosquitto", "-c", config], config.with_suffix(".log"), port):
+    with broker.mosquitto(home, port, "max_queued_messages 0\nset_tcp_nodelay true", listener="\n".join(settings)):
         yield port
 
 
@@ -51,16 +41,29 @@ def mosquitto(home, *settings):
 def express(home):
     """Yields its URL, and the file with the bodies."""
     port, log = free_ports(1), home / "express.log"
-    with running(["node", "-e", EXPRESS, port], log, port):
+    with listening(["node", "-e", EXPRESS, port], log, port):
         yield f"http://127.0.0.1:{port}/", log
 
 
 @contextlib.contextmanager
-def tansu(home, topic):
+def tansu(program, home, topic):
     """Yields the port of a Kafka server that shares no code with librdkafka."""
-    check(shutil.which("tansu"), "tansu is not on the PATH; .ci/run --long installs it")
     port = free_ports(1)
     url = f"tcp://127.0.0.1:{port}"
-    with running(["tansu", "broker", "--listener-url", url, "--advertised-listener-url", url], home / "tansu.log", port):
-        subprocess.run(["tansu", "topic", "create", "--broker", url, "--partitions", "4", topic], capture_output=True, timeout=30, check=True)
+    with listening([program, "broker", "--listener-url", url, "--advertised-listener-url", url], home / "tansu.log", port):
+        programs.run([program, "topic", "create", "--broker", url, "--partitions", "4", topic], 30)
         yield port
+
+
+@contextlib.contextmanager
+def https_receiver(tls):
+    """Yields its URL and the headers and bodies of its requests, without probes."""
+    requests = []
+
+    def take(headers, body):
+        if body != b"[]":
+            requests.append((dict(headers), body))
+        return 204
+
+    with webhook.receiving_with_headers(take, tls) as url:
+        yield f"{url}hook", requests

@@ -5,31 +5,21 @@ import contextlib
 import subprocess
 import time
 
-import servers
-from gate import DOWN, OPEN, Gate
-from operator_commands import Operator
+import pytest
 
 from clients import Paho
 from doors import make_certificate
-from nodes import Cluster
-from report import check, wait_until
+from kit import programs
+from kit.cluster import Cluster
+from report import wait_until
+from storage.sinks import servers
+from storage.sinks.gate import DOWN, OPEN, Gate
+from storage.sinks.operator_commands import Operator
+
+pytestmark = pytest.mark.interfaces
 
 TOPICS = 20
 WITHIN_S = 90
-
-
-def run(suite, magpie, only, is_long):
-    cases = {
-        "bridge: two clusters that bridge to each other do not loop": (both_ways,),
-        "bridge: Mosquitto with a client certificate, a login, an ACL and a size limit": (strict_mosquitto,),
-        "bridge: the messages on which Mosquitto closes an MQTT 3.1.1 connection are named and skipped": (blocking_messages,),
-    }
-    if is_long:
-        cases["bridge: nodes on both sides are killed"] = (under_faults, 100_000)
-        cases["bridge: Mosquitto with one connection per login is named, and loses nothing"] = (one_connection,)
-    for name, (case, *arguments) in cases.items():
-        if only in name:
-            suite.step(name, case, magpie, *arguments)
 
 
 def url_of(cluster):
@@ -48,16 +38,18 @@ def subscriber(home, port, prefix):
         return numbers
 
     # The first run creates the session.
-    subprocess.run(["mosquitto_sub", *options, "-E"], timeout=30, check=True)
-    with servers.running(["mosquitto_sub", *options, "-v"], log):
+    programs.run(["mosquitto_sub", *options, "-E"], 30)
+    with programs.running(["mosquitto_sub", *options, "-v"], log):
         yield received
 
 
-def under_faults(magpie, count):
+@pytest.mark.long
+def test_all_arrives_in_order_while_nodes_on_both_sides_are_killed(magpie):
     """Mosquitto would lose its own queues in a crash, so its connections are cut instead."""
+    count = 100_000
     with contextlib.ExitStack() as stack:
         source, target = stack.enter_context(Cluster(magpie)), stack.enter_context(Cluster(magpie))
-        operator, mosquitto = Operator(magpie, source), stack.enter_context(servers.mosquitto(source.home))
+        operator, mosquitto = Operator(source), stack.enter_context(servers.mosquitto(source.home))
         gate = stack.enter_context(Gate("127.0.0.1", mosquitto))
         receivers = {}
         for name, port, options in [
@@ -68,7 +60,7 @@ def under_faults(magpie, count):
             receivers[name] = stack.enter_context(subscriber(source.home, port, name))
             operator.sink("add", name, "--filter", "t/#", "--topic-prefix", name, *options)
         command = ["mosquitto_pub", "-h", "127.0.0.1", "-p", source.nodes[0].mqtt, "-q", "1", "-l", "-t"]
-        publishers = [stack.enter_context(servers.running([*command, f"t/{topic}"], source.home / "publishers.log", stdin=subprocess.PIPE))
+        publishers = [stack.enter_context(programs.running([*command, f"t/{topic}"], source.home / "publishers.log", stdin=subprocess.PIPE)).process
                       for topic in range(TOPICS)]
         each = count // TOPICS
         faults = {
@@ -86,11 +78,11 @@ def under_faults(magpie, count):
         for name, received in receivers.items():
             wait_until(f"{name} has all messages", WITHIN_S, lambda get=received: sum(len(set(one)) for one in get().values()) >= count, every=0.5)
             numbers = received()
-            check(all(list(dict.fromkeys(one)) == list(range(each)) for one in numbers.values()), f"{name}: first deliveries are out of order")
+            assert all(list(dict.fromkeys(one)) == list(range(each)) for one in numbers.values()), f"{name}: first deliveries are out of order"
             duplicates[name] = sum(map(len, numbers.values())) - count
         # A fault repeats what the partitions of one node have sent since their last commits, which is about a percent here.
-        check(max(duplicates.values()) < count // 5, f"too many duplicates: {duplicates}")
-        return f"{count} messages, duplicates: {duplicates}"
+        assert max(duplicates.values()) < count // 5, f"too many duplicates: {duplicates}"
+        print(f"{count} messages, duplicates: {duplicates}")
 
 
 def restart(*clusters, index):
@@ -100,10 +92,10 @@ def restart(*clusters, index):
         cluster.wait_ready()
 
 
-def both_ways(magpie):
+def test_two_clusters_that_bridge_to_each_other_do_not_loop(magpie):
     with contextlib.ExitStack() as stack:
         clusters = [stack.enter_context(Cluster(magpie, count=1)) for _ in range(2)]
-        operators = [Operator(magpie, cluster) for cluster in clusters]
+        operators = [Operator(cluster) for cluster in clusters]
         clients = [stack.enter_context(contextlib.closing(Paho(cluster.nodes[0].mqtt, 5))) for cluster in clusters]
         for operator, client, other in zip(operators, clients, reversed(clusters)):
             operator.sink("add", "region", "--filter", "chat/#", "--url", url_of(other))
@@ -115,19 +107,19 @@ def both_ways(magpie):
         for number, client in enumerate(clients):
             client.publish("chat/a", b"end", 0)
             messages = {message.payload: message for message in client.take(3)}
-            check(messages.keys() == {b"from 0", b"from 1", b"end"}, f"cluster {number} got {list(messages)}")
+            assert messages.keys() == {b"from 0", b"from 1", b"end"}, f"cluster {number} got {list(messages)}"
             names = [name for name, _ in messages[b"from %d" % (1 - number)].properties.UserProperty]
-            check(names == ["magpie-source-id", "magpie-via"], f"wrong user properties: {names}")
-        check([one.status("region")["lag_messages"] + one.status("region")["delivered"] for one in operators] == [2, 2], "a message has returned")
+            assert names == ["magpie-source-id", "magpie-via"], f"wrong user properties: {names}"
+        assert [one.status("region")["lag_messages"] + one.status("region")["delivered"] for one in operators] == [2, 2], "a message has returned"
 
 
-def strict_mosquitto(magpie):
+def test_mosquitto_works_with_a_client_certificate_a_login_an_acl_and_a_size_limit(magpie):
     with Cluster(magpie, count=1) as cluster, contextlib.closing(Paho(cluster.nodes[0].mqtt, 5)) as client:
-        operator, home = Operator(magpie, cluster), cluster.home
+        operator, home = Operator(cluster), cluster.home
         ca = make_certificate(home)
-        subprocess.run(["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=bridge", "-keyout", "client.key", "-out", "client.pem"],
-                       cwd=home, capture_output=True, timeout=30, check=True)
-        subprocess.run(["mosquitto_passwd", "-b", "-c", home / "passwords", "ann", "hunter2"], timeout=30, check=True)
+        programs.run(["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=bridge", "-keyout", "client.key", "-out", "client.pem"],
+                     30, cwd=home)
+        programs.run(["mosquitto_passwd", "-b", "-c", home / "passwords", "ann", "hunter2"], 30)
         settings = [f"certfile {home}/server.pem", f"keyfile {home}/server.key", f"cafile {home}/client.pem", "require_certificate true",
                     f"password_file {home}/passwords", f"acl_file {operator.file('acl', 'user ann', 'topic write +/allowed/#')}", "message_size_limit 1000"]
         with servers.mosquitto(home, *settings) as port:
@@ -146,12 +138,13 @@ def strict_mosquitto(magpie):
             client.publish("denied", b"x", 1)
             wait_until("the refusal is shown", WITHIN_S, lambda: operator.status("cloud")["refused"], every=0.2)
             shown = operator.sink("list") + operator.sink("list", "--json") + cluster.nodes[0].log.read_text()
-            check("NotAuthorized" in shown and "hunter2" not in shown and "PRIVATE KEY" not in shown, shown)
+            assert "NotAuthorized" in shown and "hunter2" not in shown and "PRIVATE KEY" not in shown, shown
 
 
-def one_connection(magpie):
+@pytest.mark.long
+def test_mosquitto_with_one_connection_per_login_is_named_and_loses_nothing(magpie):
     with Cluster(magpie, count=1) as cluster, contextlib.closing(Paho(cluster.nodes[0].mqtt, 5)) as client:
-        operator = Operator(magpie, cluster)
+        operator = Operator(cluster)
         with servers.mosquitto(cluster.home, "use_username_as_clientid true") as port:
             add = ("add", "cloud", "--filter", "#", "--url", f"mqtt://127.0.0.1:{port}", "--username", "ann")
             operator.refused("use_username_as_clientid", *add)
@@ -170,12 +163,12 @@ def one_connection(magpie):
 
             wait_until("the cause is named", WITHIN_S, is_named, every=0.2)
             wait_until("all are delivered", WITHIN_S, lambda: operator.status("cloud")["lag_messages"] == 0, every=0.2)
-            check(operator.status("cloud")["delivered"] == 400 * len(rounds), f"messages were given up: {operator.status('cloud')}")
+            assert operator.status("cloud")["delivered"] == 400 * len(rounds), f"messages were given up: {operator.status('cloud')}"
 
 
-def blocking_messages(magpie):
+def test_the_messages_on_which_mosquitto_closes_an_mqtt_3_connection_are_named_and_skipped(magpie):
     with Cluster(magpie, count=1) as cluster, contextlib.closing(Paho(cluster.nodes[0].mqtt, 5)) as client:
-        operator = Operator(magpie, cluster)
+        operator = Operator(cluster)
         with servers.mosquitto(cluster.home, "max_packet_size 1000", "retain_available false") as port:
             operator.sink("add", "cloud", "--filter", "#", "--url", f"mqtt://127.0.0.1:{port}", "--mqtt-version", "3.1.1")
             for delivered, (topic, payload, retain) in enumerate([("large", b"x" * 2000, False), ("retained", b"x", True)]):
@@ -185,6 +178,6 @@ def blocking_messages(magpie):
                 operator.sink("resume", "cloud")
                 wait_until("the sink is refused", WITHIN_S, lambda: (it := operator.status("cloud"))["refused"] and it["blocking"] and it["lag_messages"] == 21, every=0.2)
                 [blocking] = operator.status("cloud")["blocking"]
-                check(blocking["topic"] == topic, f"{blocking} is blamed")
+                assert blocking["topic"] == topic, f"{blocking} is blamed"
                 operator.sink("skip", "cloud", blocking["id"])
                 wait_until("the rest is delivered", WITHIN_S, lambda total=40 * (delivered + 1): operator.status("cloud")["delivered"] == total, every=0.2)

@@ -3,84 +3,89 @@
 import contextlib
 import itertools
 import os
-import re
 import threading
 import time
 from collections import namedtuple
 
-from gate import DOWN, LOSES_ANSWERS, OPEN, STALLED, Gate
-from kafka import KafkaGate, MockCluster
-from operator_commands import Operator, new_secret
-from postgres import ExampleReceiver, Postgres
+import pytest
 
 import disks
 import durable_faults
 from durable_oracle import Oracle
 from durable_rig import Rig, told
+from kit.cluster import STEADY, Cluster
 from network import Network
-from nodes import STEADY, Cluster, http
-from report import Failure, check, wait_until
+from report import Failure, wait_until
+from storage.sinks.gate import DOWN, LOSES_ANSWERS, OPEN, STALLED, Gate
+from storage.sinks.kafka import KafkaGate, MockCluster
+from storage.sinks.operator_commands import Operator, new_secret
+from storage.sinks.postgres import ExampleReceiver, Postgres
+
+pytestmark = pytest.mark.interfaces
 
 SINKS = ("postgres", "kafka")
 SHORT = ("kill -9 of the leader of most", "one isolated")
+FAULTS = durable_faults.FAULTS | durable_faults.POWER_FAULTS
 DRAINED_WITHIN_S = 90
 # The fields that the oracle reads.
 Delivery = namedtuple("Delivery", "mid topic qos payload dup", defaults=[False])
 
 
-def run(suite, magpie, only, is_long):
-    with Network() if os.geteuid() == 0 else contextlib.nullcontext() as network:
-        faults = {name: fault for name, (fault, cuts, _) in durable_faults.FAULTS.items() if (network or not cuts) and (is_long or name in SHORT)}
-        if not network:
-            suite.skip("faults: network partitions", "network namespaces need root")
-        has_disks = is_long
-        if has_disks and (reason := disks.why_not()):
-            suite.skip("faults: power loss", reason)
-            has_disks = False
-        if has_disks:
-            faults |= {name: fault for name, (fault, _, _) in durable_faults.POWER_FAULTS.items()}
-        modes = itertools.cycle((LOSES_ANSWERS, STALLED, OPEN, DOWN))
-        cases = {f"faults: {name}, receivers: {mode}": (node_fault, fault, mode) for (name, fault), mode in zip(faults.items(), modes)}
-        cases["faults: the database stops, and the receiver is killed"] = (database_fault,)
-        if is_long:
-            cases["faults: receivers return after the log was trimmed and all nodes were killed"] = (long_outage, durable_faults.kill_all)
-            cases["faults: receivers return after the log was trimmed and a node was wiped"] = (long_outage, durable_faults.wipe)
-        cases = {name: case for name, case in cases.items() if only in name}
-        if cases:
-            with contextlib.ExitStack() as stack:
-                rig = build(stack, suite, magpie, network, has_disks, {} if is_long else STEADY)
-                for name, case in cases.items():
-                    suite.step(name, rig.trial, *case)
+@pytest.fixture(scope="module")
+def rig(magpie, long, random, seed):
+    with Network() if os.geteuid() == 0 else contextlib.nullcontext() as network, contextlib.ExitStack() as stack:
+        cluster = Cluster(magpie, 3, {} if long else STEADY, {"cluster.log_retain": "1s", "cluster.log_hold": "0s"}, network=network)
+        stack.enter_context(cluster.keeping_home())
+        own_disks = stack.enter_context(disks.Disks(cluster)) if long and not disks.why_not() else None
+        rig = SinkRig(stack.enter_context(cluster), network, random, seed, own_disks)
+        add_sinks(stack, rig)
+        stack.callback(rig.stop)
+        rig.start()
+        yield rig
 
 
-def build(stack, suite, magpie, network, has_disks, defaults):
-    cluster = Cluster(magpie, network=network, defaults=defaults)
-    stack.enter_context(cluster.keeping_home())
-    for node in cluster.nodes:
-        node.environment = {"MAGPIE_CLUSTER__LOG_RETAIN": "1s", "MAGPIE_CLUSTER__LOG_HOLD": "0s"}
-    own_disks = stack.enter_context(disks.Disks(cluster)) if has_disks else None
-    rig = SinkRig(stack.enter_context(cluster), network, suite, own_disks)
-    rig.operator = Operator(magpie, cluster)
+@pytest.mark.parametrize("name", [pytest.param(name, marks=() if name in SHORT else pytest.mark.long) for name in FAULTS])
+def test_all_arrives_despite_a_fault_of_the_nodes(rig, long, name):
+    """The receivers fail in one way after the other."""
+    fault, cuts_network, _ = FAULTS[name]
+    if cuts_network and not rig.network:
+        pytest.skip("network namespaces need root")
+    if name in durable_faults.POWER_FAULTS and not rig.disks:
+        pytest.skip(disks.why_not())
+    mode = dict(zip(FAULTS if long else SHORT, itertools.cycle((LOSES_ANSWERS, STALLED, OPEN, DOWN))))[name]
+    print(f"receivers: {mode}")
+    rig.trial(node_fault, fault, mode)
+
+
+def test_all_arrives_after_the_database_has_stopped_and_the_receiver_was_killed(rig):
+    rig.trial(database_fault)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", [durable_faults.kill_all, durable_faults.wipe])
+def test_all_arrives_when_the_receivers_return_after_the_log_was_trimmed(rig, fault):
+    rig.trial(long_outage, fault)
+
+
+def add_sinks(stack, rig):
     secret_file = rig.operator.file("sink.secret", new_secret())
     rig.postgres = stack.enter_context(Postgres())
     rig.receiver = stack.enter_context(ExampleReceiver(rig.postgres, secret_file))
     rig.kafka = stack.enter_context(MockCluster())
     # Nodes in namespaces reach this process at its address on their bridge.
-    host = f"{network.net}.254" if network else "127.0.0.1"
+    host = f"{rig.network.net}.254" if rig.network else "127.0.0.1"
     rig.gates = [stack.enter_context(Gate(host, rig.receiver.port)), stack.enter_context(KafkaGate(host, rig.kafka.port))]
     common = ("--filter", "t/#", "--timeout", "2s")
     rig.operator.sink("add", "postgres", *common, "--url", f"http://{host}:{rig.gates[0].port}/events", "--secret-file", secret_file, "--batch", 50)
     rig.operator.sink("add", "kafka", *common, "--url", rig.gates[1].url)
-    stack.callback(rig.stop)
-    rig.start()
-    return rig
 
 
 class SinkRig(Rig):
     """The durability suite's publishers and oracle, with the two sinks as the only subscribers."""
 
-    def __init__(self, cluster, network, suite, own_disks):
-        super().__init__(cluster, network, suite.random, suite.seed, own_disks)
+    def __init__(self, cluster, network, random, seed, own_disks):
+        super().__init__(cluster, network, random, seed, own_disks)
+        self.operator = Operator(cluster)
         self.subscribers, self.sleepers, self.mortals = [], [], []
         self.oracle = Oracle(lambda name, _at: f"the sink shows {self.operator.status(name)}")
         for name in SINKS:
@@ -104,13 +109,13 @@ class SinkRig(Rig):
             wait_until("everything arrives", 20, self._has_everything, every=0.2)
         counts, wrong = self.oracle.judge()
         told(wrong)
-        check(not wrong, f"{len(wrong)} violations")
-        check(counts["acknowledged"] > 0, "nothing was acknowledged")
+        assert not wrong, f"{len(wrong)} violations"
+        assert counts["acknowledged"] > 0, "nothing was acknowledged"
         for status in map(self.operator.status, SINKS):
-            check((status["dead_letters"], status["missed"], status["pause_reason"]) == (0, 0, None), f"unhealthy: {status}")
+            assert (status["dead_letters"], status["missed"], status["pause_reason"]) == (0, 0, None), f"unhealthy: {status}"
         self.spread()
         duplicates, self.duplicates = self.duplicates, 0
-        return f"{counts['acknowledged']} acknowledged, {counts['unknown']} unknown, {duplicates} duplicates in Kafka; {remark}"
+        print(f"{counts['acknowledged']} acknowledged, {counts['unknown']} unknown, {duplicates} duplicates in Kafka; {remark}")
 
     def set_gates(self, mode):
         for gate in self.gates:
@@ -189,14 +194,13 @@ def long_outage(rig, fault):
     rig.stop_publishing()
     wait_until("the logs are trimmed", 60, lambda: messages_in_logs(rig.cluster) == 0, every=0.3)
     lags = [rig.operator.status(name)["lag_messages"] for name in SINKS]
-    check(all(lags), f"the sinks lag by {lags} messages although their receivers are down")
+    assert all(lags), f"the sinks lag by {lags} messages although their receivers are down"
     rig.go_on()
     fault(rig)
     return f"{lags[0]} messages were trimmed before they were sent"
 
 
 def messages_in_logs(cluster):
-    pages = [http(node.http, "/metrics", host=node.host, token=node.token)[1] for node in cluster.nodes]
-    values = re.findall(r"^magpie_messages_young\S* (\S+)$", "\n".join(pages), re.MULTILINE)
-    check(values, "no node reports magpie_messages_young")
-    return sum(map(float, values))
+    values = [value for node in cluster.nodes for series, value in node.api.metrics().items() if series.startswith("magpie_messages_young")]
+    assert values, "no node reports magpie_messages_young"
+    return sum(values)

@@ -1,0 +1,35 @@
+"""What several suites look up in running nodes and on their disks."""
+
+import re
+from pathlib import Path
+
+from kit import programs
+from kit.api import Api, Json, path
+from kit.cluster import Node
+from report import wait_until
+
+
+def history(api: Api, topic: str) -> list[Json]:
+    """Returns the messages of a topic, oldest first."""
+    return [message for page in api.pages(path("messages", topic), "before", limit=1000) for message in page["messages"]][::-1]
+
+
+def payloads(node: Node, topic: str) -> list[str]:
+    return [message["payload"] for message in history(node.api, topic)]
+
+
+def files_with(directory: Path, text: str) -> list[str]:
+    return programs.output(["grep", "-rlF", text, directory], code=None).split()
+
+
+def newest_format(magpie: Path) -> int:
+    return int(re.findall(r"data format (\d+)", programs.output([magpie, "--version"]))[0])
+
+
+def wait_replicated(nodes: list[Node], partitions: int = 8) -> None:
+    """Waits until each of at most three nodes votes in the control group and in all partitions."""
+    def is_voter(node: Node) -> bool:
+        groups = node.status()["groups"]
+        return len(groups) == partitions + 1 and all(len(group["voters"]) == len(nodes) for group in groups)
+
+    wait_until("every node has a replica of every group", 90, lambda: all(map(is_voter, nodes)), 0.2)

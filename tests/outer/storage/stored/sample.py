@@ -1,0 +1,98 @@
+"""The cluster that runs on a sample, and the content that all samples have."""
+
+import contextlib
+import tarfile
+from pathlib import Path
+
+import packets
+from kit import programs
+from kit.cluster import CALM, Cluster, Node
+from kit.mqtt.blocking import Client
+from report import check, wait_until
+
+SAMPLES = Path(__file__).with_name("samples")
+# The newest come first, because they have the most to check.
+NAMES = sorted((file.name.removesuffix(".tar.xz") for file in SAMPLES.glob("*.tar.xz")), reverse=True)
+# The nodes know each other by these ports. They are below those of the other suites, and of outgoing connections.
+CLUSTER_PORTS = (19881, 19882, 19883)
+DECADE_S = 3650 * 86_400
+SETTINGS = {"cluster.delayed": True, "cluster.erasure_record_age": f"{DECADE_S}s"}
+WILL_DELAY_S = 30
+UNRELEASED_ID = 7
+CHAT = [f"message {number}" for number in range(20)]
+JOBS = [f"job {number}" for number in range(12)]
+LOG = [f"line {number}" for number in range(5)]
+ANN = ("-u", "ann", "-P", "correct horse")
+
+
+class SampleCluster(Cluster):
+    """Three nodes on the data directories in `home`."""
+
+    def __init__(self, magpie: Path) -> None:
+        super().__init__(magpie, 3, CALM, SETTINGS | {"partitions": 8, "cluster.events": True})
+        self.with_chats()
+        seeds = [f"127.0.0.1:{port}" for port in CLUSTER_PORTS]
+        for node, address in zip(self.nodes, seeds, strict=True):
+            node.arguments[node.arguments.index("--cluster-listen") + 1] = address
+            node.arguments[node.arguments.index("--seeds") + 1] = ",".join(seeds)
+
+    def wait_ready(self, seconds: float = 120) -> float:
+        return wait_until("all nodes are ready", seconds, lambda: all(node.is_ready() for node in self.nodes), every=0.25)
+
+
+def unpack(name, home):
+    """Leaves holes for the zeros in preallocated files, which are hundreds of megabytes."""
+    zeros = bytes(1 << 16)
+    with tarfile.open(SAMPLES / f"{name}.tar.xz") as stored:
+        for entry in stored:
+            path = home / entry.name
+            if entry.isdir():
+                path.mkdir()
+            else:
+                with stored.extractfile(entry) as source, path.open("wb") as file:
+                    while block := source.read(len(zeros)):
+                        if block == zeros:
+                            file.seek(source.tell())
+                        else:
+                            file.write(block)
+                    file.truncate()
+            path.chmod(entry.mode)
+
+
+def mosquitto(tool: str, node: Node, *arguments: object) -> list[str]:
+    """Runs `mosquitto_pub` or `mosquitto_sub`, and returns its lines."""
+    return programs.output([f"mosquitto_{tool}", "-h", node.host, "-p", node.mqtt, *arguments]).splitlines()
+
+
+@contextlib.contextmanager
+def awaiting_will(node: Node):
+    """Subscribes at once, and waits for the delayed will at the end of the block."""
+    command = ["mosquitto_sub", "-h", node.host, "-p", node.mqtt, "-q", "1", "-t", "gone/#", "-C", "1"]
+    with programs.running(command, node.log.with_name("wills")) as subscriber:
+        yield
+        wait_until("the delayed will arrives", 90, lambda: subscriber.process.poll() is not None)
+    check(subscriber.log.read_text() == "bye\n", f"the will is {subscriber.log.read_text()}")
+
+
+def publish_once(node: Node) -> str:
+    """Publishes with an idempotency key, and returns the message id."""
+    return node.api.publish("keyed", "once", key="17")
+
+
+def persistent(node, name, is_session_present):
+    client = Client(node.mqtt, name, 4, clean=False)
+    check(client.connack.is_session_present == is_session_present, f"{name} got {client.connack}")
+    return client
+
+
+def expect(client, kind, packet_id):
+    packet = client.take(30)
+    check([packet] == packets.split(packets.acknowledge(kind, packet_id))[0], f"{packet} is not packet type {kind} with the id {packet_id}")
+
+
+def publish_unreleased(node, is_retry):
+    """Stops a QoS 2 handshake before its PUBREL."""
+    sender = persistent(node, "sender", is_retry)
+    sender.send(packets.publish("chat/once", b"exactly once", 2, UNRELEASED_ID, 4, dup=is_retry))
+    expect(sender, packets.PUBREC, UNRELEASED_ID)
+    return sender
