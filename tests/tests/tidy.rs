@@ -7,6 +7,7 @@ mod tidy {
     mod arrows;
     mod changelog;
     mod conformance;
+    mod features;
     mod messenger;
     mod methods;
     mod metrics;
