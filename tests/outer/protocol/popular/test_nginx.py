@@ -68,7 +68,7 @@ class Site:
 
     cluster: Cluster
     port: int
-    node_ports: list[Door]
+    direct_port: int
 
     @contextlib.contextmanager
     def client(self, name: str, source: str, headers: Mapping[str, str] | None = None, direct: bool = False,
@@ -82,7 +82,7 @@ class Site:
             client.username_pw_set(user, "password")
         connacks = []
         client.on_connect = lambda *_: connacks.append(True)
-        client.connect("127.0.0.1", self.node_ports[0] if direct else self.port, bind_address=source)
+        client.connect("127.0.0.1", self.direct_port if direct else self.port, bind_address=source)
         client.loop_start()
         try:
             wait_until(f"CONNACK for {name}", ANSWER_S, lambda: connacks)
@@ -94,7 +94,7 @@ class Site:
     def statuses(self, sources: Sequence[str], headers: Mapping[str, str] | None = None, path: str = "/mqtt", direct: bool = False) -> list[int]:
         """The HTTP status of an upgrade request from each source. All connect first, so that the requests arrive in one burst."""
         if direct:
-            new = functools.partial(http.client.HTTPConnection, port=self.node_ports[0])
+            new = functools.partial(http.client.HTTPConnection, port=self.direct_port)
         else:
             new = functools.partial(http.client.HTTPSConnection, port=self.port, context=ssl.create_default_context(cafile=self.cluster.home / "ca.pem"))
         with contextlib.ExitStack() as stack:
@@ -142,7 +142,7 @@ def site(magpie: Path) -> Iterator[Site]:
     command = ["/usr/sbin/nginx", "-e", "stderr", "-p", home, "-c", "nginx.conf"]
     with authenticator, cluster, running(command, home / "nginx.log") as nginx:
         nginx.wait_until("nginx listens", lambda: not is_free(port))
-        yield Site(cluster, port, node_ports)
+        yield Site(cluster, port, int(node_ports[0]))
 
 
 def test_clients_have_their_own_addresses_and_cannot_forge_them(site: Site) -> None:
@@ -194,6 +194,6 @@ def test_a_refused_origin_subprotocol_path_or_frame_is_logged(site: Site) -> Non
     assert site.statuses(["127.0.6.3"], path="/ws?token=secret", direct=True) == [404], "another path is not refused"
     lines = site.logged("remote=127.0.6.3:", "websocket.path", '"/ws"')
     assert "secret" not in lines[0], "the query is logged"
-    with contextlib.closing(site.node_ports[0].open()) as websocket:
+    with contextlib.closing(Door(site.direct_port, "ws").open()) as websocket:
         websocket.sendall(b"CONNECT", opcode=1)
         site.logged("remote=127.0.0.1:", "binary frames")
