@@ -29,6 +29,8 @@ VIEWS = (
 def test_the_cpu_memory_disk_and_zone_of_each_node_are_shown(page, nodes):
     page.open("overview")
     wait_until("each node's usage is shown", 30, lambda: sum(bool(re.match(USAGE, row)) for row in page.lines(RESOURCES)) == len(nodes), every=0.5)
+    # The table of the nodes has its own request, whose response may come later.
+    wait_until("the nodes are shown", 15, lambda: page.count(STATES))
     zones = page.lines("[aria-label=Nodes] td[data-title=Zone]")
     assert zones == ["zone-1", "zone-2", "zone-3"], f"the zones are {zones}"
 
