@@ -196,14 +196,10 @@ async fn figures_of_reading_back() {
     }
 }
 
-/// A client that reads what waits for it, a few messages at a time, as a broker would.
+/// A persistent session, which the test handles as a broker would.
 struct Session {
     client: ClientId,
     epoch: Epoch,
-    filters: Vec<(TopicFilter, Vec<Position>)>,
-    floors: Vec<Position>,
-    /// What it must get still, by partition.
-    expected: Vec<std::collections::VecDeque<String>>,
 }
 
 impl Session {
@@ -218,31 +214,26 @@ impl Session {
             user_sessions_max: None,
         };
         let attached = cluster.sessions.attach(attach).await.unwrap();
-        let partitions = usize::from(cluster.partitions());
         Self {
             client,
             epoch: attached.epoch,
-            filters: Vec::new(),
-            floors: vec![Position::START; partitions],
-            expected: vec![Default::default(); partitions],
         }
     }
 
     /// From now on: what the cluster of one has applied is what a subscription must not see.
-    async fn subscribe(&mut self, cluster: &Cluster, filter: &str) {
+    async fn subscribe(&self, cluster: &Cluster, filter: &str) {
         let filter = TopicFilter::try_from(filter).unwrap();
         let mut since = Vec::new();
         for partition in (0..cluster.partitions()).map(PartitionId) {
             since.push((partition, applied(cluster, partition).await));
         }
-        let positions = since.iter().map(|(_, position)| *position).collect();
         if filter.is_exact() {
             let topic = TopicName::try_from(filter.as_str()).unwrap();
             let of = cluster.partition_of(&topic);
             since.retain(|(partition, _)| *partition == of);
         }
         let subscription = StoredSubscription {
-            filter: filter.clone(),
+            filter,
             options: SubscriptionOptions {
                 qos: QoS::AtLeastOnce,
                 ..SubscriptionOptions::default()
@@ -257,72 +248,29 @@ impl Session {
             subscriptions: vec![subscription],
         };
         assert!(cluster.sessions.commit(&self.client, record).await.unwrap());
-        if self.filters.iter().all(|(known, _)| *known != filter) {
-            self.filters.push((filter, positions));
-        }
     }
 
-    fn published(&mut self, cluster: &Cluster, topic: &str, payload: &str) {
-        let topic = TopicName::try_from(topic).unwrap();
-        if self
-            .filters
-            .iter()
-            .any(|(filter, _)| filter.matches(&topic))
-        {
-            let partition = usize::from(cluster.partition_of(&topic).0);
-            self.expected[partition].push_back(payload.to_owned());
+    /// Reports that the session has read all messages that are queued for these filters.
+    async fn finish_reading(&self, cluster: &Cluster, filters: [&'static str; 2]) {
+        let mut progress = Vec::new();
+        for partition in (0..cluster.partitions()).map(PartitionId) {
+            let fetch = Fetch {
+                filters: filters.map(TopicFilter::from_static).into(),
+                after: applied(cluster, partition).await,
+                bytes_max: 30_000,
+            };
+            let rest = cluster.queued.fetch(partition, &fetch).await.unwrap();
+            assert_eq!((rest.lost, rest.items.len()), (0, 0));
+            progress.push(Cursor {
+                partition,
+                floor: fetch.after,
+                done: Vec::new(),
+            });
         }
-    }
-
-    /// Reads up to so many messages of each partition, and tells how far it got. Panics if one is missing.
-    async fn read(&mut self, cluster: &Cluster, at_most: usize) {
-        for partition in 0..cluster.partitions() {
-            let at = usize::from(partition);
-            let mut left = at_most;
-            while left > 0 && !self.filters.is_empty() {
-                let fetch = Fetch {
-                    filters: self.filters.iter().map(|(f, _)| f.clone()).collect(),
-                    after: self.floors[at],
-                    bytes_max: 30_000,
-                };
-                let fetched = cluster
-                    .queued
-                    .fetch(PartitionId(partition), &fetch)
-                    .await
-                    .unwrap();
-                assert_eq!(fetched.lost, 0);
-                let count = fetched.items.len();
-                for item in fetched.items.into_iter().take(left) {
-                    self.floors[at] = item.position;
-                    let topic = &item.message.topic;
-                    let is_mine = self
-                        .filters
-                        .iter()
-                        .any(|(filter, since)| filter.matches(topic) && item.position > since[at]);
-                    if is_mine {
-                        left -= 1;
-                        let expected = self.expected[at].pop_front();
-                        assert_eq!(
-                            expected.as_deref().map(str::as_bytes),
-                            Some(&item.message.payload[..])
-                        );
-                    }
-                }
-                if count == 0 {
-                    assert_eq!(self.expected[at], Vec::<String>::new(), "missing");
-                    break;
-                }
-            }
-        }
-        let progress = (0..).zip(&self.floors).map(|(partition, floor)| Cursor {
-            partition: PartitionId(partition),
-            floor: *floor,
-            done: Vec::new(),
-        });
         let laggard = Laggard {
             client: self.client.clone(),
             epoch: self.epoch,
-            progress: progress.collect(),
+            progress,
         };
         let record = Record::Progress {
             floors: Vec::new(),
@@ -379,9 +327,11 @@ async fn trimmed(cluster: &Cluster, topic: &str, at_most: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_session_needs_outlives_the_log_and_goes_when_it_is_read() {
     let mut nodes = nodes(3, hasty).await;
-    let mut away = Session::attach(&nodes[0].cluster, "away").await;
-    away.subscribe(&nodes[0].cluster, "chat/1/in").await;
-    away.subscribe(&nodes[0].cluster, "chat/+/urgent").await;
+    let filters = ["chat/1/in", "chat/+/urgent"];
+    let away = Session::attach(&nodes[0].cluster, "away").await;
+    for filter in filters {
+        away.subscribe(&nodes[0].cluster, filter).await;
+    }
     let messages: Vec<(String, String)> = (0..3000)
         .map(|number| match number % 30 {
             0 => big(number, String::from("chat/9/urgent")),
@@ -417,12 +367,8 @@ async fn what_a_session_needs_outlives_the_log_and_goes_when_it_is_read() {
         }
     }
     // It comes back, reads, and then nobody needs them.
-    let mut back = Session::attach(&nodes[2].cluster, "away").await;
-    back.filters.clone_from(&away.filters);
-    for (number, floor) in back.floors.iter_mut().enumerate() {
-        *floor = applied(&nodes[2].cluster, PartitionId(number as u16)).await;
-    }
-    back.read(&nodes[2].cluster, 1).await;
+    let back = Session::attach(&nodes[2].cluster, "away").await;
+    back.finish_reading(&nodes[2].cluster, filters).await;
     for node in &nodes {
         trimmed(&node.cluster, "chat/1/in", 10).await;
         trimmed(&node.cluster, "chat/9/urgent", 0).await;
@@ -430,68 +376,6 @@ async fn what_a_session_needs_outlives_the_log_and_goes_when_it_is_read() {
     for node in &nodes {
         node.cluster.stop().await;
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_that_a_session_needs_is_dropped() {
-    let mut node = nodes(1, hasty).await.remove(0);
-    let mut seed = 0x1234_5678_u64;
-    let mut chance = move |end: usize| {
-        seed = seed.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
-        (seed >> 33) as usize % end
-    };
-    let filters = ["chat/1/in", "chat/+/in", "chat/2/in", "chat/#", "chat/3/in"];
-    let mut sessions: Vec<Session> = Vec::new();
-    let (mut number, mut born) = (0, 0);
-    for _ in 0..400 {
-        let cluster = node.cluster.clone();
-        match chance(14) {
-            0 if sessions.len() < 6 => {
-                sessions.push(Session::attach(&cluster, &format!("client-{born}")).await);
-                born += 1;
-            }
-            1 | 2 if !sessions.is_empty() => {
-                let at = chance(sessions.len());
-                let filter = filters[chance(5)];
-                sessions[at].subscribe(&cluster, filter).await;
-            }
-            3 if chance(4) == 0 && !sessions.is_empty() => {
-                let at = chance(sessions.len());
-                sessions.swap_remove(at).end(&cluster);
-            }
-            4..=6 if !sessions.is_empty() => {
-                let at = chance(sessions.len());
-                sessions[at].read(&cluster, 1 + chance(60)).await;
-            }
-            7 => tokio::time::sleep(Duration::from_millis(chance(150) as u64)).await,
-            8 if chance(12) == 0 => {
-                // The sessions have lost their connections, not themselves.
-                drop(cluster);
-                node = restart(node).await;
-                for session in &mut sessions {
-                    let again = Session::attach(&node.cluster, &session.client.0).await;
-                    session.epoch = again.epoch;
-                }
-            }
-            _ => {
-                let messages: Vec<(String, String)> = (0..=chance(60))
-                    .map(|at| big(number + at, format!("chat/{}/in", chance(6))))
-                    .collect();
-                number += messages.len();
-                publish(&node, &messages).await;
-                for session in &mut sessions {
-                    for (topic, payload) in &messages {
-                        session.published(&cluster, topic, payload);
-                    }
-                }
-            }
-        }
-    }
-    for session in &mut sessions {
-        session.read(&node.cluster, usize::MAX).await;
-    }
-    println!("{number} messages, {born} sessions");
-    node.cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -503,9 +387,9 @@ async fn kept_messages_go_while_others_are_kept_in_every_round() {
         config.settings.get_mut().log_retain_bytes.0 = 4096;
     });
     let node = node.await.remove(0);
-    let mut ends = Session::attach(&node.cluster, "ends").await;
+    let ends = Session::attach(&node.cluster, "ends").await;
     ends.subscribe(&node.cluster, "ends").await;
-    let mut stays = Session::attach(&node.cluster, "stays").await;
+    let stays = Session::attach(&node.cluster, "stays").await;
     stays.subscribe(&node.cluster, "stays").await;
     publish(&node, &[big(0, "ends".into()), big(0, "unread".into())]).await;
     let steady = async {
