@@ -4,6 +4,7 @@ mod churn;
 mod cost;
 mod order;
 
+use std::slice;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -203,15 +204,14 @@ async fn one_call_adds_all_devices_of_a_user_and_one_removes_them() {
 
 #[test]
 fn memberships_are_changed_in_bulk_listed_limited_and_erased() {
-    let cluster = Cluster::new(SMALL_LIMITS).started();
-    let [one, two, three] = &cluster.nodes;
+    let node = Node::new(SMALL_LIMITS).started();
     let members = |count| {
         (0..count)
             .map(|it| json!({ "user": format!("u{it:04}"), "filter": "g/+" }))
             .collect::<Vec<_>>()
     };
     let (status, report) = api(
-        one,
+        &node,
         "POST",
         "/memberships",
         &json!({ "add": members(1000) }),
@@ -223,7 +223,7 @@ fn memberships_are_changed_in_bulk_listed_limited_and_erased() {
     );
     assert!(report["warning"].as_str().unwrap().contains("no ACL rules"));
     let (_, page) = api(
-        two,
+        &node,
         "GET",
         "/memberships?filter=g%2F%2B&limit=2&after=u0996",
         &Value::Null,
@@ -232,7 +232,7 @@ fn memberships_are_changed_in_bulk_listed_limited_and_erased() {
         (column(&page, "user"), &page["next"]),
         (vec!["u0997", "u0998"], &json!("u0998"))
     );
-    let all = three.ctl("membership list --filter g/+");
+    let all = node.ctl("membership list --filter g/+");
     assert_eq!(
         (column(&all, "user").len(), &all["next"]),
         (1000, &Value::Null)
@@ -241,7 +241,7 @@ fn memberships_are_changed_in_bulk_listed_limited_and_erased() {
     let add = ["a", "b", "c", "d"]
         .map(|it| json!({ "user": "u0001", "filter": it, "qos": 2, "history": "all" }));
     let changes = json!({ "add": add, "remove": [{ "user": "u0002", "filter": "g/+" }, { "user": "u0002", "filter": "a" }] });
-    let (_, report) = api(two, "POST", "/memberships", &changes);
+    let (_, report) = api(&node, "POST", "/memberships", &changes);
     let counts = (
         &report["changed"],
         &report["unchanged"],
@@ -249,10 +249,10 @@ fn memberships_are_changed_in_bulk_listed_limited_and_erased() {
     );
     assert_eq!(counts, (&json!(3), &json!(1), &json!("d")), "{report}");
     assert_eq!(
-        api(one, "PUT", "/users/u0001/memberships/c", &Value::Null).0,
+        api(&node, "PUT", "/users/u0001/memberships/c", &Value::Null).0,
         409
     );
-    let groups = three.ctl("membership list --user u0001");
+    let groups = node.ctl("membership list --user u0001");
     assert_eq!(column(&groups, "filter"), ["a", "b", "g/+"]);
     assert_eq!(column(&groups, "history"), ["all", "all", "joined"]);
     let starts = |at: usize| groups["memberships"][at]["since"].as_array().unwrap().len();
@@ -293,7 +293,7 @@ fn memberships_are_changed_in_bulk_listed_limited_and_erased() {
         ("PUT", "/users/a/memberships/a", json!({ "qos": 3 }), "qos"),
         ("GET", "/memberships", Value::Null, "filter"),
     ] {
-        let (status, error) = api(one, method, path, &body);
+        let (status, error) = api(&node, method, path, &body);
         assert_eq!(
             (status, &error["field"]),
             (400, &json!(field)),
@@ -301,41 +301,46 @@ fn memberships_are_changed_in_bulk_listed_limited_and_erased() {
         );
     }
 
-    let (_, erased) = api(one, "DELETE", "/users/u0001/data", &Value::Null);
+    let (_, erased) = api(&node, "DELETE", "/users/u0001/data", &Value::Null);
     assert_eq!(erased["memberships"], 3, "{erased}");
-    let groups = two.ctl("membership list --user u0001");
+    let groups = node.ctl("membership list --user u0001");
     assert!(column(&groups, "filter").is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_memberships_a_denied_user_reads_nothing_and_dropped_messages_are_counted() {
-    let cluster = Cluster::calm();
-    let [one, two, _] = &cluster.nodes;
-    close_cluster(&cluster.nodes);
-    let root = connected(one, "root", "root").await;
-    let phone = connected(two, "phone", "ann").await;
+    let node = Node::new(&[]).started();
+    let nodes = slice::from_ref(&node);
+    close_cluster(nodes);
+    let root = connected(&node, "root", "root").await;
+    let phone = connected(&node, "phone", "ann").await;
     phone.subscribe("open/g", QOS1).await.unwrap();
     phone.disconnect().await.unwrap();
     let rule =
         json!({ "effect": "deny", "action": "all", "who": "user:ann", "pattern": "open/g/#" });
-    let (_, deny) = api(one, "POST", "/acl", &rule);
+    let (_, deny) = api(&node, "POST", "/acl", &rule);
     within(PATIENCE, "the subscription is suspended", || {
-        one.ctl("sessions show phone")["subscriptions"][0]["resting"] == true
+        node.ctl("sessions show phone")["subscriptions"][0]["resting"] == true
     });
     say(&root, "open/g", "secret").await;
-    api(one, "DELETE", &format!("/acl/{}", deny["id"]), &Value::Null);
-    until_rules(&cluster.nodes, 1);
-    one.ctl("user subscribe ann open/g");
+    api(
+        &node,
+        "DELETE",
+        &format!("/acl/{}", deny["id"]),
+        &Value::Null,
+    );
+    until_rules(nodes, 1);
+    node.ctl("user subscribe ann open/g");
     say(&root, "open/g", "back").await;
-    let mut phone = connected(two, "phone", "ann").await;
+    let mut phone = connected(&node, "phone", "ann").await;
     assert_eq!(next_text(&mut phone).await, "back");
     phone.disconnect().await.unwrap();
 
     // Like an outdated token, a rule that names nobody is checked only when the client connects.
-    one.ctl("acl add deny subscribe open/g");
-    until_rules(&cluster.nodes, 2);
+    node.ctl("acl add deny subscribe open/g");
+    until_rules(nodes, 2);
     say(&root, "open/g", "dropped").await;
-    let _phone = connected(two, "phone", "ann").await;
-    let lost = &one.ctl("sessions show phone")["lost_messages"];
+    let _phone = connected(&node, "phone", "ann").await;
+    let lost = &node.ctl("sessions show phone")["lost_messages"];
     assert_eq!(lost, 1);
 }
