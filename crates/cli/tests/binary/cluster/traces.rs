@@ -64,7 +64,7 @@ fn options(node: &Node, id: &str) -> Options {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_is_followed_from_node_to_node() {
-    let cluster = Cluster::calm();
+    let cluster = Cluster::shared();
     let [first, second, third] = &cluster.nodes;
     let mut by_topic = Tracing::begin(third, "topic=chat/%2B&seconds=60");
     let mut by_client = Tracing::begin(second, "client=ann&payload=true&seconds=60");
