@@ -11,7 +11,7 @@ use magpie_state::{EncodedRecords, Epoch, HistoryChange, PartitionId, PublishHea
 use tokio::sync::oneshot;
 
 use crate::node::{
-    Node, PATIENCE, assert_committed, client, head, message, nodes_with, restart, until,
+    Node, PATIENCE, assert_committed, calm, client, head, message, nodes_with, restart, until,
 };
 
 const PARTITION: PartitionId = PartitionId(0);
@@ -19,6 +19,7 @@ const PARTITION: PartitionId = PartitionId(0);
 /// Nodes that trim their logs, and so flush their history, several times a second.
 pub(crate) async fn nodes(count: usize) -> Vec<Node> {
     nodes_with(count, |config| {
+        calm(config);
         (config.partitions, config.settings.get_mut().log_retain) = (1, Duration::from_millis(200));
         config.settings.get_mut().log_hold = Duration::ZERO;
     })

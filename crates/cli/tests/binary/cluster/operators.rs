@@ -23,7 +23,7 @@ pub(super) fn column<'a>(answer: &'a Value, list: &str, field: &str) -> Vec<&'a 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_node_tells_of_the_clients_of_all_and_who_is_missing() {
-    let mut cluster = Cluster::new(&[]).started();
+    let mut cluster = Cluster::calm();
     let mut clients = Vec::new();
     for number in 0..9 {
         let node = &cluster.nodes[number % 3];

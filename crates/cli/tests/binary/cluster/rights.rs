@@ -55,7 +55,7 @@ pub(super) async fn next_text(client: &mut Client) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rights_are_heeded_on_every_node_and_taken_back_within_a_second() {
-    let mut cluster = Cluster::new(&[]).started();
+    let mut cluster = Cluster::calm();
     let [one, two, three] = &cluster.nodes;
     one.add_user("ann", "ann");
     one.add_user("root --superuser", "root");
