@@ -48,6 +48,8 @@ class Tutorial:
         self.ends = ends
         self.blocks = iter(blocks_of("tutorials/compose.md"))
         self.sent = []
+        # The steps set these.
+        self.anna = self.ben = self.token = None
 
     def chat_during_next_block(self):
         with ThreadPoolExecutor(1) as pool:
