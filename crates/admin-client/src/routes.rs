@@ -20,8 +20,8 @@ macro_rules! routes {
         fn $name:ident($($parameter:ident),*) = $method:ident $path:literal
             $(, query: $query:ty)? $(, body: $body:ty)? => $response:ty;
     )*) => {
+        #[expect(missing_docs, reason = "the OpenAPI document describes each route")]
         impl NodeHttp {$(
-            #[doc = concat!("`", stringify!($method), " ", $path, "`")]
             pub fn $name(
                 &self $(, $parameter: &str)* $(, query: &$query)? $(, body: &$body)?
             ) -> Call<$response> {
