@@ -74,7 +74,10 @@ fn a_request_omits_what_the_command_line_leaves_unset() {
         ("remove 'a/b c?ä'", "DELETE /nodes/a%2Fb%20c%3F%C3%A4"),
         ("clients --all-nodes", "GET /clients?limit=100&nodes=all"),
         ("retained list", "GET /retained?filter=%23&limit=100"),
-        ("diff /dev/null", "POST /configuration/preview {}"),
+        (
+            "diff - <<END\nacl = []\nEND",
+            r#"POST /configuration/preview {"acl":[]}"#,
+        ),
         ("user erase ann", "DELETE /users/ann/data"),
         (
             "user import -",
