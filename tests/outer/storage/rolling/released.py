@@ -50,12 +50,11 @@ def build(home: Path) -> None:
 
 
 def copy_profiles(manifest: Path) -> None:
-    """Gives the libraries today's profiles, or they would be built again. Our own crates get no more optimization than in the release."""
+    """Replaces the profiles at the end of a manifest with today's, or the libraries would be built again."""
     start = "\n[profile."
-    head, _, released = manifest.read_text().partition(start)
-    today = (ROOT / "Cargo.toml").read_text().partition(start)[2]
-    lines = [line for line in today.splitlines(keepends=True) if not line.startswith("magpie-") or line in released.partition(start + "simulation")[0]]
-    manifest.write_text(head + start + "".join(lines))
+    head = manifest.read_text().partition(start)[0]
+    profiles = (ROOT / "Cargo.toml").read_text().partition(start)[2]
+    manifest.write_text(head + start + profiles)
 
 
 def copy_libraries(to: Path) -> None:
