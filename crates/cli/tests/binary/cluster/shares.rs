@@ -137,7 +137,7 @@ async fn a_stalled_member_is_skipped_at_every_qos_until_it_acknowledges() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_acknowledges_nothing_raises_an_alarm() {
     const NAMED: &str = "mute-worker";
-    let (cluster, qos) = (Cluster::shared(), QoS::AtLeastOnce);
+    let (cluster, qos) = (Cluster::calm(), QoS::AtLeastOnce);
     let (node, asked) = (&cluster.nodes[1], &cluster.nodes[2]);
     let mut mute = manual_member(node, NAMED, "$share/g/mute", qos).await;
     let _healthy = members(slice::from_ref(node), "$share/h/mute", qos).await;
