@@ -9,7 +9,7 @@ import pytest
 
 @dataclass
 class Result:
-    outcome: str = "passed"
+    outcome: str = "interrupted"
     seconds: float = 0
     reason: str = ""
 
@@ -30,6 +30,8 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
     elif report.skipped:
         result.outcome = "skipped"
         result.reason = report.longrepr[2].removeprefix("Skipped: ")
+    elif report.when == "teardown" and result.outcome == "interrupted":
+        result.outcome = "passed"
     # The cases of a script count in place of the test that has run it, unless only that test has failed.
     cases = [case for name, case in report.user_properties if name == "case"]
     if report.when == "teardown" and cases:
@@ -44,4 +46,4 @@ def pytest_unconfigure() -> None:
     for name, result in results.items():
         print(f"SKIPPED {name}: {result.reason}" if result.outcome == "skipped" else f"TOOK {result.seconds:.1f} s {name}")
     totals = Counter(result.outcome for result in results.values())
-    print(f"{totals['passed']} passed, {totals['failed']} failed, {totals['skipped']} skipped")
+    print(f"{totals['passed']} passed, {totals['failed'] + totals['interrupted']} failed, {totals['skipped']} skipped")
