@@ -111,32 +111,6 @@ fn truncations_and_purges_hold_after_reopening() {
 }
 
 #[test]
-fn purged_segments_are_recycled() {
-    let disk = SimulatedDisk::default();
-    let (log, _) = Log::open("/log", small(), disk.clone()).unwrap();
-    for round in 0..50 {
-        let first = 1 + round * 100;
-        append(&log, GROUP, entries(first..first + 100, 1));
-        let purged = Purged {
-            index: first + 50,
-            term: 1,
-            note: Bytes::new(),
-        };
-        wait(|done| log.purge(GROUP, purged, done)).unwrap();
-    }
-    drop(log);
-    // Active, spares, and a few files on their way.
-    let files = disk.list(Path::new("/log")).unwrap();
-    assert!(files.len() <= 8, "{files:?}");
-    let (log, _) = Log::open("/log", small(), disk).unwrap();
-    assert_eq!(log.range(GROUP), 4952..5001);
-    assert_eq!(
-        log.read(GROUP, 0..9999, usize::MAX).unwrap(),
-        entries(4952..5001, 1)
-    );
-}
-
-#[test]
 fn a_group_that_is_removed_and_used_again_starts_empty() {
     let disk = SimulatedDisk::default();
     let (log, _) = Log::open("/log", small(), disk.clone()).unwrap();

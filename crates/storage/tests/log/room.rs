@@ -10,6 +10,25 @@ use bytes::Bytes;
 use magpie_storage::{Disk, Error, GroupId, Log, SimulatedDisk, Space};
 
 #[test]
+fn purged_segments_are_recycled() {
+    let disk = SimulatedDisk::default();
+    let (log, _) = Log::open("/log", small(), disk.clone()).unwrap();
+    for round in 0..50 {
+        let first = 1 + round * 100;
+        append(&log, 1, first..first + 100);
+        wait(|done| log.purge(GroupId(1), purged(first + 50), done)).unwrap();
+    }
+    // Another thread drops the segments, and it may be far behind the purges.
+    eventually("few segments are left", || log.metrics().segments <= 2);
+    drop(log);
+    // These are the active segment, the spares, and a few files that await recycling.
+    let files = disk.list(Path::new("/log")).unwrap();
+    assert!(files.len() <= 8, "{files:?}");
+    let (log, _) = Log::open("/log", small(), disk).unwrap();
+    assert_eq!(read_all(&log, 1), entries(4952..5001, 1));
+}
+
+#[test]
 fn a_slow_group_does_not_pin_the_segments_of_the_others() {
     let disk = SimulatedDisk::default();
     let (log, _) = Log::open("/log", small(), disk.clone()).unwrap();
