@@ -6,6 +6,7 @@ mod access;
 mod amendments;
 mod caches;
 mod chats;
+mod clocks;
 mod deliveries;
 mod disks;
 mod facts;
@@ -23,6 +24,7 @@ mod workers;
 use std::fmt::Display;
 
 use crate::record::{At, Delivery, Record, Session, Violation};
+use crate::story::count;
 
 pub(crate) use disks::{disks, leftovers};
 
@@ -122,6 +124,14 @@ impl Found {
             format_args!("device{device} got {message} on {topic} at {:?}", at.time),
         );
     }
+}
+
+/// Returns `applies`, and counts the use of an exception. It must be the last condition of a violation.
+fn excuses(exception: &str, applies: bool) -> bool {
+    if applies {
+        count(format_args!("excuse: {exception}"));
+    }
+    applies
 }
 
 fn matches(filter: &str, topic: &str) -> bool {

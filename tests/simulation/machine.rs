@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -14,15 +14,15 @@ use tokio::sync::oneshot;
 use crate::network;
 use crate::os::disk::Disk;
 use crate::os::{Process, lock, threads};
-use crate::plan::{LIVE, Plan};
+use crate::plan::{LIVE, PAUSE_MAX, Plan};
 use crate::record::PREVIEW_BYTES;
 use crate::story::{count, tell};
 
 pub(crate) const MQTT_PORT: u16 = 1883;
 pub(crate) const HTTP_PORT: u16 = 9883;
-const CLUSTER_PORT: u16 = 7883;
+pub(crate) const CLUSTER_PORT: u16 = 7883;
 /// The settings of the section `cluster` that plans use, and that are not cluster-wide.
-const NEEDED_IN_FILES: [&str; 2] = ["cluster.down_after", "cluster.log_hold"];
+const NEEDED_IN_FILES: [&str; 3] = ["cluster.down_after", "cluster.log_hold", PAUSE_MAX.0];
 /// The cluster secret, the API token and the secret of tokens.
 pub(crate) const SECRET: &str = "the secret of the simulated cluster";
 
@@ -34,6 +34,8 @@ pub(crate) struct Machine {
     pub(crate) name: String,
     pub(crate) disk: Arc<Disk>,
     pub(crate) index: usize,
+    /// How far its wall clock is ahead. The operator's tools have the true time.
+    pub(crate) skew_ms: Arc<AtomicI64>,
     settings: RefCell<BTreeMap<String, String>>,
     metrics: Metrics,
     running: RefCell<Option<Running>>,
@@ -53,6 +55,7 @@ pub(crate) struct Machine {
 struct Running {
     process: Arc<Process>,
     reports: Arc<Mutex<Reports>>,
+    is_stopping: bool,
 }
 
 /// The reports of the node's first thread.
@@ -100,7 +103,14 @@ impl Machine {
             // It is only valid together with `cluster.erase_within`.
             settings.remove("history.erase_old_within");
         }
+        // The manual asks for this on a node that is far away on purpose.
+        if (0..plan.nodes).any(|it| plan.distance_ms(it) < plan.distance_ms(index)) {
+            let slow_after = format!("{}ms", 2 * (plan.round_trip_ms() + plan.latency_max_ms));
+            settings.insert("cluster.slow_after".into(), slow_after);
+        }
+        let wrong_clock = plan.wrong_clock.filter(|it| it.0 == index);
         Self {
+            skew_ms: Arc::new(wrong_clock.map_or(0, |it| it.1).into()),
             settings: settings.into(),
             name,
             disk,
@@ -126,6 +136,11 @@ impl Machine {
             .clone()
     }
 
+    /// Whether its node runs, and has not been asked to stop.
+    pub(crate) fn is_up(&self) -> bool {
+        (self.running.borrow().as_ref()).is_some_and(|it| !it.is_stopping)
+    }
+
     pub(crate) fn is_ready(&self) -> bool {
         self.handle()
             .is_some_and(|it| *it.status().borrow() == Status::Ready)
@@ -146,7 +161,10 @@ impl Machine {
 
     /// As SIGTERM.
     pub(crate) fn stop(&self) {
-        self.handle().inspect(|it| it.stop(Stop::Drain));
+        if let (Some(handle), Some(running)) = (self.handle(), &mut *self.running.borrow_mut()) {
+            handle.stop(Stop::Drain);
+            running.is_stopping = true;
+        }
     }
 
     /// As SIGKILL.
@@ -204,11 +222,16 @@ impl Machine {
             .iter()
             .fold(layers, |all, (key, value)| all.with(key, value));
         let config = NodeConfig::load(&layers).expect("valid settings");
-        let process = Process::new(self.index, Arc::clone(&self.disk));
+        let process = Process::new(
+            self.index,
+            Arc::clone(&self.disk),
+            Arc::clone(&self.skew_ms),
+        );
         let reports = Arc::<Mutex<Reports>>::default();
         self.running.replace(Some(Running {
             process: Arc::clone(&process),
             reports: Arc::clone(&reports),
+            is_stopping: false,
         }));
         let metrics = self.metrics.clone();
         spawn(process, move || {
@@ -244,7 +267,7 @@ impl Machine {
         tool: impl FnOnce() -> T + Send + 'static,
     ) -> T {
         let (process, (done, result)) = (
-            Process::new(self.index, Arc::clone(&self.disk)),
+            Process::new(self.index, Arc::clone(&self.disk), Arc::default()),
             oneshot::channel(),
         );
         spawn(Arc::clone(&process), move || drop(done.send(tool())));

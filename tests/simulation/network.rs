@@ -2,8 +2,10 @@
 //!
 //! It runs apart from the process, as a kernel does. So a frozen node still accepts connections, and a dead one refuses them.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+pub(crate) mod filters;
+mod links;
+
+use std::cell::RefCell;
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Mutex;
@@ -18,6 +20,8 @@ use tokio_util::io::InspectReader;
 use turmoil::net::{TcpListener, TcpStream};
 
 use crate::os::{lock, threads};
+use filters::Route;
+pub(crate) use links::Links;
 
 const PIPE_BYTES: usize = 64 << 10;
 const QUEUE_MAX: usize = 4096;
@@ -27,7 +31,7 @@ static STACKS: Mutex<Vec<mpsc::Sender<Request>>> = Mutex::new(Vec::new());
 
 enum Request {
     Listen(u16, mpsc::Sender<Stream>),
-    Connect(String, oneshot::Sender<io::Result<Stream>>),
+    Connect(String, Option<Route>, oneshot::Sender<io::Result<Stream>>),
     CloseAll,
 }
 
@@ -43,7 +47,11 @@ impl Network for Stacks {
 
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
         let (done, connected) = oneshot::channel();
-        request(own_machine(), Request::Connect(address.to_owned(), done));
+        let route = Route::between_nodes(own_machine(), address);
+        request(
+            own_machine(),
+            Request::Connect(address.to_owned(), route, done),
+        );
         Box::pin(async { connected.await.map_err(io::Error::other)? })
     }
 }
@@ -74,7 +82,9 @@ pub(crate) fn add_machine(sim: &mut turmoil::Sim<'_>, name: &str) {
             while let Some(request) = requests.recv().await {
                 match request {
                     Request::Listen(port, to) => drop(sockets.spawn_local(listen(port, to))),
-                    Request::Connect(to, done) => drop(sockets.spawn_local(connect(to, done))),
+                    Request::Connect(to, route, done) => {
+                        drop(sockets.spawn_local(connect(to, route, done)))
+                    }
                     Request::CloseAll => sockets.shutdown().await,
                 }
                 while sockets.try_join_next().is_some() {}
@@ -96,7 +106,7 @@ async fn listen(port: u16, accepted: mpsc::Sender<Stream>) {
         };
         while let Ok((socket, _)) = listener.accept().await {
             let accepted = accepted.clone();
-            connections.spawn_local(carry(socket, move |it| drop(accepted.try_send(it))));
+            connections.spawn_local(carry(socket, None, move |it| drop(accepted.try_send(it))));
             while connections.try_join_next().is_some() {}
         }
     };
@@ -107,18 +117,29 @@ async fn listen(port: u16, accepted: mpsc::Sender<Stream>) {
     connections.join_all().await;
 }
 
-async fn connect(address: String, mut done: oneshot::Sender<io::Result<Stream>>) {
+async fn connect(
+    address: String,
+    route: Option<Route>,
+    mut done: oneshot::Sender<io::Result<Stream>>,
+) {
+    let connecting = async {
+        if let Some(route) = route {
+            route.admit_handshake().await;
+        }
+        TcpStream::connect(address.as_str()).await
+    };
     let socket = tokio::select! {
-        socket = TcpStream::connect(address.as_str()) => socket,
+        socket = connecting => socket,
         () = done.closed() => return,
     };
     match socket {
-        Ok(socket) => carry(socket, |it| drop(done.send(Ok(it)))).await,
+        Ok(socket) => carry(socket, route, |it| drop(done.send(Ok(it)))).await,
         Err(error) => drop(done.send(Err(error))),
     }
 }
 
-async fn carry(socket: TcpStream, hand_over: impl FnOnce(Stream)) {
+/// The dialler's end has the `route`, and filters both directions.
+async fn carry(socket: TcpStream, route: Option<Route>, hand_over: impl FnOnce(Stream)) {
     let (mut pipe, other_end) = duplex(PIPE_BYTES);
     let received = watch::Sender::new(Received {
         bytes: 0,
@@ -138,65 +159,9 @@ async fn carry(socket: TcpStream, hand_over: impl FnOnce(Stream)) {
         });
     });
     // An error resets the connection.
-    let _ = copy_bidirectional(&mut socket, &mut pipe).await;
+    let _ = match route {
+        Some(route) => route.carry(pipe, socket).await,
+        None => copy_bidirectional(&mut socket, &mut pipe).await.map(drop),
+    };
     received.send_modify(|it| it.is_closed = true);
-}
-
-/// The links that faults have cut or delayed. Faults overlap, so a link heals when the last of them ends.
-#[derive(Default)]
-pub(crate) struct Links {
-    cuts: RefCell<BTreeMap<[String; 2], u32>>,
-    delays: RefCell<BTreeMap<[String; 2], Duration>>,
-    has_new_delays: Cell<bool>,
-}
-
-impl Links {
-    /// Delays everything between two hosts until the link heals, as TCP's retransmissions do.
-    pub(crate) fn cut(&self, a: &str, b: &str) {
-        self.change(a, b, 1);
-        turmoil::hold(a, b);
-    }
-
-    /// Drops what `from` sends to `to`. turmoil does not retransmit, so connections that lose bytes hang until they time out.
-    pub(crate) fn cut_one_way(&self, from: &str, to: &str) {
-        if self.change(from, to, 1) == 1 {
-            turmoil::partition_oneway(from, to);
-        }
-    }
-
-    pub(crate) fn heal(&self, a: &str, b: &str) {
-        if self.change(a, b, -1) == 0 {
-            turmoil::release(a, b);
-        }
-    }
-
-    /// Adds to the latency of both directions, for some time.
-    pub(crate) async fn delay(&self, a: &str, b: &str, by: Duration, time: Duration) {
-        *self.delays.borrow_mut().entry(link(a, b)).or_default() += by;
-        self.has_new_delays.set(true);
-        tokio::time::sleep(time).await;
-        *self.delays.borrow_mut().entry(link(a, b)).or_default() -= by;
-        self.has_new_delays.set(true);
-    }
-
-    /// turmoil can change latencies only between its steps.
-    pub(crate) fn apply_delays(&self, sim: &turmoil::Sim<'_>, usual_max: Duration) {
-        if self.has_new_delays.take() {
-            for ([a, b], &delay) in self.delays.borrow().iter() {
-                sim.set_link_latency(a.as_str(), b.as_str(), delay);
-                sim.set_link_max_message_latency(a.as_str(), b.as_str(), delay + usual_max);
-            }
-        }
-    }
-
-    fn change(&self, a: &str, b: &str, by: i32) -> u32 {
-        let mut cuts = self.cuts.borrow_mut();
-        let count = cuts.entry(link(a, b)).or_default();
-        *count = count.strict_add_signed(by);
-        *count
-    }
-}
-
-fn link(a: &str, b: &str) -> [String; 2] {
-    [a.min(b), a.max(b)].map(String::from)
 }

@@ -32,17 +32,17 @@ pub(crate) struct Process {
     /// As by SIGKILL: its threads never run again, and no destructor does.
     pub(crate) is_dead: AtomicBool,
     /// How far its wall clock is ahead.
-    pub(crate) skew_ms: AtomicI64,
+    pub(crate) skew_ms: Arc<AtomicI64>,
 }
 
 impl Process {
-    pub(crate) fn new(machine: usize, disk: Arc<Disk>) -> Arc<Self> {
+    pub(crate) fn new(machine: usize, disk: Arc<Disk>, skew_ms: Arc<AtomicI64>) -> Arc<Self> {
         Arc::new(Self {
             machine,
             disk,
             is_frozen: false.into(),
             is_dead: false.into(),
-            skew_ms: 0.into(),
+            skew_ms,
         })
     }
 }

@@ -2,12 +2,15 @@
 //!
 //! Any subset of a plan's steps is a valid plan, which is what makes it shrinkable. So every fault ends by itself.
 
+mod faults;
 mod generate;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
+
+pub(crate) use faults::{Effect, Fault, Filter, Side, Slowness, Sources};
 
 /// Open to all devices, unless a rule or a token denies them.
 pub(crate) const OPEN_CHATS: [&str; 2] = ["chat/a", "chat/b"];
@@ -34,6 +37,8 @@ pub(crate) const EDIT_WITHIN_S: u32 = 12;
 pub(crate) const EXPIRE_WITHIN: &str = "history.expire_within";
 /// A plan with this setting may lose queued messages, if their session counts them.
 pub(crate) const QUEUE_LIMIT: &str = "cluster.session_bytes_max";
+/// A plan with this setting has links that are too long for the default, which is half as much.
+pub(crate) const PAUSE_MAX: (&str, &str) = ("cluster.pause_max", "1s");
 /// The settings for [`Fault::Greed`]. The plan's devices need less than a third of each limit.
 pub(crate) const SMALL_LIMITS: [(&str, &str); 6] = [
     ("partitions", "1"),
@@ -59,6 +64,12 @@ pub(crate) struct Plan {
     /// The groups of [sizes](magpie_failpoint::Size) that are tiny.
     pub(crate) tiny: Vec<String>,
     pub(crate) latency_max_ms: u64,
+    /// What each machine adds to the latency of its links to other nodes; 0 for those that are not listed.
+    #[serde(default)]
+    pub(crate) distances_ms: Vec<u64>,
+    /// A machine whose clock is wrong from start to end, with the milliseconds that it is ahead.
+    #[serde(default)]
+    pub(crate) wrong_clock: Option<(usize, i64)>,
     pub(crate) sync_max_ms: u64,
     /// Whether the file systems can reserve space.
     pub(crate) has_fallocate: bool,
@@ -199,6 +210,17 @@ impl Profile {
 }
 
 impl Plan {
+    pub(crate) fn distance_ms(&self, machine: usize) -> u64 {
+        self.distances_ms.get(machine).copied().unwrap_or(0)
+    }
+
+    /// What the distances add to the longest round trip between nodes.
+    pub(crate) fn round_trip_ms(&self) -> u64 {
+        let mut distances = self.distances_ms.clone();
+        distances.sort_unstable();
+        2 * distances.iter().rev().take(2).sum::<u64>()
+    }
+
     pub(crate) fn has_chats(&self) -> bool {
         self.settings.contains_key("cluster.chats")
     }
@@ -258,8 +280,8 @@ pub(crate) enum Action {
         topic: String,
         qos: u8,
         retain: bool,
-        /// Only in MQTT 5.
-        expires: bool,
+        /// The Message Expiry Interval. Only in MQTT 5.
+        expiry_s: Option<u32>,
         count: u32,
     },
     Subscribe {
@@ -432,143 +454,4 @@ pub(crate) enum Change {
     },
     SetRule(Option<Rule>),
     EraseUser(usize),
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum Fault {
-    Stop(usize),
-    Kill(usize),
-    /// Kills the first node that reaches this fail point.
-    KillAt(String),
-    /// During the node's sync of this number from now on, or at once.
-    PowerLoss {
-        node: usize,
-        in_sync: u32,
-    },
-    /// A power loss of all nodes, right after an acknowledgement.
-    Blackout,
-    Freeze(usize),
-    StallDisk(usize),
-    FillDisk {
-        node: usize,
-        free_mib: u64,
-    },
-    /// Damages the payload files that one node has, or gets within the duration. It is always the same node, so an intact copy remains.
-    DamagePayloads,
-    /// Damages those of each node, with the duration in between. Only for stored plans, which leave `history.verify_every` that time to repair.
-    DamagePayloadsInTurn,
-    Isolate(usize),
-    Cut(usize, usize),
-    CutOneWay(usize, usize),
-    /// Delays the node's traffic with the other nodes by random times.
-    Delay(usize),
-    Slow(Slowness),
-    WrongClock {
-        node: usize,
-        ahead_ms: i64,
-    },
-    /// The sink's receiver and the service of the publish check fail.
-    FailReceiver,
-    Drain(usize),
-    /// The operator begins a rebalance, and abandons it.
-    Rebalance,
-    AddNode,
-    /// This and the following ones wait until the cluster is healthy, and other faults then wait for them.
-    RemoveNode(usize),
-    /// As `Slow`, and checks what is promised if there is no other fault. A slowness of one node
-    /// must last for more than 15 s, and only once in a plan.
-    ObservedSlow(Slowness),
-    /// One user queues more than [`HOLD_BYTES`] in the only partition. No other may lose a message.
-    Hoard,
-    /// Kills a node for the duration, and counts snapshots, releases and empty tail chunks. It needs
-    /// four nodes, `cluster.log_hold`, and a plan without other steps.
-    Costs,
-    /// Changes the permissions of members of its own, kills their node for the duration, and checks
-    /// the consequences. It needs [access](Plan::has_access), and occurs only once in a plan.
-    Revocations,
-    /// One user fills the [`SMALL_LIMITS`] and a history quota. It occurs only once in a plan.
-    Greed,
-    /// A whole rebalance, in a plan without devices.
-    ObservedRebalance,
-    /// A traced user discards a queue.
-    CleanStart,
-    /// Members join and are erased, while nodes lose power at this fail point. It needs a short
-    /// `cluster.erase_within`.
-    MembershipFiles(String),
-    /// Deletes the files in these directories of all running nodes. They are stopped at once, or
-    /// else lose power later.
-    DeleteFiles {
-        directories: Vec<String>,
-        stops: bool,
-    },
-    /// For one start, the node's log is an older copy, or else lacks its newest segments.
-    ShortenLog {
-        node: usize,
-        is_older: bool,
-    },
-    /// Adds a node, which dies for good this many milliseconds after it has started.
-    LoseNewNode(u64),
-    /// The node gets an empty disk.
-    ReplaceNode(usize),
-    /// All nodes lack the files of this directory for the duration. Only for stored plans, because
-    /// files that return after an erasure would fail the check of the disks.
-    MoveFilesAway(String),
-    /// The spare machine starts on a snapshot of this running node.
-    CloneNode(usize),
-    /// All nodes start without their volumes.
-    Unmount,
-    /// The node's disk goes back by the duration.
-    RollBack(usize),
-    /// The same while a second node is down. The two go on while the third is offline, which
-    /// `restarts` or is only cut off.
-    RollBackMajority {
-        node: usize,
-        restarts: bool,
-    },
-    /// Takes a backup, loses the cluster after the duration, and restores it.
-    Restore {
-        sources: Sources,
-        doubles_partitions: bool,
-        /// With a backup alone: history is filled in while the cluster serves, and while other faults strike.
-        #[serde(default)]
-        is_state_only: bool,
-    },
-}
-
-/// Links are those between nodes. Clients reach every node as usual.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) enum Slowness {
-    Disk(usize),
-    HungDisk(usize),
-    Links(usize),
-    HungLinks(usize),
-    FlappingLinks(usize),
-    AllDisks,
-    AllLinks,
-    /// All links carry nothing.
-    StalledLinks,
-    /// All nodes are frozen.
-    StalledProcesses,
-}
-
-impl Slowness {
-    /// The sick node; `None` if all are affected alike.
-    pub(crate) const fn node(self) -> Option<usize> {
-        match self {
-            Self::Disk(node)
-            | Self::HungDisk(node)
-            | Self::Links(node)
-            | Self::HungLinks(node)
-            | Self::FlappingLinks(node) => Some(node),
-            Self::AllDisks | Self::AllLinks | Self::StalledLinks | Self::StalledProcesses => None,
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Sources {
-    Backup,
-    BackupAndSurvivor,
-    /// Nothing is lost, so sessions are resumed.
-    AllDirectories,
 }

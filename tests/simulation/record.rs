@@ -18,9 +18,6 @@ pub(crate) use time::{At, Span, Timeline};
 use crate::plan::{GROUPS, LIVE, Leave, Plan, Right, Rule, USERS};
 use crate::story::count;
 
-/// The Message Expiry Interval of the messages that have one.
-pub(crate) const EXPIRY_S: u32 = 2;
-
 pub(crate) struct Record {
     pub(crate) plan: Plan,
     pub(crate) messages: Vec<Message>,
@@ -48,6 +45,9 @@ pub(crate) struct Record {
     pub(crate) sunk_deletes: BTreeSet<String>,
     pub(crate) dead_letters: BTreeSet<MessageId>,
     pub(crate) faults: Vec<(Trouble, Span)>,
+    pub(crate) wrong_clocks: Vec<WrongClock>,
+    /// Each run of a node's process, with its machine.
+    pub(crate) lives: Vec<(usize, Span)>,
     /// Changes of permissions and failures of the publish check, which may close connections.
     pub(crate) revocations: Vec<Span>,
     pub(crate) restores: Vec<Restore>,
@@ -59,7 +59,8 @@ pub(crate) struct Message {
     pub(crate) topic: String,
     pub(crate) qos: u8,
     pub(crate) retain: bool,
-    pub(crate) expires: bool,
+    /// The Message Expiry Interval. An edit has that of its original.
+    pub(crate) expiry_s: Option<u32>,
     /// It has `magpie-quiet`, or is an edit or a delete.
     pub(crate) is_quiet: bool,
     pub(crate) amendment: Option<Amendment>,
@@ -172,6 +173,8 @@ pub(crate) struct Connection {
     pub(crate) ended: At,
     /// `None` if the device did not end it by choice.
     pub(crate) left: Option<Leave>,
+    /// When the device saw the broker close it, if it was waiting for that after a DISCONNECT.
+    pub(crate) closed: At,
 }
 
 /// A request that was refused as not authorized.
@@ -238,10 +241,16 @@ pub(crate) struct Push {
 pub(crate) enum Trouble {
     Isolated(usize),
     Frozen(usize),
-    WrongClock,
-    /// It does not affect the nodes.
+    /// It must not affect what the nodes do for their clients.
     Outside,
     Other,
+}
+
+pub(crate) struct WrongClock {
+    pub(crate) ahead_ms: i64,
+    /// Whether a majority of the clocks is right.
+    pub(crate) is_outvoted: bool,
+    pub(crate) span: Span,
 }
 
 pub(crate) struct Restore {
@@ -272,7 +281,7 @@ impl Message {
             topic: topic.to_owned(),
             qos,
             retain: false,
-            expires: false,
+            expiry_s: None,
             is_quiet: false,
             amendment: None,
             schedule: None,
@@ -357,6 +366,15 @@ impl Record {
         Self {
             access: memberships.collect(),
             rule: Timeline::new(None),
+            wrong_clocks: Vec::from_iter(plan.wrong_clock.map(|(_, ahead_ms)| WrongClock {
+                ahead_ms,
+                is_outvoted: true,
+                span: Span {
+                    sent: At::START,
+                    answered: At::NEVER,
+                },
+            })),
+            lives: Vec::new(),
             plan,
             messages: Vec::new(),
             sessions: Vec::new(),
@@ -386,6 +404,16 @@ impl Record {
     pub(crate) fn add(&mut self, message: Message) -> MessageId {
         self.messages.push(message);
         MessageId(self.messages.len() - 1)
+    }
+
+    /// Begins or ends the life of a machine's process, if that has changed.
+    pub(crate) fn note_life(&mut self, machine: usize, is_running: bool) {
+        let mut lives = self.lives.iter_mut();
+        match lives.rfind(|it| it.0 == machine && !it.1.is_answered()) {
+            Some((_, life)) if !is_running => life.end(),
+            None if is_running => self.lives.push((machine, Span::begin())),
+            _ => {}
+        }
     }
 
     pub(crate) fn message(&self, id: MessageId) -> &Message {
@@ -437,6 +465,15 @@ impl Record {
             .filter(|(_, it)| it.topic == topic && it.settled() != At::NEVER && is_chosen(it))
             .filter_map(|(index, it)| Some((MessageId(index), it.id.clone()?)));
         known.take(back + 1).last()
+    }
+
+    /// The number of faults that may have had an effect since this moment.
+    pub(crate) fn faults_since(&self, at: At) -> usize {
+        const FORGOTTEN_AFTER_S: u32 = 20;
+        let faults = self.faults.iter().filter(|it| it.0 != Trouble::Outside);
+        faults
+            .filter(|it| at < it.1.answered.plus_s(FORGOTTEN_AFTER_S))
+            .count()
     }
 
     /// Whether a restore may have undone this request.

@@ -150,7 +150,12 @@ async fn settle(world: &Rc<World>, devices: &mut Vec<Device>) -> Result<(), Viol
     if world.plan.settings.contains_key(EXPIRE_WITHIN) {
         sleep(REMOVED_WITHIN).await;
     } else if !world.record.borrow().erasures.is_empty()
-        || world.record.borrow().messages.iter().any(|it| it.expires)
+        || world
+            .record
+            .borrow()
+            .messages
+            .iter()
+            .any(|it| it.expiry_s.is_some())
     {
         finish_erasures(world).await?;
     }

@@ -81,7 +81,7 @@ pub(crate) fn run(plan: Plan) -> Vec<Violation> {
     });
     let world = Rc::new(World {
         machines: machines.collect(),
-        links: Links::default(),
+        links: Links::new(&plan),
         rng: Rng::with_seed(plan.seed).into(),
         record: Record::new(plan.clone()).into(),
         partitions: Cell::new(plan.settings["partitions"].parse().expect("a number")),
@@ -142,10 +142,18 @@ impl World {
     async fn supervise(&self) -> Result<(), Violation> {
         while self.record.borrow().violations.is_empty() {
             for machine in &self.machines {
+                let note = || {
+                    let is_running = machine.process().is_some();
+                    self.record
+                        .borrow_mut()
+                        .note_life(machine.index, is_running);
+                };
+                note();
                 machine.supervise().map_err(|error| {
                     let detail = format_args!("{}: {error}", machine.name);
                     Violation::new("a node recovers without an operator", detail)
                 })?;
+                note();
             }
             sleep(Duration::from_millis(100)).await;
         }

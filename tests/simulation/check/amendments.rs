@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::Found;
 use super::facts::group_of;
 use super::owed::follows;
+use super::{Found, excuses};
 use crate::plan::{CHAT, EDIT_WITHIN_S, Right};
 use crate::record::{Amended, At, ChatRow, ChatView, Message, MessageId, Record, Span};
 
@@ -27,11 +27,11 @@ pub(super) fn are_answered_rightly(record: &Record, found: &mut Found) {
             sent: original.span.sent,
             answered: at,
         };
-        let (sent, has_wrong_clock) = (message.span.sent, record.had_wrong_clock(since));
+        let (sent, is_time_in_doubt) = (message.span.sent, record.is_time_in_doubt(since));
         let is_late = !message.is_by_backend
             && original.settled().plus_s(EDIT_WITHIN_S + 1) < sent
-            && !has_wrong_clock;
-        let may_be_gone = original.expires
+            && !is_time_in_doubt;
+        let may_be_gone = record.may_have_expired(original, at)
             || record.may_be_erased(amendment.original, at)
             || !record.keeps_all(since.sent, at)
             || record.may_be_undone(since);
@@ -79,7 +79,8 @@ pub(super) fn are_answered_rightly(record: &Record, found: &mut Found) {
                 !message.is_by_backend && (is_foreign(original) || may_be_blank || has_only_edits)
             }
             Amended::TooLate => {
-                !message.is_by_backend && (has_wrong_clock || since.sent.plus_s(EDIT_WITHIN_S) < at)
+                !message.is_by_backend
+                    && (is_time_in_doubt || since.sent.plus_s(EDIT_WITHIN_S) < at)
             }
             Amended::NotAnOriginal => original.amendment.is_some(),
         };
@@ -124,7 +125,7 @@ pub(super) fn needless_deletes_leave_nothing(record: &Record, found: &mut Found)
             .flat_map(|it| it.messages.iter().copied());
         for id in delivered
             .chain(read)
-            .filter(|it| is_version(*it) && !record.message(*it).expires)
+            .filter(|it| is_version(*it) && !record.may_have_expired(record.message(*it), at))
         {
             found.add("an acknowledged delete has had its effect", id);
         }
@@ -239,22 +240,22 @@ pub(super) fn broken_newest_edit(
 
 pub(super) fn none_is_early_or_denied(record: &Record, found: &mut Found) {
     for (id, message) in record.all_messages().filter(|it| it.1.span.is_answered()) {
-        let Some(schedule) = message
-            .schedule
-            .as_ref()
-            .filter(|_| !record.had_wrong_clock(message.span))
-        else {
+        let Some(schedule) = &message.schedule else {
             continue;
         };
         let (due, received) = (
             message.span.sent.plus_s(schedule.delay_s),
             message.span.answered,
         );
-        if received < due {
+        let haste_s = record.haste_s(message.span);
+        if received < due && !excuses("a small step of the time", due <= received.plus_s(haste_s)) {
             found.add("a scheduled message is never early", id);
         }
         if message.publisher.is_some_and(|it| {
-            record.withheld_by_cluster_since(it.0, &message.topic, Right::Publish, received) < due
+            record
+                .withheld_by_cluster_since(it.0, &message.topic, Right::Publish, received)
+                .plus_s(haste_s)
+                < due
         }) {
             found.add(
                 "a scheduled message needs the permission when it is due",
@@ -279,6 +280,13 @@ pub(super) fn scheduled_ones_are_published(record: &Record, found: &mut Found) {
             && !message.publisher.is_some_and(|it| {
                 record.may_be_withheld(it.0, &message.topic, Right::Publish, message.span)
             })
+            && !excuses(
+                "a message is scheduled while the time is in doubt",
+                record.is_time_in_doubt(Span {
+                    answered: schedule.acknowledged,
+                    ..message.span
+                }),
+            )
         {
             found.add("a scheduled message is published", id);
         }

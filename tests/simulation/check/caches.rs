@@ -22,7 +22,8 @@ pub(super) fn equal_a_fresh_read(record: &Record, report: &CacheReport, found: &
     // A device removes these by its own clock.
     let may_age_out = |id: MessageId| {
         let message = record.message(id);
-        message.expires || !record.keeps_all(message.span.sent, At::NEVER)
+        record.may_have_expired(message, At::NEVER)
+            || !record.keeps_all(message.span.sent, At::NEVER)
     };
     for id in report.cached.difference(&report.fresh) {
         if !may_age_out(*id)

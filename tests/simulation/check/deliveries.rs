@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Found;
+use super::{Found, excuses};
 use crate::plan::{CHAT, Right};
 use crate::record::{At, Kind, Message, Record, Session, Span, Subscription};
 
@@ -27,7 +27,10 @@ pub(super) fn are_allowed(record: &Record, session: &Session, found: &mut Found)
         let sent = message.span.sent;
         let may_pass_a_fence = message.is_after_takeover
             && !message.is_replicated()
-            && record.is_disturbed(sent, sent);
+            && excuses(
+                "a direct message passes a takeover near a fault",
+                record.is_disturbed(sent, sent),
+            );
         let may_precede_a_refusal = precedes_refusal(message) && !delivery.retain;
         let broken = if message.topic != delivery.topic || message.qos < delivery.qos {
             "a message keeps its topic, and its QoS is never raised"
@@ -113,13 +116,16 @@ pub(super) fn reach_a_connected_subscriber(record: &Record, session: &Session, f
             );
         if is_read
             && (message.qos == 0 || message.span.is_answered())
-            && !message.expires
+            && !record.may_have_expired(message, At::NEVER)
             && !record.may_be_hidden(device, message)
             && message.schedule.is_none()
             && (by_membership || session.matching(&message.topic).any(covers))
-            && !record.is_disturbed(sent, sent)
             && !record.may_be_dropped(message)
             && !record.may_be_erased(id, At::NEVER)
+            && !excuses(
+                "a live message is missed near a fault",
+                record.is_disturbed(sent, sent),
+            )
         {
             found.add(
                 "a connected subscriber gets a message",

@@ -1,16 +1,12 @@
 //! What several checks derive from the record.
 
 use super::matches;
-use crate::plan::{GROUPS, Right};
+use crate::plan::{GROUPS, PAUSE_MAX, Right};
 use crate::record::{
-    At, Connection, Delivery, EXPIRY_S, Erased, Kind, Message, MessageId, Record, Session, Span,
+    At, Connection, Delivery, Erased, Kind, Message, MessageId, Record, Session, Span,
     Subscription, Trouble, Verdicts,
 };
 
-/// How long after its end a fault may keep a node from reading a packet, or from answering.
-const RECOVERY_S: u32 = 15;
-/// How long a healthy cluster may take for what it does in the background.
-pub(super) const SLACK_S: u32 = 3;
 /// The second after which a closed CONNECT counts as abandoned, and one more for the network.
 const OVERDUE_S: u32 = 2;
 
@@ -19,11 +15,24 @@ pub(super) fn group_of(topic: &str) -> Option<usize> {
 }
 
 impl Record {
+    /// How long a healthy cluster may take for what it does in the background.
+    pub(super) fn slack_s(&self) -> u32 {
+        3 + self.plan.round_trip_ms().div_ceil(100) as u32
+    }
+
+    /// How long after its end a fault may keep a node from reading a packet, or from answering.
+    fn recovery_s(&self) -> u32 {
+        match self.plan.settings.contains_key(PAUSE_MAX.0) {
+            true => 30,
+            false => 15,
+        }
+    }
+
     pub(super) fn all_messages(&self) -> impl Iterator<Item = (MessageId, &Message)> + Clone {
         (0..).map(MessageId).zip(&self.messages)
     }
 
-    /// The acknowledged messages of the replicated class that no erasure can have covered by `until`, and that do not expire.
+    /// The acknowledged messages of the replicated class that can neither be erased nor have expired by `until`.
     pub(super) fn accepted(
         &self,
         filter: &str,
@@ -32,7 +41,7 @@ impl Record {
         self.all_messages().filter(move |(id, it)| {
             it.span.is_answered()
                 && it.is_replicated()
-                && !it.expires
+                && !self.may_have_expired(it, until)
                 && matches(filter, &it.topic)
                 && !self.may_be_erased(*id, until)
                 && !self.may_be_dropped(it)
@@ -111,21 +120,6 @@ impl Record {
         covering.map(|it| it.answered).min().unwrap_or(At::NEVER)
     }
 
-    /// From when on the message has certainly expired.
-    pub(super) fn expired(&self, message: &Message) -> At {
-        let mut faults = self.faults.iter();
-        match message.expires && !faults.any(|it| it.0 == Trouble::WrongClock) {
-            true => message.settled().plus_s(EXPIRY_S + 1),
-            false => At::NEVER,
-        }
-    }
-
-    pub(super) fn had_wrong_clock(&self, span: Span) -> bool {
-        self.faults
-            .iter()
-            .any(|it| it.0 == Trouble::WrongClock && it.1.overlaps(span))
-    }
-
     fn node_faults(&self) -> impl Iterator<Item = &Span> {
         self.faults
             .iter()
@@ -139,7 +133,7 @@ impl Record {
         let mut faults = self.faults.iter().filter(|(trouble, it)| {
             *trouble != Trouble::Outside
                 && it.sent < connection.ended.plus_s(OVERDUE_S)
-                && connection.span.sent < it.answered.plus_s(RECOVERY_S)
+                && connection.span.sent < it.answered.plus_s(self.recovery_s())
         });
         let (Some((trouble, freeze)), None) = (faults.next(), faults.next()) else {
             return false;
@@ -151,18 +145,20 @@ impl Record {
 
     /// Whether a fault or a revocation may have affected what began between these moments.
     pub(super) fn is_disturbed(&self, from: At, until: At) -> bool {
-        self.node_faults()
-            .chain(&self.revocations)
-            .any(|it| it.sent < until.plus_s(SLACK_S) && from < it.answered.plus_s(RECOVERY_S))
+        self.node_faults().chain(&self.revocations).any(|it| {
+            it.sent < until.plus_s(self.slack_s()) && from < it.answered.plus_s(self.recovery_s())
+        })
     }
 
     /// When something that the cluster begins in the background at this moment is certainly done.
     pub(super) fn in_effect(&self, at: At) -> At {
         // Faults are in the order of their beginnings.
         self.node_faults()
-            .fold(at.plus_s(SLACK_S), |done, fault| match fault.sent < done {
-                true => done.max(fault.answered.plus_s(RECOVERY_S)),
-                false => done,
+            .fold(at.plus_s(self.slack_s()), |done, fault| {
+                match fault.sent < done {
+                    true => done.max(fault.answered.plus_s(self.recovery_s())),
+                    false => done,
+                }
             })
     }
 

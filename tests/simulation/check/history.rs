@@ -1,7 +1,7 @@
 //! Pages of history, and gaps: none is silent, and none is reported without a cause.
 
-use super::Found;
 use super::owed::follows;
+use super::{Found, excuses};
 use crate::os::EPOCH_MS;
 use crate::plan::{Right, Rule};
 use crate::record::{At, HistoryRead, Kind, MessageId, Record, Session, Span};
@@ -70,7 +70,12 @@ pub(super) fn is_complete(record: &Record, read: &HistoryRead, found: &mut Found
             violate("an acknowledged message is in history", &id);
         } else if read.after.is_some() && !read.has_gap {
             violate("a page reports a gap", &id);
-        } else if sent_ms >= read.complete_from_ms && !record.had_wrong_clock(message.span) {
+        } else if sent_ms >= read.complete_from_ms
+            && !excuses(
+                "a timestamp is in doubt",
+                record.is_time_in_doubt(message.span),
+            )
+        {
             violate("history is complete from `complete_from_ms` on", &id);
         }
     }

@@ -60,7 +60,8 @@ pub(super) fn is_the_same_for_all(record: &Record, found: &mut Found) {
             .flat_map(|it| &it.deliveries)
             // A stalled member reads late. The member that has replaced it got the message in time, unless it was gone by then.
             .filter(|it| {
-                !record.may_be_erased(it.message, it.at) && !record.message(it.message).expires
+                !record.may_be_erased(it.message, it.at)
+                    && !record.may_have_expired(record.message(it.message), it.at)
             })
             .map(|it| (it.at, it.message))
             .collect();

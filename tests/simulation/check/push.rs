@@ -73,7 +73,11 @@ pub(super) fn names_an_absent_device(record: &Record, session: &Session, found: 
         let mut later = record
             .all_messages()
             .filter(|it| it.1.topic == topic && !owed::follows(record, first, it.0));
-        if later.any(|(id, it)| it.expires || it.is_quiet || record.may_be_erased(id, At::NEVER)) {
+        if later.any(|(id, it)| {
+            record.may_have_expired(it, At::NEVER)
+                || it.is_quiet
+                || record.may_be_erased(id, At::NEVER)
+        }) {
             continue;
         }
         let naming = record

@@ -50,7 +50,7 @@ fn lasting(record: &Record) -> impl Iterator<Item = (MessageId, &Amendment)> {
         let mut erasures = record.erasures.iter();
         let lasts = matches!(amendment.answer, Some((Amended::Published, _)))
             && original.copies_max == 1
-            && !original.expires
+            && !record.may_have_expired(original, At::NEVER)
             && !record.may_be_undone(message.span)
             && erasures.all(|it| it.0 != topic || it.1.precedes(message.span));
         lasts.then_some((id, amendment))

@@ -1,7 +1,6 @@
 //! Session Present, session expiry, and what a node without a quorum answers.
 
 use super::Found;
-use super::facts::SLACK_S;
 use crate::plan::{Leave, Profile};
 use crate::record::{Connection, Record, Span, Trouble};
 use crate::story::count;
@@ -47,8 +46,8 @@ fn expected(record: &Record, this: &Connection) -> Option<bool> {
     {
         return (!may_be_deleted).then_some(true);
     }
-    let has_expired =
-        last.left != Some(Leave::Vanish) && last.ended.plus_s(expiry_s + SLACK_S) < this.span.sent;
+    let has_expired = last.left != Some(Leave::Vanish)
+        && last.ended.plus_s(expiry_s + record.slack_s()) < this.span.sent;
     (is_calm && has_expired).then_some(false)
 }
 

@@ -1,7 +1,8 @@
 //! Wills, as the auditor receives them. The check for duplicates covers one that is published twice.
 
-use super::Found;
-use super::facts::SLACK_S;
+use super::{Found, excuses};
+use std::time::Duration;
+
 use crate::plan::{Leave, WILLS};
 use crate::record::{At, Connection, Delivery, MessageId, Record};
 
@@ -34,6 +35,27 @@ impl Record {
         profile.will_delay_s.unwrap_or(0).min(profile.expiry_s)
     }
 
+    /// Whether the node may not have got the DISCONNECT of a connection, or not have been able to act on it.
+    fn may_miss_disconnect(&self, it: &Connection, published: At) -> bool {
+        // A device sees a close this soon after its DISCONNECT if the two have crossed.
+        let crossing = Duration::from_millis(2 * self.plan.latency_max_ms + 50);
+        let has_died = self.lives.iter().any(|(node, life)| {
+            *node == it.node
+                && life.sent < it.span.answered
+                && (it.span.sent..self.in_effect(it.ended)).contains(&life.answered)
+        });
+        let is_taken_over = self
+            .next_connection(it)
+            .is_some_and(|next| next.span.sent < published);
+        self.is_disturbed(it.ended.min(published), it.ended.min(published))
+            && (excuses("a node dies with a DISCONNECT", has_died)
+                || excuses(
+                    "a close crosses a DISCONNECT",
+                    it.closed.time < it.ended.time + crossing,
+                )
+                || excuses("a takeover overtakes a DISCONNECT", is_taken_over))
+    }
+
     fn next_connection(&self, after: &Connection) -> Option<&Connection> {
         self.connections_of(after.device)
             .find(|it| after.span.sent < it.span.sent)
@@ -50,6 +72,7 @@ pub(super) fn none_is_undue(record: &Record, found: &mut Found) {
         let is_undue = match it.left {
             _ if published == At::NEVER => false,
             _ if record.is_abandoned_unread(it) => true,
+            Some(Leave::Disconnect) => !record.may_miss_disconnect(it, published),
             _ if record.is_disturbed(
                 it.ended.min(published),
                 it.ended.min(published).max(due.min(published)),
@@ -58,14 +81,14 @@ pub(super) fn none_is_undue(record: &Record, found: &mut Found) {
                 false
             }
             None => it.ended == At::NEVER,
-            Some(Leave::Disconnect) => true,
             Some(_) if next.is_some_and(|it| it.clean_start) => false,
             Some(_) => published < due || next.is_some_and(|it| it.span.answered < due),
         };
         // A restore publishes the wills of the clients that were connected at the backup.
         if is_undue
             && !record.restores.iter().any(|restore| {
-                it.span.sent < restore.span.answered && restore.span.sent < it.ended.plus_s(SLACK_S)
+                it.span.sent < restore.span.answered
+                    && restore.span.sent < it.ended.plus_s(record.slack_s())
             })
         {
             found.add("a will is published only when it is due", will);
@@ -87,7 +110,7 @@ pub(super) fn due_ones_are_published(record: &Record, found: &mut Found) {
         let delay_s = record.will_delay_s(it);
         let has_stayed_away = record.next_connection(it).is_none_or(|next| {
             it.left == Some(Leave::Close)
-                && it.ended.plus_s(delay_s + SLACK_S) < next.span.sent
+                && it.ended.plus_s(delay_s + record.slack_s()) < next.span.sent
                 && !record.is_disturbed(it.ended, next.span.sent)
         });
         if it.span.is_answered()

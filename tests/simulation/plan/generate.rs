@@ -1,8 +1,11 @@
 //! Generates a plan from a seed. Each seed uses only some topics and kinds of steps, so that their rare combinations are common in it (swarm testing).
 
 mod amendments;
+mod clocks;
 mod faults;
 mod memberships;
+mod outcasts;
+mod shape;
 
 use std::collections::BTreeMap;
 
@@ -24,6 +27,8 @@ enum Use {
     Unsubscribe,
     Replay,
     Leave,
+    /// A device publishes, and leaves without waiting for the acknowledgement.
+    LastWords,
     Sleep,
     Stall,
     ReadPage,
@@ -57,13 +62,14 @@ enum Use {
 }
 
 /// Each use with the inverse of how often a pick of it becomes a step.
-const USES: [(Use, u8); 21] = [
+const USES: [(Use, u8); 22] = [
     (Use::Publish, 1),
     (Use::Retain, 1),
     (Use::Subscribe, 1),
     (Use::Unsubscribe, 2),
     (Use::Replay, 1),
     (Use::Leave, 1),
+    (Use::LastWords, 2),
     (Use::Sleep, 4),
     (Use::Stall, 1),
     (Use::ReadPage, 1),
@@ -138,12 +144,15 @@ struct Generator {
     /// For each device, when its pauses so far will be over.
     free_at_ms: Vec<u64>,
     uses: Vec<(Use, u8)>,
+    /// The only machine whose clock may differ from the others'.
+    clock_node: usize,
 }
 
 impl Plan {
     pub(crate) fn generate(seed: u64) -> Self {
         let mut it = Generator::new(seed);
 
+        it.choose_shape();
         let faults = it.choose_faults();
         // Only a chat with two members has unread messages and push events.
         for user in (0..USERS).filter(|_| it.plan.settings.contains_key("cluster.chats")) {
@@ -164,14 +173,14 @@ impl Plan {
         let fault_in = it.pick(&[4, 8, 16]);
         for _ in 0..it.rng.usize(50..=110) {
             it.at_ms += it.pick(&[0, 0, 0, 5, 20, 50, 100, 300, 1000]);
-            let (kind, rarity) = pick(&mut it.rng, &it.uses);
             if !faults.is_empty() && it.one_in(fault_in) {
                 let kind = it.pick(&faults);
                 it.add_fault(kind);
-            } else if it.one_in(rarity) {
-                it.add(kind);
+            } else {
+                it.maybe_add_use();
             }
         }
+        it.maybe_add_outcasts();
         it.maybe_end_with_changes_to_the_chat();
         it.maybe_end_with_a_lost_notice();
         it.maybe_add_lone_cut();
@@ -184,6 +193,8 @@ impl Plan {
         it.maybe_change_settings();
         it.maybe_apply_configurations();
         it.maybe_begin_with_import();
+        it.maybe_add_wrong_clocks();
+        it.drop_unsuitable_faults();
         it.plan
     }
 }
@@ -241,7 +252,7 @@ impl Generator {
             reaches: Default::default(),
             seed,
             devices: devices.collect(),
-            nodes: pick(&mut rng, &[3, 3, 3, 4]),
+            nodes: pick(&mut rng, &[1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5]),
             settings,
             // Whole segments take long to fill with zeros, and are never used up.
             tiny: SIZES
@@ -250,6 +261,8 @@ impl Generator {
                 .map(|it| (*it).into())
                 .collect(),
             latency_max_ms,
+            distances_ms: Vec::new(),
+            wrong_clock: None,
             sync_max_ms,
             has_fallocate: false,
             padding: pick(&mut rng, &[0, 0, 100, 600]),
@@ -340,6 +353,7 @@ impl Generator {
         Self {
             free_at_ms: vec![0; plan.devices.len()],
             uses,
+            clock_node: rng.usize(..plan.nodes),
             rng,
             plan,
             topics: chats,
@@ -377,6 +391,13 @@ impl Generator {
             .extend([(Use::ReadHistory, 1), (Use::Erase, 1), (Use::EraseUser, 4)]);
     }
 
+    fn maybe_add_use(&mut self) {
+        let (kind, rarity) = pick(&mut self.rng, &self.uses);
+        if self.one_in(rarity) {
+            self.add(kind);
+        }
+    }
+
     fn add(&mut self, kind: Use) {
         if kind == Use::Episode {
             let uses = self.pick(&EPISODES);
@@ -401,11 +422,46 @@ impl Generator {
         if kind == Use::AmendRace {
             return self.amend_race(device, topic);
         }
+        if kind == Use::LastWords {
+            let away_ms = self.pick(&[50, 3000, 8000]);
+            return self.last_words(device, topic, away_ms);
+        }
         let step = (self.action(kind, device, topic))
             .or_else(|| self.amend_or_schedule(kind, device, topic))
             .or_else(|| self.call(kind, topic).map(Step::Backend))
             .or_else(|| self.change(kind, device, topic).map(Step::Change));
         self.plan.steps.extend(step.map(|step| (self.at_ms, step)));
+    }
+
+    fn last_words(&mut self, device: usize, topic: &str, away_ms: u64) {
+        let publish = Action::Publish {
+            topic: topic.into(),
+            qos: self.pick(&[1, 2]),
+            retain: false,
+            expiry_s: self.lifetime_s(),
+            count: 1,
+        };
+        let leave = Action::Leave {
+            how: self.pick(&[Leave::Disconnect, Leave::Disconnect, Leave::Close]),
+            ms: Some(away_ms),
+            clean_start: false,
+        };
+        self.pause(device, away_ms);
+        let steps = [publish, leave].map(|it| (self.at_ms, Step::Device(device, it)));
+        self.plan.steps.extend(steps);
+    }
+
+    fn pause(&mut self, device: usize, ms: u64) {
+        self.free_at_ms[device] = self.free_at_ms[device].max(self.at_ms).saturating_add(ms);
+    }
+
+    /// A few messages expire during the run, and more of them must outlive it.
+    fn lifetime_s(&mut self) -> Option<u32> {
+        let are_removed_soon = self.plan.settings.contains_key(EXPIRE_WITHIN);
+        if self.one_in(if are_removed_soon { 4 } else { 30 }) {
+            return Some(self.pick(&[2, 2, 10, 40]));
+        }
+        self.one_in(3).then(|| self.pick(&[900, 3600, 3 * 86_400]))
     }
 
     /// A device whose steps will run at their time, if there is one.
@@ -481,11 +537,7 @@ impl Generator {
                     topic,
                     qos,
                     retain: kind == Use::Retain,
-                    expires: self.one_in(if self.plan.settings.contains_key(EXPIRE_WITHIN) {
-                        4
-                    } else {
-                        30
-                    }),
+                    expiry_s: self.lifetime_s(),
                     count: match self.focus {
                         Some(_) => 8,
                         None => self.pick(&[1, 1, 2, 6]),
@@ -536,9 +588,7 @@ impl Generator {
             Action::Stall { ms } => ms,
             _ => 0,
         };
-        self.free_at_ms[device] = self.free_at_ms[device]
-            .max(self.at_ms)
-            .saturating_add(pause);
+        self.pause(device, pause);
         Some(Step::Device(device, action))
     }
 

@@ -120,7 +120,7 @@ impl Record {
         self.erasures
             .extend(erasure.map(|_| (Erased::Message(original), Span::begin())));
         self.add(Message {
-            expires: !deletes && self.message(original).expires,
+            expiry_s: self.message(original).expiry_s.filter(|_| !deletes),
             is_quiet: true,
             amendment: Some(Amendment {
                 original,

@@ -127,8 +127,10 @@ impl Device {
                 }) => {
                     tell(&session.name, format_args!("leaves: {how:?}"));
                     session.leave(how, clean_start);
-                    if how == Leave::Disconnect {
-                        let _ = timeout(CLOSED_WITHIN, wire.disconnect()).await;
+                    if how == Leave::Disconnect
+                        && timeout(CLOSED_WITHIN, wire.disconnect()).await.is_ok()
+                    {
+                        session.closed_after_disconnect();
                     }
                     return Ok((how, ms.map(Duration::from_millis)));
                 }

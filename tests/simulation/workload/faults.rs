@@ -9,11 +9,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
 use super::{
-    clean_start, costs, deletions, greed, hoarder, membership_files, operator, partial_partition,
-    permissions, rebalance, refill, rollback, slips, slowness,
+    clean_start, clocks, costs, deletions, greed, hoarder, membership_files, operator, outcast,
+    partial_partition, permissions, rebalance, refill, rollback, slips, slowness,
 };
 use crate::hooks::ARMED;
 use crate::machine::Machine;
+use crate::network::filters;
 use crate::os::{lock, random};
 use crate::plan::{Fault, Sources};
 use crate::record::{Span, Trouble, Violation};
@@ -51,6 +52,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::DeleteFiles { .. }
         | Fault::ShortenLog { .. }
         | Fault::ObservedSlow(_)
+        | Fault::Outcast { .. }
         | Fault::Hoard
         | Fault::Costs
         | Fault::LoseNewNode(_)
@@ -73,7 +75,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
     let trouble = match fault {
         Fault::Isolate(node) => Trouble::Isolated(node),
         Fault::Freeze(node) => Trouble::Frozen(node),
-        Fault::WrongClock { .. } => Trouble::WrongClock,
+        Fault::WrongClock { .. } if clocks::outvote_one(&world) => Trouble::Outside,
         Fault::FailReceiver | Fault::CleanStart | Fault::Hoard => Trouble::Outside,
         _ => Trouble::Other,
     };
@@ -101,7 +103,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
     world.record.borrow_mut().violations.extend(result.err());
 }
 
-async fn apply(
+pub(super) async fn apply(
     world: &Rc<World>,
     fault: &Fault,
     time: Duration,
@@ -192,14 +194,21 @@ async fn apply(
         }
         Fault::Greed => Box::pin(greed::observe(world)).await?,
         Fault::Revocations => Box::pin(permissions::observe(world, time)).await?,
-        Fault::WrongClock { node, ahead_ms } => {
-            let process = machines[node].process();
-            process
-                .iter()
-                .for_each(|it| it.skew_ms.store(ahead_ms, Relaxed));
-            sleep(time).await;
-            process.iter().for_each(|it| it.skew_ms.store(0, Relaxed));
+        Fault::Filter(filter) => filters::apply(filter, time).await,
+        Fault::CrashLoop { node, every_ms } => {
+            let crashing = async {
+                loop {
+                    sleep(Duration::from_millis(every_ms)).await;
+                    machines[node].kill();
+                }
+            };
+            let _: Result<(), _> = timeout(time, crashing).await;
         }
+        Fault::Outcast { node, ref faults } => {
+            Box::pin(outcast::observe(world, node, faults, time)).await?
+        }
+        Fault::WrongClock { node, ahead_ms } => clocks::of_one(world, node, ahead_ms, time).await?,
+        Fault::WrongClocks(ahead_ms) => clocks::of_all(world, ahead_ms, time).await,
         Fault::FailReceiver => {
             let mut span = Span::begin();
             world.receiver_faults.update(|it| it + 1);

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::api::Request;
 use super::slowness::slow_members;
-use crate::record::{At, Trouble, Violation};
+use crate::record::{At, Violation};
 use crate::story::count;
 use crate::world::World;
 
@@ -15,21 +15,13 @@ use crate::world::World;
 const RELAYED_WITHIN: Duration = Duration::from_secs(2);
 /// An election in that time is followed by a transfer back to the preferred leader.
 const SETTLED_WITHIN: Duration = Duration::from_secs(7);
-/// Earlier faults have no effect after this many seconds.
-const RECOVERY_S: u32 = 20;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Returns after `time`. It checks nothing if another fault may interfere.
+/// Returns after `time`. It checks nothing if another fault may interfere, or on long links.
 pub(super) async fn observe(world: &World, time: Duration) -> Result<(), Violation> {
     let (began, start) = (At::now(), Instant::now());
-    let is_alone = || {
-        let record = world.record.borrow();
-        let faults = record.faults.iter().filter(|it| it.0 != Trouble::Outside);
-        faults
-            .filter(|it| !it.1.is_answered() || began < it.1.answered.plus_s(RECOVERY_S))
-            .count()
-            == 1
-    };
+    let is_alone =
+        || world.plan.distances_ms.is_empty() && world.record.borrow().faults_since(began) == 1;
     // A node that an earlier fault has set aside is still on probation.
     if is_alone()
         && let Some(node) = world.nodes().find(|it| !it.is_ready())

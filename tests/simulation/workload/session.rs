@@ -132,6 +132,7 @@ impl ClientSession {
             will,
             ended: At::NEVER,
             left: None,
+            closed: At::NEVER,
         };
         let index = self.record().connections.len();
         self.connection = index;
@@ -243,7 +244,7 @@ impl ClientSession {
         packets.extend(
             self.profile
                 .will_delay_s
-                .map(|_| self.publish(WILLS, 2, false, false)),
+                .map(|_| self.publish(WILLS, 2, false, None)),
         );
         // The CONNECT has presented a renewed token.
         let request = self
@@ -297,6 +298,10 @@ impl ClientSession {
         self.wants_clean_start = clean_start && self.profile.is_v5;
         let connection = &mut self.record().connections[self.connection];
         (connection.left, connection.ended) = (Some(how), At::now());
+    }
+
+    pub(super) fn closed_after_disconnect(&self) {
+        self.record().connections[self.connection].closed = At::now();
     }
 
     pub(super) fn connection_ended(&self) {

@@ -2,7 +2,7 @@
 
 pub(super) mod canary;
 mod revocation;
-mod sick_node;
+pub(super) mod sick_node;
 mod whole_cluster;
 
 use std::time::Duration;

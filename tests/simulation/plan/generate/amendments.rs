@@ -56,7 +56,7 @@ impl Generator {
             topic: topic.into(),
             qos: 1,
             retain: self.one_in(4),
-            expires: false,
+            expiry_s: None,
             count: 1,
         };
         self.plan
@@ -116,7 +116,7 @@ impl Generator {
                 topic: topic(),
                 qos: 1,
                 retain: false,
-                expires: false,
+                expiry_s: None,
                 count: 1,
             };
             steps.extend([join(0, Vec::new()), join(1, Vec::new())]);

@@ -3,8 +3,8 @@
 use super::{Generator, Use};
 use crate::hooks::POINTS;
 use crate::plan::{
-    Action, CHAT, Call, Change, Fault, HOLD_BYTES, Leave, Mark, QUEUE_LIMIT, SMALL_LIMITS,
-    Slowness, Sources, Step,
+    Action, CHAT, Call, Change, Effect, Fault, Filter, HOLD_BYTES, Leave, Mark, QUEUE_LIMIT,
+    SMALL_LIMITS, Side, Slowness, Sources, Step,
 };
 
 /// Makes a fault of one kind, given a node and another one; `None` skips it this time.
@@ -17,7 +17,7 @@ const BLACKOUT: Kind = |it, _, _| {
 };
 const FAIL_RECEIVER: Kind = |_, _, _| Some(Fault::FailReceiver);
 
-const KINDS: [Kind; 29] = [
+const KINDS: [Kind; 30] = [
     |_, node, _| Some(Fault::Stop(node)),
     |_, node, _| Some(Fault::Kill(node)),
     |it, _, _| Some(Fault::KillAt(it.pick(&POINTS).into())),
@@ -46,10 +46,8 @@ const KINDS: [Kind; 29] = [
     |_, node, other| Some(Fault::CutOneWay(node, other)),
     |_, node, _| Some(Fault::Delay(node)),
     |it, node, _| Some(Fault::Slow(it.slowness(node))),
-    |it, node, _| {
-        let ahead_ms = it.pick(&[-60_000, -3000, 3000, 60_000]);
-        Some(Fault::WrongClock { node, ahead_ms })
-    },
+    |it, node, other| Some(Fault::Filter(it.filter(node, other))),
+    |it, node, _| Some(it.crash_loop(node)),
     FAIL_RECEIVER,
     |it, node, _| it.one_in(2).then(|| it.deletion(node)),
     |it, node, _| {
@@ -99,11 +97,36 @@ impl Generator {
     }
 
     pub(super) fn add_fault(&mut self, kind: Kind) {
-        let (node, nodes) = (self.rng.usize(..self.plan.nodes), self.plan.nodes);
-        let other = (node + self.rng.usize(1..nodes)) % nodes;
+        let node = self.rng.usize(..self.plan.nodes);
+        let other = self.node_other_than(node);
         if let Some(fault) = kind(self, node, other) {
             self.push_fault(fault);
         }
+    }
+
+    /// A single node has no other, and gets itself.
+    pub(super) fn node_other_than(&mut self, node: usize) -> usize {
+        (node + self.rng.usize(1..self.plan.nodes.max(2))) % self.plan.nodes
+    }
+
+    pub(super) fn filter(&mut self, node: usize, other: usize) -> Filter {
+        let sides = [Side::Node, Side::Peer, Side::Either];
+        Filter {
+            node,
+            peer: self.one_in(2).then_some(other),
+            dialler: self.pick(&sides),
+            sender: self.pick(&sides),
+            effect: match self.rng.u8(..5) {
+                0 | 1 => Effect::Drop,
+                2 | 3 => Effect::DropAbove(self.pick(&[1200, 1450, 8000])),
+                _ => Effect::Rate(self.pick(&[1000, 10_000, 100_000])),
+            },
+        }
+    }
+
+    pub(super) fn crash_loop(&mut self, node: usize) -> Fault {
+        let every_ms = self.pick(&[500, 3000, 8000]);
+        Fault::CrashLoop { node, every_ms }
     }
 
     /// Gives some plans without faults a long partial partition. Leadership is only observed in one that no other fault disturbs.
@@ -269,8 +292,9 @@ impl Generator {
         }
     }
 
+    /// An outcast comes late and alone, so it disturbs no step at the start.
     fn is_disturbed(&self) -> bool {
-        let disturbs = |step: &Step| matches!(step, Step::Fault(fault, _) if !matches!(fault, Fault::FailReceiver));
+        let disturbs = |step: &Step| matches!(step, Step::Fault(fault, _) if !matches!(fault, Fault::FailReceiver | Fault::Outcast { .. }));
         self.plan.steps.iter().any(|it| disturbs(&it.1))
     }
 

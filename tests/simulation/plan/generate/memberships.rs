@@ -32,7 +32,7 @@ impl Generator {
             topic: CHAT.into(),
             qos: 0,
             retain: false,
-            expires: false,
+            expiry_s: None,
             count: 1,
         });
         vec![joins(), reconnects.clone(), reconnects, messages]

@@ -8,7 +8,7 @@ use magpie_codec::{
 use super::{AUTHENTICATION_METHOD, ClientSession, Request, text};
 use crate::os::random;
 use crate::plan::{Action, CHAT, CHATS, STATE, ShareGroup};
-use crate::record::{At, EXPIRY_S, Kind, Message, MessageId, Schedule, Span, Subscription};
+use crate::record::{At, Kind, Message, MessageId, Schedule, Span, Subscription};
 use crate::story::tell;
 use crate::workload::token;
 
@@ -20,10 +20,10 @@ impl ClientSession {
                 topic,
                 qos,
                 retain,
-                expires,
+                expiry_s,
                 count,
             } => {
-                let publish = |_| self.publish(topic, *qos, *retain, *expires);
+                let publish = |_| self.publish(topic, *qos, *retain, *expiry_s);
                 return (0..*count).map(publish).collect();
             }
             Action::Amend(amend, qos) => {
@@ -94,15 +94,21 @@ impl ClientSession {
         vec![packet]
     }
 
-    pub(super) fn publish(&mut self, topic: &str, qos: u8, retain: bool, expires: bool) -> Packet {
-        let expires = expires && self.profile.is_v5;
+    pub(super) fn publish(
+        &mut self,
+        topic: &str,
+        qos: u8,
+        retain: bool,
+        expiry_s: Option<u32>,
+    ) -> Packet {
+        let expiry_s = expiry_s.filter(|_| self.profile.is_v5);
         let is_quiet = self.profile.is_v5
             && self.world.plan.has_chats()
             && topic == CHAT
             && self.world.below(4) == 0;
         let id = self.record().add(Message {
             retain,
-            expires,
+            expiry_s,
             is_quiet,
             ..self.own_message(topic, qos)
         });
@@ -122,10 +128,10 @@ impl ClientSession {
         let message @ &Message { ref topic, qos, .. } = record.message(id);
         let flags = [
             (message.retain, ", retained"),
-            (message.expires, ", expiring"),
             (message.is_quiet, ", quiet"),
         ];
-        let flags: String = flags.iter().filter(|it| it.0).map(|it| it.1).collect();
+        let mut flags: String = flags.iter().filter(|it| it.0).map(|it| it.1).collect();
+        flags.extend(message.expiry_s.map(|it| format!(", for {it} s")));
         tell(
             &self.name,
             format_args!(
@@ -166,7 +172,7 @@ impl ClientSession {
         let message = record.message(id);
         let mut properties = MessageProperties {
             // An edit inherits the expiry of its original.
-            expiry_interval_s: (message.expires && message.amendment.is_none()).then_some(EXPIRY_S),
+            expiry_interval_s: message.expiry_s.filter(|_| message.amendment.is_none()),
             user_properties: Vec::from_iter(match &message.amendment {
                 Some(it) => Some((
                     text(if it.deletes {

@@ -22,7 +22,7 @@ use crate::world::World;
 const HARMLESS_AFTER: Duration = Duration::from_secs(15);
 /// The first probation, and some time to catch up.
 const RETURNS_WITHIN: Duration = Duration::from_secs(40);
-const ROUND_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const ROUND_EVERY: Duration = Duration::from_secs(1);
 /// An operation may take this time, and that of so many of the plan's slowest packets and syncs.
 /// In the stored plans, that is twice a usual join plus 50 ms, and less than one slow round trip.
 const PROMPT_MS: u64 = 460;
@@ -135,7 +135,7 @@ async fn await_return(world: &World, sick: usize) -> Result<(), Violation> {
 }
 
 /// Does what a messenger does, without retries. The topic is new, so that it needs new routes.
-async fn use_node(world: &World, node: usize, round: usize) -> anyhow::Result<()> {
+pub(crate) async fn use_node(world: &World, node: usize, round: usize) -> anyhow::Result<()> {
     let user = format!("guest{node}x{round}");
     let topic = canary::topic(&user);
     let call = async |request: Request| request.ask(node).await.context("refused");
@@ -143,8 +143,10 @@ async fn use_node(world: &World, node: usize, round: usize) -> anyhow::Result<()
     let mut host = promptly(world, "CONNECT", Canary::connect(node, "host", SUPERUSER)).await?;
     promptly(world, "SUBSCRIBE", host.subscribe(&format!("{topic}/#"))).await?;
     promptly(world, "a join", call(canary::join(&user, &topic))).await?;
-    promptly(world, "PUBLISH", host.publish(&topic, "hello")).await?;
-    promptly(world, "a delivery", guest.expect_message("hello")).await?;
+    // It does not fit into one packet.
+    let payload = "hello".repeat(320);
+    promptly(world, "PUBLISH", host.publish(&topic, &payload)).await?;
+    promptly(world, "a delivery", guest.expect_message(&payload)).await?;
     promptly(world, "a removal", call(canary::leave(&user, &topic))).await?;
     join(guest.disconnect(), host.disconnect()).await;
     Ok(())
@@ -155,7 +157,7 @@ async fn promptly<T>(
     what: &str,
     operation: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
-    let step_ms = world.plan.latency_max_ms + world.plan.sync_max_ms;
+    let step_ms = world.plan.latency_max_ms + world.plan.round_trip_ms() + world.plan.sync_max_ms;
     let limit = Duration::from_millis(PROMPT_MS + PROMPT_STEPS * step_ms);
     let start = Instant::now();
     let result = timeout(limit, operation).await;

@@ -1,0 +1,52 @@
+//! Generates wrong clocks. One wrong clock must have no effect, so it also goes into plans that have no other fault.
+
+use super::Generator;
+use crate::plan::{Fault, Step};
+
+impl Generator {
+    pub(super) fn maybe_add_wrong_clocks(&mut self) {
+        match self.rng.u8(..10) {
+            0 if self.plan.nodes >= 3 && !self.restores() => {
+                self.plan.wrong_clock = Some((self.clock_node, self.offset_ms()));
+            }
+            1..4 => {
+                for _ in 0..self.rng.u8(1..4) {
+                    let (node, ahead_ms) = (self.clock_node, self.offset_ms());
+                    self.insert_anywhere(Fault::WrongClock { node, ahead_ms });
+                }
+            }
+            4 => {
+                let ahead_ms = self.offset_ms();
+                self.insert_anywhere(Fault::WrongClocks(ahead_ms));
+            }
+            _ => return,
+        }
+        // What was stamped by a clock that was ahead, and not outvoted, may outlive the run.
+        let mut steps = self.plan.steps.iter();
+        if self.plan.nodes < 3
+            || steps.any(|it| matches!(it.1, Step::Fault(Fault::WrongClocks(_), _)))
+        {
+            self.plan.empty_within_s = None;
+        }
+    }
+
+    /// A restored cluster begins with one node, whose clock is a majority.
+    fn restores(&self) -> bool {
+        let mut steps = self.plan.steps.iter();
+        steps.any(|it| matches!(it.1, Step::Fault(Fault::Restore { .. }, _)))
+    }
+
+    /// From a few milliseconds to eight years, with each order of magnitude equally likely.
+    fn offset_ms(&mut self) -> i64 {
+        let magnitude = 1 << self.rng.u8(4..38);
+        self.rng.i64(magnitude..2 * magnitude) * self.pick(&[1, 1, -1])
+    }
+
+    fn insert_anywhere(&mut self, fault: Fault) {
+        let index = self.rng.usize(..self.plan.steps.len());
+        let step = Step::Fault(fault, self.pick(&[100, 1000, 5000, 13_000]));
+        self.plan
+            .steps
+            .insert(index, (self.plan.steps[index].0, step));
+    }
+}
