@@ -33,6 +33,8 @@ pub(crate) const USERS: usize = 2;
 pub(crate) const MODERATOR: usize = 99;
 /// The edit window of the history rule, in a plan that [has edits](Plan::has_edits).
 pub(crate) const EDIT_WITHIN_S: u32 = 12;
+/// The delay of the scheduled messages that are due after the end of any run.
+pub(crate) const FAR_DELAY_S: u32 = 7200;
 /// A plan with this setting removes expired and erased messages from the disks soon, without a flush.
 pub(crate) const EXPIRE_WITHIN: &str = "history.expire_within";
 /// A plan with this setting may lose queued messages, if their session counts them.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::facts::group_of;
 use super::owed::follows;
 use super::{Found, excuses};
-use crate::plan::{CHAT, EDIT_WITHIN_S, Right};
+use crate::plan::{CHAT, EDIT_WITHIN_S, FAR_DELAY_S, Right};
 use crate::record::{Amended, At, ChatRow, ChatView, Message, MessageId, Record, Span};
 
 pub(super) fn are_answered_rightly(record: &Record, found: &mut Found) {
@@ -269,6 +269,7 @@ pub(super) fn scheduled_ones_are_published(record: &Record, found: &mut Found) {
     for (id, message) in record.all_messages().filter(|it| !it.1.span.is_answered()) {
         if let Some(schedule) = &message.schedule
             && schedule.acknowledged != At::NEVER
+            && schedule.delay_s < FAR_DELAY_S
             && !schedule.may_be_cancelled
             && !record.has_audit_gap()
             && !record.may_be_dropped(message)

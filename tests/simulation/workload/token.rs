@@ -5,6 +5,7 @@ use ring::hmac;
 use serde_json::{Value, json};
 
 use crate::machine::SECRET;
+use crate::os::EPOCH_MS;
 use crate::plan::{Plan, Right, Role};
 
 pub(super) fn user_name(user: usize) -> String {
@@ -37,7 +38,9 @@ pub(super) fn of_user(user: usize) -> String {
 }
 
 pub(super) fn sign_claims(mut claims: Value) -> String {
-    claims["exp"] = u32::MAX.into();
+    // It is valid for the whole run, but not by a wrong clock.
+    claims["nbf"] = (EPOCH_MS / 1000 - 60).into();
+    claims["exp"] = (EPOCH_MS / 1000 + 7200).into();
     let parts = [json!({"alg": "HS256"}), claims].map(|it| BASE64.encode(it.to_string()));
     let (text, key) = (
         parts.join("."),

@@ -1,7 +1,7 @@
 //! Generates edits, deletes and scheduled messages.
 
 use super::{Generator, Use};
-use crate::plan::{Action, Amend, CHAT, Call, Change, LIVE, Right, Role, Step};
+use crate::plan::{Action, Amend, CHAT, Call, Change, FAR_DELAY_S, LIVE, Right, Role, Step};
 
 impl Generator {
     pub(super) fn amend_or_schedule(
@@ -10,7 +10,9 @@ impl Generator {
         device: usize,
         topic: &str,
     ) -> Option<Step> {
-        let (qos, delay_s) = (self.pick(&[1, 2]), self.pick(&[0, 1, 1, 3, 8]));
+        // The teardown leaves scheduled messages alone.
+        let longest_s = self.plan.empty_within_s.map_or(FAR_DELAY_S, |_| 8);
+        let (qos, delay_s) = (self.pick(&[1, 2]), self.pick(&[0, 1, 1, 3, 8, longest_s]));
         let amend = Amend {
             topic: topic.into(),
             back: self.pick(&[0, 0, 0, 1, 30]),
