@@ -82,6 +82,10 @@ fn describe() {
     publish_check::describe();
     history::describe();
     count(
+        "magpie_logging_lost_total",
+        "Log lines that were dropped because standard error was too slow or could not be written.",
+    );
+    count(
         "magpie_set_aside_total",
         "Slow nodes that this node has set aside as the leader of the control group.",
     );

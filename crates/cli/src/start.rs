@@ -12,7 +12,6 @@ mod restart;
 mod service_manager;
 mod signals;
 
-use std::io::Write as _;
 use std::process::ExitCode;
 
 use clap::Args;
@@ -20,6 +19,7 @@ use magpie_node::config::{ConfigArgs, NodeConfig};
 use magpie_node::{Error, Metrics, Node};
 use tracing::{info, warn};
 
+use logging::{LogFilter, LogQueue};
 use service_manager::ServiceManager;
 use signals::Signals;
 
@@ -52,37 +52,53 @@ impl StartArgs {
         magpie_platform::process::restore_name();
         let mut config = NodeConfig::load(&self.config.layers())?;
         config.cluster.build = String::from(env!("MAGPIE_COMMIT"));
-        let log_filter = logging::install(config.log_format, &config.log_level)?;
+        let (log, log_filter) = logging::install(config.log_format, &config.log_level)?;
         for warning in config.outdated.iter().chain(&config.adjusted) {
             warn!("{warning}");
         }
-        fail_stop::install(EXIT_BROKEN);
-        file_limit::apply(&mut config);
-        let connections_max = &mut config.broker.listener.max_connections;
-        *connections_max = connections_max.saturating_add(self.in_memory_clients);
-        let metrics = Metrics::install()?;
-        // With a delay, a busy node takes half as much memory again, and an idle one stays at its peak.
-        mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .enable_all()
-            .build()?;
-        let result = runtime.block_on(run_node(
+        fail_stop::install(EXIT_BROKEN, log.clone());
+        let result = serve(
             config,
-            metrics,
             log_filter,
             self.stop_with_stdin,
             self.in_memory_clients,
-        ));
-        // Everything durable is on disk, so the remaining tasks need not finish.
-        runtime.shutdown_background();
-        Ok(exit_code(result))
+        );
+        Ok(exit_code(result, &log))
     }
+}
+
+fn serve(
+    mut config: NodeConfig,
+    log_filter: LogFilter,
+    with_stdin: bool,
+    in_memory_clients: usize,
+) -> Result<(), Error> {
+    file_limit::apply(&mut config);
+    let connections_max = &mut config.broker.listener.max_connections;
+    *connections_max = connections_max.saturating_add(in_memory_clients);
+    let metrics = Metrics::install().map_err(|error| Error::Start(error.to_string()))?;
+    // With a delay, a busy node takes half as much memory again, and an idle one stays at its peak.
+    mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| Error::Start(error.to_string()))?;
+    let result = runtime.block_on(run_node(
+        config,
+        metrics,
+        log_filter,
+        with_stdin,
+        in_memory_clients,
+    ));
+    // Everything durable is on disk, so the remaining tasks need not finish.
+    runtime.shutdown_background();
+    result
 }
 
 async fn run_node(
     config: NodeConfig,
     metrics: Metrics,
-    log_filter: logging::LogFilter,
+    log_filter: LogFilter,
     with_stdin: bool,
     in_memory_clients: usize,
 ) -> Result<(), Error> {
@@ -104,14 +120,15 @@ async fn run_node(
 }
 
 /// Reports how the node ended. Does not return if the process can restart itself.
-fn exit_code(result: Result<(), Error>) -> ExitCode {
+fn exit_code(result: Result<(), Error>, log: &LogQueue) -> ExitCode {
     let (why, code) = match result {
         Ok(()) => {
             info!("stopped");
+            log.finish("");
             return ExitCode::SUCCESS;
         }
         Err(Error::Start(why)) => (why, 1),
-        Err(Error::DeclaredDown(_) | Error::DiskFull(_)) => (restart::exec(), EXIT_BROKEN),
+        Err(Error::DeclaredDown(_) | Error::DiskFull(_)) => (restart::exec(log), EXIT_BROKEN),
         Err(Error::Disk(why)) => (why, EXIT_BROKEN),
         // This reason names its own procedure.
         Err(Error::Fenced(why)) if why.contains("docs/guides/recovery.md#") => (why, EXIT_FENCED),
@@ -119,6 +136,6 @@ fn exit_code(result: Result<(), Error>) -> ExitCode {
         Err(Error::NewerFormat(why)) => (why, EXIT_NEWER_FORMAT),
     };
     // If this cannot be written, the exit code still reports the failure.
-    let _ = writeln!(std::io::stderr(), "magpie: {why}");
+    log.finish(&format!("magpie: {why}\n"));
     ExitCode::from(code)
 }

@@ -1,6 +1,7 @@
 //! Writes the log to standard error, as text or JSON.
 
 mod escaped;
+mod queue;
 
 use std::io::IsTerminal;
 
@@ -10,39 +11,46 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
-use self::escaped::{EscapedFields, EscapedStderr};
+use self::escaped::{EscapedFields, EscapedLines};
+pub(super) use self::queue::LogQueue;
 use magpie_node::config::LogFormat;
 
 /// These libraries log many times a second while another node is down or this one stops; the node logs such events once itself. The operator's
 /// filter comes after this one and overrides it.
 const QUIET: &str = "openraft=error,openraft::core::heartbeat=off,openraft::raft::raft_inner=off,openraft::raft::stream_append=off,h2=error,rskafka=off";
 
-/// Installs the global subscriber.
+/// Installs the global subscriber. The process must [finish](LogQueue::finish) the queue before it ends.
 ///
 /// # Errors
 /// If there is one already, or `level` is not a valid filter.
-pub(super) fn install(format: LogFormat, level: &str) -> anyhow::Result<LogFilter> {
+pub(super) fn install(format: LogFormat, level: &str) -> anyhow::Result<(LogQueue, LogFilter)> {
     let (filter, handle) = reload::Layer::new(filter_of(level)?);
     let registry = tracing_subscriber::registry().with(filter);
+    let queue = LogQueue::start(std::io::stderr()).context("the log cannot be set up")?;
+    let writer = queue.clone();
     let lines = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
-        // Otherwise a line that cannot be written, as on a full disk, causes a panic.
+        // Otherwise it writes its own errors to standard error, which can block or panic.
         .log_internal_errors(false);
     let installed = match format {
         LogFormat::Text => registry
-            .with(lines.with_ansi(is_coloured()).fmt_fields(EscapedFields))
+            .with(
+                lines
+                    .with_writer(move || writer.clone())
+                    .with_ansi(is_coloured())
+                    .fmt_fields(EscapedFields),
+            )
             .try_init(),
         LogFormat::Json => registry
             .with(
                 lines
-                    .with_writer(|| EscapedStderr)
+                    .with_writer(move || EscapedLines(writer.clone()))
                     .json()
                     .flatten_event(true),
             )
             .try_init(),
     };
     installed.context("the log cannot be set up")?;
-    Ok(LogFilter(handle))
+    Ok((queue, LogFilter(handle)))
 }
 
 /// The filter of the installed subscriber.

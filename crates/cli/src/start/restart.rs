@@ -5,11 +5,14 @@ use std::process::Command;
 
 use tracing::info;
 
+use super::logging::LogQueue;
+
 /// Starts a new incarnation, which keeps nothing in memory from the one that was declared down. A node thus recovers from a network partition
 /// without an operator. On Linux it runs the same release again, even if a newer one has been installed: the operator decides when to upgrade. Returns only
 /// if `exec` fails, with the reason.
-pub(super) fn exec() -> String {
+pub(super) fn exec(log: &LogQueue) -> String {
     info!("the node restarts as a new incarnation");
+    log.finish("");
     let mut arguments = std::env::args_os();
     let own_name = arguments.next().unwrap_or_default();
     let program = magpie_platform::process::running_binary();

@@ -31,15 +31,16 @@ impl Visit for Visitor<'_> {
 }
 
 /// For the JSON format. The subscriber writes each line in one call.
-pub(super) struct EscapedStderr;
+pub(super) struct EscapedLines<W>(pub(super) W);
 
-impl Write for EscapedStderr {
+impl<W: Write> Write for EscapedLines<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        io::stderr().write_all(escape_lines(&String::from_utf8_lossy(line)).as_bytes())?;
+        self.0
+            .write_all(escape_lines(&String::from_utf8_lossy(line)).as_bytes())?;
         Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
+        self.0.flush()
     }
 }
