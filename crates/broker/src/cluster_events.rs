@@ -133,7 +133,8 @@ async fn until_closed(registry: &Registry, client: &ClientId, is_cancelled: impl
     // A connection that is not attached yet may itself be waiting for this.
     connections.retain(|it| it.epoch().is_some());
     // Their unprocessed packets may include a DISCONNECT.
-    attach::finish(connections).await;
+    attach::ask(&connections, MailboxEvent::Finish).await;
+    attach::ask(&connections, MailboxEvent::TakeoverFollows).await;
     while registry.is_leaving(client) && !is_cancelled() {
         tokio::time::sleep(POLL_EVERY).await;
     }
@@ -199,6 +200,12 @@ mod tests {
         let cx = Context::from_waker(Waker::noop());
         let asked = newer.mailbox.poll_events(&cx, &mut Taken::default());
         assert!(asked.is_pending(), "it waits for its attach");
+        taken.events.clear();
+        poll_fn(|cx| older.mailbox.poll_events(cx, &mut taken)).await;
+        assert!(matches!(
+            taken.events[..],
+            [MailboxEvent::TakeoverFollows(_)]
+        ));
         taken.events.clear();
         assert!(!left.await.unwrap());
     }

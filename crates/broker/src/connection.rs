@@ -18,6 +18,7 @@ mod close;
 mod deliver;
 mod events;
 mod history;
+mod look_ahead;
 mod notices;
 mod outputs;
 mod oversized;

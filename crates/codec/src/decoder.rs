@@ -100,6 +100,23 @@ impl Decoder {
         self.limits.packet_bytes_max = max;
     }
 
+    /// Finds the first DISCONNECT in `buf`, which starts with a packet. The packets before it are
+    /// not validated. Returns `None` if there is none, or if it is incomplete or malformed.
+    pub fn find_disconnect(&self, mut buf: &[u8]) -> Option<Disconnect> {
+        loop {
+            let is_disconnect = buf.first()? >> 4 == PacketType::Disconnect as u8;
+            let header = FixedHeader::read(buf).ok()??;
+            let (packet, rest) = buf.split_at_checked(header.packet_bytes())?;
+            if is_disconnect {
+                return match self.clone().decode(&mut BytesMut::from(packet)) {
+                    Ok(Some(Packet::Disconnect(disconnect))) => Some(disconnect),
+                    _ => None,
+                };
+            }
+            buf = rest;
+        }
+    }
+
     /// Removes the next packet from the front of `buf`. Returns `None` if it is not complete yet.
     ///
     /// Strings and payloads are slices of the buffer, not copies.

@@ -70,6 +70,12 @@ impl Oversized {
         Ok(self.passed_over.take_if(|_| self.bytes_left == 0))
     }
 
+    /// The number of bytes at the front of the stream that precede the next start of a packet.
+    #[must_use]
+    pub fn bytes_before_packet(&self) -> usize {
+        self.passed_over.as_ref().map_or(0, |_| self.bytes_left)
+    }
+
     /// Returns false while the fields are incomplete.
     fn read_first_fields(
         &mut self,

@@ -1,6 +1,9 @@
 //! How a Network Connection ends, and why.
 
-use magpie_codec::ReasonCode;
+use magpie_codec::{Disconnect, ReasonCode};
+
+use crate::violation::Violation;
+use crate::{Limits, Session};
 
 /// Why a connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,4 +81,23 @@ impl Eviction {
             Self::RateTooHigh => ReasonCode::ConnectionRateExceeded,
         }
     }
+}
+
+/// Applies the client's DISCONNECT to its session, and returns the close cause. `may_persist` says
+/// whether CONNECT asked for a Session Expiry Interval above 0.
+pub(crate) fn by_disconnect(
+    disconnect: &Disconnect,
+    may_persist: bool,
+    limits: &Limits,
+    session: &mut Session,
+) -> CloseCause {
+    let properties = disconnect.properties.as_deref();
+    if let Some(expiry_s) = properties.and_then(|properties| properties.session_expiry_interval_s) {
+        // Section 3.14.2.2.2: DISCONNECT cannot raise a Session Expiry Interval that was 0 in CONNECT.
+        if !may_persist && expiry_s > 0 {
+            return Violation::protocol_error("session expiry interval raised from 0").into();
+        }
+        session.expiry_s = expiry_s.min(limits.session_expiry_s_max);
+    }
+    CloseCause::ByClient(disconnect.reason)
 }

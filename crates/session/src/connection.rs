@@ -23,7 +23,7 @@ use crate::ticket::Subject;
 use crate::violation::Violation;
 use crate::{
     Answer, Barrier, CloseCause, Delivery, Eviction, Limits, Output, Session, SubscriptionChange,
-    SubscriptionState, Ticket, will,
+    SubscriptionState, Ticket, close, will,
 };
 
 /// The server side of one MQTT connection.
@@ -40,7 +40,7 @@ use crate::{
 /// before each, because an input that violates them closes the connection. Input that cannot be accepted yet stays in the driver's read buffer or
 /// mailbox, which is how backpressure works.
 ///
-/// `now` must be monotonic. After [`Output::Close`], all input is ignored.
+/// `now` must be monotonic. After [`Output::Close`], all input is ignored, except an [unread DISCONNECT](Self::handle_unread_disconnect).
 ///
 /// ```text
 /// AwaitingConnect ──CONNECT──► Connecting ──CONNACK──► Established
@@ -57,6 +57,8 @@ pub struct Connection {
     outputs: VecDeque<Output>,
     /// The driver has paused reading; see [`Self::set_reading_paused`].
     is_reading_paused: bool,
+    /// Once closed: whether CONNECT asked for a Session Expiry Interval above 0.
+    may_persist: bool,
     state: State,
 }
 
@@ -87,6 +89,7 @@ impl Connection {
             packet_bytes_max: None,
             outputs: VecDeque::new(),
             is_reading_paused: false,
+            may_persist: false,
             state: State::AwaitingConnect { deadline },
         }
     }
@@ -366,6 +369,27 @@ impl Connection {
         self.settle(Err(CloseCause::Lost), now);
     }
 
+    /// Handles a DISCONNECT that was waiting behind unprocessed packets when the node closed the
+    /// connection of an accepted client. Returns whether it discards the Will Message
+    /// [MQTT-3.14.4-3]. It may also change the expiry of the [session](Self::session).
+    pub fn handle_unread_disconnect(&mut self, disconnect: &Disconnect) -> bool {
+        let State::Closed {
+            session: Some(session),
+            ..
+        } = &mut self.state
+        else {
+            return false;
+        };
+        let cause = close::by_disconnect(disconnect, self.may_persist, &self.limits, session);
+        will::is_discarded_by(cause)
+    }
+
+    /// Whether the client has sent DISCONNECT, and the connection stays open only for its pending
+    /// subscription requests.
+    pub fn has_disconnected(&self) -> bool {
+        matches!(&self.state, State::Established(it) if it.has_disconnected())
+    }
+
     /// Returns the next output for the driver to execute.
     #[inline]
     pub fn poll_output(&mut self) -> Option<Output> {
@@ -410,6 +434,7 @@ impl Connection {
                 } else {
                     self.push_disconnect(cause, established.terms.problem_information);
                 }
+                self.may_persist = established.terms.session_expiry_asked_s > 0;
                 let mut session = established.session;
                 // Unbound deliveries were never sent, so the next connection starts them afresh.
                 session.inflight.remove_unbound();

@@ -32,7 +32,7 @@ use crate::packet_ids::PacketIds;
 use crate::ticket::Subject;
 use crate::topic_alias::{InboundAliases, OutboundAliases};
 use crate::violation::Violation;
-use crate::{Answer, CloseCause, Limits, Output, Session, Ticket};
+use crate::{Answer, CloseCause, Limits, Output, Session, Ticket, close};
 
 /// An idle connection keeps output capacity for one PINGRESP.
 pub(crate) const OUTPUTS_KEPT: usize = 1;
@@ -303,19 +303,15 @@ impl Established {
         self.leaving.is_some()
     }
 
+    /// As [`is_leaving`](Self::is_leaving), but only after a DISCONNECT.
+    pub(crate) const fn has_disconnected(&self) -> bool {
+        matches!(self.leaving, Some(CloseCause::ByClient(_)))
+    }
+
     /// Handles the client's DISCONNECT, and returns the close cause.
     fn handle_disconnect(&mut self, disconnect: &Disconnect) -> CloseCause {
-        let properties = disconnect.properties.as_deref();
-        if let Some(expiry_s) =
-            properties.and_then(|properties| properties.session_expiry_interval_s)
-        {
-            // Section 3.14.2.2.2: DISCONNECT cannot raise a Session Expiry Interval that was 0 in CONNECT.
-            if self.terms.session_expiry_asked_s == 0 && expiry_s > 0 {
-                return Violation::protocol_error("session expiry interval raised from 0").into();
-            }
-            self.session.expiry_s = expiry_s.min(self.limits.session_expiry_s_max);
-        }
-        CloseCause::ByClient(disconnect.reason)
+        let may_persist = self.terms.session_expiry_asked_s > 0;
+        close::by_disconnect(disconnect, may_persist, &self.limits, &mut self.session)
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Result<(), CloseCause> {

@@ -33,8 +33,9 @@ const UNPACED_SUBSCRIPTIONS_MAX: usize = 8;
 
 impl Driver {
     /// Closes the connection. All its resources are released when this returns.
-    pub(super) async fn end(mut self: Box<Self>, end: End) {
+    pub(super) async fn end(mut self: Box<Self>, mut end: End) {
         self.timer.cancel(&self.node.coarse_timers);
+        self.honour_unread_disconnect(&mut end).await;
         let cause = end.cause;
         self.node.metrics.closed(cause);
         debug!(?cause, "connection closed");
@@ -183,6 +184,7 @@ impl Driver {
             MailboxEvent::Published { .. }
             | MailboxEvent::Authenticated { .. }
             | MailboxEvent::Finish(_)
+            | MailboxEvent::TakeoverFollows(_)
             | MailboxEvent::ChatNotice(_)
             | MailboxEvent::RulesChanged
             | MailboxEvent::Stalled

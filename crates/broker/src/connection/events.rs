@@ -53,6 +53,7 @@ impl Driver {
             MailboxEvent::Finish(reply_to) => {
                 self.waiters.get_or_insert_default().newer.push(reply_to)
             }
+            MailboxEvent::TakeoverFollows(reply_to) => self.close_before_takeover(reply_to, now),
             MailboxEvent::ChangeSubscription(change) => {
                 let (change, reply_to) = *change;
                 let changes = &mut self.waiters.get_or_insert_default().changes;

@@ -37,6 +37,8 @@ pub(crate) enum MailboxEvent {
     },
     /// A newer connection of the client waits until this one has processed the packets that it has received.
     Finish(oneshot::Sender<()>),
+    /// That wait is over, so this connection closes now if a DISCONNECT is among the packets that it cannot process.
+    TakeoverFollows(oneshot::Sender<()>),
     /// The ACL changed, so the client's subscriptions must be rechecked.
     RulesChanged,
     /// A notice about a chat of the client's user.

@@ -74,7 +74,8 @@ pub(crate) async fn run(
         }
     }
     // This comes first: after the attach, the older connections can no longer change the session.
-    finish(older).await;
+    ask(&older, MailboxEvent::Finish).await;
+    drop(older);
     let client = attach.client.clone();
     let cluster = &sessions.cluster;
     let result = begin(&sessions, &handle, attach).await.map(Box::new);
@@ -93,16 +94,12 @@ pub(crate) async fn run(
     }
 }
 
-/// Waits until these connections have processed the packets that they have received, for at most [`FINISHED_WITHIN`].
-pub(crate) async fn finish(older: SmallVec<[Arc<Handle>; 1]>) {
+/// Posts an event to these connections, and waits until they have dropped its sender, for at most [`FINISHED_WITHIN`].
+pub(crate) async fn ask(older: &[Arc<Handle>], event: fn(oneshot::Sender<()>) -> MailboxEvent) {
     let finishing = older.iter().filter_map(|older| {
         let (reply_to, reply) = oneshot::channel();
         // A closed connection has either finished or never will.
-        older
-            .mailbox
-            .post(MailboxEvent::Finish(reply_to))
-            .ok()
-            .map(|()| reply)
+        older.mailbox.post(event(reply_to)).ok().map(|()| reply)
     });
     let finished = future::join_all(finishing);
     let _ = tokio::time::timeout(FINISHED_WITHIN, finished).await;

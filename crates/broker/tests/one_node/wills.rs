@@ -2,10 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use magpie_codec::{QoS, ReasonCode, TopicName, Will};
+use bytes::{Bytes, BytesMut};
+use magpie_broker::RatePolicy;
+use magpie_codec::{
+    Disconnect, DisconnectProperties, Packet, ProtocolVersion, QoS, ReasonCode, TopicName, Will,
+};
 
-use crate::client::{Greeting, TestClient, text};
+use crate::client::{Greeting, TestClient, message, text};
 use crate::node::TestNode;
 
 const QOS1: QoS = QoS::AtLeastOnce;
@@ -138,4 +141,88 @@ async fn a_disconnect_that_has_reached_the_kernel_discards_the_will() {
     let (connack, ()) = tokio::join!(new.say_connect("phone", None), runtime_sees_connect);
     assert_eq!(connack.reason, ReasonCode::Success);
     reader.hears_nothing().await;
+}
+
+/// How the node ends a connection that it has stopped reading.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Ending {
+    Kick,
+    Drain,
+    Takeover,
+    RateLimit,
+}
+
+/// Sends a message that takes the budget of minutes, `held` further ones, and DISCONNECT. Returns
+/// when the node has stopped reading.
+async fn disconnect_behind(client: &mut TestClient, held: usize, disconnect: Disconnect) {
+    let publish = || Packet::Publish(message("held", QoS::AtMostOnce, vec![0xe0; 15_000]));
+    let packets = [publish(), publish(), Packet::PingReq]
+        .into_iter()
+        .chain((0..held).map(|_| publish()))
+        .chain([Packet::Disconnect(disconnect)]);
+    let mut bytes = BytesMut::new();
+    for packet in packets {
+        magpie_codec::encode(ProtocolVersion::V5, &packet, None, &mut bytes).unwrap();
+    }
+    client.send_bytes(&bytes).await;
+    // This is the PINGRESP that overtakes the messages, or the DISCONNECT for the rate limit.
+    client.receive().await;
+}
+
+/// [MQTT-3.14.4-3], also if the DISCONNECT is still in the socket.
+#[tokio::test]
+#[cfg_attr(target_os = "macos", ignore = "needs loopback to deliver at once")]
+async fn a_disconnect_behind_blocked_messages_counts_however_the_connection_ends() {
+    use Ending::{Drain, Kick, RateLimit, Takeover};
+    for ending in [Kick, Drain, Takeover, RateLimit] {
+        let node = TestNode::start_with(|config| {
+            config.session.max_packet_size.0 = 16_000;
+            config.session.publish_bytes_rate.0 = 50;
+            if ending == RateLimit {
+                config.session.publish_rate_policy = RatePolicy::Disconnect;
+            }
+        })
+        .await;
+        let (normal, with_its_will) = (ReasonCode::Success, ReasonCode::DisconnectWithWill);
+        let cases = [
+            ("near", 0, normal, None),
+            ("far", 3, normal, Some(0)),
+            ("asked-for", 0, with_its_will, None),
+        ];
+        // A drain closes every client, so the reader is offline meanwhile.
+        let mut reader = TestClient::begin(node.address, "reader").await;
+        reader.subscribe("will", QOS1).await;
+        reader.disconnect(normal, None).await;
+        let mut clients = Vec::new();
+        for (id, held, reason, session_expiry_interval_s) in cases {
+            let (mut client, _) = TestClient::greet(node.address, id, with_will(id, 0)).await;
+            let properties = Some(Box::new(DisconnectProperties {
+                session_expiry_interval_s,
+                ..DisconnectProperties::default()
+            }));
+            disconnect_behind(&mut client, held, Disconnect { reason, properties }).await;
+            clients.push(client);
+            if ending == Kick {
+                assert!(
+                    node.node
+                        .kick(&magpie_state::ClientId(id.try_into().unwrap()))
+                );
+            }
+        }
+        if ending == Drain {
+            let draining = node.node.drain(Duration::ZERO);
+            let closing = clients.drain(..).map(async |mut it| it.closed_with().await);
+            tokio::join!(draining, futures::future::join_all(closing));
+            node.node.listen().unwrap();
+        }
+        let address = node.node.listening().mqtt.unwrap();
+        for (id, _, _, expiry_s) in cases {
+            let (_, connack) = TestClient::greet(address, id, Greeting::durable()).await;
+            let is_kept = expiry_s.is_none();
+            assert_eq!(connack.session_present, is_kept, "{ending:?}, {id}");
+        }
+        let mut reader = TestClient::resume(address, "reader").await;
+        assert_eq!(text(&reader.next().await), "asked-for", "{ending:?}");
+        reader.hears_nothing().await;
+    }
 }

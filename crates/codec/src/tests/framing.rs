@@ -161,3 +161,21 @@ fn a_burst_leaves_the_last_incomplete_packet_in_the_buffer() {
     assert_eq!(decoder.decode(&mut buf), Ok(None));
     assert_eq!(&buf[..], b"\x40\x02\x00");
 }
+
+#[test]
+fn a_disconnect_is_found_only_as_a_whole_and_valid_packet() {
+    /// Its payload looks like a DISCONNECT.
+    const DECOY: &[u8] = b"\x30\x06\x00\x01t\x00\xe0\x00";
+    let mut decoder = Decoder::server(Limits::default());
+    decoder.decode(&mut BytesMut::from(CONNECT)).unwrap();
+    let reason = |stream: &[u8]| decoder.find_disconnect(stream).map(|it| it.reason);
+    let stream = [PUBLISH, DECOY, b"\xe0\x01\x04"].concat();
+    for end in 0..stream.len() {
+        assert_eq!(reason(&stream[..end]), None, "{end} bytes");
+    }
+    let twice = [&stream[..], b"\xe0\x00"].concat();
+    assert_eq!(reason(&twice), Some(ReasonCode::DisconnectWithWill));
+    for malformed in [&b"\xe1\x00"[..], b"\x30\xff\xff\xff\xff"] {
+        assert_eq!(reason(&[malformed, b"\xe0\x00"].concat()), None);
+    }
+}

@@ -325,3 +325,32 @@ fn a_client_that_is_sent_away_is_told_where_to() {
     driver.connection.handle_close(Eviction::Kicked, now);
     assert_closed_with(&driver.drain(), ReasonCode::AdministrativeAction);
 }
+
+/// [MQTT-3.14.4-3]
+#[test]
+fn an_unread_disconnect_has_the_effect_of_one_that_was_read() {
+    let reasons = [ReasonCode::Success, ReasonCode::DisconnectWithWill];
+    for asked_s in [0, 60] {
+        for expiry_s in [None, Some(0), Some(30), Some(u32::MAX)] {
+            for reason in reasons {
+                let connected = || {
+                    let properties = ConnectProperties {
+                        session_expiry_interval_s: asked_s,
+                        ..ConnectProperties::default()
+                    };
+                    Driver::connected_with(Limits::default(), connect_v5(properties))
+                };
+                let (mut read, mut unread) = (connected(), connected());
+                let outputs = read.packet(disconnect(reason, expiry_s));
+                let Packet::Disconnect(packet) = disconnect(reason, expiry_s) else {
+                    unreachable!("it is a DISCONNECT")
+                };
+                unread.connection.handle_close(Eviction::Busy, unread.now());
+                let is_discarded = unread.connection.handle_unread_disconnect(&packet);
+                assert_eq!(is_discarded, !leaves_will(&outputs));
+                let expiry_s = |it: &Driver| it.connection.session().unwrap().expiry_s;
+                assert_eq!(expiry_s(&unread), expiry_s(&read));
+            }
+        }
+    }
+}
