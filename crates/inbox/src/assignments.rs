@@ -9,7 +9,7 @@
 //! Lanes and cursors do not cover these messages: the group keeps the position of each until it is done.
 
 use std::collections::hash_map::Entry;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 
 use magpie_codec::{QoS, TopicFilter};
 use magpie_state::partition::Assigned;
@@ -23,6 +23,9 @@ const ENDED_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(crate) struct Assignments {
     known: HashMap<AssignmentId, Known, foldhash::fast::RandomState>,
+    /// The assignments that an earlier connection sent. Their groups assign them again when this
+    /// connection joins, and that can arrive at any time, also after they are settled.
+    inherited: HashSet<AssignmentId, foldhash::fast::RandomState>,
     /// The assignments that did not fit into the queue, oldest first. The next read removes stale entries.
     deferred: VecDeque<AssignmentId>,
     /// The members for which this connection has received an assignment.
@@ -77,9 +80,15 @@ impl Assignments {
         let stage = if is_done { Stage::Done } else { Stage::Sent };
         let qos = QoS::ExactlyOnce;
         self.known.insert(id, Known { qos, stage });
+        self.inherited.insert(id);
     }
 
-    /// Records a new assignment. Returns false if it is already known, or if its member has left.
+    /// Whether an earlier connection sent this assignment, and it has been settled since.
+    pub(crate) fn is_settled(&self, id: AssignmentId) -> bool {
+        self.inherited.contains(&id) && !self.known.contains_key(&id)
+    }
+
+    /// Records a new assignment. Returns false if it is already known or inherited, or if its member has left.
     pub(crate) fn offer(&mut self, id: AssignmentId, assigned: &Assigned) -> bool {
         let member = self.members.entry(member_key(id));
         let member = member.or_insert_with(|| Member {
@@ -87,7 +96,7 @@ impl Assignments {
             has_left: false,
         });
         match self.known.entry(id) {
-            Entry::Vacant(entry) if !member.has_left => {
+            Entry::Vacant(entry) if !member.has_left && !self.inherited.contains(&id) => {
                 entry.insert(Known {
                     qos: assigned.qos,
                     stage: Stage::Queued,

@@ -231,6 +231,12 @@ impl Queue {
         shared.map_or_else(Vec::new, Assignments::unsettled)
     }
 
+    /// Whether an earlier connection sent this assignment, and this one has [settled](Self::settle_shared) it.
+    #[must_use]
+    pub fn is_settled_shared(&self, id: AssignmentId) -> bool {
+        self.shared.as_ref().is_some_and(|it| it.is_settled(id))
+    }
+
     /// Forgets assignments whose completion both their groups and the session's partition have recorded.
     pub fn settle_shared(&mut self, settled: &[AssignmentId]) {
         if let Some(shared) = &mut self.shared {

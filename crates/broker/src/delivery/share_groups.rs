@@ -33,7 +33,7 @@ use stalled::Pauses;
 /// How long reports to a partition are batched.
 const COLLECTED_FOR: Duration = Duration::from_millis(3);
 
-/// The longest that an UNSUBACK waits for share groups.
+/// The longest that an UNSUBACK waits for share groups, beyond the cluster's latency.
 const LEFT_WITHIN: Duration = Duration::from_secs(2);
 /// How many left filters a connection remembers once their groups have committed the leave. Earlier assignments may still be on their way.
 const LEFT_KEPT: usize = 256;
@@ -195,7 +195,9 @@ impl ShareGroups {
         for filter in filters.iter().filter(|filter| filter.is_shared()) {
             partitions.extend(self.cluster.partitions_of(filter));
         }
-        let _ = tokio::time::timeout(LEFT_WITHIN, self.await_committed(partitions)).await;
+        // The leaves may wait for an earlier report.
+        let within = LEFT_WITHIN + self.cluster.members.idle_commit_time() * 2;
+        let _ = tokio::time::timeout(within, self.await_committed(partitions)).await;
     }
 
     /// Resolves when these partitions have committed the records queued for them so far.
@@ -327,9 +329,16 @@ impl ShareGroups {
             Some(pauses) if assigned.index < pauses.index => {}
             _ => {
                 let mailbox = &member.handle.mailbox;
+                let mut is_settled = false;
                 mailbox.offer(wakes, |queue, _| {
+                    is_settled = queue.is_settled_shared(id);
                     queue.offer_shared(partition, assigned, delivery)
                 });
+                if is_settled {
+                    magpie_failpoint::case!("an assignment arrives after it is settled");
+                    // The group usually knows this, but not if it was restored from an older backup than the session.
+                    self.done(id);
+                }
             }
         }
         true

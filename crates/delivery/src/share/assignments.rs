@@ -39,8 +39,24 @@ pub struct AssignmentTail {
     partition: PartitionId,
     /// The assignments up to this log index have been returned.
     after: u64,
+    returned: Returned,
     /// The open stream from a remote leader, and that leader.
     remote: Option<(Streaming<proto::DealtChunk>, NodeId)>,
+}
+
+/// The last assignment that a tail has returned. If a stream breaks between the chunks of one read,
+/// the tail reads them all again, and a connection may have completed and forgotten the first ones.
+#[derive(Default)]
+struct Returned(Option<(u64, Position, JoinId)>);
+
+impl Returned {
+    /// Returns false if the assignment was returned before. Every replica lists them in this order.
+    fn advance(&mut self, assigned: &Assigned) -> bool {
+        let key = Some((assigned.index, assigned.position, assigned.join_id));
+        let is_new = key > self.0;
+        self.0 = self.0.max(key);
+        is_new
+    }
 }
 
 /// A message that is assigned to a member of a share group.
@@ -57,6 +73,7 @@ impl AssignmentTail {
             shares,
             partition,
             after: 0,
+            returned: Returned::default(),
             remote: None,
         }
     }
@@ -69,11 +86,12 @@ impl AssignmentTail {
                 () = stop.cancelled() => return None,
                 assigned = self.read() => {
                     let (assigned, upto) = assigned?;
-                    let messages = tokio::select! {
+                    let mut messages = tokio::select! {
                         () = stop.cancelled() => return None,
                         messages = self.with_messages(assigned) => messages,
                     };
                     self.after = self.after.max(upto);
+                    messages.retain(|it| self.returned.advance(&it.assigned));
                     if !messages.is_empty() {
                         return Some(messages);
                     }
@@ -281,6 +299,26 @@ fn from_proto(assigned: proto::Dealt) -> Option<Assigned> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_read_that_is_repeated_from_its_first_chunk_returns_only_the_rest() {
+        let read = [(4, 7, 1), (4, 7, 2), (4, 8, 1), (5, 6, 1)];
+        for received in 0..=read.len() {
+            let mut returned = Returned::default();
+            let mut all = [&read[..received], &read].concat();
+            all.retain(|&(index, position, membership)| {
+                let dealt = proto::Dealt {
+                    filter: "$share/g/a".to_owned(),
+                    index,
+                    position,
+                    membership,
+                    ..proto::Dealt::default()
+                };
+                returned.advance(&from_proto(dealt).expect("valid"))
+            });
+            assert_eq!(all, read);
+        }
+    }
 
     #[test]
     fn an_invalid_assignment_is_not_skipped() {

@@ -54,3 +54,21 @@ fn only_qos_2_assignments_stay_with_the_session() {
     assign_all(&mut world);
     assert_eq!(world.receive(), [1]);
 }
+
+#[test]
+fn an_assignment_that_arrives_after_it_is_settled_is_not_sent_again() {
+    let mut world = worker();
+    let shared = [1, 2].map(|number| world.assign(number, QoS::ExactlyOnce));
+    world.receive();
+    world.acknowledge(1);
+    world.reconnect();
+    world.acknowledge(2);
+    let queue = world.queue.get_mut();
+    assert!(!shared.iter().any(|id| queue.is_settled_shared(*id)));
+    queue.settle_shared(&shared);
+    assert!(shared.iter().all(|id| queue.is_settled_shared(*id)));
+    for number in [1, 2, 3] {
+        world.assign(number, QoS::ExactlyOnce);
+    }
+    assert_eq!(world.receive(), [3]);
+}
