@@ -14,10 +14,12 @@ use magpie_codec::TopicFilter;
 use magpie_control::Access;
 use magpie_delivery::sessions::outbox::WillCheck;
 use magpie_state::{Permit, Publish};
+use tokio::time::Instant;
 
 use crate::permission::{self, Permission, READS_MAX};
 
-/// How long wills wait for the control group to confirm the local policy.
+/// How long wills wait for the control group to confirm the local policy, beyond the cluster's
+/// latency. After that, those that the policy allows are published.
 const CONFIRM_WITHIN: Duration = Duration::from_millis(500);
 /// The most members among which another publisher is looked for.
 const MEMBERS_MAX: u32 = 1000;
@@ -32,14 +34,17 @@ pub(crate) struct Wills {
 impl Wills {
     pub(crate) fn into_check(self) -> WillCheck {
         let this = Arc::new(self);
-        Arc::new(move |due| Box::pin(Arc::clone(&this).check(due)))
+        Arc::new(move |due, since| Box::pin(Arc::clone(&this).check(due, since)))
     }
 
-    async fn check(self: Arc<Self>, due: Vec<(Permit, Publish)>) -> Option<Vec<bool>> {
-        let confirming = self.access.confirm_policy(Duration::ZERO);
-        let is_confirmed = tokio::time::timeout(CONFIRM_WITHIN, confirming)
-            .await
-            .is_ok();
+    async fn check(
+        self: Arc<Self>,
+        due: Vec<(Permit, Publish)>,
+        since: Instant,
+    ) -> Option<Vec<bool>> {
+        let within = CONFIRM_WITHIN + self.access.confirmation_latency();
+        let confirming = self.access.confirm_policy_as_of(since);
+        let is_confirmed = tokio::time::timeout(within, confirming).await.is_ok();
         if !is_confirmed && !self.access.is_policy_current() {
             return None;
         }
@@ -47,9 +52,18 @@ impl Wills {
         let all = checked.into_iter().zip(&due);
         let decisions = Vec::from_iter(all.map(|(it, (_, will))| self.allows(it, will)));
         let decisions = stream::iter(decisions).buffered(READS_MAX).boxed();
-        let allowed: Vec<_> = Option::from_iter(decisions.collect::<Vec<_>>().await)?;
-        // An unconfirmed policy may be outdated, which is no reason to drop a will for good.
-        (is_confirmed || !allowed.contains(&false)).then_some(allowed)
+        let mut allowed: Vec<_> = Option::from_iter(decisions.collect::<Vec<_>>().await)?;
+        if let Some(denied) = allowed.iter().position(|it| !it) {
+            magpie_failpoint::case!(
+                "a will is denied after a slow confirmation",
+                is_confirmed && since.elapsed() > CONFIRM_WITHIN
+            );
+            if !is_confirmed {
+                // The policy may be outdated, which is no reason to drop a will for good.
+                allowed.truncate(denied);
+            }
+        }
+        Some(allowed)
     }
 
     async fn allows(&self, permission: Permission, will: &Publish) -> Option<bool> {

@@ -9,30 +9,26 @@ use magpie_access::{Change, Changed, Policy};
 use magpie_partitions::Error;
 use magpie_state::control::{ControlAnswer, ControlCommand};
 use magpie_task::OpaqueArc;
-use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::group::ControlGroup;
+use crate::group::currency::Currency;
+use crate::members::Members;
 use crate::this_node::ThisNode;
 
-/// How recently the local policy was known to be current.
-#[derive(Default)]
-pub(crate) struct Confirmation {
-    /// The policy has every change that was committed before this time.
-    as_of: Mutex<Option<Instant>>,
-    /// Held while a read index is requested and applied, so that concurrent callers share the result.
-    round: tokio::sync::Mutex<()>,
-}
+/// A confirmation may wait for an earlier one. Each takes up to three round trips, and a commit two.
+const COMMITS_PER_CONFIRMATION: u32 = 3;
 
 /// Users, ACL rules and bans. Cheap to clone.
 #[derive(Clone)]
 pub struct Access {
     pub(crate) node: OpaqueArc<ThisNode>,
     pub(crate) control: ControlGroup,
+    pub(crate) members: Members,
     /// The policy compiled from the locally applied tables.
     pub(crate) policy: watch::Sender<Arc<Policy>>,
-    pub(crate) policy_confirmation: Arc<Confirmation>,
+    pub(crate) currency: Currency,
     /// Whether the locally applied state contains this node, so that the policy is no older than its join.
     pub(crate) is_policy_known: Arc<AtomicBool>,
     /// Whether the locally applied state contains this incarnation, so that the policy is no older than this start.
@@ -43,20 +39,25 @@ impl Access {
     /// Resolves when [`policy`](Self::policy) has every change that was committed more than `age_max` before this call. It asks the control group at
     /// most once per `age_max`, and does not resolve without a quorum.
     pub fn confirm_policy(&self, age_max: Duration) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let Confirmation { as_of, round } = &*self.policy_confirmation;
-            let called = Instant::now();
-            let is_confirmed = || as_of.lock().is_some_and(|at| at + age_max >= called);
-            if is_confirmed() {
-                return;
-            }
-            let _round = round.lock().await;
-            if !is_confirmed() {
-                let began = Instant::now();
-                self.control.until_current().await;
-                *as_of.lock() = Some(began);
-            }
-        })
+        let now = Instant::now();
+        self.confirm_policy_as_of(now.checked_sub(age_max).unwrap_or(now))
+    }
+
+    /// Resolves when [`policy`](Self::policy) has every change that was committed before `time`,
+    /// which must not be in the future. The confirmation continues if the caller times out.
+    pub fn confirm_policy_as_of(&self, time: Instant) -> BoxFuture<'_, ()> {
+        Box::pin(self.currency.reach(time))
+    }
+
+    /// About how long a confirmation can take on idle nodes, by the measured round trips.
+    pub fn confirmation_latency(&self) -> Duration {
+        self.members.idle_commit_time() * COMMITS_PER_CONFIRMATION
+    }
+
+    /// Serves the confirmations, until the node stops.
+    pub(crate) async fn keep_confirming(self) {
+        let confirming = self.currency.run(|| self.control.until_current());
+        self.node.stop.run_until_cancelled(confirming).await;
     }
 
     /// Watches the newest locally applied policy.

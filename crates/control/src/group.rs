@@ -2,6 +2,7 @@
 //!
 //! [`forward`](proposals) proposes commands to it.
 
+pub(crate) mod currency;
 pub(crate) mod every_node;
 pub(crate) mod proposals;
 pub(crate) mod stale_routes;

@@ -24,6 +24,7 @@ use crate::formation::foreign_seeds::SeedCheck;
 use crate::formation_service::FormationService;
 use crate::formats::Formats;
 use crate::group::ControlGroup;
+use crate::group::currency::Currency;
 use crate::health::Health;
 use crate::health::lease::Lease;
 use crate::identity_file::IdentityFile;
@@ -127,8 +128,9 @@ impl ControlPlane {
         let access = Access {
             node: node.clone(),
             control: control.clone(),
+            members: members.clone(),
             policy: watch::Sender::default(),
-            policy_confirmation: Arc::default(),
+            currency: Currency::default(),
             is_policy_known: Arc::default(),
             is_policy_current: Arc::default(),
         };
@@ -292,6 +294,7 @@ impl ControlPlane {
         spawn(pinger.ping_all());
         spawn(relays.clone().restore_direct_links());
         spawn(control.clone().withdraw_stale_routes());
+        spawn(access.clone().keep_confirming());
         spawn(replicas.place_replicas());
         spawn(control_leader.lead_control());
         node.groups.lead(

@@ -30,6 +30,7 @@ use tokio::task::JoinSet;
 
 use super::Sessions;
 use crate::tail::barrier::TailBarrier;
+use wills::WillFilter;
 
 pub use pause::OutboxPause;
 pub use progress::OutboxProgress;
@@ -128,6 +129,7 @@ impl Outbox {
     async fn send_all(&self) {
         // The last batch that the target has committed and that is still in the outbox, or 0.
         let mut committed = 0;
+        let mut wills = WillFilter::new(Arc::clone(&self.parts.will_check));
         loop {
             if committed > 0 && !self.parts.sessions.pause.is_on() {
                 if !self.remove_upto(committed).await {
@@ -150,11 +152,11 @@ impl Outbox {
                 continue;
             };
             let first = first.seq;
-            let Some(denied) = wills::remove_denied(&mut batches, &self.parts.will_check).await
-            else {
+            let denied = wills.apply(&mut batches).await;
+            if batches.is_empty() {
                 Backoff::Prompt.pause().await;
                 continue;
-            };
+            }
             // Only the sender of an accepted batch delivers its QoS 0 wills to share groups; the next leader's copy is a duplicate.
             let (this, stop) = (self.clone(), self.parts.sessions.partitions.stop.clone());
             let sending = stop.run_until_cancelled_owned(async move { this.send(batches).await });
