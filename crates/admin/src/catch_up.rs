@@ -12,7 +12,7 @@ use magpie_cluster::Readiness;
 
 use crate::state::{SharedState, State};
 
-/// Well below the timeout of a query between nodes, which may include this wait.
+/// The wait beyond the cluster's latency. It is well below the timeout of a query between nodes, which may include this wait.
 const WITHIN: Duration = Duration::from_secs(1);
 
 /// Waits until this node has applied what the control group has committed so far.
@@ -20,8 +20,11 @@ const WITHIN: Duration = Duration::from_secs(1);
 /// It never fails, because operators need the last known state when the quorum is lost. A node that
 /// is not ready does not wait: load balancers use it only in that case.
 pub(crate) async fn catch_up(state: &State) {
-    if state.readiness() == Readiness::Ready {
-        let _ = tokio::time::timeout(WITHIN, state.current_cluster()).await;
+    if state.readiness() == Readiness::Ready
+        && let Ok(cluster) = state.cluster()
+    {
+        let within = WITHIN + cluster.access.confirmation_latency();
+        let _ = tokio::time::timeout(within, state.current_cluster()).await;
     }
 }
 

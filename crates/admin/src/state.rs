@@ -109,7 +109,8 @@ impl State {
     pub(crate) async fn current_cluster(&self) -> Result<&Cluster, ApiError> {
         let cluster = self.formed_cluster()?;
         let confirming = cluster.access.confirm_policy(Duration::ZERO);
-        let confirmed = tokio::time::timeout(CONFIRM_WITHIN, confirming).await;
+        let within = CONFIRM_WITHIN + cluster.access.confirmation_latency();
+        let confirmed = tokio::time::timeout(within, confirming).await;
         let what = "the control group has no leader: start the nodes that are down, and try again";
         confirmed.map_err(|_| ApiError::unavailable(&what))?;
         Ok(cluster)

@@ -26,7 +26,7 @@ const MEMBERSHIPS_MAX: usize = 16_384;
 const TYPING_MAX: usize = 4096;
 /// The most notices in one call.
 const CALL_NOTICES_MAX: usize = 1024;
-/// A node that takes longer misses the batch, and delays the next one no more.
+/// A node that takes this much longer than its link needs misses the batch, and delays the next one no more.
 const NOTIFY_WITHIN: Duration = Duration::from_millis(400);
 /// The least interval between batches.
 const NOTIFY_EVERY: Duration = Duration::from_millis(10);
@@ -158,8 +158,12 @@ impl ChatNotices {
                 }
             };
             let others = join_all(self.members.serving_others().into_iter().map(to_node));
+            // The calls to one node follow each other.
+            let latency = self.members.idle_commit_time() * calls.len() as u32;
             let _ = tokio::join!(
-                tokio::time::timeout(NOTIFY_WITHIN, async { tokio::join!(here, others) }),
+                tokio::time::timeout(NOTIFY_WITHIN + latency, async {
+                    tokio::join!(here, others)
+                }),
                 tokio::time::sleep(NOTIFY_EVERY)
             );
             self.outgoing.lock().sent = last;

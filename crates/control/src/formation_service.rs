@@ -94,7 +94,7 @@ impl FormationService {
         // After a quick restart, the channel may still pause between its dials.
         self.node.channels.heard_from(original.id);
         let channel = self.node.channels.to(original.id, Purpose::Control);
-        let reply = hello(&original.cluster_addr, &channel, None).await;
+        let reply = hello(&self.node.config, &original.cluster_addr, &channel, None).await;
         let reply = reply.map_err(|_| Status::unavailable("the previous process may still run"))?;
         let newest = original.incarnation;
         Ok((reply.member.incarnation == newest).then_some(ControlAnswer::Fenced { newest }))

@@ -61,7 +61,7 @@ impl Partitions {
         let rounds = ReadRounds::new(registry.clone(), channels.clone(), config.election_timeout);
         Self {
             local,
-            leaders: Leaders::new(config.heartbeat),
+            leaders: Leaders::new(&config),
             config,
             groups: Groups::default(),
             registry: Arc::new(registry),
@@ -141,6 +141,7 @@ impl Partitions {
             leaders: &self.leaders,
             channels: &self.channels,
             batches: &self.batches,
+            config: &self.config,
         }
     }
 
@@ -193,7 +194,7 @@ impl Partitions {
     /// A read index that covers every change acknowledged before this call; 0 if no leader responds in time.
     pub async fn index_now(&self, partition: PartitionId) -> u64 {
         let asked = self.read_indexes(partition).ask();
-        let index = timeout(FRESH_WITHIN, asked).await;
+        let index = timeout(self.config.for_call(FRESH_WITHIN), asked).await;
         index.ok().flatten().unwrap_or_default()
     }
 }

@@ -11,7 +11,9 @@ use magpie_state::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// A group counts as leaderless when no leader has been confirmed for this long, or longer with slow heartbeats.
+use crate::Config;
+
+/// A group counts as leaderless when no leader has been confirmed for this long, or longer with slow heartbeats or links.
 pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(3);
 
 /// The known leaders. Cheap to clone.
@@ -33,16 +35,16 @@ struct Led {
 
 impl Default for Leaders {
     fn default() -> Self {
-        Self::new(Duration::ZERO)
+        Self::new(&Config::default())
     }
 }
 
 impl Leaders {
-    /// Creates a view without leaders. The confirmation of a healthy leader can be four heartbeats old.
-    pub fn new(heartbeat: Duration) -> Self {
+    /// Creates a view without leaders. The confirmation of a healthy leader can be four heartbeats or round trips old.
+    pub fn new(config: &Config) -> Self {
         Self {
             known: Arc::default(),
-            silent_after: SILENT_AFTER.max(heartbeat * 5),
+            silent_after: config.for_call(SILENT_AFTER).max(config.heartbeat * 5),
         }
     }
 
@@ -191,7 +193,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_leader_is_not_silent_between_two_slow_pings() {
         let heartbeat = Duration::from_secs(1);
-        let leaders = Leaders::new(heartbeat);
+        let leaders = Leaders::new(&Config {
+            heartbeat,
+            ..Config::default()
+        });
         leaders.confirm(GROUP, NodeId(1), 1, Instant::now());
         tokio::time::sleep(heartbeat * 4).await;
         assert!(leaders.is_led(GROUP));

@@ -17,11 +17,11 @@ use tonic::{Request, Response, Status};
 
 use self::batch::Batched;
 pub use self::batch::{BATCH_QUERIES_MAX, Batches, combine_results};
-use crate::Error;
 use crate::groups::Groups;
 use crate::interface::group_ids::group_of;
 use crate::leaders::{Changes, Leaders, SILENT_AFTER};
 use crate::replica_task::Partition;
+use crate::{Config, Error};
 
 /// The handles needed to query any partition.
 #[derive(Clone, Copy)]
@@ -36,6 +36,8 @@ pub struct QueryContext<'a> {
     pub channels: &'a Channels,
     /// Combines them on the way.
     pub batches: &'a Batches,
+    /// Extends the timeouts of queries to other nodes, if it supports long links.
+    pub config: &'a Config,
 }
 
 /// A read that a client waits for: where to send it, and when to give up.
@@ -126,13 +128,13 @@ impl QueryContext<'_> {
         query: Q,
         within: Duration,
     ) -> Option<Q::Answer> {
-        let asking = async {
-            if node == self.node {
-                return query.answer(self.groups).await.ok();
-            }
-            self.send(node, query, within).await
-        };
-        tokio::time::timeout(within, asking).await.ok()?
+        if node == self.node {
+            let answer = tokio::time::timeout(within, query.answer(self.groups));
+            return answer.await.ok()?.ok();
+        }
+        let within = self.config.for_call(within);
+        let call = self.send(node, query, within);
+        tokio::time::timeout(within, call).await.ok()?
     }
 
     /// Queries the leader of a partition once. Returns `None` if no leader is known, the leader changes, or the query fails or times out.
@@ -148,7 +150,7 @@ impl QueryContext<'_> {
             let answer = tokio::time::timeout(within, question.answer(self.groups));
             return answer.await.ok()?.ok();
         }
-        let call = self.send(leader, question, within);
+        let call = self.send(leader, question, self.config.for_call(within));
         self.leaders.while_led_by(group, leader, call).await?
     }
 

@@ -130,7 +130,7 @@ impl Credential {
         let age_max = find().map_or(Duration::ZERO, |_| POLICY_AGE_MAX);
         let within = match self.is_diagnostic && !age_max.is_zero() {
             true => RECHECK_EVERY,
-            false => CONFIRM_WITHIN,
+            false => CONFIRM_WITHIN + cluster.access.confirmation_latency(),
         };
         let confirmed = timeout(within, cluster.access.confirm_policy(age_max)).await;
         match (find(), confirmed.is_ok()) {

@@ -23,7 +23,8 @@ pub(crate) async fn of_sinks(cluster: &Cluster, status: &Status) -> Vec<Alarm> {
     {
         return Vec::new();
     }
-    let reports = tokio::time::timeout(REPORTS_WITHIN, cluster.sinks.status()).await;
+    let within = REPORTS_WITHIN + cluster.members.idle_commit_time();
+    let reports = tokio::time::timeout(within, cluster.sinks.status()).await;
     let reports = reports.unwrap_or_default();
     let of = |sink: &Sink| of_sink(sink, reports.iter().find(|it| it.sink.id == sink.id));
     cluster.sinks.all().iter().flat_map(of).collect()

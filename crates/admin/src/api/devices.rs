@@ -269,7 +269,8 @@ impl Device {
     /// Adds the messages queued in the log.
     async fn counted(mut self, cluster: &Cluster) -> Self {
         if self.is_persistent {
-            let counting = tokio::time::timeout(COUNTED_WITHIN, waiting(cluster, &self.client));
+            let within = COUNTED_WITHIN + cluster.members.idle_commit_time();
+            let counting = tokio::time::timeout(within, waiting(cluster, &self.client));
             let waiting = counting.await.ok().flatten();
             self.waiting_messages = waiting.map(|waiting| waiting.messages);
             self.waiting_bytes = waiting.map(|waiting| waiting.bytes);

@@ -29,7 +29,7 @@ use crate::state::{self, SharedState};
 const ENDING: usize = 16;
 /// Retained messages that are looked for at once, in each partition.
 const RETAINED: usize = 64;
-/// A will that became due with the last connection is retained by then.
+/// A will that became due with the last connection is retained by then, plus the cluster's latency.
 const WILLS_WITHIN: Duration = Duration::from_secs(1);
 
 pub(super) fn routes() -> Vec<Route> {
@@ -246,7 +246,10 @@ async fn clear_retained(state: &SharedState, user: &str) -> Result<usize, ApiErr
                 return Ok(cleared);
             }
             has_waited = true;
-            tokio::time::sleep(WILLS_WITHIN).await;
+            // A will needs a confirmation of the policy, reads of memberships, and a commit.
+            let latency =
+                cluster.access.confirmation_latency() + cluster.members.idle_commit_time() * 3;
+            tokio::time::sleep(WILLS_WITHIN + latency).await;
             continue;
         }
         let clearing = topics

@@ -135,7 +135,8 @@ async fn count_queued(
         subscriptions: denied.to_vec(),
         ..session.clone()
     };
-    let counted = tokio::time::timeout(COUNTED_WITHIN, cluster.inspector.waiting(&given_up)).await;
+    let within = COUNTED_WITHIN + cluster.members.idle_commit_time();
+    let counted = tokio::time::timeout(within, cluster.inspector.waiting(&given_up)).await;
     counted
         .ok()
         .and_then(Result::ok)

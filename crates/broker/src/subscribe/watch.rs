@@ -129,11 +129,12 @@ pub(super) async fn pass_all(
 ) {
     let concerned = concerned(&cluster, &filters);
     let passed = cluster.subscriptions.passed(&concerned, Watch::default());
-    if let Ok(passed) = tokio::time::timeout(PASSED_WITHIN, passed).await {
+    let latency = cluster.members.idle_commit_time();
+    if let Ok(passed) = tokio::time::timeout(PASSED_WITHIN + latency, passed).await {
         let ends = concerned.into_iter().zip(passed);
         let ends =
             ends.filter_map(|(partition, index)| Some((partition, Position::end_of(index?))));
-        let _ = tokio::time::timeout(READ_WITHIN, read(&handle, ends.collect())).await;
+        let _ = tokio::time::timeout(READ_WITHIN + latency, read(&handle, ends.collect())).await;
     }
     handle.notify(MailboxEvent::Watched {
         number,

@@ -88,7 +88,8 @@ impl ChatNotices {
                     false => Some(self.client(node).presence(request).await.ok()?.into_inner()),
                 }
             };
-            let reply = tokio::time::timeout(ANSWER_WITHIN, asking).await.ok()?;
+            let within = ANSWER_WITHIN + self.members.idle_commit_time();
+            let reply = tokio::time::timeout(within, asking).await.ok()?;
             let reply = reply.filter(|it| it.online.len() == some.len())?;
             online.extend(reply.online);
             if users.is_empty() {

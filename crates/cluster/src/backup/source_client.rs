@@ -47,10 +47,11 @@ impl Sources {
         nodes.push(backups.partitions.local.node);
         // All coordinators use the same order, so exactly one of two concurrent backups succeeds.
         nodes.sort_unstable();
+        let open_within = backups.partitions.config.for_call(OPEN_WITHIN);
         let mut sources = Self::default();
         for node in nodes {
             let name = backups.control.name_of(node);
-            match within(OPEN_WITHIN, Link::open(backups, node)).await {
+            match within(open_within, Link::open(backups, node)).await {
                 Ok(link) => sources.open.push(SourceClient { node, name, link }),
                 Err(status) => sources.absent.push(match status.code() {
                     Code::AlreadyExists => return Err(BackupError::Busy(name)),

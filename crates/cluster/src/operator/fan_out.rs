@@ -91,7 +91,7 @@ impl NodeQueries {
     }
 
     /// Queries every member that is up, concurrently, and returns this node's reply first. An unresponsive member delays the result by at
-    /// most three seconds. Members that are down have no clients, and are skipped.
+    /// most one timeout. Members that are down have no clients, and are skipped.
     pub fn ask_all<'a>(&'a self, kind: &'a str, question: Bytes) -> BoxFuture<'a, Vec<NodeReply>> {
         Box::pin(self.ask_each(kind, question, Vec::new()))
     }
@@ -107,11 +107,11 @@ impl NodeQueries {
             let mut skipped = self.withdrawn_others();
             if !skipped.is_empty() {
                 // A node may have returned without this replica knowing yet.
-                skipped =
-                    match tokio::time::timeout(WITHDRAWN_WITHIN, self.control.catch_up()).await {
-                        Ok(Ok(())) => self.withdrawn_others(),
-                        Ok(Err(_)) | Err(_) => Vec::new(),
-                    };
+                let within = self.partitions.config.for_call(WITHDRAWN_WITHIN);
+                skipped = match tokio::time::timeout(within, self.control.catch_up()).await {
+                    Ok(Ok(())) => self.withdrawn_others(),
+                    Ok(Err(_)) | Err(_) => Vec::new(),
+                };
             }
             self.ask_each(kind, question, skipped).await
         })
@@ -133,6 +133,7 @@ impl NodeQueries {
             } else {
                 Self::ANSWER_WITHIN
             };
+            let within = self.partitions.config.for_call(within);
             let answer = tokio::time::timeout(within, self.ask(node, kind, question.clone()));
             async move {
                 let answer = answer.await.unwrap_or(Err(QueryError::Silent));
@@ -180,6 +181,7 @@ impl NodeQueries {
                 let why = format!("the query exceeds {QUESTION_BYTES_MAX} bytes");
                 return Err(QueryError::Failed(why));
             }
+            let within = self.partitions.config.for_call(within);
             if node == self.partitions.local.node {
                 let answer = self.answer(kind.to_owned(), question);
                 let answer = tokio::time::timeout(within, answer).await;

@@ -84,6 +84,7 @@ impl Inspector {
         count: usize,
     ) -> Vec<ReplicaUsage> {
         replicas.retain(|(_, group)| group.is_leader());
+        let within = self.partitions.config.for_round_trips(QUEUES_WITHIN, 2);
         let mut measuring = Vec::new();
         for (partition, group) in replicas {
             measuring.push(async move {
@@ -91,7 +92,7 @@ impl Inspector {
                 Some(ReplicaUsage {
                     partition: partition.0,
                     applied: group.applied(),
-                    users: tokio::time::timeout(QUEUES_WITHIN, users).await.ok()??,
+                    users: tokio::time::timeout(within, users).await.ok()??,
                 })
             });
         }

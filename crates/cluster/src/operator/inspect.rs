@@ -92,7 +92,7 @@ impl Inspector {
         } = &self.partitions;
         let group = groups.knowing(partition, leaders)?;
         let applied = group.wait_applied(self.partitions.index_now(partition).await);
-        let _ = tokio::time::timeout(FRESH_WITHIN, applied).await;
+        let _ = tokio::time::timeout(self.partitions.config.for_call(FRESH_WITHIN), applied).await;
         Some(group)
     }
 
@@ -121,7 +121,7 @@ impl Inspector {
             after: after.map(ToString::to_string),
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
         });
-        request.set_timeout(ANSWER_WITHIN);
+        request.set_timeout(self.partitions.config.for_call(ANSWER_WITHIN));
         let reply = sessions.list(request).await.map_err(|_| unknown())?;
         let rows = reply.into_inner().sessions.into_iter();
         rows.map(|row| summary(row).ok_or_else(unknown)).collect()

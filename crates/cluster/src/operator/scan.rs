@@ -173,7 +173,8 @@ impl Inspector {
                 "cannot read the sessions of a partition",
             ))?;
             let index = self.partitions.index_now(*partition).await;
-            let applied = tokio::time::timeout(FRESH_WITHIN, group.wait_applied(index)).await;
+            let within = self.partitions.config.for_call(FRESH_WITHIN);
+            let applied = tokio::time::timeout(within, group.wait_applied(index)).await;
             let is_fresh = index > 0 && applied.is_ok();
             Ok::<_, Error>((*partition, group, is_fresh))
         });

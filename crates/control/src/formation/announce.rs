@@ -24,6 +24,8 @@ use crate::throttled_log::ThrottledLog;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The timeout of a call to one member, after which the next is tried.
 const CALL_WITHIN: Duration = Duration::from_secs(3);
+/// That call opens a connection, and the member forwards and commits it.
+const CALL_ROUND_TRIPS: u32 = 10;
 /// The timeout of a request that needs no commit.
 const JUDGE_WITHIN: Duration = Duration::from_secs(1);
 
@@ -69,7 +71,13 @@ impl Announcer {
         let Some((_, _, address)) = recorded.find(|(node, ..)| *node == local.node) else {
             return false;
         };
-        let reply = hello(&address, &self.node.channels.stranger(&address), None).await;
+        let reply = hello(
+            &self.node.config,
+            &address,
+            &self.node.channels.stranger(&address),
+            None,
+        )
+        .await;
         let found = reply.ok().map(|it| it.id());
         let Some(twin) = found.filter(|it| it.node == local.node && *it != local) else {
             return false;
@@ -202,7 +210,7 @@ impl Announcer {
     async fn agrees_with(&self, node: NodeId) -> bool {
         let comparing = self.registry.compare(&self.node.channels, node);
         matches!(
-            tokio::time::timeout(JUDGE_WITHIN, comparing).await,
+            tokio::time::timeout(self.node.config.for_call(JUDGE_WITHIN), comparing).await,
             Ok(Ok(()))
         )
     }
@@ -210,7 +218,8 @@ impl Announcer {
     /// Whether the node at `channel` responds, and has no objection to this incarnation. An objection fences this node.
     async fn is_cleared_at(&self, channel: PeerChannel) -> bool {
         let mut client = FormationClient::new(channel);
-        let call = tokio::time::timeout(JUDGE_WITHIN, client.judge(self.announcement()));
+        let within = self.node.config.for_call(JUDGE_WITHIN);
+        let call = tokio::time::timeout(within, client.judge(self.announcement()));
         let Ok(Ok(reply)) = call.await else {
             return false;
         };
@@ -276,7 +285,11 @@ impl Announcer {
                 .or_insert_with_key(|address| self.node.channels.stranger(address));
             let mut client = FormationClient::new(channel.clone());
             let call = client.announce(request.clone());
-            let reply = tokio::time::timeout(CALL_WITHIN, call).await;
+            let within = self
+                .node
+                .config
+                .for_round_trips(CALL_WITHIN, CALL_ROUND_TRIPS);
+            let reply = tokio::time::timeout(within, call).await;
             if let Ok(Ok(reply)) = reply
                 && let Ok(answer) = serde_json::from_slice(&reply.into_inner().answer)
             {

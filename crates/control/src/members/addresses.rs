@@ -190,7 +190,7 @@ impl Members {
         let here = self.node.member();
         let questions = channels
             .iter()
-            .map(|(address, channel)| hello(address, channel, Some(&here)));
+            .map(|(address, channel)| hello(&self.node.config, address, channel, Some(&here)));
         for said in futures::future::join_all(questions).await {
             // A separate copy of this cluster has its id and a member's id, but does not know this node.
             if let Ok(said) = said

@@ -3,6 +3,7 @@
 use std::error::Error as _;
 use std::time::Duration;
 
+use magpie_partitions::Config;
 use magpie_rpc::PeerChannel;
 use magpie_state::control::Member;
 use magpie_state::{ClusterId, NodeIncarnation, Version};
@@ -69,7 +70,7 @@ impl Members {
         seed: &str,
         channel: &PeerChannel,
     ) -> Result<NodeInfo, NoReply> {
-        let answer = hello(seed, channel, None).await;
+        let answer = hello(&self.node.config, seed, channel, None).await;
         let has_refused = answer.as_ref().is_err_and(|it| it.is_secret_refused);
         self.secret_check.seed_answered(seed, has_refused);
         answer
@@ -78,6 +79,7 @@ impl Members {
 
 /// Requests the identity of the node at an address; a member passes its own as `here`.
 pub(crate) async fn hello(
+    config: &Config,
     seed: &str,
     channel: &PeerChannel,
     here: Option<&Member>,
@@ -86,7 +88,7 @@ pub(crate) async fn hello(
     let call = client.hello(proto::HelloRequest {
         member: here.map(to_json).unwrap_or_default().into(),
     });
-    let reply = tokio::time::timeout(HELLO_WITHIN, call).await;
+    let reply = tokio::time::timeout(config.for_call(HELLO_WITHIN), call).await;
     let reply = reply.map_err(|_| "no answer")?.map_err(|status| {
         tracing::debug!(target: LOG, seed, %status, "seed does not answer");
         NoReply {

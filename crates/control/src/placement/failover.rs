@@ -44,9 +44,10 @@ impl Failover {
                 () = self.node.stop.cancelled() => return,
                 () = broken.notified() => {}
             }
+            let within = self.node.config.for_round_trips(DIAL_WITHIN, 1);
             // A leader that is alive takes all attempts, and must not delay the failover of another.
             let checks = self.leaders_elsewhere().into_iter().map(async |leader| {
-                if is_gone(|| self.node.channels.is_refused(leader, DIAL_WITHIN)).await {
+                if is_gone(within, || self.node.channels.is_refused(leader, within)).await {
                     tracing::info!(target: LOG, node = %leader, "a leader's process has exited, starting failover");
                     self.fail_over_groups(leader);
                 }
@@ -115,7 +116,10 @@ impl Failover {
 }
 
 /// Whether one of several connection attempts is refused.
-async fn is_gone<F: Future<Output = Option<bool>>>(is_refused: impl Fn() -> F) -> bool {
+async fn is_gone<F: Future<Output = Option<bool>>>(
+    within: Duration,
+    is_refused: impl Fn() -> F,
+) -> bool {
     let dials = async {
         for dial in 1..DIALS_MAX {
             if is_refused().await == Some(true) {
@@ -125,7 +129,7 @@ async fn is_gone<F: Future<Output = Option<bool>>>(is_refused: impl Fn() -> F) -
         }
         is_refused().await == Some(true)
     };
-    tokio::time::timeout(DIAL_WITHIN, dials).await == Ok(true)
+    tokio::time::timeout(within, dials).await == Ok(true)
 }
 
 #[cfg(test)]
@@ -138,9 +142,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_refusal_shows_an_exit_and_it_may_follow_a_reset() {
         let exiting = RefCell::new([Some(false), None, Some(true)].into_iter());
-        assert!(is_gone(|| ready(exiting.borrow_mut().next().flatten())).await);
-        assert!(!is_gone(|| ready(Some(false))).await);
-        assert!(!is_gone(|| ready(None)).await);
-        assert!(!is_gone(pending).await);
+        assert!(is_gone(DIAL_WITHIN, || ready(exiting.borrow_mut().next().flatten())).await);
+        assert!(!is_gone(DIAL_WITHIN, || ready(Some(false))).await);
+        assert!(!is_gone(DIAL_WITHIN, || ready(None)).await);
+        assert!(!is_gone(DIAL_WITHIN, pending).await);
     }
 }

@@ -199,7 +199,9 @@ impl PartitionLeader {
                 if let Some(heir) = heir {
                     tracing::debug!(target: LOG, %partition, %heir, "handing leadership over");
                     // The next round or the next leader finds the outcome.
-                    let _ = group.transfer_leader(heir, TRANSFER_WITHIN).await;
+                    let _ = group
+                        .transfer_leader(heir, self.node.config.for_call(TRANSFER_WITHIN))
+                        .await;
                 }
                 return false;
             }
@@ -285,8 +287,9 @@ impl PartitionLeader {
         }
         term.preferable = None;
         let group = group.clone();
+        let within = self.node.config.for_call(TRANSFER_WITHIN);
         uncancelled(async move {
-            let outcome = group.transfer_leader(preferred, TRANSFER_WITHIN).await;
+            let outcome = group.transfer_leader(preferred, within).await;
             tracing::info!(target: LOG, %partition, to = %preferred, ?outcome, "leadership transfer to the preferred node");
             outcome.ok()
         })

@@ -63,7 +63,7 @@ use crate::sessions::outbox::OutboxProgress;
 use detaching::Detaching;
 use pending::{Attaching, Pending};
 
-/// How long a CONNACK waits for the previous node to confirm.
+/// How long a CONNACK waits for the previous node to confirm, beyond the cluster's latency.
 const CONFIRM_WITHIN: Duration = Duration::from_millis(500);
 /// How long the reply to a Supersede waits for an older attach on this node. Shorter than [`CONFIRM_WITHIN`], so that it arrives in time.
 const THROUGH_WITHIN: Duration = Duration::from_millis(300);
@@ -268,7 +268,11 @@ impl Takeover {
         if let Some(progress) = &handed_over {
             let progress = progress.clone();
             let detaching = &self.inner.detaching;
-            detaching.pass_on(client, Handover { epoch, progress });
+            detaching.pass_on(
+                client,
+                Handover { epoch, progress },
+                self.handover_lifetime(),
+            );
         }
         if answer.session_present {
             let mut session = self.load(client, epoch).await?;
@@ -305,7 +309,7 @@ impl Takeover {
         let within = if self.inner.control.service_of(holder).is_withdrawn {
             Duration::ZERO
         } else {
-            CONFIRM_WITHIN
+            CONFIRM_WITHIN + self.inner.members.idle_commit_time()
         };
         let result = tokio::time::timeout(within, &mut superseding).await;
         let mut result = result.ok();
@@ -429,7 +433,8 @@ impl Takeover {
             // The node is stopping.
             std::future::pending::<()>().await;
         }
-        tokio::time::sleep(CONFIRM_WITHIN).await;
+        let config = &self.inner.partitions.config;
+        tokio::time::sleep(config.for_round_trips(CONFIRM_WITHIN, 2)).await;
     }
 
     /// Asks the previous node to close its fenced connection and lower the fences, until it confirms or its incarnation is over.

@@ -49,15 +49,17 @@ pub(crate) struct AdaptiveTimeout {
 }
 
 impl AdaptiveTimeout {
+    /// `latency` is what the links need. Without it, a distant node would never stop lagging.
     async fn run<T>(
         &self,
         node: NodeId,
         will_wait: Duration,
+        latency: Duration,
         work: impl Future<Output = T>,
     ) -> Option<T> {
         let is_recent = |at: &Instant| at.elapsed() < will_wait * LAGGING_FACTOR;
         let within = match self.elapsed_at.lock().get(&node).is_some_and(is_recent) {
-            true => will_wait / LAGGING_DIVISOR,
+            true => will_wait.min(will_wait / LAGGING_DIVISOR + latency),
             false => will_wait,
         };
         let result = tokio::time::timeout(within, work).await;
@@ -102,12 +104,13 @@ impl TailBarrier {
                 .collect()
         });
         let will_wait = self.partitions.config.settings.get().will_wait;
+        let latency = self.members.idle_commit_time();
         let waits = members.into_iter().map(async |(node, incarnation, name)| {
             let passed = self.passed_on(node, partition, index);
             let has_passed = self
                 .members
                 .is_reachable(NodeIncarnation { node, incarnation })
-                && self.timeout.run(node, will_wait, passed).await == Some(true);
+                && self.timeout.run(node, will_wait, latency, passed).await == Some(true);
             (!has_passed).then_some(name)
         });
         let late = futures::future::join_all(waits).await;
@@ -175,9 +178,10 @@ mod tests {
     async fn a_stall_is_waited_out_unless_a_wait_for_that_node_has_just_timed_out() {
         for will_wait in [2, 20].map(Duration::from_secs) {
             let timeout = AdaptiveTimeout::default();
+            let latency = will_wait / 4;
             let waits_out = async |node, stall| {
                 timeout
-                    .run(NodeId(node), will_wait, sleep(stall))
+                    .run(NodeId(node), will_wait, latency, sleep(stall))
                     .await
                     .is_some()
             };
@@ -186,6 +190,7 @@ mod tests {
             assert!(waits_out(1, brief).await);
             assert!(!waits_out(1, long).await);
             assert!(!waits_out(1, brief).await);
+            assert!(waits_out(1, latency).await);
             assert!(waits_out(2, brief).await);
             sleep(will_wait * LAGGING_FACTOR).await;
             assert!(waits_out(1, brief).await);

@@ -14,6 +14,11 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Upper bound on the derived heartbeat interval. A heartbeat needs no disk write, so slow disks are no reason to lengthen it.
 const HEARTBEAT_MAX: Duration = Duration::from_millis(200);
+/// The longest supported round trip between nodes: with the default `pause_max`, and with any.
+const ROUND_TRIP_DEFAULT: Duration = Duration::from_millis(250);
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+/// A call may need a TCP and a TLS handshake first, and its handler may need a read index.
+const ROUND_TRIPS_PER_CALL: u32 = 4;
 
 impl Config {
     /// Sets the timeouts from the settings. A configured timeout that is too short for the others is raised; returns one warning for each.
@@ -87,6 +92,23 @@ impl Config {
     #[must_use]
     pub fn leaderless_max(&self) -> Duration {
         self.election_timeout * 5
+    }
+
+    /// Extends `wait`, which suits the default `pause_max`, for the longer links that this
+    /// configuration supports. `count` is the number of round trips in sequence that it must cover.
+    ///
+    /// A wait that clients notice whenever a node is dead should follow the measured latency
+    /// instead, because most operators raise `pause_max` for their disks.
+    #[must_use]
+    pub fn for_round_trips(&self, wait: Duration, count: u32) -> Duration {
+        let round_trip = (self.election_timeout / 2).clamp(ROUND_TRIP_DEFAULT, ROUND_TRIP_MAX);
+        wait + round_trip.saturating_sub(ROUND_TRIP_DEFAULT) * count
+    }
+
+    /// As [`for_round_trips`](Self::for_round_trips), for one call to another node.
+    #[must_use]
+    pub fn for_call(&self, wait: Duration) -> Duration {
+        self.for_round_trips(wait, ROUND_TRIPS_PER_CALL)
     }
 }
 
@@ -175,6 +197,18 @@ mod tests {
             [1000, 2500, 5000, 37_500],
             &["election_timeout", "quorum_lost_after", "down_after"],
         );
+    }
+
+    #[test]
+    fn a_wait_grows_with_the_supported_round_trip() {
+        for (pause_ms, wait_ms) in [(50, 1000), (500, 1000), (1000, 2000), (60_000, 4000)] {
+            let mut config = Config {
+                settings: Live::new(set(|it| it.pause_max = ms(pause_ms))),
+                ..Config::default()
+            };
+            config.derive_timeouts();
+            assert_eq!(config.for_call(ms(1000)), ms(wait_ms));
+        }
     }
 
     #[test]

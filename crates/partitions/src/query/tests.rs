@@ -21,6 +21,7 @@ async fn a_leader_is_not_waited_for_when_there_is_another() {
         leaders: &leader.leaders,
         channels: &leader.channels,
         batches: &Batches::default(),
+        config: &Config::default(),
     };
     let patience = Duration::from_secs(60);
     let asked = asking.leader(PARTITION, proto::ReadIndexRequest::default(), patience);

@@ -14,7 +14,7 @@ use super::pending::Attaching;
 /// After this many conflicts, an attach that is too young to be abandoned takes over any connection. Otherwise each round of many
 /// simultaneous CONNECTs of one client would admit only one.
 const CONFLICTS_MAX: usize = 2;
-/// How long an attach waits for the final state of a session that it discards.
+/// How long an attach waits for the final state of a session that it discards, beyond the cluster's latency.
 const REREAD_WITHIN: Duration = Duration::from_millis(100);
 
 /// The partition's response to an attach.
@@ -77,7 +77,8 @@ impl Takeover {
             let index = self.inner.partitions.index_now(self.partition_of(client));
             self.look_up(client, index.await).await
         };
-        match timeout(REREAD_WITHIN, Box::pin(reading)).await {
+        let within = REREAD_WITHIN + self.inner.members.idle_commit_time();
+        match timeout(within, Box::pin(reading)).await {
             Ok(Ok(session)) => session,
             _ => Some(stale),
         }

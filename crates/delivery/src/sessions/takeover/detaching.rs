@@ -76,10 +76,10 @@ impl Detaching {
     }
 
     /// Keeps the handover that an attach has received. If yet another connection takes over before this one begins, it gets the handover.
-    pub(super) fn pass_on(&self, client: &ClientId, left: Handover) {
+    pub(super) fn pass_on(&self, client: &ClientId, left: Handover, lifetime: Duration) {
         if let Some(kept) = self.keep(client, left) {
             magpie_task::spawn(async move {
-                tokio::time::sleep(KEPT_FOR).await;
+                tokio::time::sleep(lifetime).await;
                 drop(kept);
             });
         }
@@ -139,6 +139,10 @@ impl Drop for HandoverGuard {
 }
 
 impl Takeover {
+    pub(super) fn handover_lifetime(&self) -> Duration {
+        self.inner.partitions.config.for_call(KEPT_FOR)
+    }
+
     /// Returns when every detach so far is committed.
     pub(crate) async fn detached(&self) {
         let mut under_way = self.inner.detaching.under_way.subscribe();
@@ -186,7 +190,7 @@ impl Takeover {
             // Most callers have dropped the receiver.
             let _ = notify.send(());
             if let Some(kept) = kept {
-                tokio::time::sleep(KEPT_FOR).await;
+                tokio::time::sleep(takeover.handover_lifetime()).await;
                 drop(kept);
             }
         });

@@ -72,7 +72,7 @@ impl Takeover {
         let control = &self.inner.control;
         // The attach may have been delayed by a network partition, after which the pings take a moment to succeed again.
         if Attach::is_overdue(began.elapsed()) && !control.has_ended(holder) {
-            tokio::time::sleep(CONFIRM_WITHIN).await;
+            tokio::time::sleep(CONFIRM_WITHIN + self.inner.members.idle_commit_time()).await;
         }
         while self.inner.members.is_reachable(holder) && !control.service_of(holder).is_withdrawn {
             tokio::time::sleep(LOOK_EVERY).await;

@@ -93,7 +93,7 @@ impl Takeover {
             client: client.to_string(),
             epoch: epoch.0,
         });
-        request.set_timeout(APPLIED_WITHIN);
+        request.set_timeout(parts.partitions.config.for_call(APPLIED_WITHIN));
         let call = sessions.load(request);
         let reply = parts
             .partitions

@@ -62,7 +62,7 @@ impl Takeover {
         let channel = self.inner.partitions.channels.to(node, Purpose::Control);
         let mut sessions = proto::sessions_client::SessionsClient::new(channel);
         let mut request = Request::new(request);
-        request.set_timeout(ANSWER_WITHIN);
+        request.set_timeout(ANSWER_WITHIN + self.inner.members.idle_commit_time());
         Ok(sessions.owned(request).await?.into_inner().sessions)
     }
 
