@@ -162,6 +162,24 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} is much slower than the other nodes ({{ $labels.cause }}). Run magpie ctl alarms for the remedy"
+      - alert: MagpieWrongClock
+        expr: abs(magpie_clock_offset_seconds) > 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The system clock of {{ $labels.instance }} differs from cluster time by {{ $value | humanizeDuration }}. Check its time synchronization (NTP)"
+      # The operator has only cluster.clock_hold to correct the clocks, so this does not wait.
+      - alert: MagpieClockJumped
+        expr: max by (job) (abs(magpie_clock_held_jump_seconds)) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The time of {{ $labels.job }} has jumped by {{ $value | humanizeDuration }}. If the clocks are wrong, correct them within cluster.clock_hold"
+      - alert: MagpieClocksDisagree
+        expr: magpie_clock_agreed == 0 and magpie_ready == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} finds no majority of clocks that agree, so it expires nothing and publishes no scheduled message. Check NTP on all nodes"
       - alert: MagpieSlowDisk
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(magpie_log_fsync_seconds_bucket[5m]))) > 0.1
         for: 10m

@@ -47,7 +47,7 @@ pub(super) struct Body {
 
 impl Transport {
     pub(super) fn new(roots: RootCertStore) -> io::Result<Self> {
-        let tls = magpie_tls::client().with_root_certificates(roots);
+        let tls = magpie_tls::client(&magpie_tls::Clock::default()).with_root_certificates(roots);
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
         tcp.enforce_http(false);

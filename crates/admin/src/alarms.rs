@@ -22,6 +22,7 @@ mod resources;
 mod settings;
 mod sinks;
 mod slow;
+mod time;
 mod zones;
 
 pub(crate) use counters::Counts;
@@ -34,6 +35,7 @@ pub use settings::export_digest;
 pub(crate) use settings::{of_files, of_settings};
 pub(crate) use sinks::of_sinks;
 pub(crate) use slow::of_slow_node;
+pub(crate) use time::of_time;
 
 /// Minutes over which a counter is looked at.
 const MINUTES: usize = 10;

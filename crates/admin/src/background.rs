@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use magpie_cluster::Cluster;
-use magpie_failpoint::wall_ms;
 
 use crate::alarms::Counts;
 use crate::api::traffic::TrafficQuery;
@@ -44,7 +43,7 @@ pub(crate) async fn fetch_traffic(state: SharedState) {
 /// Takes a sample at the end of each minute.
 pub(crate) async fn sample(state: SharedState) {
     loop {
-        let at_ms = end_of_interval(MINUTE_MS).await;
+        let at_ms = end_of_interval(&state, MINUTE_MS).await;
         let status = state.cluster().map(Cluster::status);
         let groups = status.map(|status| status.groups).unwrap_or_default();
         let counts = Counts::of(&state.metrics.render(), &groups);
@@ -59,7 +58,7 @@ pub(crate) async fn sample(state: SharedState) {
 pub(crate) async fn sample_recent(state: SharedState) {
     let mut has_begun = false;
     loop {
-        let at_ms = end_of_interval(RECENT_MS).await;
+        let at_ms = end_of_interval(&state, RECENT_MS).await;
         let Ok(cluster) = state.formed_cluster() else {
             continue;
         };
@@ -70,9 +69,9 @@ pub(crate) async fn sample_recent(state: SharedState) {
     }
 }
 
-/// Waits for the end of the current interval of the wall clock, and returns its start.
-async fn end_of_interval(interval_ms: u64) -> u64 {
-    let now_ms = wall_ms();
+/// Waits for the end of the current interval of cluster time, and returns its start.
+async fn end_of_interval(state: &SharedState, interval_ms: u64) -> u64 {
+    let now_ms = state.clock().now_ms();
     let at_ms = now_ms - now_ms % interval_ms;
     tokio::time::sleep(Duration::from_millis(at_ms + interval_ms - now_ms)).await;
     at_ms

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use magpie_access::{Change, Changed, Policy};
 use magpie_broker::Node;
-use magpie_cluster::{Cluster, Readiness};
+use magpie_cluster::{Clock, Cluster, Readiness};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -90,6 +90,12 @@ impl State {
 
     pub(crate) fn set_node(&self, node: Node) {
         let _ = self.node.set(node);
+    }
+
+    /// Cluster time; the system clock while the process starts.
+    pub(crate) fn clock(&self) -> Clock {
+        let clock = self.cluster.get().map(|it| it.clock.clone());
+        clock.unwrap_or_default()
     }
 
     /// The cluster, formed or not. Fails while the process starts.

@@ -12,7 +12,6 @@
 //! | `read` | any complete replica | serves pages and counts |
 //! | `export` | any complete replica | serves backups |
 
-mod clock;
 pub(crate) mod completeness;
 mod deleted;
 mod expiry;
@@ -30,7 +29,7 @@ pub(crate) mod window;
 
 use std::sync::Arc;
 
-use magpie_control::{ControlGroup, Health, Members};
+use magpie_control::{ControlGroup, Members};
 use magpie_partitions::Partitions;
 use tokio::sync::Semaphore;
 
@@ -44,9 +43,7 @@ struct HistoryTasks {
     partitions: Partitions,
     control: ControlGroup,
     members: Members,
-    health: Health,
     rewrites: Arc<Semaphore>,
-    clock: Arc<parking_lot::Mutex<clock::ExpiryClock>>,
 }
 
 impl HistoryTasks {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magpie_access::{PasswordHash, Policy, Subject};
+use magpie_clock::Clock;
 use magpie_codec::Text;
 use magpie_config::Problem;
 
@@ -30,14 +31,14 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    /// Reads the files that the configuration names. Needs a tokio runtime.
+    /// Reads the files that the configuration names. Credentials expire by `clock`. Needs a tokio runtime.
     ///
     /// # Errors
     /// A file cannot be read, or holds no usable key.
-    pub fn new(config: &AuthConfig) -> Result<Self, Error> {
+    pub fn new(config: &AuthConfig, clock: &Clock) -> Result<Self, Error> {
         let web = config
             .needs_web()
-            .then(|| Web::new(config.ca_file.as_deref()))
+            .then(|| Web::new(config.ca_file.as_deref(), clock))
             .transpose()?;
         let (mut jwt, mut hook) = (None, None);
         if let Some(web) = &web {

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use magpie_clock::Clock;
 use magpie_config::Problem;
 
 use crate::{AuthConfig, http, jwt, web};
@@ -73,7 +74,9 @@ impl AuthConfig {
             AuthFile::JwtSecrets => jwt::read_secrets(self).map(|it| it.warnings),
             AuthFile::JwtPublicKey => jwt::read_public_key(self).map(|_| Vec::new()),
             AuthFile::HttpToken => http::read_token(self).map(|it| it.warnings),
-            AuthFile::CaCertificates => web::Web::new(self.ca_file.as_deref()).map(|_| Vec::new()),
+            AuthFile::CaCertificates => {
+                web::Web::new(self.ca_file.as_deref(), &Clock::default()).map(|_| Vec::new())
+            }
         });
         let key_set = jwt::read_key_set(self).map(|_| Vec::new());
         let (mut problems, mut warnings) = (Vec::new(), Vec::new());

@@ -85,12 +85,12 @@ enum Verdict {
 }
 
 /// Whether a cached response has not reached its `expire_at`.
-fn holds(known: &Decision) -> bool {
+fn holds(known: &Decision, now: SystemTime) -> bool {
     let ends_at = match known {
         Decision::Allow(identity) => identity.expires_at,
         _ => None,
     };
-    ends_at.is_none_or(|at| at > magpie_failpoint::wall_clock())
+    ends_at.is_none_or(|at| at > now)
 }
 
 impl Hook {
@@ -130,7 +130,11 @@ impl Hook {
 
     pub(crate) async fn decide(&self, request: &Request) -> Decision {
         let key = self.key(request);
-        if let Some(known) = self.answers.get(&key).filter(holds) {
+        if let Some(known) = self
+            .answers
+            .get(&key)
+            .filter(|it| holds(it, self.web.clock.now()))
+        {
             return known;
         }
         let _turn = match self.turns.take() {

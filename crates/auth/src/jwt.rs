@@ -15,6 +15,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, Header, Validation, decode};
 use magpie_access::Subject;
+use magpie_clock::Clock;
 use magpie_codec::Text;
 use serde_json::{Map, Value};
 use tracing::debug;
@@ -36,6 +37,7 @@ pub(crate) struct Jwt {
     pub(crate) keys: Arc<Keys>,
     /// Bounds the CPU that unauthenticated clients can take: a token without a key id is tried with every key that fits.
     pool: Pool,
+    clock: Clock,
     issuers: Vec<String>,
     audience: Vec<String>,
     leeway: Duration,
@@ -58,6 +60,7 @@ impl Jwt {
         Ok(Some(Self {
             keys: Keys::new(config, web)?,
             pool: Pool::new(config),
+            clock: web.clock.clone(),
             issuers: config.jwt_issuer.clone(),
             audience: config.jwt_audience.clone(),
             leeway: config.jwt_leeway,
@@ -131,8 +134,9 @@ impl Jwt {
 
     fn validation(&self, algorithm: Algorithm) -> Validation {
         let mut validation = Validation::new(algorithm);
-        validation.leeway = self.leeway.as_secs();
-        validation.validate_nbf = true;
+        // The library would read the system clock.
+        validation.validate_exp = false;
+        validation.validate_nbf = false;
         let mut required = Vec::new();
         if self.must_expire {
             required.push("exp");
@@ -150,6 +154,7 @@ impl Jwt {
     }
 
     fn identity(&self, claims: &Claims, request: &Request) -> Result<Identity, Fault> {
+        self.check_times(claims)?;
         self.check_missing_audience(claims)?;
         let username = claims.get(&self.username).and_then(Value::as_str);
         let username = username.filter(|name| !name.is_empty());
@@ -179,6 +184,24 @@ impl Jwt {
         })
     }
 
+    /// Checks `exp` and `nbf` against cluster time, in whole seconds.
+    fn check_times(&self, claims: &Claims) -> Result<(), Fault> {
+        let now_s = self.clock.now_ms() / 1000;
+        let leeway_s = self.leeway.as_secs();
+        let what = || format!("cluster time is {now_s}");
+        if seconds(claims, "exp", NO_EXPIRY)?
+            .is_some_and(|it| (it.round() as u64) < now_s.saturating_sub(leeway_s))
+        {
+            return Err(Fault::new("the token has expired", what()));
+        }
+        if seconds(claims, "nbf", MALFORMED)?
+            .is_some_and(|it| it.round() as u64 > now_s.saturating_add(leeway_s))
+        {
+            return Err(Fault::new("the token is not valid yet (nbf)", what()));
+        }
+        Ok(())
+    }
+
     /// Checks the audience of a token without `aud`; the library has checked the others. Amazon Cognito's access tokens name their app client
     /// in `client_id` instead.
     fn check_missing_audience(&self, claims: &Claims) -> Result<(), Fault> {
@@ -197,11 +220,9 @@ impl Jwt {
     }
 
     fn expiry(&self, claims: &Claims) -> Result<Option<SystemTime>, Fault> {
-        let Some(exp) = claims.get("exp") else {
+        let Some(seconds) = seconds(claims, "exp", NO_EXPIRY)? else {
             return Ok(None);
         };
-        let seconds = exp.as_f64().filter(|seconds| *seconds >= 0.0);
-        let seconds = seconds.ok_or_else(|| Fault::new(NO_EXPIRY, exp.to_string()))?;
         let since_1970 = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
         // A time too large to represent never comes.
         let at = SystemTime::UNIX_EPOCH.checked_add(since_1970);
@@ -210,6 +231,15 @@ impl Jwt {
 }
 
 type Claims = Map<String, Value>;
+
+/// The Unix time in a claim, if the token has it. `why` is the fault of any other value.
+fn seconds(claims: &Claims, name: &str, why: &'static str) -> Result<Option<f64>, Fault> {
+    let parse = |value: &Value| {
+        let seconds = value.as_f64().filter(|it| *it >= 0.0);
+        seconds.ok_or_else(|| Fault::new(why, value.to_string()))
+    };
+    claims.get(name).map(parse).transpose()
+}
 
 /// A defect of a token.
 #[derive(Debug)]
@@ -234,8 +264,6 @@ impl Fault {
 impl From<&jsonwebtoken::errors::Error> for Fault {
     fn from(error: &jsonwebtoken::errors::Error) -> Self {
         let why = match error.kind() {
-            ErrorKind::ExpiredSignature => "the token has expired",
-            ErrorKind::ImmatureSignature => "the token is not valid yet (nbf)",
             ErrorKind::InvalidAudience => "the token is for another service (aud)",
             ErrorKind::InvalidIssuer => "the token is from another issuer (iss)",
             ErrorKind::MissingRequiredClaim(claim) | ErrorKind::InvalidClaimFormat(claim) => {

@@ -10,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::header::HeaderValue;
+use magpie_clock::Clock;
 use magpie_codec::{Message, QoS, SENDER_PROPERTY, Text};
 use magpie_config::Problem;
 use parking_lot::Mutex;
@@ -32,6 +33,7 @@ pub struct PublishCheck {
     config: PublishCheckConfig,
     url: String,
     access: Mutex<(Web, Option<HeaderValue>)>,
+    clock: Clock,
     turns: Turns,
     /// Set while the service fails, so that an outage is logged once.
     is_down: AtomicBool,
@@ -86,14 +88,15 @@ impl PublishCheck {
     ///
     /// # Errors
     /// A file is unusable.
-    pub fn new(config: &PublishCheckConfig) -> Result<Option<Self>, Problem> {
+    pub fn new(config: &PublishCheckConfig, clock: &Clock) -> Result<Option<Self>, Problem> {
         let Some(url) = config.url.clone() else {
             return Ok(None);
         };
         Ok(Some(Self {
             config: config.clone(),
             url,
-            access: Mutex::new(config.read_files()?),
+            access: Mutex::new(config.read_files(clock)?),
+            clock: clock.clone(),
             turns: Turns::new(config.concurrency),
             is_down: AtomicBool::new(false),
         }))
@@ -104,7 +107,7 @@ impl PublishCheck {
     /// # Errors
     /// A file is unusable. The previous contents stay in use.
     pub fn reload(&self) -> Result<(), Problem> {
-        *self.access.lock() = self.config.read_files()?;
+        *self.access.lock() = self.config.read_files(&self.clock)?;
         Ok(())
     }
 

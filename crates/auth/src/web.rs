@@ -11,9 +11,10 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::header::{self, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, StatusCode, Uri};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_rustls::{ConfigBuilderExt as _, HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use magpie_clock::Clock;
 use magpie_dial::{Connector, Names};
 use parking_lot::RwLock;
 use tracing::debug;
@@ -39,6 +40,8 @@ type Connections = Client<HttpsConnector<Connector>, Full<Bytes>>;
 #[derive(Debug, Clone)]
 pub(crate) struct Web {
     names: Names,
+    /// Certificates and the credentials that it fetches are checked against this.
+    pub(crate) clock: Clock,
     /// The setting for the CAs, which errors name.
     ca_setting: &'static str,
     clients: Arc<RwLock<Arc<Clients>>>,
@@ -52,27 +55,24 @@ struct Clients {
 }
 
 impl Clients {
-    fn new(names: &Names, ca_file: Option<&Path>) -> Result<Self, Error> {
+    fn new(names: &Names, ca_file: Option<&Path>, clock: &Clock) -> Result<Self, Error> {
         let wrong = |what: String| Error::Value {
             key: "ca_file",
             what,
         };
-        let builder = HttpsConnectorBuilder::new();
-        let builder = match ca_file {
+        let tls = magpie_tls::client(clock);
+        let tls = match ca_file {
             Some(path) => {
                 let roots = magpie_tls::authorities(path);
-                let roots = roots.map_err(|error| wrong(error.to_string()))?;
-                let config = magpie_tls::client().with_root_certificates(roots);
-                builder.with_tls_config(config.with_no_client_auth())
+                tls.with_root_certificates(roots.map_err(|error| wrong(error.to_string()))?)
             }
-            None => builder
-                .with_provider_and_native_roots(magpie_tls::provider())
-                .map_err(|error| {
-                    wrong(format!(
-                        "cannot read the system's CA certificates ({error}); set it to a PEM file"
-                    ))
-                })?,
+            None => tls.with_native_roots().map_err(|error| {
+                wrong(format!(
+                    "cannot read the system's CA certificates ({error}); set it to a PEM file"
+                ))
+            })?,
         };
+        let builder = HttpsConnectorBuilder::new().with_tls_config(tls.with_no_client_auth());
         let http = names.connector(CONNECT_WITHIN);
         let connector = builder.https_or_http().enable_http1().wrap_connector(http);
         let mut builder = Client::builder(TokioExecutor::new());
@@ -88,18 +88,20 @@ impl Clients {
 
 impl Web {
     /// `ca_file` replaces the system's CA certificates.
-    pub(crate) fn new(ca_file: Option<&Path>) -> Result<Self, Error> {
-        Self::with_setting(ca_file, "auth.ca_file")
+    pub(crate) fn new(ca_file: Option<&Path>, clock: &Clock) -> Result<Self, Error> {
+        Self::with_setting(ca_file, "auth.ca_file", clock)
     }
 
     pub(crate) fn with_setting(
         ca_file: Option<&Path>,
         ca_setting: &'static str,
+        clock: &Clock,
     ) -> Result<Self, Error> {
         let names = Names::default();
-        let clients = Arc::new(RwLock::new(Arc::new(Clients::new(&names, ca_file)?)));
+        let clients = Arc::new(RwLock::new(Arc::new(Clients::new(&names, ca_file, clock)?)));
         Ok(Self {
             names,
+            clock: clock.clone(),
             ca_setting,
             clients,
         })
@@ -107,7 +109,7 @@ impl Web {
 
     /// Reads the CA certificates again. Later requests use new connections.
     pub(crate) fn reload(&self, ca_file: Option<&Path>) -> Result<(), Error> {
-        let clients = Arc::new(Clients::new(&self.names, ca_file)?);
+        let clients = Arc::new(Clients::new(&self.names, ca_file, &self.clock)?);
         *self.clients.write() = clients;
         Ok(())
     }

@@ -18,7 +18,6 @@ use magpie_failpoint::case;
 use magpie_transport::Stream;
 use tokio::io::{AsyncRead as _, ReadBuf};
 
-use crate::clock;
 use crate::handle::Handle;
 
 /// Whether the client has abandoned an unread connection, which was `queued` so long for its turn.
@@ -68,14 +67,12 @@ pub(crate) fn is_undecided(handle: &Handle) -> bool {
 /// Whether this connection is the retry of a CONNECT that has `waited` so long, on any node: it was
 /// opened when that one was overdue.
 pub(crate) fn is_retry(handle: &Handle, waited: Duration) -> bool {
-    let age = magpie_failpoint::wall_clock().duration_since(handle.accepted_at);
-    !handle.mailbox.is_evicted()
-        && age.is_ok_and(|age| Attach::is_overdue(waited.saturating_sub(age)))
+    let age = handle.accepted_at.elapsed();
+    !handle.mailbox.is_evicted() && Attach::is_overdue(waited.saturating_sub(age))
 }
 
 fn is_overdue(handle: &Handle, now: Instant) -> bool {
-    let silent_ms = clock::wall_ms_at(now).saturating_sub(handle.heard_ms());
-    Attach::is_overdue(Duration::from_millis(silent_ms))
+    Attach::is_overdue(now.saturating_duration_since(handle.heard_at()))
 }
 
 #[cfg(test)]

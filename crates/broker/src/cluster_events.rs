@@ -143,6 +143,7 @@ async fn until_closed(registry: &Registry, client: &ClientId, is_cancelled: impl
 /// Delivers a message locally. Returns it again for the share groups that must get it on another node.
 fn deliver(cluster: &Cluster, deliverer: &mut Deliverer, direct: &Direct) -> Option<Direct> {
     let published = Published::new(
+        &deliverer.clock,
         &direct.publisher,
         direct.qos,
         direct.retain,

@@ -59,8 +59,11 @@ impl Config {
     pub fn warnings(&self) -> Vec<Problem> {
         let mut warnings = self.auth.warnings();
         if self.listener.has_tls()
-            && let Ok(loaded) =
-                magpie_transport::load_tls(&self.listener, &std::sync::Arc::default())
+            && let Ok(loaded) = magpie_transport::load_tls(
+                &self.listener,
+                &std::sync::Arc::default(),
+                &magpie_cluster::Clock::default(),
+            )
         {
             let of_tls = loaded.validity.warnings.into_iter();
             warnings.extend(of_tls.map(|what| Problem::new("tls_cert", what)));

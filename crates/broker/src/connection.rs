@@ -207,7 +207,12 @@ impl Driver {
     fn new(node: Arc<Shared>, opened: Opened) -> Self {
         let now = Instant::now();
         let number = node.clients.registry.next_number();
-        let handle = Handle::new(number, opened.peer, &node.config.mailbox);
+        let handle = Handle::new(
+            number,
+            opened.peer,
+            &node.config.mailbox,
+            node.cluster.clock.clone(),
+        );
         let limits = node.sessions.limits.get();
         Self {
             handle: Arc::new(handle),

@@ -4,17 +4,17 @@ use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use arc_swap::ArcSwapOption;
 use magpie_auth::{CertificateNames, Identity};
+use magpie_cluster::Clock;
 use magpie_cluster::ShareMember;
 use magpie_codec::ProtocolVersion;
 use magpie_state::{ClientId, Epoch, ShareSession};
 use magpie_transport::{Peer, Transport};
 
 use crate::chats::auth::UserMemberships;
-use crate::clock;
 use crate::mailbox::{Mailbox, MailboxConfig, MailboxEvent};
 
 /// The shared view of one connection. The connection task owns all other state.
@@ -23,11 +23,13 @@ pub(crate) struct Handle {
     /// Unique within this incarnation of the node.
     pub(crate) number: u64,
     pub(crate) peer: Peer,
-    pub(crate) accepted_at: SystemTime,
+    pub(crate) accepted_at: Instant,
+    /// Dates the instants of this connection.
+    clock: Clock,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) traffic: Traffic,
-    /// When data was last read from the client, in Unix milliseconds.
-    heard_ms: AtomicU64,
+    /// When data was last read from the client, in milliseconds after `accepted_at`.
+    heard_after_ms: AtomicU64,
     /// Set when the attach begins.
     connect: OnceLock<ConnectInfo>,
     /// Set after authentication, and replaced by re-authentication.
@@ -81,7 +83,7 @@ pub struct ClientInfo {
     pub certificate: Option<Arc<CertificateNames>>,
     /// The MQTT version.
     pub version: ProtocolVersion,
-    /// Wall clock time of the connection.
+    /// When the connection was accepted.
     pub connected_at: SystemTime,
     /// The requested Keep Alive in seconds; 0 is off.
     pub keep_alive_s: u16,
@@ -106,14 +108,15 @@ pub struct ClientInfo {
 }
 
 impl Handle {
-    pub(crate) fn new(number: u64, peer: Peer, mailbox: &MailboxConfig) -> Self {
+    pub(crate) fn new(number: u64, peer: Peer, mailbox: &MailboxConfig, clock: Clock) -> Self {
         Self {
             number,
             peer,
-            accepted_at: magpie_failpoint::wall_clock(),
+            accepted_at: Instant::now(),
+            clock,
             mailbox: Arc::new(Mailbox::new(mailbox)),
             traffic: Traffic::default(),
-            heard_ms: AtomicU64::new(clock::wall_ms()),
+            heard_after_ms: AtomicU64::new(0),
             connect: OnceLock::new(),
             identity: ArcSwapOption::empty(),
             memberships: ArcSwapOption::empty(),
@@ -210,13 +213,19 @@ impl Handle {
 
     /// Records that data was read from the client.
     pub(crate) fn heard(&self, now: Instant) {
-        let heard_ms = clock::wall_ms_at(now);
-        self.heard_ms.store(heard_ms, Ordering::Relaxed);
+        let after_ms = now.saturating_duration_since(self.accepted_at).as_millis();
+        self.heard_after_ms
+            .store(after_ms as u64, Ordering::Relaxed);
+    }
+
+    /// When data was last read from the client.
+    pub(crate) fn heard_at(&self) -> Instant {
+        self.accepted_at + Duration::from_millis(self.heard_after_ms.load(Ordering::Relaxed))
     }
 
     /// When data was last read from the client, in Unix milliseconds.
     pub(crate) fn heard_ms(&self) -> u64 {
-        self.heard_ms.load(Ordering::Relaxed)
+        self.clock.ms_at(self.heard_at())
     }
 
     /// Records that the cluster has attached the connection.
@@ -256,7 +265,7 @@ impl Handle {
             transport: self.peer.transport,
             certificate: self.peer.certificate.clone(),
             version: connect.version,
-            connected_at: self.accepted_at,
+            connected_at: self.clock.at(self.accepted_at),
             keep_alive_s: connect.keep_alive_s,
             epoch: self.epoch()?,
             subscriptions,
@@ -276,7 +285,7 @@ impl Handle {
     /// The handle of an MQTT 5 client on loopback that has sent its CONNECT.
     pub(crate) fn connected(number: u64, client: &'static str, session_expiry_s: u32) -> Arc<Self> {
         let peer = Peer::tcp(([127, 0, 0, 1], 1).into());
-        let handle = Self::new(number, peer, &MailboxConfig::default());
+        let handle = Self::new(number, peer, &MailboxConfig::default(), Clock::default());
         handle.set_connect(ConnectInfo {
             client: ClientId(magpie_codec::Text::from_static(client)),
             version: ProtocolVersion::V5,

@@ -108,7 +108,7 @@ impl Node {
         for warning in config.auth.warnings() {
             warn!("{warning}");
         }
-        let authenticator = Authenticator::new(&config.auth)?;
+        let authenticator = Authenticator::new(&config.auth, &cluster.clock)?;
         let access = Arc::new(Access::new(authenticator, audit, &cluster));
         let stop = CancellationToken::new();
         let shared = Arc::new(build_shared(config, cluster, access, &stop)?);
@@ -175,7 +175,10 @@ impl Node {
 
     fn load_certificate(&self) -> Result<(), Vec<Problem>> {
         let certificate = &self.0.acceptor.certificate;
-        certificate.load(&self.config().listener, &self.0.shared.metrics)
+        let Shared {
+            metrics, cluster, ..
+        } = &*self.0.shared;
+        certificate.load(&self.config().listener, metrics, &cluster.clock)
     }
 
     /// Reads the files of the publish check again. It blocks on file I/O.
@@ -493,6 +496,7 @@ fn build_shared(
         subscribers: Arc::new(Subscribers::new(cluster.partitions())),
         registry: Arc::new(Registry::new()),
         metrics: Arc::clone(&metrics),
+        clock: cluster.clock.clone(),
     };
     let shares = ShareGroups::start(&cluster, &clients.subscribers, &metrics, stop);
     Ok(Shared {

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use magpie_cluster::Clock;
 use magpie_codec::{
     Ack, Connect, Message, Packet, PacketId, QoS, ReasonCode, TopicFilter, TopicName,
 };
@@ -16,7 +17,6 @@ use magpie_state::ClientId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::clock;
 use crate::handle::Handle;
 
 /// The most concurrent traces.
@@ -131,6 +131,7 @@ pub(crate) struct Head {
 /// All traces of this node.
 #[derive(Debug, Default)]
 pub(crate) struct Traces {
+    clock: Clock,
     is_on: AtomicBool,
     traces: Mutex<HashMap<u64, Trace>>,
 }
@@ -159,6 +160,13 @@ enum About<'a> {
 }
 
 impl Traces {
+    pub(crate) fn new(clock: Clock) -> Self {
+        Self {
+            clock,
+            ..Self::default()
+        }
+    }
+
     /// Whether anything is traced.
     pub(crate) fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
@@ -186,7 +194,7 @@ impl Traces {
         Some(Traced {
             events: std::mem::take(&mut trace.events),
             left_out: std::mem::take(&mut trace.left_out),
-            upto_ms: clock::wall_ms(),
+            upto_ms: self.clock.now_ms(),
         })
     }
 
@@ -309,7 +317,7 @@ impl Traces {
         topic: Option<&str>,
     ) {
         let event = TraceEvent {
-            at_ms: clock::wall_ms(),
+            at_ms: self.clock.now_ms(),
             client: client.to_owned(),
             event: String::from("refused"),
             topic: topic.map(str::to_owned),
@@ -393,7 +401,7 @@ impl Traces {
         about: &About<'_>,
         payload: Option<&[u8]>,
     ) {
-        event.at_ms = clock::wall_ms();
+        event.at_ms = self.clock.now_ms();
         if event.event.is_empty() {
             let name = match from {
                 From::Client => "received",

@@ -37,7 +37,6 @@ use magpie_state::{
     ScheduleRecord, Version,
 };
 
-use crate::clock;
 use crate::delivery::fan_out::{Deliverer, Published};
 use crate::delivery::subscribers::TopicMatch;
 use crate::handle::Handle;
@@ -66,7 +65,7 @@ pub(crate) struct Publisher {
     epoch: Epoch,
     mailbox: Arc<Mailbox>,
     pub(crate) deliverer: Deliverer,
-    /// The wall clock time of the current burst; 0 between bursts.
+    /// The timestamp of the current burst; 0 between bursts.
     published_ms: u64,
     /// The incarnation of a persistent session. With it, a partition recognizes a QoS 2 retry on a later connection.
     session: Option<Epoch>,
@@ -303,7 +302,8 @@ impl Publisher {
     /// Adds a message to the burst. A direct message is delivered to this node's subscribers at once.
     pub(crate) fn publish(&mut self, cluster: &Cluster, mut outgoing: Outgoing) {
         if self.published_ms == 0 {
-            self.published_ms = clock::wall_ms();
+            // 0 would mean that there is no burst.
+            self.published_ms = cluster.clock.later_ms().max(1);
             self.allows_keys = cluster.allows(Version::IDEMPOTENCY_KEYS);
             self.allows_senders = cluster.allows(Version::SENDERS);
         }
@@ -357,7 +357,14 @@ impl Publisher {
         } = outgoing;
         let found = self.deliverer.find_routed(&message.topic, cluster);
         compact(&mut message, &found);
-        let published = Published::new(&self.client, qos, retain, self.published_ms, &message);
+        let published = Published::new(
+            &cluster.clock,
+            &self.client,
+            qos,
+            retain,
+            self.published_ms,
+            &message,
+        );
         self.deliverer.deliver_to(&found, published);
         let elsewhere = self.deliverer.deliver_to_shares(cluster, &found, published);
         // The routes of a retained message must be read after its hand-over, or a new subscriber could miss it both ways.
@@ -435,7 +442,7 @@ impl Publisher {
                     limits,
                 } = **delay;
                 // The clock's fraction of a millisecond must not make the message early.
-                let due_ms = clock::wall_ms() + 1 + u64::from(seconds) * 1000;
+                let due_ms = self.deliverer.clock.later_ms() + 1 + u64::from(seconds) * 1000;
                 let publish = Publish::new(&head, Arc::clone(&outgoing.message));
                 batch.records.push(
                     &ScheduleRecord::Add {

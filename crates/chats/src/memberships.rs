@@ -27,7 +27,6 @@ use magpie_codec::{Text, TopicFilter};
 use magpie_control::{ControlGroup, ControlPlane, Health};
 use magpie_delivery::sessions::Sessions;
 use magpie_delivery::sessions::outbox::OutboxProgress;
-use magpie_failpoint::wall_ms;
 use magpie_partitions::query::here_or_leader;
 use magpie_partitions::stream::Done;
 use magpie_partitions::{Error, Event, Exception, Partitions, proto};
@@ -441,7 +440,7 @@ impl TopicMemberships {
     ) -> Record {
         let matched = partitions_of(&change.filter, self.partitions.count());
         let start = change.options.map(|_| MembershipStart {
-            at_ms: wall_ms(),
+            at_ms: self.partitions.clock.later_ms(),
             since: matched.map(|it| (it, since[&it])).collect(),
         });
         Record::TopicMembership(Box::new(TopicMembershipRecord::Change {

@@ -24,7 +24,6 @@ use bytes::Bytes;
 use magpie_archive::history::History;
 use magpie_codec::{Text, TopicFilter};
 use magpie_control::{Access, ControlGroup};
-use magpie_failpoint::wall_ms;
 use magpie_partitions::index::PartitionIndex;
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::replica_task::{Partition, propose, rounds, uncancelled};
@@ -256,11 +255,14 @@ impl Leader<'_> {
         let trimmed =
             || Position::end_of(self.group.with_state(PartitionState::trimmed)).clamp(after, upto);
         let (before, history) = (trimmed(), &self.push.history);
-        let reading = round.read_history(history, self.partition, after, before);
+        let now_ms = self.push.partitions.clock.earlier_ms();
+        let reading = round.read_history(history, self.partition, after, before, now_ms);
         tokio::time::timeout(self.push.config.publish_deadline, reading)
             .await
             .ok()??;
-        let end = round.read(index, &self.push.filters, after, upto).await?;
+        let end = round
+            .read(index, &self.push.filters, after, upto, now_ms)
+            .await?;
         // Otherwise the log was trimmed meanwhile, and both sources may have left out a message.
         (round.member_filters.is_empty() || trimmed() == before).then_some(end)
     }
@@ -285,7 +287,8 @@ impl Leader<'_> {
         let bytes_max =
             STEP_BYTES_MAX.min(config.settings.get().outbox_bytes_max.as_u64() / 4) as usize;
         loop {
-            self.lag.set([wall_ms().saturating_sub(oldest_ms) / 1000]);
+            self.lag
+                .set([partitions.clock.earlier_ms().saturating_sub(oldest_ms) / 1000]);
             let (is_current, has_room) = self.group.with_state(|state| {
                 let is_current = state.push_cursor() == Some(&cursor);
                 (is_current, state.can_emit_events())
@@ -313,7 +316,7 @@ impl Leader<'_> {
             };
             page.retain_notified(rest);
             let policy = Arc::clone(&self.push.access.policy().borrow());
-            page.retain_permitted(&policy, wall_ms());
+            page.retain_permitted(&policy, partitions.clock.earlier_ms());
             let mark = self.push.control.mark();
             let events = event::compose(self.partition, mark, rest, page, bytes_max);
             let Place { message, client } = events.next;

@@ -54,7 +54,7 @@ impl Tls {
     /// # Errors
     /// A file cannot be used. The text describes the problem.
     pub fn new(trust: Trust<'_>, own: Option<(&Path, &Path)>) -> Result<Self, String> {
-        let builder = magpie_tls::client();
+        let builder = magpie_tls::client(&magpie_tls::Clock::default());
         let builder = match trust {
             Trust::Signed {
                 by,

@@ -54,6 +54,8 @@ pub struct Features {
     pub access: Access,
     /// Backups of the running cluster.
     pub backups: Backups,
+    /// Cluster time.
+    pub clock: crate::Clock,
     /// Messages of the direct class.
     pub direct: Forwarder,
     /// This node's disk.

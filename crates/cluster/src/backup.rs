@@ -27,7 +27,6 @@ use magpie_backup::{Header, Progress};
 use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_delivery::sessions::Sessions;
 use magpie_delivery::sessions::outbox::OutboxPause;
-use magpie_failpoint::wall_ms;
 use magpie_partitions::Partitions;
 use magpie_state::NodeId;
 use magpie_state::control::Slowness;
@@ -316,7 +315,7 @@ impl Backup {
         &mut self,
         progress: &watch::Sender<Progress>,
     ) -> Result<Collected, BackupError> {
-        let started_ms = wall_ms();
+        let started_ms = self.backups.partitions.clock.now_ms();
         let mut failed_nodes = Vec::new();
         let mut attempts = 0;
         loop {

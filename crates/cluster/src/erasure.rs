@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 use magpie_archive::history::History;
 use magpie_chats::TopicMemberships;
-use magpie_control::{ControlGroup, ControlPlane, Disk, Health, Members};
+use magpie_control::{ControlGroup, ControlPlane, Disk, Members};
 use magpie_delivery::retained::Retained;
 use magpie_partitions::Partitions;
 use magpie_partitions::replica_task::Partition;
@@ -46,7 +46,6 @@ pub struct Eraser {
     partitions: Partitions,
     control: ControlGroup,
     members: Members,
-    health: Health,
     disk: Disk,
     retained: Retained,
     history: History,
@@ -77,7 +76,7 @@ impl Eraser {
             partitions: partitions.clone(),
             control: plane.control.clone(),
             members: plane.members.clone(),
-            health: plane.health.clone(),
+
             disk: plane.disk.clone(),
             retained,
             history: history.clone(),

@@ -47,8 +47,8 @@ pub use magpie_archive::{
 };
 pub use magpie_chats::{Hurry, MembershipOutcome, TopicMemberships};
 pub use magpie_control::{
-    Access, Disk, Formats, Health, Lease, Load, Loads, Members, NodeLoad, Removal, StoredIdentity,
-    history_dir,
+    Access, Disk, Formats, Health, Lease, Load, Loads, Members, NodeLoad, Removal, Standing,
+    StoredIdentity, history_dir,
 };
 pub use magpie_delivery::{
     AssignedMessage, AssignmentTail, Fetch, Fetched, Forwarder, Queued, Retained, RetainedCapacity,
@@ -56,9 +56,9 @@ pub use magpie_delivery::{
     Subscriptions, Tail, TailBatch, TailLost, Tailed,
 };
 pub use magpie_partitions::{
-    ActivityKind, Attach, Attached, CONTROL, ChatActivity, ClusterSettings, Committed, Config,
-    ConfigError, ConsistencyCheck, Detach, Direct, DirectOutcome, Error, Event, Events, Exception,
-    Fatal, ForeignId, ForeignSeed, GroupStatus, Handover, LogStatus, Mark, MemberStatus,
+    ActivityKind, Attach, Attached, CONTROL, ChatActivity, Clock, ClusterSettings, Committed,
+    Config, ConfigError, ConsistencyCheck, Detach, Direct, DirectOutcome, Error, Event, Events,
+    Exception, Fatal, ForeignId, ForeignSeed, GroupStatus, Handover, LogStatus, Mark, MemberStatus,
     PartitionContents, Readiness, RetentionRule, SecretMatch, SecretRefusals, ShareMember,
     ShareTarget, StartError, Status, Submission, Submitted, TopicRoutes, Upgrade, UpgradeBlocker,
     Watch, ZoneStatus, group_of,

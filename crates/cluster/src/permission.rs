@@ -8,7 +8,6 @@ use magpie_access::{Action, OwnRules, Policy, Subject};
 use magpie_chats::memberships::TopicMemberships;
 use magpie_codec::Text;
 use magpie_control::Access;
-use magpie_failpoint::wall_ms;
 use magpie_state::{Permit, Publish, TopicMembership, any_covering};
 
 /// The most concurrent reads of memberships for one batch. They share their read indexes.
@@ -68,7 +67,7 @@ pub(crate) async fn check(
     let decide = |(verdict, (permit, publish)): (Verdict<'_>, &(Permit, Publish))| {
         if !is_allowed(verdict, publish) {
             Permission::Denied
-        } else if is_locked_out(&policy, *permit, publish) {
+        } else if is_locked_out(&policy, *permit, publish, access.ban_time_ms()) {
             Permission::LockedOut
         } else {
             Permission::Granted
@@ -77,13 +76,10 @@ pub(crate) async fn check(
     Some(verdicts.into_iter().zip(due).map(decide).collect())
 }
 
-fn is_locked_out(policy: &Policy, permit: Permit, publish: &Publish) -> bool {
+fn is_locked_out(policy: &Policy, permit: Permit, publish: &Publish, now_ms: u64) -> bool {
     let user = publish.user().map(Text::as_str);
     let is_deleted = permit == Permit::User && user.and_then(|it| policy.user(it)).is_none();
-    is_deleted
-        || policy
-            .name_ban(&publish.client.0, user, wall_ms())
-            .is_some()
+    is_deleted || policy.name_ban(&publish.client.0, user, now_ms).is_some()
 }
 
 fn verdict<'a>(policy: &Policy, permit: Permit, publish: &'a Publish) -> Verdict<'a> {

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_chats::memberships::TopicMemberships;
-use magpie_control::{Access, ControlGroup, ControlPlane, Health};
+use magpie_control::{Access, ControlGroup, ControlPlane};
 use magpie_delivery::sessions::Sessions;
-use magpie_failpoint::{Size, wall_ms};
+use magpie_failpoint::Size;
 use magpie_partitions::Partitions;
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::replica_task::{Partition, uncancelled};
@@ -21,7 +21,6 @@ use magpie_state::partition::{PartitionState, Scheduled};
 use magpie_state::{Condition, PartitionId, Position, Publish, Record, ScheduleRecord};
 use magpie_storage::{Log, Space};
 
-use crate::Readiness;
 use crate::permission::{self, Permission};
 use magpie_codec::Message;
 use magpie_state::Version;
@@ -38,7 +37,6 @@ const GAUGES: [&str; 2] = ["magpie_delayed_messages", "magpie_delayed_bytes"];
 pub struct Scheduler {
     partitions: Partitions,
     control: ControlGroup,
-    health: Health,
     access: Access,
     memberships: Arc<TopicMemberships>,
     sessions: Sessions,
@@ -57,7 +55,7 @@ impl Scheduler {
         Self {
             partitions: partitions.clone(),
             control: plane.control.clone(),
-            health: plane.health.clone(),
+
             access: plane.access.clone(),
             memberships,
             sessions,
@@ -73,7 +71,6 @@ impl Scheduler {
 
     /// Publishes the due messages during one term.
     async fn lead(self: Arc<Self>, partition: PartitionId, group: Partition) {
-        let readiness = self.health.readiness();
         loop {
             group
                 .until(|state| state.schedule().size().messages > 0)
@@ -83,10 +80,9 @@ impl Scheduler {
                 Some(group.with_state(|it| it.schedule().size())).filter(|it| it.messages > 0)
             {
                 gauges.set([size.messages, size.bytes]);
-                // A clock that is ahead makes the node unready. It is read before the sleep, so that the readiness check can notice a jump.
-                let now_ms = wall_ms();
                 magpie_task::tick(LOOK_EVERY).await;
-                while *readiness.borrow() == Readiness::Ready && self.log.space() == Space::Ok {
+                let now_ms = self.partitions.clock.earlier_ms();
+                while self.log.space() == Space::Ok {
                     let due = group.with_state(|state| due(state, now_ms));
                     if due.is_empty() || self.publish(partition, due).await.is_none() {
                         break;
@@ -106,7 +102,7 @@ impl Scheduler {
         self.access.confirm_policy(Duration::ZERO).await;
         let checked = permission::check(&self.access, &self.memberships, &publishes).await?;
         let allowed = checked.into_iter().map(|it| it == Permission::Granted);
-        let published_ms = wall_ms();
+        let published_ms = self.partitions.clock.later_ms();
         let records =
             due.iter()
                 .zip(publishes)

@@ -24,7 +24,7 @@ use magpie_delivery::tail::Feeds;
 use magpie_dial::TcpListener;
 use magpie_partitions::interface::group_ids::CONTROL;
 use magpie_partitions::interface::status::fatal_switch::FatalSwitch;
-use magpie_partitions::{Partitions, clock, proto};
+use magpie_partitions::{Clock, Partitions, clock, proto};
 use magpie_raft::Stores;
 use magpie_rpc::{Channels, Directory, Guard, Identity, MESSAGE_BYTES_MAX, NodeTls, Secret};
 use magpie_state::control::Settings;
@@ -103,7 +103,9 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
             ))
         })?;
 
-    let tls = match config.tls.clone().map(NodeTls::load).transpose() {
+    let clock = Clock::default();
+    let load_tls = |files| NodeTls::load(files, clock.clone());
+    let tls = match config.tls.clone().map(load_tls).transpose() {
         Ok(tls) => tls,
         Err(error) => return Err(StartError::Config(error.to_string())),
     };
@@ -118,7 +120,8 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         secret(config.cluster_secret.as_deref().unwrap_or_default()),
         config.second_cluster_secret.as_deref().map(secret),
     );
-    let (partitions, feeds) = (Partitions::new(local, config, channels), Feeds::default());
+    let partitions = Partitions::new(local, config, channels, clock.clone());
+    let feeds = Feeds::default();
     let mut queues = Events::new();
     let mut new_queue = |capacity| {
         let (sender, receiver) = mpsc::channel(capacity);
@@ -142,6 +145,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         identity_file: disk.identity_file.clone(),
         identity: Arc::clone(&disk.identity),
         guard: guard.clone(),
+        tls: tls.clone(),
         log: disk.log.clone(),
         stores: disk.stores.clone(),
         feed_of,
@@ -179,6 +183,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
     let cluster = Cluster(OpaqueArc::new(Features {
         access: plane.access.clone(),
         backups: Backups::new(&partitions, &plane, &sessions, erasures.clone()),
+        clock,
         direct,
         disk: plane.disk.clone(),
         erasures,
@@ -355,7 +360,7 @@ fn form(cluster: &Features, settings: &Settings) {
         cluster.fatal.clone(),
     );
     cluster.subscriptions.form(&cluster.control_plane);
-    cluster.retained.form(&cluster.health, &cluster.log);
+    cluster.retained.form(&cluster.log);
     cluster.shares.form();
     let wills = Wills {
         access: access.clone(),
@@ -404,7 +409,7 @@ async fn run(cluster: Cluster, disk: OnDisk, listener: TcpListener, services: Se
         store: Arc::clone(&disk.stores.rows),
     };
     cluster.queued.start();
-    cluster.history.start(cluster.health.clone());
+    cluster.history.start();
     magpie_task::spawn(cluster.erasures.clone().run());
     cluster.sinks.start();
     groups.lead(stop, (), clock::keep_time);

@@ -36,6 +36,11 @@ pub struct Access {
 }
 
 impl Access {
+    /// The time by which bans end, in Unix milliseconds.
+    pub fn ban_time_ms(&self) -> u64 {
+        self.node.groups.clock().earlier_ms()
+    }
+
     /// Resolves when [`policy`](Self::policy) has every change that was committed more than `age_max` before this call. It asks the control group at
     /// most once per `age_max`, and does not resolve without a quorum.
     pub fn confirm_policy(&self, age_max: Duration) -> BoxFuture<'_, ()> {

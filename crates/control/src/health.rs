@@ -27,9 +27,9 @@ use crate::formation::announce::Announcer;
 use crate::formation::foreign_seeds::SeedCheck;
 use crate::group::ControlGroup;
 use crate::members::Members;
-use crate::members::peers::CLOCK_DIFFERENCE_MAX;
 use crate::this_node::ThisNode;
 use crate::throttled_log::ThrottledLog;
+use crate::time::{TimeObjection, Timekeeper};
 
 const LOG: &str = "magpie_cluster::control::readiness";
 
@@ -62,9 +62,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) seeds_objection: Option<String>,
     /// Why the node cannot serve with the cluster-wide settings.
     pub(crate) settings_objection: Option<String>,
-    /// By how much this node's clock is off, and what is allowed.
-    pub(crate) clock_off: Duration,
-    pub(crate) clock_off_max: Duration,
+    pub(crate) time_objection: Option<TimeObjection>,
     /// Whether even the reserve of the disk is nearly used up.
     pub(crate) is_disk_full: bool,
     pub(crate) has_unsaved_files: bool,
@@ -84,6 +82,11 @@ fn readiness(facts: &Facts<'_>) -> Readiness {
     }
     if facts.is_draining {
         return not(String::from(DRAINING));
+    }
+    if facts.time_objection == Some(TimeObjection::OutsideCertificate) {
+        return not(String::from(
+            "by this node's clock, the certificate of cluster_tls_cert has expired or is not valid yet: correct the clock, or renew the certificate",
+        ));
     }
     if let Some(why) = &facts.waiting {
         return not(why.clone());
@@ -130,10 +133,9 @@ fn readiness(facts: &Facts<'_>) -> Readiness {
             "{NO_QUORUM}: no leader of partition {partition} answered lately"
         ));
     }
-    if facts.clock_off > facts.clock_off_max {
-        return not(format!(
-            "the clock differs from that of the other nodes by {} s",
-            facts.clock_off.as_secs()
+    if facts.time_objection.is_some() {
+        return not(String::from(
+            "the node is waiting for the clocks of a majority to agree",
         ));
     }
     if !facts.has_lease {
@@ -154,6 +156,8 @@ pub struct Health {
     pub(crate) disk: Disk,
     pub(crate) announcer: Announcer,
     pub(crate) seed_check: SeedCheck,
+    /// The agreement on cluster time.
+    pub time: Timekeeper,
     pub(crate) events: mpsc::Sender<Event>,
     pub(crate) readiness: watch::Sender<Readiness>,
     pub(crate) is_draining: Arc<AtomicBool>,
@@ -286,7 +290,6 @@ impl Health {
         missing: &'a dyn Fn() -> String,
         is_confirmed: &'a dyn Fn(GroupId) -> bool,
     ) -> Facts<'a> {
-        let age = self.node.config.quorum_lost_after;
         let has_cluster = self.node.groups.control().is_some();
         let waiting = (!has_cluster).then(|| {
             let waiting = self.announcer.waiting.last();
@@ -308,8 +311,7 @@ impl Health {
             is_rolled_back: self.announcer.registry.is_rolled_back(),
             seeds_objection: self.seed_check.seeds_objection(),
             settings_objection: self.settings_objection(),
-            clock_off: self.members.peers.clock_off(age),
-            clock_off_max: CLOCK_DIFFERENCE_MAX,
+            time_objection: self.time.objection(),
             is_disk_full: self.disk.log.space() == Space::Hard,
             has_unsaved_files: self.disk.has_unsaved_files(),
             missing,
@@ -370,8 +372,7 @@ mod tests {
             has_lease: true,
             is_rolled_back: false,
             seeds_objection: None,
-            clock_off: Duration::from_millis(40),
-            clock_off_max: Duration::from_secs(5),
+            time_objection: None,
             is_disk_full: false,
             has_unsaved_files: false,
             missing: &|| String::from("node2 (host2:7883)"),
@@ -398,11 +399,14 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_clock_and_a_missing_announcement_are_reasons() {
+    fn a_missing_time_and_a_missing_announcement_are_reasons() {
         let confirmed = |_| true;
-        let mut wrong = facts(&confirmed);
-        wrong.clock_off = Duration::from_secs(86_400);
-        assert!(why(&wrong).contains("86400 s"));
+        let mut starting = facts(&confirmed);
+        starting.time_objection = Some(TimeObjection::Waiting);
+        assert!(why(&starting).contains("clocks of a majority"));
+        let mut alone = facts(&|_| false);
+        alone.time_objection = Some(TimeObjection::OutsideCertificate);
+        assert!(why(&alone).contains("correct the clock"));
         let mut early = facts(&confirmed);
         early.is_announced = false;
         assert!(!why(&early).is_empty());

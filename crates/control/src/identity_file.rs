@@ -130,6 +130,10 @@ impl IdentityFile {
         Ok(file)
     }
 
+    pub(crate) fn dir(&self) -> &Arc<DataDir> {
+        &self.inner.dir
+    }
+
     /// The id that this node drew at its first start.
     pub fn node(&self) -> NodeId {
         self.inner.content.lock().node

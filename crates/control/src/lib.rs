@@ -8,6 +8,7 @@
 //! | `archives` | [`Archives`] | what placement needs from the replicas' history |
 //! | `group` | [`ControlGroup`] | the applied state, proposals and read indexes |
 //! | `members` | [`Members`], [`Loads`] | addresses, ping replies, secrets, zones and relays |
+//! | `time` | [`Timekeeper`] | cluster time |
 //! | `access`, `disk`, `formats` | [`Access`], [`Disk`], [`Formats`] | the access policy; this node's disk; upgrades of the data format |
 //! | `placement` | [`Removal`] | local replicas, the leaders' periodic tasks, failover and consistency checks |
 //! | `follow` | | passes each change of the state on to the parts above |
@@ -49,6 +50,7 @@ mod slowness;
 mod status;
 mod this_node;
 mod throttled_log;
+mod time;
 
 pub use access::Access;
 pub use archives::{Archives, history_dir};
@@ -58,11 +60,13 @@ pub use group::ControlGroup;
 pub use health::Health;
 pub use health::lease::Lease;
 pub use identity_file::StoredIdentity;
+pub use magpie_clock::Standing;
 pub use members::Members;
 pub use members::load::{Load, Loads, NodeLoad};
 pub use placement::removal::Removal;
 pub use placement::replicas::FeedOf;
 pub use plane::{ControlParts, ControlPlane};
+pub use time::Timekeeper;
 
 #[cfg(test)]
 mod tests;

@@ -27,7 +27,7 @@ use magpie_state::control::{Member, Slowness};
 use magpie_state::{NodeId, NodeIncarnation, PartitionId};
 use magpie_task::OpaqueArc;
 use parking_lot::Mutex;
-use peers::{CLOCK_DIFFERENCE_MAX, Peers};
+use peers::Peers;
 use secrets::SecretCheck;
 
 use self::probes::Measured;
@@ -130,11 +130,6 @@ impl Members {
     /// Whether `node` could lead a group with these metrics at once.
     pub(crate) fn can_take(&self, metrics: &Metrics, node: NodeId) -> bool {
         metrics.has_caught_up(node) && self.is_dependable(node)
-    }
-
-    /// Whether this node's wall clock is so far from the others' that the node is not ready.
-    pub fn has_wrong_clock(&self) -> bool {
-        self.peers.clock_off(self.node.config.quorum_lost_after) > CLOCK_DIFFERENCE_MAX
     }
 
     /// Whether neither a control group leader nor any other node has responded for `quorum_lost_after`.

@@ -3,7 +3,6 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use magpie_failpoint::wall_ms;
 use magpie_partitions::Readiness;
 use magpie_partitions::interface::group_ids::{CONTROL, group_of};
 use magpie_raft::GroupId;
@@ -123,7 +122,7 @@ impl Pinger {
 
     fn learn(&self, node: NodeId, asked: Instant, reply: &proto::PingReply) -> Answer {
         self.members.learn_leaders(node, asked, reply);
-        let here_ms = wall_ms() as i64 - (asked.elapsed().as_millis() / 2) as i64;
+        self.health.time.learn(node, asked.elapsed(), reply);
         Answer {
             asked,
             received: Instant::now(),
@@ -134,7 +133,6 @@ impl Pinger {
                     nonce: reply.nonce,
                 },
             },
-            clock_ahead_ms: reply.wall_ms as i64 - here_ms,
             hosted: reply.hosted.iter().copied().map(GroupId).collect(),
             is_draining: reply.is_draining,
             is_recovering: reply.is_recovering,
@@ -171,10 +169,12 @@ impl Pinger {
             .iter()
             .map(|(partition, _)| group_of(*partition).0);
         let supported_versions = self.formats.supported_versions();
+        let (wall_ms, clocks) = self.health.time.report();
         proto::PingReply {
             counter: incarnation.counter,
             nonce: incarnation.nonce,
-            wall_ms: wall_ms(),
+            wall_ms,
+            clocks: Some(clocks),
             led: self.members.led_here(),
             hosted: control.into_iter().chain(partitions).collect(),
             is_draining: self.health.is_draining(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use magpie_partitions::interface::status::fatal_switch::FatalSwitch;
 use magpie_partitions::{Event, Partitions, Readiness, StartError};
 use magpie_raft::{Registry, Stores};
-use magpie_rpc::{Guard, Identity, MESSAGE_BYTES_MAX};
+use magpie_rpc::{Guard, Identity, MESSAGE_BYTES_MAX, NodeTls};
 use magpie_storage::Log;
 use magpie_task::{OpaqueArc, spawn};
 use tokio::sync::{mpsc, watch};
@@ -44,6 +44,7 @@ use crate::proto::formation_server::FormationServer;
 use crate::proto::membership_server::MembershipServer;
 use crate::slowness::Watchdog;
 use crate::this_node::ThisNode;
+use crate::time::Timekeeper;
 
 /// The dependencies of [`ControlPlane`].
 pub struct ControlParts {
@@ -55,6 +56,8 @@ pub struct ControlParts {
     pub identity: Arc<Identity>,
     /// Checks the calls of other nodes.
     pub guard: Guard,
+    /// TLS between nodes, if it is configured.
+    pub tls: Option<Arc<NodeTls>>,
     /// The log that all groups share.
     pub log: Log,
     /// The stores that all groups share.
@@ -119,6 +122,7 @@ impl ControlPlane {
         });
         let control = ControlGroup::new(node.clone());
         let members = Members::new(&control);
+        let time = Timekeeper::open(&control, parts.tls).await;
         let relays = Relays {
             node: node.clone(),
             control: control.clone(),
@@ -218,6 +222,7 @@ impl ControlPlane {
             disk: disk.clone(),
             announcer: announcer.clone(),
             seed_check: seed_check.clone(),
+            time: time.clone(),
             events: parts.events,
             readiness: watch::Sender::new(Readiness::NotReady(String::from("starting"))),
             is_draining: Arc::default(),
@@ -292,6 +297,7 @@ impl ControlPlane {
         spawn(members.clone().look_for_members());
         spawn(seed_check.clone().check_seeds());
         spawn(pinger.ping_all());
+        spawn(time.run());
         spawn(relays.clone().restore_direct_links());
         spawn(control.clone().withdraw_stale_routes());
         spawn(access.clone().keep_confirming());

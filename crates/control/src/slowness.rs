@@ -16,7 +16,7 @@ mod verdict;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use magpie_failpoint::{case, wall_ms};
+use magpie_failpoint::case;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_raft::RaftGroup;
 use magpie_state::control::{Member, Service, Slowness};
@@ -230,7 +230,7 @@ impl Watchdog {
         all.len() >= NODES_MIN && all.iter().filter(|id| **id != slow).all(is_in_service)
     }
 
-    /// Takes a group over if `slow` leads it. Its followers take turns by the wall clock, because
+    /// Takes a group over if `slow` leads it. Its followers take turns by cluster time, because
     /// only one with the longest log may be able to win.
     async fn depose<M: StateMachine>(&self, group: &RaftGroup<M>, slow: NodeId) {
         let voters = group.members().voters;
@@ -238,7 +238,8 @@ impl Watchdog {
             return;
         }
         let others = Vec::from_iter(voters.into_iter().filter(|node| *node != slow));
-        let turn = wall_ms() / self.timeouts(TURN_TIMEOUTS).as_millis() as u64
+        let turn = self.node.groups.clock().now_ms()
+            / self.timeouts(TURN_TIMEOUTS).as_millis() as u64
             + u64::from(group.group().0);
         if others[turn as usize % others.len()] == self.node.id() {
             case!("a slow leader is deposed");

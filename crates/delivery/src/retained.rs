@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures::future::{BoxFuture, join_all};
 use magpie_codec::{TopicFilter, TopicName};
-use magpie_control::{ControlGroup, ControlPlane, Health, Members};
+use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_partitions::query::topic_filters;
 use magpie_partitions::{Error, Partitions, proto};
 use magpie_state::PartitionId;
@@ -53,7 +53,7 @@ impl Retained {
     }
 
     /// Starts the background writes and the expiry, once the cluster has formed.
-    pub fn form(&self, health: &Health, log: &Log) {
+    pub fn form(&self, log: &Log) {
         let partitions = &self.partitions;
         let write_behind = |it| {
             WriteBehind::new(
@@ -66,7 +66,7 @@ impl Retained {
             .get_or_init(|| partitions.all().map(write_behind).collect());
         partitions.groups.lead(
             &partitions.stop,
-            (self.control.clone(), health.clone()),
+            (self.control.clone(), partitions.clock.clone()),
             expiry::lead,
         );
     }
@@ -77,7 +77,7 @@ impl Retained {
     }
 
     /// Reads one page of the retained messages in `partition` that match `filter`, starting after the topic `after`. Messages that have
-    /// expired by this node's wall clock are left out.
+    /// expired by cluster time are left out.
     ///
     /// The page reflects a log index of at least `at_least`, and each page may reflect a later one. A message that was replaced in between
     /// appears with its newer position.

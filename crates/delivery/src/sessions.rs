@@ -16,7 +16,6 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use magpie_codec::{PacketId, TopicFilter};
 use magpie_control::{Access, ControlGroup, ControlPlane, Health};
-use magpie_failpoint::wall_ms;
 use magpie_partitions::stream::{Done, Records, answer_with};
 use magpie_partitions::{Attach, Attached, Detach, Error, Event, Partitions, Submitted};
 use magpie_state::{
@@ -151,7 +150,7 @@ impl Sessions {
     ) -> BoxFuture<'_, Result<Attached, Error>> {
         let seen = (attach.session_expiry_s > 0).then(|| Record::ClientSeen {
             client: attach.client.clone(),
-            at_ms: wall_ms(),
+            at_ms: self.partitions.clock.now_ms(),
         });
         self.run_attach(attach, seen, on_attached)
     }
@@ -275,7 +274,9 @@ impl Sessions {
     ) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             metrics::counter!("magpie_session_progress_total").increment(1);
-            let alive = Some(Record::NodeAlive { at_ms: wall_ms() });
+            let alive = Some(Record::NodeAlive {
+                at_ms: self.partitions.clock.now_ms(),
+            });
             let is_bulk = matches!(&progress, Record::Progress { laggards, joined, .. } if laggards.len() + joined.len() >= Self::PROGRESS_SESSIONS_MAX);
             let mut records = vec![progress];
             records.extend(alive.filter(|it| self.control.allows(it.version())));

@@ -86,7 +86,8 @@ pub fn lies(name: &str) -> bool {
     }
 }
 
-/// The wall clock of this node. No other code reads the system's, so a test that sets this one wrong reaches every use.
+/// The system clock. No other code reads it, so a test that sets this one wrong reaches every use.
+/// A node uses cluster time instead, from `magpie_clock`.
 #[must_use]
 pub fn wall_clock() -> SystemTime {
     #[cfg(debug_assertions)]

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use magpie_clock::Clock;
 use magpie_rpc::{NodeTls, TlsError, TlsFiles};
 use magpie_state::control::{Settings, Zones};
 use magpie_state::partition::PartitionLimits;
@@ -185,7 +186,11 @@ impl Config {
     /// Problems that do not prevent the start but need the operator's attention.
     #[must_use]
     pub fn warnings(&self) -> Vec<ConfigError> {
-        match self.tls.clone().map(NodeTls::load) {
+        match self
+            .tls
+            .clone()
+            .map(|it| NodeTls::load(it, Clock::default()))
+        {
             Some(Ok(tls)) => tls.warnings().into_iter().map(Into::into).collect(),
             _ => Vec::new(),
         }
@@ -259,7 +264,7 @@ impl Config {
             );
         }
         if let Some(files) = &self.tls
-            && let Err(error) = NodeTls::load(files.clone())
+            && let Err(error) = NodeTls::load(files.clone(), Clock::default())
         {
             problem(error.key, &error.problem);
         }

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use magpie_clock::Clock;
 use magpie_raft::{RaftGroup, RawAccess};
 use magpie_state::PartitionId;
 use magpie_state::control::ControlState;
@@ -36,6 +37,7 @@ struct LocalReplicas {
     control: OnceLock<RaftGroup<ControlState>>,
     partitions: RwLock<HashMap<PartitionId, Replica>>,
     generation: watch::Sender<u64>,
+    clock: Clock,
 }
 
 /// The state that a higher crate keeps for a replica. It is registered and removed together with
@@ -58,6 +60,19 @@ impl Replica {
 }
 
 impl Groups {
+    pub(crate) fn new(clock: Clock) -> Self {
+        let inner = OpaqueArc::new(LocalReplicas {
+            clock,
+            ..LocalReplicas::default()
+        });
+        Self { inner }
+    }
+
+    /// Cluster time, by which the replicas' messages expire. The control plane sets it.
+    pub fn clock(&self) -> &Clock {
+        &self.inner.clock
+    }
+
     /// The control group, once this node belongs to a cluster.
     pub fn control(&self) -> Option<&RaftGroup<ControlState>> {
         self.inner.control.get()

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use magpie_clock::Clock;
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_raft::{ClusterFormat, ReadRounds, Registry};
 use magpie_rpc::Channels;
@@ -31,6 +32,8 @@ pub struct Partitions {
     pub local: NodeIncarnation,
     /// The node's settings, which do not change while it runs.
     pub config: Arc<Config>,
+    /// Cluster time.
+    pub clock: Clock,
     /// The replicas on this node.
     pub groups: Groups,
     /// Routes the Raft RPCs to them.
@@ -56,14 +59,20 @@ struct Formed {
 
 impl Partitions {
     /// Creates the handle of a node that has no replica and knows no leader yet.
-    pub fn new(local: NodeIncarnation, config: Arc<Config>, channels: Channels) -> Self {
+    pub fn new(
+        local: NodeIncarnation,
+        config: Arc<Config>,
+        channels: Channels,
+        clock: Clock,
+    ) -> Self {
         let registry = Registry::default();
         let rounds = ReadRounds::new(registry.clone(), channels.clone(), config.election_timeout);
         Self {
             local,
             leaders: Leaders::new(&config),
             config,
-            groups: Groups::default(),
+            groups: Groups::new(clock.clone()),
+            clock,
             registry: Arc::new(registry),
             channels,
             bulk: Arc::default(),

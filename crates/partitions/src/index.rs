@@ -265,11 +265,6 @@ impl PartitionIndex {
         self.followed.lock().index.published_by(ms)
     }
 
-    /// When the newest message was published, about; milliseconds since 1970.
-    pub fn newest_ms(&self) -> u64 {
-        self.followed.lock().index.newest_ms()
-    }
-
     /// Bytes of the kept messages that a filter matches; without one, of all.
     pub async fn kept_bytes_of(&self, filter: Option<&TopicFilter>) -> io::Result<u64> {
         self.follow(self.group.applied()).await?;

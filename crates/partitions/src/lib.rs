@@ -43,6 +43,7 @@ pub use interface::status::{
     SecretMatch, SecretRefusals, StartError, Status, Upgrade, UpgradeBlocker, ZoneStatus,
 };
 pub use interface::subscribe::{ShareMember, Watch};
+pub use magpie_clock::Clock;
 
 /// Messages and services of `/proto/cluster.proto`.
 pub mod proto {

@@ -179,7 +179,7 @@ mod tests {
             ..Config::default()
         };
         let channels = Channels::new(identity, Directory::default());
-        let partitions = Partitions::new(local, Arc::new(config), channels);
+        let partitions = Partitions::new(local, Arc::new(config), channels, Default::default());
         let indexes = ReadIndexes::start(PartitionId(0), partitions);
         let first = magpie_task::spawn({
             let indexes = indexes.clone();

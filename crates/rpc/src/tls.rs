@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use magpie_dial::TcpStream;
-use magpie_tls::Validity;
+use magpie_tls::{Clock, Validity};
 use metrics::{describe_gauge, gauge};
 use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -58,6 +58,7 @@ pub struct TlsError {
 /// This node's certificate and trusted CA. New connections use the files as they were last loaded.
 pub struct NodeTls {
     files: TlsFiles,
+    clock: Clock,
     configs: ArcSwap<Configs>,
     last_handshake_warning: Mutex<Option<Instant>>,
 }
@@ -69,14 +70,15 @@ struct Configs {
 }
 
 impl NodeTls {
-    /// Loads the files.
+    /// Loads the files. Certificates are checked against `clock`.
     ///
     /// # Errors
     /// The first problem found, with the setting that names the file.
-    pub fn load(files: TlsFiles) -> Result<Arc<Self>, TlsError> {
-        let configs = read(&files)?;
+    pub fn load(files: TlsFiles, clock: Clock) -> Result<Arc<Self>, TlsError> {
+        let configs = read(&files, &clock)?;
         Ok(Arc::new(Self {
             files,
+            clock,
             configs: ArcSwap::from_pointee(configs),
             last_handshake_warning: Mutex::default(),
         }))
@@ -87,7 +89,8 @@ impl NodeTls {
     /// # Errors
     /// As [`load`](Self::load). The previous configuration then stays in use.
     pub fn reload(&self) -> Result<(), TlsError> {
-        self.configs.store(Arc::new(read(&self.files)?));
+        self.configs
+            .store(Arc::new(read(&self.files, &self.clock)?));
         self.tell_validity();
         Ok(())
     }
@@ -102,6 +105,12 @@ impl NodeTls {
             .is_optional()
             .then(|| tls_error("cluster_tls_mode", &optional));
         warnings.chain(optional).collect()
+    }
+
+    /// Whether this node's own certificate is valid at the time that the node believes it to be.
+    #[must_use]
+    pub fn is_valid_now(&self) -> bool {
+        self.configs.load().validity.contains(self.clock.now())
     }
 
     /// Whether this node also talks to others in plain text.
@@ -170,10 +179,10 @@ async fn with_timeout<T>(handshake: impl Future<Output = io::Result<T>>) -> io::
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-fn read(files: &TlsFiles) -> Result<Configs, TlsError> {
+fn read(files: &TlsFiles, clock: &Clock) -> Result<Configs, TlsError> {
     let chain = magpie_tls::certificates(&files.certificate);
     let chain = chain.map_err(|error| tls_error(CERTIFICATE_SETTING, &error))?;
-    let validity = Validity::of(&chain, "other nodes");
+    let validity = Validity::of(&chain, "other nodes", clock.now());
     let key = magpie_tls::private_key(&files.key);
     let key = key.map_err(|error| tls_error("cluster_tls_key", &error))?;
     let roots = magpie_tls::authorities(&files.authority);
@@ -183,11 +192,11 @@ fn read(files: &TlsFiles) -> Result<Configs, TlsError> {
             .build()
             .map_err(|error| unusable("cluster_tls_ca", &files.authority, &error))?;
     let unusable = |error: Error| unusable("cluster_tls_key", &files.key, &error);
-    let server = magpie_tls::server()
+    let server = magpie_tls::server(clock)
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain.clone(), key.clone_key())
         .map_err(unusable)?;
-    let client = magpie_tls::client()
+    let client = magpie_tls::client(clock)
         .with_root_certificates(roots)
         .with_client_auth_cert(chain, key)
         .map_err(unusable)?;

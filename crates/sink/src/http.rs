@@ -13,8 +13,8 @@ use hyper::{Method, Request};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{Client, Error};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use magpie_clock::Clock;
 use magpie_dial::{Connector, Names};
-use magpie_failpoint::{wall_clock, wall_ms};
 
 use tokio::time::{Instant, timeout_at};
 
@@ -23,7 +23,7 @@ pub(crate) use self::target::Target;
 use crate::cloud_event::Encoder;
 use crate::outcome::Accepted;
 use crate::stream::CONNECT_TIMEOUT;
-use crate::{ContentType, Destination, Event, Failure, FailureKind, Invalid, trust};
+use crate::{ContentType, Destination, Event, Failure, FailureKind, Invalid, Origin, trust};
 
 const ONE: &str = "application/cloudevents+json; charset=utf-8";
 const BATCH: &str = "application/cloudevents-batch+json; charset=utf-8";
@@ -39,6 +39,7 @@ type Connections = Client<HttpsConnector<Connector>, Full<Bytes>>;
 pub(crate) struct Webhook {
     target: Box<Target>,
     encoder: Encoder,
+    clock: Clock,
     is_batched: bool,
     content_type: ContentType,
     pooled: Connections,
@@ -53,13 +54,13 @@ enum NoAnswer {
 
 impl Webhook {
     pub(crate) fn new(
-        sink_name: &str,
+        origin: &Origin,
         target: Box<Target>,
         destination: &Destination,
     ) -> Result<Self, Invalid> {
         let tcp = Names::default().connector(CONNECT_TIMEOUT);
         let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(trust::client_config(destination)?)
+            .with_tls_config(trust::client_config(destination, &origin.clock)?)
             .https_or_http()
             .enable_http1()
             .wrap_connector(tcp);
@@ -69,7 +70,8 @@ impl Webhook {
             .pool_idle_timeout(IDLE_TIMEOUT);
         Ok(Self {
             target,
-            encoder: Encoder::new(sink_name),
+            encoder: Encoder::new(&origin.sink),
+            clock: origin.clock.clone(),
             is_batched: destination.batch.is_some(),
             content_type: destination.content_type,
             pooled: builder.build(connector.clone()),
@@ -100,7 +102,7 @@ impl Webhook {
     /// Posts an empty batch, which passes the receiver's routing, authorization and signature check, and holds nothing to store.
     pub(crate) async fn probe(&self, timeout: Duration) -> Result<(), Failure> {
         let deadline = Instant::now() + timeout;
-        let id = format!("probe-{}", wall_ms());
+        let id = format!("probe-{}", self.clock.now_ms());
         let request = self.post(&id, BATCH, self.encoder.batch(&[]));
         let result = self.exchange(request.clone(), deadline).await;
         // A receiver of single events need not understand an array.
@@ -129,7 +131,7 @@ impl Webhook {
 
     fn post(&self, id: &str, content_type: &'static str, body: Vec<u8>) -> Request<Full<Bytes>> {
         let ascii = |text: &str| HeaderValue::from_str(text).expect("ids and Base64 are ASCII");
-        let timestamp_s = wall_ms() / 1000;
+        let timestamp_s = self.clock.now_ms() / 1000;
         let content_type = match self.content_type {
             ContentType::CloudEvents => content_type,
             ContentType::Json => JSON,
@@ -166,7 +168,7 @@ impl Webhook {
         let drain = Limited::new(body, DRAIN_BYTES_MAX).collect();
         // The status is the answer, whatever becomes of the body.
         let _ = timeout_at(deadline.min(Instant::now() + DRAIN_TIMEOUT), drain).await;
-        Ok(Answer::new(head.status, &head.headers, wall_clock()))
+        Ok(Answer::new(head.status, &head.headers, self.clock.now()))
     }
 }
 

@@ -30,6 +30,7 @@ pub(crate) use self::target::Target;
 use crate::link::Defect;
 use crate::outcome::{Accepted, within};
 use crate::{Compression, Destination, Event, Failure, Invalid};
+use magpie_clock::Clock;
 
 /// Kafka limits a record batch to 1 MiB by default, and Event Hubs a whole request. Only a single record makes a larger request than this.
 const REQUEST_BYTES: usize = 512 << 10;
@@ -54,9 +55,13 @@ struct Queue {
 }
 
 impl Producer {
-    pub(crate) fn new(target: Target, destination: &Destination) -> Result<Self, Invalid> {
+    pub(crate) fn new(
+        target: Target,
+        destination: &Destination,
+        clock: &Clock,
+    ) -> Result<Self, Invalid> {
         Ok(Self {
-            brokers: Brokers::new(target, destination)?,
+            brokers: Brokers::new(target, destination, clock)?,
             compression: destination.compression,
         })
     }

@@ -7,8 +7,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magpie_clock::Clock;
 use magpie_codec::MessageId;
-use magpie_failpoint::wall_clock;
 use parking_lot::Mutex;
 
 use self::suspect::Case;
@@ -40,6 +40,7 @@ pub struct Link {
     /// Set while connections are closed on the next event.
     case: Option<Case>,
     precedents: Arc<Precedents>,
+    clock: Clock,
 }
 
 pub(crate) enum Route {
@@ -51,7 +52,12 @@ pub(crate) enum Route {
 }
 
 impl Link {
-    pub(crate) fn new(route: Route, timeout: Duration, precedents: Arc<Precedents>) -> Self {
+    pub(crate) fn new(
+        route: Route,
+        timeout: Duration,
+        precedents: Arc<Precedents>,
+        clock: Clock,
+    ) -> Self {
         Self {
             route,
             timeout,
@@ -59,6 +65,7 @@ impl Link {
             witnesses: VecDeque::new(),
             case: None,
             precedents,
+            clock,
         }
     }
 
@@ -78,7 +85,7 @@ impl Link {
             if let Some(pause) = failure.retry_after {
                 failure.may_concern_message |= case.began_at.elapsed() > THROTTLED_MAX;
                 if !pause.is_zero() {
-                    let until = humantime::format_rfc3339_seconds(wall_clock() + pause);
+                    let until = humantime::format_rfc3339_seconds(self.clock.now() + pause);
                     failure.reason = format!(
                         "{}; its Retry-After holds back message {} until {until}",
                         failure.reason, next.id

@@ -20,6 +20,7 @@ use std::num::NonZeroU32;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use magpie_clock::Clock;
 use magpie_codec::{ProtocolVersion, Text, TopicFilter};
 use tokio::time::Instant;
 
@@ -41,6 +42,7 @@ const LOSSES_WITHIN: Duration = Duration::from_secs(30);
 pub(crate) struct Bridge {
     target: Target,
     dialer: Dialer,
+    clock: Clock,
     /// The name of this cluster.
     cluster: Text,
     /// The beginning of the client ids, which no other sink or cluster has.
@@ -74,10 +76,12 @@ impl Bridge {
             sink,
             cluster,
             partitions,
+            clock,
         } = origin;
         Ok(Self {
             target,
-            dialer: Dialer::new(destination)?,
+            dialer: Dialer::new(destination, clock)?,
+            clock: clock.clone(),
             cluster: Text::try_from(cluster.as_str()).expect("a cluster's name is a short text"),
             // NATS allows no dot in a client id.
             client_id_prefix: format!("magpie-{cluster}-{}-", sink.replace('.', "_")),

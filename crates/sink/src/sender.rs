@@ -14,6 +14,7 @@ use crate::mqtt::{Bridge, Session};
 use crate::pace::Pace;
 use crate::protocol::Protocol;
 use crate::{Destination, Invalid, Link};
+use magpie_clock::Clock;
 
 /// A caller ends a batch when its messages reach this size.
 pub const BATCH_BYTES: usize = 1 << 20;
@@ -30,6 +31,7 @@ pub struct Sender {
     timeout: Duration,
     rate: Option<NonZeroU32>,
     precedents: Arc<Precedents>,
+    clock: Clock,
 }
 
 /// The sink that a sender works for.
@@ -41,6 +43,8 @@ pub struct Origin {
     pub cluster: String,
     /// The number of partitions in that cluster, each of which has a link.
     pub partitions: u16,
+    /// The time of that cluster.
+    pub clock: Clock,
 }
 
 #[derive(Clone)]
@@ -58,11 +62,11 @@ impl Sender {
     pub fn new(origin: &Origin, destination: &Destination) -> Result<Self, Invalid> {
         let (client, batch_default) = match destination.parse()? {
             Protocol::Http(target) => {
-                let webhook = Webhook::new(&origin.sink, target, destination)?;
+                let webhook = Webhook::new(origin, target, destination)?;
                 (Client::Http(Arc::new(webhook)), 1)
             }
             Protocol::Kafka(target) => {
-                let producer = Producer::new(target, destination)?;
+                let producer = Producer::new(target, destination, &origin.clock)?;
                 let pace = Mutex::new(Pace::new(destination.rate, 1));
                 (
                     Client::Kafka(Arc::new(producer), Arc::new(pace)),
@@ -80,6 +84,7 @@ impl Sender {
             timeout: Duration::from_millis(destination.effective_timeout_ms().into()),
             rate: destination.rate,
             precedents: Arc::default(),
+            clock: origin.clock.clone(),
         })
     }
 
@@ -99,7 +104,12 @@ impl Sender {
                 Route::Mqtt(Box::new(Session::new(bridge, partition, self.rate)))
             }
         };
-        Link::new(route, self.timeout, Arc::clone(&self.precedents))
+        Link::new(
+            route,
+            self.timeout,
+            Arc::clone(&self.precedents),
+            self.clock.clone(),
+        )
     }
 
     /// Learns Kafka's brokers before the first message is due, by when the servers of the URL may be down.

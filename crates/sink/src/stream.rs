@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::http::uri::Authority;
+use magpie_clock::Clock;
 use magpie_dial::Names;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -25,10 +26,10 @@ pub(crate) struct Dialer {
 }
 
 impl Dialer {
-    pub(crate) fn new(destination: &Destination) -> Result<Self, Invalid> {
+    pub(crate) fn new(destination: &Destination, clock: &Clock) -> Result<Self, Invalid> {
         let config = destination
             .uses_tls()
-            .then(|| trust::client_config(destination));
+            .then(|| trust::client_config(destination, clock));
         Ok(Self {
             names: Names::default(),
             tls: config.transpose()?.map(|it| Arc::new(it).into()),

@@ -76,6 +76,7 @@ fn destination(url: &str) -> Destination {
 
 fn sender(destination: &Destination) -> Sender {
     let origin = Origin {
+        clock: magpie_clock::Clock::default(),
         sink: "orders".to_owned(),
         cluster: "ours".to_owned(),
         partitions: 8,
@@ -133,7 +134,7 @@ fn assert_failure(result: &Result<(), Failure>, kind: FailureKind, part: &str) {
 fn certificate() -> (TlsAcceptor, String) {
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = made.signing_key.serialize_der().try_into().unwrap();
-    let config = magpie_tls::server()
+    let config = magpie_tls::server(&magpie_tls::Clock::default())
         .with_no_client_auth()
         .with_single_cert(vec![made.cert.der().clone()], key)
         .unwrap();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use magpie_clock::Clock;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -25,13 +26,16 @@ pub(crate) fn parse(pem: &str) -> Result<RootCertStore, Invalid> {
 }
 
 /// The TLS settings of a destination. Without a CA of its own, it trusts those of the system.
-pub(crate) fn client_config(destination: &Destination) -> Result<ClientConfig, Invalid> {
+pub(crate) fn client_config(
+    destination: &Destination,
+    clock: &Clock,
+) -> Result<ClientConfig, Invalid> {
     let roots = match &destination.ca {
         Some(pem) => parse(pem)?,
         None if destination.uses_tls() => system_roots()?,
         None => RootCertStore::empty(),
     };
-    let builder = magpie_tls::client().with_root_certificates(roots);
+    let builder = magpie_tls::client(clock).with_root_certificates(roots);
     Ok(match identity(destination)? {
         Some(identity) => {
             builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))

@@ -124,7 +124,7 @@ pub enum HistoryChange {
         /// See [`HistoryRule::user_bytes_per_day`].
         #[serde(default, skip_serializing_if = "is_zero")]
         user_bytes_per_day: u64,
-        /// The proposer's wall clock.
+        /// The proposer's cluster time.
         now_ms: u64,
     },
     /// Removes the rule for a filter, and its history.

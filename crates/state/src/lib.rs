@@ -12,8 +12,7 @@
 //! ```
 //!
 //! A partition adopts a new data format by its leader's command or with the first record of that format, whichever comes first. Session expiry and Will
-//! delays use the partition's own clock. Message expiry and schedules use the wall clock, which a leader puts into a command only while its node is
-//! ready.
+//! delays use the partition's own clock. Message expiry and schedules use cluster time, whose earlier reading a leader puts into a command.
 
 pub mod control;
 mod covering;

@@ -110,13 +110,13 @@ pub enum Record {
     ClientSeen {
         /// The Client Identifier of the session.
         client: ClientId,
-        /// The node's wall clock, in Unix milliseconds.
+        /// The node's cluster time, in Unix milliseconds.
         at_ms: u64,
     },
     /// Records that the sending node still has its connections. If the node fails, its clients count as last seen at this time. It follows a
     /// [`Progress`](Self::Progress).
     NodeAlive {
-        /// The node's wall clock, in Unix milliseconds.
+        /// The node's cluster time, in Unix milliseconds.
         at_ms: u64,
     },
     /// Marks the preceding attach as one that only deletes the session, so that its event is `ended` and not `connected`.
@@ -303,7 +303,7 @@ pub enum Record {
     Erase {
         /// Selects the messages.
         erasure: Erasure,
-        /// The sending node's wall clock, in Unix milliseconds. The deadline counts from it.
+        /// The sending node's cluster time, in Unix milliseconds. The deadline counts from it.
         at_ms: u64,
     },
     /// Performs one step in the change of a topic membership.

@@ -4,6 +4,7 @@
 //! LOCK      held while a process runs; its process id
 //! FORMAT    the number of the data format
 //! LOG_END   a position up to which the log was durable
+//! TIME      a recent reading of cluster time
 //! reserve   room for small files on a full disk; removed when it is needed
 //! log/      the node-wide log
 //! db/       the key-value store; while it is rewritten, also db.new/ and db.old/
@@ -15,6 +16,7 @@
 
 mod deleted;
 mod offline;
+mod saved_time;
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};

@@ -10,13 +10,17 @@ mod names;
 mod validity;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::UnixTime;
+use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier};
 
 pub use chain::has_lost_intermediates;
 pub use failure::explain;
 pub use files::{Error, authorities, certificates, private_key};
+pub use magpie_clock::Clock;
 pub use names::{CertificateNames, names};
 pub use validity::Validity;
 
@@ -26,18 +30,28 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// Starts a client configuration with TLS 1.2 and 1.3.
+/// Starts a client configuration with TLS 1.2 and 1.3, which checks certificates against `clock`.
 #[must_use]
-pub fn client() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-    ClientConfig::builder_with_provider(provider())
+pub fn client(clock: &Clock) -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    ClientConfig::builder_with_details(provider(), Arc::new(Time(clock.clone())))
         .with_safe_default_protocol_versions()
         .expect("the provider has TLS 1.2 and 1.3")
 }
 
-/// Starts a server configuration with TLS 1.2 and 1.3.
+/// Starts a server configuration with TLS 1.2 and 1.3, which checks certificates against `clock`.
 #[must_use]
-pub fn server() -> ConfigBuilder<ServerConfig, WantsVerifier> {
-    ServerConfig::builder_with_provider(provider())
+pub fn server(clock: &Clock) -> ConfigBuilder<ServerConfig, WantsVerifier> {
+    ServerConfig::builder_with_details(provider(), Arc::new(Time(clock.clone())))
         .with_safe_default_protocol_versions()
         .expect("the provider has TLS 1.2 and 1.3")
+}
+
+#[derive(Debug)]
+struct Time(Clock);
+
+impl TimeProvider for Time {
+    fn current_time(&self) -> Option<UnixTime> {
+        let since_1970 = Duration::from_millis(self.0.now_ms());
+        Some(UnixTime::since_unix_epoch(since_1970))
+    }
 }

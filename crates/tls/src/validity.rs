@@ -11,6 +11,8 @@ const EXPIRES_SOON: Duration = Duration::from_secs(14 * 24 * 3600);
 /// When a certificate chain expires, and warnings about its validity.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Validity {
+    /// The latest beginning in the chain.
+    pub begins_at: Option<SystemTime>,
     /// The earliest expiry in the chain.
     pub ends_at: Option<SystemTime>,
     /// Problems that do not prevent loading the chain.
@@ -18,10 +20,9 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// Checks a chain against the current time. `others` names the peers that will see it, for the warnings.
+    /// Checks a chain against the time `now`. `others` names the peers that will see it, for the warnings.
     #[must_use]
-    pub fn of(chain: &[CertificateDer<'_>], others: &str) -> Self {
-        let now = magpie_failpoint::wall_clock();
+    pub fn of(chain: &[CertificateDer<'_>], others: &str, now: SystemTime) -> Self {
         let mut found = Self::default();
         for (number, certificate) in chain.iter().enumerate() {
             let which = if number == 0 {
@@ -47,8 +48,15 @@ impl Validity {
             }
             let first = found.ends_at.map_or(ends_at, |first| ends_at.min(first));
             found.ends_at = Some(first);
+            found.begins_at = found.begins_at.max(Some(begins_at));
         }
         found
+    }
+
+    /// Whether no certificate of the chain is known to be invalid at this time.
+    #[must_use]
+    pub fn contains(&self, time: SystemTime) -> bool {
+        self.begins_at.is_none_or(|it| it <= time) && self.ends_at.is_none_or(|it| time <= it)
     }
 
     /// The earliest expiry as a Unix time; 0 if it is unknown.

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use magpie_config::Problem;
 use magpie_dial::TcpStream;
+use magpie_tls::Clock;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 
-use crate::{ListenerConfig, Tls, load_tls};
+use crate::{ListenerConfig, Loaded, Tls, load_tls};
 
 /// The TLS side of the HTTPS listener. Clones share the certificate.
 #[derive(Clone)]
@@ -33,7 +34,7 @@ impl Https {
             tls_client_ca: None,
             ..config.clone()
         });
-        let tls = Arc::new(Tls::new(load_tls(&config, &Arc::default())?));
+        let tls = Arc::new(Tls::new(load(&config)?));
         Ok(Some(Self {
             listen,
             config,
@@ -46,7 +47,7 @@ impl Https {
     /// # Errors
     /// The problems found in the certificate and key files. The previous certificate stays in use.
     pub fn reload(&self) -> Result<(), Vec<Problem>> {
-        load_tls(&self.config, &Arc::default()).map(|loaded| self.tls.replace(loaded))
+        load(&self.config).map(|loaded| self.tls.replace(loaded))
     }
 
     /// Runs the handshake, without a timeout.
@@ -62,4 +63,9 @@ impl Https {
             .accept(stream)
             .await
     }
+}
+
+/// This listener verifies no certificate, so it needs no cluster time.
+fn load(config: &ListenerConfig) -> Result<Loaded, Vec<Problem>> {
+    load_tls(config, &Arc::default(), &Clock::default())
 }

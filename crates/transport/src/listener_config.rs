@@ -146,7 +146,7 @@ impl ListenerConfig {
             }
         }
         if self.has_tls()
-            && let Err(found) = tls::load_tls(self, &Arc::default())
+            && let Err(found) = tls::load_tls(self, &Arc::default(), &magpie_tls::Clock::default())
         {
             problems.extend(found);
         }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use magpie_tls::{Validity, authorities, certificates, private_key, provider};
+use magpie_tls::{Clock, Validity, authorities, certificates, private_key, provider};
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
@@ -69,13 +69,15 @@ impl Tls {
     }
 }
 
-/// Reads the files. Session tickets use `tickets`, so they outlive a reload.
+/// Reads the files. Session tickets use `tickets`, so they outlive a reload. Client
+/// certificates are checked against `clock`.
 ///
 /// # Errors
 /// All problems found in the files, each with the key of its setting.
 pub fn load_tls(
     config: &ListenerConfig,
     tickets: &Arc<TicketKeys>,
+    clock: &Clock,
 ) -> Result<Loaded, Vec<Problem>> {
     let provider = provider();
     let mut problems = Vec::new();
@@ -100,11 +102,11 @@ pub fn load_tls(
     let (Some(chain), Some(key), true) = (chain, key, problems.is_empty()) else {
         return Err(problems);
     };
-    let validity = Validity::of(&chain, "clients");
+    let validity = Validity::of(&chain, "clients", clock.now());
     let certified = certified(chain, key, &provider, config).map_err(|problem| vec![problem])?;
     let certified = Arc::new(certified);
     let server = |protocol: &[u8]| {
-        let builder = magpie_tls::server();
+        let builder = magpie_tls::server(clock);
         let builder = match &verifier {
             Some(verifier) => builder.with_client_cert_verifier(Arc::clone(verifier)),
             None => builder.with_no_client_auth(),

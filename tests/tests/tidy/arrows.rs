@@ -10,19 +10,20 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("platform", &[]),
     ("failpoint", &[]),
     ("audit", &["failpoint"]),
+    ("clock", &["failpoint"]),
     ("codec", &[]),
     ("config", &[]),
     ("dial", &["platform"]),
     ("framing", &[]),
     ("history", &["failpoint", "platform"]),
     ("storage", &["failpoint", "platform"]),
-    ("tls", &["config", "failpoint"]),
+    ("tls", &["clock", "config"]),
     ("access", &["codec"]),
     (
         "auth",
-        &["access", "codec", "config", "dial", "failpoint", "tls"],
+        &["access", "clock", "codec", "config", "dial", "tls"],
     ),
-    ("sink", &["codec", "dial", "failpoint", "tls"]),
+    ("sink", &["clock", "codec", "dial", "failpoint", "tls"]),
     ("task", &["platform"]),
     (
         "transport",
@@ -40,6 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "partitions",
         &[
+            "clock",
             "codec",
             "config",
             "failpoint",
@@ -54,6 +56,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "control",
         &[
             "access",
+            "clock",
             "codec",
             "failpoint",
             "history",

@@ -13,7 +13,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::{StreamExt as _, stream};
 use magpie_access::ApiKey;
-use magpie_failpoint::wall_ms;
 use tokio::time::timeout;
 
 use super::{Access, Refusal, foreign_host};
@@ -93,7 +92,7 @@ impl Credential {
         }
         if ApiKey::is_secret(&self.offered) {
             let key = self.find_key().await?;
-            return match key.is_expired(wall_ms()) {
+            return match key.is_expired(access.state.clock().now_ms()) {
                 true => Err(Refusal::ExpiredKey(key.name.clone())),
                 false => Ok(Some(key)),
             };

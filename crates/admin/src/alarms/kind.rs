@@ -15,6 +15,7 @@ pub(crate) enum Kind {
     AuthServiceUnreachable,
     CertificateExpired,
     CertificateExpires,
+    ClockHold,
     ConnectionsRefused,
     ControlNoLeader,
     DiskFull,
@@ -69,6 +70,7 @@ pub(crate) enum Kind {
     SplitCluster,
     UnderReplicated,
     Unknown,
+    WrongClock,
     ZoneCritical,
     ZoneMissing,
     /// A kind of a newer release, which is passed on unchanged.

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use magpie_cluster::{BlockingMessage, Cluster, SinkStatus, Status};
-use magpie_failpoint::wall_ms;
 use magpie_state::{Sink, SinkPause};
 
 use super::{Alarm, Kind, Severity};
@@ -26,11 +25,18 @@ pub(crate) async fn of_sinks(cluster: &Cluster, status: &Status) -> Vec<Alarm> {
     let within = REPORTS_WITHIN + cluster.members.idle_commit_time();
     let reports = tokio::time::timeout(within, cluster.sinks.status()).await;
     let reports = reports.unwrap_or_default();
-    let of = |sink: &Sink| of_sink(sink, reports.iter().find(|it| it.sink.id == sink.id));
+    let now_ms = cluster.clock.now_ms();
+    let of = |sink: &Sink| {
+        of_sink(
+            sink,
+            reports.iter().find(|it| it.sink.id == sink.id),
+            now_ms,
+        )
+    };
     cluster.sinks.all().iter().flat_map(of).collect()
 }
 
-fn of_sink(sink: &Sink, report: Option<&SinkStatus>) -> Vec<Alarm> {
+fn of_sink(sink: &Sink, report: Option<&SinkStatus>, now_ms: u64) -> Vec<Alarm> {
     let (name, mut alarms) = (&sink.name, Vec::new());
     let mut raise = |kind, severity, text: String| {
         let text = format!("Sink {name} {text}");
@@ -50,7 +56,7 @@ fn of_sink(sink: &Sink, report: Option<&SinkStatus>) -> Vec<Alarm> {
         .and_then(|it| it.last_error.as_ref());
     let blocking = report.and_then(|it| it.blocking.first());
     let blocking = blocking
-        .filter(|it| refusal.is_some() || wall_ms().saturating_sub(it.since_ms) > BLOCKED_MS_MAX);
+        .filter(|it| refusal.is_some() || now_ms.saturating_sub(it.since_ms) > BLOCKED_MS_MAX);
     match &sink.pause {
         None if let Some(BlockingMessage {
             id, topic, error, ..
@@ -116,6 +122,8 @@ mod tests {
     use super::*;
     use crate::alarms::received::tests::assert_recognized;
 
+    const NOW_MS: u64 = 1_800_000_000_000;
+
     fn texts(change: impl FnOnce(&mut SinkStatus)) -> Vec<String> {
         let mut status = SinkStatus {
             sink: Sink {
@@ -146,7 +154,7 @@ mod tests {
             blocking: Vec::new(),
         };
         change(&mut status);
-        let alarms = of_sink(&status.sink, Some(&status));
+        let alarms = of_sink(&status.sink, Some(&status), NOW_MS);
         alarms.iter().for_each(assert_recognized);
         alarms.into_iter().map(|it| it.text).collect()
     }
@@ -166,7 +174,7 @@ mod tests {
                     partition: 0,
                     id: "7".into(),
                     topic: "a\nb".into(),
-                    since_ms: wall_ms() - ms,
+                    since_ms: NOW_MS - ms,
                     error: "500".into(),
                 });
             })

@@ -7,13 +7,12 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::State;
 use magpie_access::Scope::Read;
-use magpie_failpoint::wall_ms;
 use serde::{Deserialize, Serialize};
 
 pub use crate::alarms::{Alarm, Severity};
 use crate::alarms::{
     Counts, Kind, of_access_limits, of_api_key, of_files, of_history, of_node, of_settings,
-    of_sinks, of_slow_node, of_stalled_members,
+    of_sinks, of_slow_node, of_stalled_members, of_time,
 };
 use crate::error::ApiError;
 use crate::peer_query::{self, MissingNode, PeerQuery};
@@ -51,13 +50,14 @@ impl PeerQuery for AlarmsQuery {
 
     async fn answer(self, state: &state::State) -> Result<Vec<Alarm>, ApiError> {
         let status = state.cluster()?.status();
+        let now_ms = state.clock().now_ms();
         let mut alarms = of_node(
             &status,
             &state.readiness(),
             state.is_draining(),
             &state.watched,
             &Counts::of(&state.metrics.render(), &status.groups),
-            wall_ms() / 1000,
+            now_ms / 1000,
         );
         alarms.extend(of_sinks(state.cluster()?, &status).await);
         let policy = state.cluster()?.access.policy().borrow().clone();
@@ -65,10 +65,13 @@ impl PeerQuery for AlarmsQuery {
             policy
                 .tables()
                 .api_keys()
-                .filter_map(|key| of_api_key(key, wall_ms())),
+                .filter_map(|key| of_api_key(key, now_ms)),
         );
         alarms.extend(of_access_limits(policy.tables()));
         alarms.extend(of_history(state.cluster()?));
+        if let Some(standing) = state.cluster()?.health.time.standing() {
+            alarms.extend(of_time(&status.node_name, standing));
+        }
         if let Some(text) = state.cluster()?.disk.disk_shortfall() {
             alarms.push(Alarm::about_node(
                 &status.node_name,

@@ -8,7 +8,7 @@ use axum::http::{HeaderName, StatusCode};
 use axum::{Extension, Json};
 use magpie_access::Scope::{self, Admin};
 use magpie_access::{API_KEYS_MAX, Change, Changed};
-use magpie_failpoint::wall_ms;
+use magpie_cluster::Clock;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -126,8 +126,9 @@ async fn list(
     let policy = state.policy()?;
     let keys = policy.tables().api_keys();
     let mut rest = keys.filter(|key| Some(&key.name) > page.after.as_ref());
+    let now_ms = state.clock().now_ms();
     let keys = rest.by_ref().take(page.limit());
-    let keys: Vec<_> = keys.map(|key| ApiKey::from(&**key)).collect();
+    let keys: Vec<_> = keys.map(|key| ApiKey::new(key, now_ms)).collect();
     let last = keys.last().filter(|_| rest.next().is_some());
     let next = last.map(|key| key.name.clone());
     Ok(Json(ApiKeyList { keys, next }))
@@ -147,8 +148,9 @@ async fn add(
     let mut random = [0; 32];
     getrandom::fill(&mut random).map_err(|error| ApiError::unavailable(&error))?;
     let secret = magpie_access::ApiKey::secret_from(&random);
-    let key = new.check(&secret)?;
-    let stored = ApiKey::from(&key);
+    let clock = state.clock();
+    let key = new.check(&secret, &clock)?;
+    let stored = ApiKey::new(&key, clock.now_ms());
     let cluster = state.formed_cluster()?;
     cluster.access.change(Change::AddApiKey { key }).await?;
     let details =
@@ -194,9 +196,10 @@ async fn whoami(
 }
 
 impl NewApiKey {
-    fn check(self, secret: &str) -> Result<magpie_access::ApiKey, ApiError> {
+    fn check(self, secret: &str, clock: &Clock) -> Result<magpie_access::ApiKey, ApiError> {
         let invalid = |field: &str, what: &str| ApiError::bad_request(&what).field(field);
-        let now_ms = wall_ms();
+        let instant = std::time::Instant::now();
+        let now_ms = clock.ms_at(instant);
         let (field, expires_ms) = match (self.for_s, self.expires_ms) {
             (Some(_), Some(_)) => {
                 let what = "give either for_s or expires_ms, not both";
@@ -213,7 +216,8 @@ impl NewApiKey {
             hash: magpie_access::ApiKey::hash_of(secret.as_bytes()),
             scope: self.scope.parse().map_err(|what| invalid("scope", what))?,
             topics: self.topics,
-            created_ms: now_ms,
+            // Adding a key deletes those that have expired by this time.
+            created_ms: clock.earlier_ms_at(instant),
             expires_ms,
         };
         match key.problem() {
@@ -226,15 +230,15 @@ impl NewApiKey {
     }
 }
 
-impl From<&magpie_access::ApiKey> for ApiKey {
-    fn from(key: &magpie_access::ApiKey) -> Self {
+impl ApiKey {
+    fn new(key: &magpie_access::ApiKey, now_ms: u64) -> Self {
         Self {
             name: key.name.clone(),
             scope: key.scope.to_string(),
             topics: key.topics.clone(),
             created_ms: key.created_ms,
             expires_ms: key.expires_ms,
-            expired: key.is_expired(wall_ms()),
+            expired: key.is_expired(now_ms),
         }
     }
 }

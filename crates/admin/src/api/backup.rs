@@ -10,7 +10,6 @@ use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use magpie_access::Scope::Backup;
 use magpie_cluster::{BackupBase, BackupError, WantedPart};
-use magpie_failpoint::wall_ms;
 use magpie_state::{ClusterId, PartitionId, Position};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -239,7 +238,7 @@ async fn record(
     State(state): State<SharedState>,
     OptionalBody(stored): OptionalBody<StoredBackup>,
 ) -> Result<StatusCode, ApiError> {
-    let now_ms = wall_ms();
+    let now_ms = state.clock().now_ms();
     let started_ms = stored.started_ms.unwrap_or(now_ms);
     if started_ms > now_ms + CLOCK_SKEW_MS_MAX {
         return Err(ApiError::bad_request(&"started_ms is in the future").field("started_ms"));

@@ -5,7 +5,6 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use magpie_access::Scope::{Admin, Read};
 use magpie_access::{BanTarget, Change};
-use magpie_failpoint::wall_ms;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -95,7 +94,7 @@ async fn list(
     let policy = state.policy()?;
     let bans = policy.tables().bans_after(after.as_ref(), limit + 1);
     let next = (bans.len() > limit).then(|| bans[limit - 1].0.to_string());
-    let now = wall_ms();
+    let now = state.clock().earlier_ms();
     let rows = bans.into_iter().take(limit);
     let rows = rows.filter(|(_, ban)| ban.holds(now));
     Ok(Json(BanList {
@@ -110,13 +109,13 @@ async fn add(
     Body(new): Body<NewBan>,
 ) -> Result<(StatusCode, Extension<Details>, Json<Ban>), ApiError> {
     let target = target(&text)?;
-    let now_ms = wall_ms();
+    let clock = state.clock();
     let until_ms = match (new.for_s, new.until_ms) {
         (Some(_), Some(_)) => {
             let why = "give either for_s or until_ms, not both";
             return Err(ApiError::bad_request(&why).field("until_ms"));
         }
-        (Some(for_s), None) => Some(now_ms.saturating_add(for_s.saturating_mul(1000))),
+        (Some(for_s), None) => Some(clock.later_ms().saturating_add(for_s.saturating_mul(1000))),
         (None, until_ms) => until_ms,
     };
     let ban = magpie_access::Ban {
@@ -127,7 +126,7 @@ async fn add(
     let change = Change::AddBan {
         target,
         ban,
-        now_ms,
+        now_ms: clock.earlier_ms(),
     };
     state.change_access(change).await?;
     let details = json!({ "reason": row.reason, "for_s": new.for_s, "until_ms": until_ms });
@@ -140,7 +139,7 @@ async fn remove(
 ) -> Result<StatusCode, ApiError> {
     let change = Change::RemoveBan {
         target: target(&text)?,
-        now_ms: wall_ms(),
+        now_ms: state.clock().earlier_ms(),
     };
     let changed = state.change_access(change).await?;
     changed

@@ -189,7 +189,7 @@ async fn export(State(state): State<SharedState>) -> Result<Json<Export>, ApiErr
             "history": history::export(cluster),
             "sinks": sinks::export(cluster),
             "users": users,
-            "api_keys": api_keys::export(tables),
+            "api_keys": api_keys::export(tables, &cluster.clock),
         }),
     }))
 }

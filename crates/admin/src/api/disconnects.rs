@@ -5,7 +5,6 @@ use axum::extract::State;
 use magpie_access::Scope::Read;
 use magpie_access::{Ban, BanTarget, Change, Policy};
 use magpie_broker::AnonymousAccess;
-use magpie_failpoint::wall_ms;
 use serde::{Deserialize, Serialize};
 
 use super::acl::preview::{AffectedClient, CLIENTS_MAX};
@@ -76,7 +75,8 @@ impl DisconnectsQuery {
                     reason: String::new(),
                     until_ms: None,
                 },
-                now_ms: wall_ms(),
+                // The preview need not remove the bans that have ended.
+                now_ms: 0,
             },
             Self::RemoveUser(name) => Change::RemoveUser { name: name.clone() },
         };

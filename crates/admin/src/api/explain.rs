@@ -6,7 +6,6 @@ use magpie_access::Scope::Read;
 use magpie_access::{Action, Effect, Policy, Subject, check_name, needs_a_rule};
 use magpie_broker::Login;
 use magpie_codec::{Text, TopicFilter, TopicName};
-use magpie_failpoint::wall_ms;
 use magpie_state::{TopicMembership, VisibleHistory, any_covering};
 use serde::{Deserialize, Serialize};
 
@@ -113,7 +112,11 @@ async fn explain(
             "only nodes publish below $from/ while a history rule exists",
         );
     }
-    let ban = policy.name_ban(&subject.client_id, subject.username.as_deref(), wall_ms());
+    let ban = policy.name_ban(
+        &subject.client_id,
+        subject.username.as_deref(),
+        state.clock().earlier_ms(),
+    );
     let obstacle = match login {
         _ if ban.is_some() => Some("the user or the client id is banned"),
         Login::UnknownUser => Some("there is no such user"),

@@ -6,7 +6,6 @@ use axum::{Extension, Json};
 use magpie_access::Scope::{Admin, Backend, Read};
 use magpie_cluster::{Cluster, HistoryUsage};
 use magpie_codec::TopicFilter;
-use magpie_failpoint::wall_ms;
 use magpie_state::HistoryChange;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -111,7 +110,7 @@ async fn list(State(state): State<SharedState>) -> Result<Json<HistoryRuleList>,
         let usage = usage.iter().find(|it| it.rule.id == rule.id);
         HistoryRule {
             bytes: usage.map(|it| it.bytes),
-            complete_from_ms: usage.map(|it| it.complete_from_ms.max(expired_ms(rule))),
+            complete_from_ms: usage.map(|it| it.complete_from_ms.max(expired_ms(cluster, rule))),
             ..describe(cluster, rule)
         }
     };
@@ -130,7 +129,7 @@ async fn set(
     let cluster = state.current_cluster().await?;
     let rule = limits.applied_to(find(cluster, &filter).as_ref(), parsed);
     let details = limits_of(&rule);
-    cluster.history.change(change_to(&rule)).await?;
+    cluster.history.change(change_to(cluster, &rule)).await?;
     let rule = find(cluster, &filter)
         .ok_or_else(|| ApiError::new(StatusCode::CONFLICT, "another request removed the rule"))?;
     Ok((
@@ -219,8 +218,8 @@ pub(super) fn limits_of(rule: &magpie_state::HistoryRule) -> Value {
     })
 }
 
-pub(super) fn change_to(rule: &magpie_state::HistoryRule) -> HistoryChange {
-    rule.to_change(wall_ms())
+pub(super) fn change_to(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryChange {
+    rule.to_change(cluster.clock.later_ms())
 }
 
 pub(super) fn find(cluster: &Cluster, filter: &str) -> Option<magpie_state::HistoryRule> {
@@ -317,7 +316,7 @@ pub(super) async fn gap_warnings(
         .flat_map(|it| TopicFilter::try_from(it.as_str()))
         .collect();
     let lacks_messages = |it: &HistoryUsage| {
-        let expired_ms = expired_ms(&it.rule);
+        let expired_ms = expired_ms(cluster, &it.rule);
         match from_ms {
             0 => it.has_gap && expired_ms < it.complete_from_ms,
             _ => from_ms < it.complete_from_ms.max(expired_ms),
@@ -338,8 +337,11 @@ pub(super) async fn gap_warnings(
 }
 
 /// The time before which the messages of a rule have expired.
-fn expired_ms(rule: &magpie_state::HistoryRule) -> u64 {
-    wall_ms().saturating_sub(rule.retention_s.saturating_mul(1000))
+fn expired_ms(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> u64 {
+    cluster
+        .clock
+        .earlier_ms()
+        .saturating_sub(rule.retention_s.saturating_mul(1000))
 }
 
 /// Parses a filter that selects messages from the logs, for history or for a sink.

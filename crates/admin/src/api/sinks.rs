@@ -213,7 +213,7 @@ async fn add(
     Path(name): Path<String>,
     Body(settings): Body<SinkSettings>,
 ) -> Result<(StatusCode, Extension<Details>, Json<Sink>), ApiError> {
-    let new = settings.new_sink(&name)?;
+    let new = settings.new_sink(&name, &state.clock())?;
     let cluster = state.current_cluster().await?;
     let refusal = |error| refusal(&name, error);
     cluster.sinks.check(&new).map_err(refusal)?;
@@ -222,7 +222,7 @@ async fn add(
     }
     cluster.sinks.add(new).await.map_err(refusal)?;
     let (details, mut sink) = changed(cluster, &name, &settings).await?;
-    if let SinkStart::History { from_ms } = settings.start()? {
+    if let SinkStart::History { from_ms } = settings.start(&cluster.clock)? {
         let gaps = gap_warnings(cluster, &sink.filters, from_ms).await;
         sink.warnings.extend(gaps);
     }

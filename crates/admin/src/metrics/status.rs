@@ -26,6 +26,7 @@ pub(super) fn text(readiness: &Readiness, cluster: Option<&Cluster>) -> String {
             report_access(cluster);
             report_store(cluster);
             report_backups(cluster);
+            report_time(cluster);
         }
     });
     let mut text = recorder.handle().render();
@@ -33,6 +34,18 @@ pub(super) fn text(readiness: &Readiness, cluster: Option<&Cluster>) -> String {
         write_syncs(&mut text, &status.log);
     }
     text
+}
+
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "a gauge needs no more than 52 bits"
+)]
+fn report_time(cluster: &Cluster) {
+    let standing = cluster.health.time.standing();
+    let (ahead_ms, jump_ms) = standing.map_or((0, 0), |it| (it.system_ahead_ms, it.held_jump_ms));
+    gauge!("magpie_clock_agreed").set(f64::from(cluster.clock.is_agreed()));
+    gauge!("magpie_clock_offset_seconds").set(ahead_ms as f64 / 1000.0);
+    gauge!("magpie_clock_held_jump_seconds").set(jump_ms as f64 / 1000.0);
 }
 
 fn report_slowness(status: &Status) {
@@ -88,7 +101,7 @@ fn report_access(cluster: &Cluster) {
     gauge!("magpie_api_keys").set(tables.api_keys().count() as f64);
     let expiring = tables
         .api_keys()
-        .filter_map(|it| it.expires_soon_in_ms(magpie_failpoint::wall_ms()));
+        .filter_map(|it| it.expires_soon_in_ms(cluster.clock.now_ms()));
     gauge!("magpie_api_keys_expiring").set(expiring.count() as f64);
     gauge!("magpie_access_revision").set(tables.revision() as f64);
     for (node, depth) in cluster.direct.link_depths() {
@@ -257,6 +270,18 @@ fn describe() {
 }
 
 fn describe_node() {
+    describe_gauge!(
+        "magpie_clock_agreed",
+        "1 once this node has cluster time. Until then, it expires nothing and publishes no scheduled message."
+    );
+    describe_gauge!(
+        "magpie_clock_offset_seconds",
+        "How far this node's system clock is ahead of cluster time; negative if it is behind."
+    );
+    describe_gauge!(
+        "magpie_clock_held_jump_seconds",
+        "The jump of cluster time that is held for `cluster.clock_hold`; negative for a jump back, and 0 without a hold."
+    );
     describe_gauge!(
         "magpie_node_set_aside",
         "1 while this node is out of service because it is slow."

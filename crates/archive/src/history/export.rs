@@ -2,7 +2,6 @@
 //!
 //! A replica keeps nothing between two pages. So a backup holds back neither merges nor expiry, and can continue on another replica.
 
-use magpie_failpoint::wall_ms;
 use magpie_history::Span;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::proto;
@@ -44,7 +43,7 @@ async fn serve(
     // The floor is read after the view, whose own floor cannot be higher then.
     let (Some(view), Some(later)) = (find().map(|it| it.series.view()), find()) else {
         // The rule or the sink was removed during the backup.
-        (reply.floor, reply.floor_ms) = (request.upto, wall_ms());
+        (reply.floor, reply.floor_ms) = (request.upto, groups.clock().later_ms());
         return Ok(reply);
     };
     reply.floor = Position::end_of(later.spec.floor).0;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, try_join_all};
 use magpie_codec::{Message, TopicName};
-use magpie_control::{ControlGroup, ControlPlane, Health, Members};
+use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_partitions::query::RetryPause;
 use magpie_partitions::{Error, Partitions, proto};
 use magpie_state::control::ControlCommand;
@@ -69,25 +69,20 @@ impl History {
     }
 
     /// Starts the expiry, merges, repairs and verification of the local replicas' history.
-    pub fn start(&self, health: Health) {
-        let (
-            Self {
-                partitions,
-                control,
-                members,
-                rewrites,
-                slots: _,
-            },
-            clock,
-        ) = (self.clone(), Arc::default());
+    pub fn start(&self) {
+        let Self {
+            partitions,
+            control,
+            members,
+            rewrites,
+            slots: _,
+        } = self.clone();
         magpie_task::spawn(
             HistoryTasks {
                 partitions,
                 control,
                 members,
-                health,
                 rewrites,
-                clock,
             }
             .run(),
         );

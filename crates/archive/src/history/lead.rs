@@ -4,8 +4,6 @@
 
 use std::time::Duration;
 
-use magpie_failpoint::wall_ms;
-use magpie_partitions::Readiness;
 use magpie_partitions::replica_task::{Partition, propose, rounds, uncancelled};
 use magpie_state::partition::{HistoryCommand, HistoryExtent, PartitionCommand};
 use magpie_state::{HistoryRule, HistoryRules, PartitionId, Version};
@@ -91,7 +89,7 @@ impl HistoryTasks {
         let RuleSeries {
             mut extent, series, ..
         } = rules.find(|it| it.rule.id == rule.id)?;
-        let (view, expired_ms) = (series.view(), expired_ms(rule, self.trusted_now_ms()?));
+        let (view, expired_ms) = (series.view(), expired_ms(rule, self.expired_until_ms()?));
         let is_over_budget = drop_runs(
             &view,
             &mut extent,
@@ -112,7 +110,7 @@ impl HistoryTasks {
         let Some(archive) = Archive::of(&self.partitions.groups, partition) else {
             return;
         };
-        let now_ms = self.trusted_now_ms().unwrap_or(0);
+        let now_ms = self.partitions.clock.earlier_ms();
         for mut it in archive.dated_rules().await.unwrap_or_default() {
             let is_over_budget = drop_runs(
                 &it.series.view(),
@@ -159,12 +157,11 @@ impl HistoryTasks {
         .await
     }
 
-    /// The wall clock. A node whose clock is wrong is not ready, and must not expire anything.
-    fn trusted_now_ms(&self) -> Option<u64> {
-        let now_ms = self
-            .clock
-            .lock()
-            .now_ms(wall_ms(), tokio::time::Instant::now())?;
-        (*self.health.readiness().borrow() == Readiness::Ready).then_some(now_ms)
+    /// The time up to which readers may have seen messages expire. While it is unknown, a longer
+    /// period must wait, or it would bring those messages back.
+    fn expired_until_ms(&self) -> Option<u64> {
+        let now_ms = self.partitions.clock.earlier_ms_unless_set_back();
+        magpie_failpoint::case!("expiry meets a clock that was set back", now_ms.is_none());
+        now_ms
     }
 }

@@ -102,7 +102,7 @@ impl HistoryTasks {
             }
             let rule = rules.iter().find(|rule| rule.rule.id == it.spec.id);
             let edit_within_s = rule.map_or(0, |it| it.rule.edit_within_s);
-            let rewrites = rewrites(&self.partitions.config, edit_within_s);
+            let rewrites = rewrites(&self.partitions, edit_within_s);
             let of_backlog = MergeLimits {
                 bytes: BACKLOG_RUN_BYTES_MAX,
                 period_ms: u64::MAX,

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use magpie_codec::{Text, TopicFilter, TopicName};
-use magpie_failpoint::{Size, wall_ms};
+use magpie_failpoint::Size;
 use magpie_history::{
     BlockWriter, Entry, Found, Selection, Span, Topics, View, entries, newest_first, scan,
 };
@@ -325,12 +325,13 @@ async fn serve(
     follow(&archive, request.index).await?;
     let rules = archive.dated_rules().await.map_err(unavailable)?;
     let awaited = archive.awaited();
+    let now_ms = groups.clock().earlier_ms();
     let read = move || {
         let mut reader = Reader {
             rules,
             awaited,
             upto: Position::end_of(request.index).0,
-            now_ms: wall_ms(),
+            now_ms,
             bytes_left: REPLY_BYTES_MAX,
         };
         request

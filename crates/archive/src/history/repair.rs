@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use magpie_failpoint::{Size, wall_ms};
+use magpie_failpoint::Size;
 use magpie_history::{BlockWriter, Entry, Error, Found, Selection, Span, View, scan};
 use magpie_partitions::groups::Groups;
 use magpie_partitions::proto;
@@ -120,7 +120,7 @@ impl HistoryTasks {
             Position(hole.above),
             Position(hole.upto),
             next_ms,
-            wall_ms(),
+            self.partitions.clock.later_ms(),
         );
         let command = PartitionCommand::History(HistoryCommand::Gap { rule, gap });
         archive.group.is_leader() && propose(&archive.group, &command).await.is_some()

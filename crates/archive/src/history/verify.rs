@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use magpie_failpoint::wall_ms;
 use magpie_history::{Check, Error, Series};
 use magpie_partitions::replica_task::Partition;
 use magpie_state::{Position, Shard};
@@ -32,7 +31,7 @@ impl HistoryTasks {
             let began = Instant::now();
             let mut partitions = self.partitions.groups.partitions();
             // A node that restarts more often than a pass takes must not always verify the same files.
-            let first = wall_ms() as usize % partitions.len().max(1);
+            let first = self.partitions.clock.now_ms() as usize % partitions.len().max(1);
             partitions.rotate_left(first);
             let mut is_complete = true;
             for (partition, group) in partitions {
@@ -59,7 +58,7 @@ impl HistoryTasks {
             }
             if is_complete {
                 metrics::gauge!("magpie_history_verified_timestamp_seconds")
-                    .set((wall_ms() / 1000) as f64);
+                    .set((self.partitions.clock.now_ms() / 1000) as f64);
             }
             sleep_until(began + every).await;
         }

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use magpie_failpoint::wall_ms;
 use magpie_history::{Erased, Error, Rewrites, Series, SuspectRun, Suspects};
-use magpie_partitions::Config;
+use magpie_partitions::Partitions;
 use magpie_state::partition::SinkProgress;
 use magpie_state::{Erasures, Position, Version};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
@@ -21,7 +20,7 @@ impl Archive {
     pub async fn erase(
         &self,
         upto: Position,
-        config: &Config,
+        partitions: &Partitions,
         turns: &Arc<Semaphore>,
     ) -> Result<Erased, Error> {
         self.follow(upto.index()).await?;
@@ -60,10 +59,11 @@ impl Archive {
                 .filter(|_| state.version() >= Version::DEFERRED_ERASURES);
             (pending.between(Position(before.recent), upto), requested_ms)
         });
-        let recent_ms = u64::try_from(config.erasure_deadline().as_millis()).unwrap_or(u64::MAX);
+        let recent_ms =
+            u64::try_from(partitions.config.erasure_deadline().as_millis()).unwrap_or(u64::MAX);
         let from_ms = requested_ms.map_or(0, |it| it.saturating_sub(recent_ms));
         let leaves_old = self
-            .remove(erasures, from_ms, config, turns, |_| async {})
+            .remove(erasures, from_ms, partitions, turns, |_| async {})
             .await?;
         // The partition does not wait for a replica that has just joined. If it has forgotten an erasure meanwhile, this discards the files.
         self.follow(upto.index()).await?;
@@ -92,7 +92,7 @@ impl Archive {
     /// Rewrites the old runs for all erasures that are ready, and records that. `pause` gets the size of each run.
     pub async fn erase_old<F: Future<Output = ()>>(
         &self,
-        config: &Config,
+        partitions: &Partitions,
         turns: &Arc<Semaphore>,
         pause: impl Fn(u64) -> F,
     ) -> Result<(), Error> {
@@ -110,7 +110,7 @@ impl Archive {
                 .filter(|(_, it)| it.is_deferrable())
                 .collect()
         });
-        self.remove(erasures, 0, config, turns, pause).await?;
+        self.remove(erasures, 0, partitions, turns, pause).await?;
         // As after a batch.
         self.follow(0).await?;
         let store = Arc::clone(&self.store);
@@ -123,7 +123,7 @@ impl Archive {
         &self,
         erasures: Erasures,
         from_ms: u64,
-        config: &Config,
+        partitions: &Partitions,
         turns: &Arc<Semaphore>,
         pause: impl Fn(u64) -> F,
     ) -> Result<bool, Error> {
@@ -135,7 +135,7 @@ impl Archive {
                 in_turn(turns, move || suspect_runs(&owned, &erasures, from_ms)).await?;
             leaves_old |= has_old;
             for suspect in suspects {
-                let (series, rewrites) = (Arc::clone(&series), rewrites(config, 0));
+                let (series, rewrites) = (Arc::clone(&series), rewrites(partitions, 0));
                 pause(in_turn(turns, move || series.erase_in(suspect, rewrites)).await?).await;
             }
             in_turn(turns, move || series.finish_erasure()).await?;
@@ -184,9 +184,13 @@ impl Archive {
 }
 
 /// When the batches rewrite the files of a series whose messages can be deleted for `edit_within_s`.
-pub(crate) fn rewrites(config: &Config, edit_within_s: u64) -> Rewrites {
+pub(crate) fn rewrites(
+    Partitions { config, clock, .. }: &Partitions,
+    edit_within_s: u64,
+) -> Rewrites {
     Rewrites {
-        now_ms: wall_ms(),
+        // It decides only the size of files, and deletes nothing.
+        now_ms: clock.now_ms(),
         expire_every_ms: config.expiry_period_ms(),
         erase_every_ms: config.erasure_period_ms(),
         deletable_ms: edit_within_s * 1000,

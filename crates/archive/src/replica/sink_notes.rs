@@ -1,7 +1,6 @@
 //! What a partition's leader remembers of a sink between two reports. It is not replicated.
 
 use magpie_codec::MessageId;
-use magpie_failpoint::wall_ms;
 use magpie_partitions::proto;
 use magpie_state::partition::SinkCursor;
 use tokio_util::sync::CancellationToken;
@@ -43,11 +42,11 @@ pub(crate) struct Blocked {
 
 impl Blocked {
     /// Records the first failure of a message.
-    pub(crate) fn by(id: MessageId, topic: &str) -> Self {
+    pub(crate) fn by(id: MessageId, topic: &str, since_ms: u64) -> Self {
         Self {
             id,
             topic: topic[..topic.floor_char_boundary(TOPIC_BYTES_MAX)].to_owned(),
-            since_ms: wall_ms(),
+            since_ms,
             error: String::new(),
             skip: CancellationToken::new(),
             skipped: CancellationToken::new(),

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_codec::Message;
-use magpie_failpoint::wall_ms;
 use magpie_partitions::replica_task::{Partition, propose};
 use magpie_sink::{Event, Failure, FailureKind, Link, Outcome};
 use magpie_state::control::ControlCommand;
@@ -331,9 +330,13 @@ impl<'a> Delivery<'a> {
 
     /// Shows the message to the operator. Returns the reason with its id and topic.
     fn block(&mut self, event: &Event, reason: String) -> String {
-        let blocked = self
-            .blocked
-            .get_or_insert_with(|| Blocked::by(event.id, event.message.topic.as_str()));
+        let blocked = self.blocked.get_or_insert_with(|| {
+            Blocked::by(
+                event.id,
+                event.message.topic.as_str(),
+                self.outlet.clock.now_ms(),
+            )
+        });
         let named = format!(
             "message {} on topic {:?} failed: {reason}",
             blocked.id, blocked.topic
@@ -444,7 +447,7 @@ impl<'a> Delivery<'a> {
 
     fn note_error(&self, reason: String) {
         self.note(|notes| {
-            notes.last_error = Some((wall_ms(), reason));
+            notes.last_error = Some((self.outlet.clock.now_ms(), reason));
             notes.is_failing = !self.backoff.is_zero();
         });
     }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use futures::future::{BoxFuture, join_all};
 use magpie_codec::{MessageId, TopicFilter, TopicName};
 use magpie_control::{ControlGroup, ControlPlane, Members};
-use magpie_failpoint::wall_ms;
 use magpie_partitions::query::RetryPause;
 use magpie_partitions::{Error, Partitions};
 use magpie_sink::{Destination, Origin};
@@ -152,6 +151,7 @@ impl Sinks {
         Origin {
             sink: name.to_owned(),
             cluster: self.bridge_name(),
+            clock: self.partitions.clock.clone(),
             partitions: self.control.state(|state| state.settings().partitions),
         }
     }
@@ -232,7 +232,7 @@ impl Sinks {
                 bytes_max: new.bytes_max.unwrap_or(SINK_BYTES_DEFAULT),
                 name: new.name,
                 start: new.start,
-                created_ms: wall_ms(),
+                created_ms: self.partitions.clock.now_ms(),
                 pause: None,
                 is_suspended: false,
             };

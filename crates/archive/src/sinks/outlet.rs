@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_codec::TopicFilter;
+use magpie_partitions::Clock;
 use magpie_sink::{Destination, Origin, Sender};
 use magpie_state::Sink;
 use magpie_state::partition::SinkRules;
@@ -32,6 +33,7 @@ pub(super) struct Outlets {
 pub(super) struct Outlet {
     pub(super) sink: Sink,
     pub(super) filters: Vec<TopicFilter>,
+    pub(super) clock: Clock,
     /// The reason, if this node cannot use the destination.
     pub(super) sender: Result<Sender, String>,
     pub(super) senders: Semaphore,
@@ -47,6 +49,7 @@ impl Outlet {
     async fn open(sink: Sink, origin: Origin) -> Self {
         let destination = Destination::from_bytes(&sink.destination.0);
         let pause_senders = destination.as_ref().ok().and_then(|it| it.pause_senders);
+        let clock = origin.clock.clone();
         // This may read the system's CA files.
         let sender = magpie_task::spawn_blocking(move || {
             let sender = destination.and_then(|it| Sender::new(&origin, &it));
@@ -62,6 +65,7 @@ impl Outlet {
         }
         Self {
             filters: sink.topic_filters().collect(),
+            clock,
             sink,
             sender,
             senders: Semaphore::new(SENDERS_MAX),

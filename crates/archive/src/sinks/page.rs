@@ -4,7 +4,7 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use magpie_codec::{ClusterMark, MessageId, TopicName};
-use magpie_failpoint::{Size, wall_ms};
+use magpie_failpoint::Size;
 use magpie_history::{Entry, Error, Found, Selection, Span, Topics, View, scan};
 use magpie_sink::{BATCH_BYTES, Event};
 use magpie_state::partition::{PartitionState, SinkCursor, SinkWindow};
@@ -113,7 +113,7 @@ impl PageReader {
 
     /// All of history is one window, because merged runs may be large, and a part of one costs as much to read as the whole.
     fn read_history(&self, start: u64, from_ms: u64) -> Result<Page, Error> {
-        let (filters, now_ms) = (&self.outlet.filters, wall_ms());
+        let (filters, now_ms) = (&self.outlet.filters, self.outlet.clock.earlier_ms());
         let mut rules = self.archive.rules();
         rules.retain(|it| filters.iter().any(|filter| it.rule.filter.overlaps(filter)));
         let views: Vec<View> = rules.iter().map(|it| it.series.view()).collect();
@@ -167,7 +167,7 @@ impl PageReader {
         };
         let (events_max, now_ms) = (
             PAGE_MESSAGES.get().next_multiple_of(self.batch_max),
-            wall_ms(),
+            self.outlet.clock.earlier_ms(),
         );
         let (mut bytes, mut visits) = (0, 0);
         let end = scan(views, selection, |found| {

@@ -5,7 +5,6 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use futures::future::join_all;
-use magpie_failpoint::wall_ms;
 use magpie_history::{Error, Selection, Span, View, scan};
 use magpie_partitions::groups::Groups;
 use magpie_partitions::proto;
@@ -81,7 +80,7 @@ pub(crate) async fn collect(handle: &Sinks) -> Vec<SinkStatus> {
         return Vec::new();
     }
     let replies = join_all((0..partitions).map(|partition| report(handle, partition))).await;
-    let now_ms = wall_ms();
+    let now_ms = handle.partitions.clock.earlier_ms();
     let status_of = |sink: Sink| {
         let reported = replies.iter().flatten().flat_map(|reply| &reply.sinks);
         let parts: Vec<_> = reported.filter(|it| it.id == sink.id).collect();

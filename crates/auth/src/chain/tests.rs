@@ -48,7 +48,7 @@ fn with_ann() -> Policy {
 }
 
 async fn by(policy: &Policy, request: Request) -> Result<By, Refusal> {
-    let authenticator = Authenticator::new(&AuthConfig::default()).unwrap();
+    let authenticator = Authenticator::new(&AuthConfig::default(), &Default::default()).unwrap();
     let identity = authenticator.authenticate(policy, &request).await?;
     assert_eq!(identity.subject.client_id, request.client_id);
     Ok(identity.by)
@@ -58,7 +58,7 @@ async fn by(policy: &Policy, request: Request) -> Result<By, Refusal> {
 async fn without_anything_set_up_loopback_is_open_to_all() {
     let open = Policy::default();
     let unproven = request(Some("ann"), Some(b"x"));
-    let authenticator = Authenticator::new(&AuthConfig::default()).unwrap();
+    let authenticator = Authenticator::new(&AuthConfig::default(), &Default::default()).unwrap();
     let identity = authenticator.authenticate(&open, &unproven).await.unwrap();
     assert_eq!(identity.by, By::Anonymous);
     assert_eq!(identity.subject.username, None, "nobody has proven it");
@@ -147,7 +147,7 @@ async fn a_certificate_names_the_user() {
         certificate_name: Some(crate::NameSource::Cn),
         ..AuthConfig::default()
     };
-    let authenticator = Authenticator::new(&config).unwrap();
+    let authenticator = Authenticator::new(&config, &Default::default()).unwrap();
     let names = CertificateNames {
         common_name: Some("ann".to_owned()),
         ..CertificateNames::default()

@@ -69,7 +69,7 @@ async fn serve(
 }
 
 fn hook(config: AuthConfig) -> Hook {
-    let web = Web::new(None).unwrap();
+    let web = Web::new(None, &Default::default()).unwrap();
     Hook::new(&config, &web).unwrap().unwrap()
 }
 
@@ -163,7 +163,7 @@ async fn an_odd_character_of_the_token_is_named() {
             http_token_file: Some(file.path().to_owned()),
             ..config("http://127.0.0.1:1/".to_owned())
         };
-        Hook::new(&config, &Web::new(None).unwrap())
+        Hook::new(&config, &Web::new(None, &Default::default()).unwrap())
     };
     let error = with_token("a\u{7}token\n").unwrap_err();
     assert!(error.to_string().contains("U+0007"), "{error}");

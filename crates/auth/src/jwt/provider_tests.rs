@@ -54,7 +54,7 @@ fn assert_refused(decision: &Decision, reason: &str) {
 }
 
 fn startup_error(config: &AuthConfig) -> String {
-    let error = Jwt::new(config, &Web::new(None).unwrap()).unwrap_err();
+    let error = Jwt::new(config, &Web::new(None, &Default::default()).unwrap()).unwrap_err();
     error.to_string()
 }
 

@@ -51,7 +51,7 @@ async fn the_secret_is_rotated_through_a_second_file() {
         second_jwt_secret_file: Some(second.clone()),
         ..AuthConfig::default()
     };
-    let node = Authenticator::new(&config).unwrap();
+    let node = Authenticator::new(&config, &Default::default()).unwrap();
     let accepted = async || {
         [
             with_hs256(&node, OLD).await.is_ok(),
@@ -86,7 +86,7 @@ async fn a_secret_is_accepted_with_and_without_a_final_line_of_spaces() {
         jwt_secret_file: Some(file(&dir, format!("{OLD}\r\n  \r\n").as_bytes())),
         ..AuthConfig::default()
     };
-    let node = Authenticator::new(&config).unwrap();
+    let node = Authenticator::new(&config, &Default::default()).unwrap();
     for end in ["", "\r\n  ", "\r\n  \r"] {
         with_hs256(&node, &format!("{OLD}{end}")).await.unwrap();
     }
@@ -99,7 +99,7 @@ async fn a_space_after_the_secret_stays_part_of_it_and_is_named() {
         jwt_secret_file: Some(file(&dir, format!("{OLD} \r\n").as_bytes())),
         ..AuthConfig::default()
     };
-    let node = Authenticator::new(&config).unwrap();
+    let node = Authenticator::new(&config, &Default::default()).unwrap();
     with_hs256(&node, &format!("{OLD} ")).await.unwrap();
     let refusal = with_hs256(&node, OLD).await.unwrap_err();
     assert!(
@@ -123,7 +123,7 @@ async fn the_public_key_is_reloaded() {
         jwt_public_key_file: Some(path.clone()),
         ..AuthConfig::default()
     };
-    let node = Authenticator::new(&config).unwrap();
+    let node = Authenticator::new(&config, &Default::default()).unwrap();
     let ec = include_bytes!("test_ec_public.pem");
     fs::write(&path, &ec[..ec.len() / 2]).unwrap();
     node.reload(AuthFile::JwtPublicKey).unwrap_err();
@@ -146,7 +146,7 @@ async fn a_reload_withdraws_a_key_of_the_key_set_at_once() {
         jwks: Some(path.display().to_string()),
         ..AuthConfig::default()
     };
-    let node = Authenticator::new(&config).unwrap();
+    let node = Authenticator::new(&config, &Default::default()).unwrap();
     fs::write(&path, "{\"keys\": [").unwrap();
     node.reload_key_set().await.unwrap_err();
     log_in(&node, Algorithm::ES256, &ec_key()).await.unwrap();

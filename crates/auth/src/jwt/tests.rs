@@ -24,7 +24,7 @@ pub(super) fn file(dir: &tempfile::TempDir, content: &[u8]) -> std::path::PathBu
 }
 
 pub(super) fn jwt(config: &AuthConfig) -> Jwt {
-    let web = Web::new(None).unwrap();
+    let web = Web::new(None, &Default::default()).unwrap();
     Jwt::new(config, &web).unwrap().unwrap()
 }
 
@@ -438,7 +438,7 @@ async fn a_key_set_is_found_by_key_id_and_read_again() {
 #[tokio::test]
 async fn what_cannot_be_a_key_is_told_at_the_start() {
     let dir = tempfile::tempdir().unwrap();
-    let web = Web::new(None).unwrap();
+    let web = Web::new(None, &Default::default()).unwrap();
     let short = AuthConfig {
         jwt_secret_file: Some(file(&dir, b"short")),
         ..AuthConfig::default()
@@ -488,6 +488,6 @@ WveEbHX+hj6Iy1A=
         jwt_public_key_file: Some(file(&dir, COMPRESSED)),
         ..AuthConfig::default()
     };
-    let error = Jwt::new(&config, &Web::new(None).unwrap()).unwrap_err();
+    let error = Jwt::new(&config, &Web::new(None, &Default::default()).unwrap()).unwrap_err();
     assert!(error.to_string().contains("uncompressed"), "{error}");
 }

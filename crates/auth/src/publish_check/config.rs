@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use hyper::header::HeaderValue;
+use magpie_clock::Clock;
 use magpie_codec::TopicFilter;
 use magpie_config::Problem;
 use serde::{Deserialize, Serialize};
@@ -73,7 +74,7 @@ impl PublishCheckConfig {
                 )
             }));
         };
-        let mut problems = Vec::from_iter(self.read_files().err());
+        let mut problems = Vec::from_iter(self.read_files(&Clock::default()).err());
         if !web::is_url(url) {
             problems.push(problem(
                 "url",
@@ -131,8 +132,8 @@ impl PublishCheckConfig {
     }
 
     /// The client, and the value of the Authorization header.
-    pub(super) fn read_files(&self) -> Result<(Web, Option<HeaderValue>), Problem> {
-        let web = Web::with_setting(self.ca_file.as_deref(), "publish_check.ca_file");
+    pub(super) fn read_files(&self, clock: &Clock) -> Result<(Web, Option<HeaderValue>), Problem> {
+        let web = Web::with_setting(self.ca_file.as_deref(), "publish_check.ca_file", clock);
         let web = web.map_err(|error| problem("ca_file", Problem::from(error).what))?;
         let Some(path) = &self.token_file else {
             return Ok((web, None));

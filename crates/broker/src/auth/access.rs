@@ -10,13 +10,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use magpie_access::Policy;
 use magpie_audit::{Audit, Refusal, What};
 use magpie_auth::{Authenticator, Identity};
+use magpie_cluster::Clock;
 use magpie_cluster::Cluster;
 use magpie_codec::TopicName;
 use magpie_session::Eviction;
 use tokio::sync::{Semaphore, watch};
 
 use crate::auth::reserved_topics;
-use crate::clock;
 use crate::handle::Handle;
 use crate::packet_trace::Traces;
 
@@ -38,12 +38,22 @@ impl Access {
         Self {
             authenticator,
             audit,
-            traces: Traces::default(),
+            traces: Traces::new(cluster.clock.clone()),
             rehashing: Arc::new(Semaphore::new(1)),
             rules_revision: AtomicU64::new(0),
             cluster: cluster.clone(),
             policy: cluster.access.policy(),
         }
+    }
+
+    /// Cluster time, by which credentials expire.
+    pub(crate) fn clock(&self) -> &Clock {
+        &self.cluster.clock
+    }
+
+    /// The time by which bans end, in Unix milliseconds.
+    pub(crate) fn ban_time_ms(&self) -> u64 {
+        self.cluster.access.ban_time_ms()
     }
 
     /// The current policy.
@@ -110,13 +120,19 @@ impl Access {
 
     /// The reason to disconnect an authenticated client under `policy`: it is banned, or its user was deleted or changed.
     pub(crate) fn eviction_reason(
+        &self,
         policy: &Policy,
         identity: &Identity,
         remote: SocketAddr,
     ) -> Option<Eviction> {
         let subject = &identity.subject;
         let username = subject.username.as_deref();
-        let ban = policy.ban_of(&subject.client_id, username, remote.ip(), clock::wall_ms());
+        let ban = policy.ban_of(
+            &subject.client_id,
+            username,
+            remote.ip(),
+            self.ban_time_ms(),
+        );
         if ban.is_some() {
             Some(Eviction::Banned)
         } else if !identity.holds(policy) {

@@ -10,9 +10,8 @@ use hashbrown::HashMap;
 use magpie_access::{Action, Modes, Policy};
 use magpie_audit::What;
 use magpie_auth::{By, Identity};
-use magpie_cluster::{HistoryWindow, Watch};
+use magpie_cluster::{Clock, HistoryWindow, Watch};
 use magpie_codec::{QoS, Text, TopicFilter, TopicName, Will};
-use magpie_failpoint::wall_clock;
 use magpie_session::Subscription;
 use magpie_state::{Basis, PartitionId, Permit, Position, ReplayWindow, StoredSubscription};
 
@@ -50,8 +49,8 @@ pub(crate) struct Permissions {
 }
 
 impl Permissions {
-    pub(crate) fn new(identity: Arc<Identity>, policy: Arc<Policy>) -> Self {
-        let expires_at = expiry(&identity);
+    pub(crate) fn new(identity: Arc<Identity>, policy: Arc<Policy>, clock: &Clock) -> Self {
+        let expires_at = expiry(&identity, clock);
         Self {
             is_open: is_open(&identity, &policy),
             identity,
@@ -68,8 +67,8 @@ impl Permissions {
     }
 
     /// Replaces the identity after re-authentication.
-    pub(crate) fn renew(&mut self, identity: Arc<Identity>) {
-        self.expires_at = expiry(&identity);
+    pub(crate) fn renew(&mut self, identity: Arc<Identity>, clock: &Clock) {
+        self.expires_at = expiry(&identity, clock);
         self.identity = identity;
         self.adopt(Arc::clone(&self.policy));
     }
@@ -376,9 +375,8 @@ fn is_open(identity: &Identity, policy: &Policy) -> bool {
     subject.is_superuser || (policy.is_open() && subject.own_rules.is_none())
 }
 
-fn expiry(identity: &Identity) -> Option<Instant> {
+fn expiry(identity: &Identity, clock: &Clock) -> Option<Instant> {
     let at = identity.expires_at?;
-    let left = at.duration_since(wall_clock()).unwrap_or_default();
-    // The monotonic clock is read after the wall clock. With an earlier instant, the connection would close while its token is still valid.
-    Instant::now().checked_add(left)
+    let now = Instant::now();
+    now.checked_add(at.duration_since(clock.at(now)).unwrap_or_default())
 }

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::Chats;
 use crate::auth::permissions::Permissions;
-use crate::clock;
 use crate::delivery::history::{Code, Failure, unavailable};
 
 /// The members that one request for readers looks at.
@@ -184,7 +183,7 @@ impl Chats {
             topic: membership.filter.to_string(),
             read: self.history.id(partition, membership.read()),
             muted_until_ms: Some(membership.marker.muted_until_ms)
-                .filter(|it| *it > clock::wall_ms()),
+                .filter(|it| *it > self.cluster.clock.now_ms()),
             cleared: membership
                 .marker
                 .cleared_upto()

@@ -7,7 +7,6 @@ use magpie_codec::{Amendment, AmendmentKind, Message, MessageId, QoS, Text};
 use magpie_state::partition::Rejection;
 use magpie_state::{LogMessage, Position, Version};
 
-use crate::clock;
 use crate::publish::check::Checker;
 use crate::publish::refusal::{Cause, Refusal};
 use crate::publish::{Outgoing, Purpose};
@@ -152,7 +151,7 @@ impl Claim {
         };
         editor.check(copy)?;
         if matches!(editor, Editor::Client(_))
-            && clock::wall_ms().saturating_sub(copy.published_ms) > self.window_s * 1000
+            && cluster.clock.later_ms().saturating_sub(copy.published_ms) > self.window_s * 1000
         {
             return Err(Cause::Forbidden
                 .because("the time for editing or deleting this message has passed"));
@@ -254,7 +253,7 @@ impl Verified {
         let Amendment { kind, original } = self.amendment;
         let left_s = self
             .expires_ms
-            .map(|at| (at.saturating_sub(clock::wall_ms()) / 1000) as u32);
+            .map(|at| (at.saturating_sub(cluster.clock.later_ms()) / 1000) as u32);
         let own_s = properties.expiry_interval_s;
         properties.expiry_interval_s = match kind {
             AmendmentKind::Edit => own_s.into_iter().chain(left_s).min(),

@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 use super::markers::Readers;
 use super::watches::{Members, Notices};
 use super::{ChatList, ChatQuery, Chats, MarkRequest, Marked};
-use crate::clock;
 use crate::delivery::history::Failure;
 use crate::delivery::history::request::{
     Envelope, common_fields, json, json_bytes, refuse_unknown, require_fit, take, topic_name,
@@ -190,7 +189,7 @@ impl ChatRead {
                 let bytes = bytes_preferred.max(CHATS_BYTES).min(bytes_max);
                 let mut list = chats.list_within(user, query, bytes, windows_of).await?;
                 list.user = Some(user.to_string());
-                list.now_ms = Some(clock::wall_ms());
+                list.now_ms = Some(chats.cluster.clock.now_ms());
                 envelope.chats(list, bytes)
             }
             Wanted::Watch(chat) => {
@@ -299,7 +298,7 @@ pub(crate) fn notices_of(cluster: &Cluster, mark: &Mark) -> impl Iterator<Item =
     let read = read.map(|id| json!({"event": "read", "topic": chat, "read": id}));
     let muted = mark
         .muted_until_ms
-        .map(|it| Some(it).filter(|it| *it > clock::wall_ms()));
+        .map(|it| Some(it).filter(|it| *it > cluster.clock.now_ms()));
     let muted =
         muted.map(|until| json!({"event": "muted", "topic": chat, "muted_until_ms": until}));
     read.into_iter()

@@ -126,7 +126,7 @@ impl Driver {
             will: wanted.will.map(|will| {
                 Box::new(StoredWill {
                     will: *will,
-                    publish_ms: clock::wall_ms(),
+                    publish_ms: self.node.cluster.clock.later_ms(),
                     permit,
                 })
             }),
@@ -256,8 +256,16 @@ impl Driver {
         let (node, mailbox, inbox) = (&self.node, &*self.handle.mailbox, &mut self.inbox);
         let partitions = node.cluster.partitions();
         inbox.make_persistent(mailbox, node.config.session.ahead_max(partitions));
-        let restore =
-            |stored| inbox.restore(mailbox, client, stored, resends, partitions, clock::now());
+        let restore = |stored| {
+            inbox.restore(
+                mailbox,
+                client,
+                stored,
+                resends,
+                partitions,
+                clock::now(&node.cluster.clock),
+            )
+        };
         let session = attached.session.as_deref().map(restore);
         for id in mailbox.with_queue(|queue| queue.unsettled_shared()) {
             node.shares.done_bound(&self.handle, id);

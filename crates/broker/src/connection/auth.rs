@@ -22,7 +22,7 @@ use crate::auth::permissions::Permissions;
 use crate::auth::rehash;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
-use crate::{clock, task};
+use crate::task;
 
 /// The state of an authentication in progress. It is kept afterwards if the client can re-authenticate.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl Driver {
         let access = &self.node.access;
         let policy = access.policy();
         let address = self.handle.peer.remote.ip();
-        let ban = policy.ban_of(&credentials.client_id, None, address, clock::wall_ms());
+        let ban = policy.ban_of(&credentials.client_id, None, address, access.ban_time_ms());
         if ban.is_some() {
             let answer = Err((ReasonCode::Banned, "banned"));
             return self.authenticated(ticket, answer, None, now);
@@ -218,7 +218,11 @@ impl Driver {
         now: Instant,
     ) -> Result<(), (ReasonCode, &'static str)> {
         let policy = self.node.access.policy();
-        match Access::eviction_reason(&policy, &identity, self.handle.peer.remote) {
+        match self
+            .node
+            .access
+            .eviction_reason(&policy, &identity, self.handle.peer.remote)
+        {
             Some(Eviction::Banned) => return Err((ReasonCode::Banned, "banned")),
             Some(why) => return Err((ReasonCode::NotAuthorized, audit_reason(why))),
             None => {}
@@ -239,7 +243,7 @@ impl Driver {
                         .session
                         .rate(&identity.extras.limits, now);
                 }
-                permissions.renew(Arc::clone(&identity));
+                permissions.renew(Arc::clone(&identity), self.node.access.clock());
             }
             None => {
                 let limits = &identity.extras.limits;
@@ -248,7 +252,8 @@ impl Driver {
                     limits.packet_bytes_max(self.node.sessions.limits.get().packet_bytes_max);
                 self.session.limit_packet_bytes(packet_bytes_max);
                 self.decoder.limit_packet_bytes(packet_bytes_max as usize);
-                let permissions = Permissions::new(Arc::clone(&identity), policy);
+                let permissions =
+                    Permissions::new(Arc::clone(&identity), policy, self.node.access.clock());
                 self.permissions = Some(Box::new(permissions));
             }
         }

@@ -198,7 +198,13 @@ impl Driver {
             return;
         };
         let (inbox, mailbox) = (&mut self.inbox, &*self.handle.mailbox);
-        match inbox.handle_read(mailbox, answer, client, session, clock::now()) {
+        match inbox.handle_read(
+            mailbox,
+            answer,
+            client,
+            session,
+            clock::now(&self.node.cluster.clock),
+        ) {
             Ok(removed) => removed.into_iter().for_each(|it| self.node.shares.done(it)),
             Err(Gap) => {
                 self.node.metrics.mailbox_overflows.increment(1);

@@ -11,7 +11,6 @@ use magpie_codec::PacketType;
 use magpie_session::Eviction;
 
 use super::Driver;
-use crate::auth::access::Access;
 use crate::registry::Registry;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,7 +66,7 @@ impl Driver {
     /// Why the current policy no longer admits the authenticated client.
     pub(super) fn lost_access(&self) -> Option<Eviction> {
         let identity = self.permissions.as_ref()?.identity();
-        Access::eviction_reason(
+        self.node.access.eviction_reason(
             &self.node.access.policy(),
             identity,
             self.handle.peer.remote,

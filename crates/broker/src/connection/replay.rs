@@ -36,7 +36,11 @@ impl Driver {
         ) else {
             return false;
         };
-        let (node, mailbox, now) = (&self.node, &*self.handle.mailbox, clock::now());
+        let (node, mailbox, now) = (
+            &self.node,
+            &*self.handle.mailbox,
+            clock::now(&self.node.cluster.clock),
+        );
         let has_changed = permissions.take_history_change(&node.access);
         let permitted = |filter: &TopicFilter, partition| {
             permissions.replay_windows(&node.access, filter, partition)
@@ -47,7 +51,12 @@ impl Driver {
                 false => "not_authorized",
             };
             let replay = (&it.filter, it.start.as_str());
-            replay::gap_notice(&node.metrics, replay, reason, Some(now.wall_ms))
+            replay::gap_notice(
+                &node.metrics,
+                replay,
+                reason,
+                Some(node.cluster.clock.later_ms()),
+            )
         };
         self.inbox
             .narrow_replays(mailbox, session, now, has_changed, permitted, notice);

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use magpie_cluster::Clock;
+
 use magpie_router::CacheLimits;
 
 use crate::delivery::fan_out::Deliverer;
@@ -15,12 +17,18 @@ pub(crate) struct Clients {
     pub(crate) registry: Arc<Registry>,
     pub(crate) subscribers: Arc<Subscribers>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) clock: Clock,
 }
 
 impl Clients {
     /// Creates a deliverer with its own cache of subscriber lookups.
     pub(crate) fn deliverer(&self, cache: CacheLimits) -> Deliverer {
         let subscribers = Arc::clone(&self.subscribers);
-        Deliverer::new(subscribers, cache, Arc::clone(&self.metrics))
+        Deliverer::new(
+            subscribers,
+            cache,
+            Arc::clone(&self.metrics),
+            self.clock.clone(),
+        )
     }
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use magpie_cluster::{Cluster, ShareTarget};
+use magpie_cluster::{Clock, Cluster, ShareTarget};
 use magpie_codec::{Message, QoS, TopicFilter, TopicName};
 use magpie_inbox::{Offered, Origin};
 use magpie_router::{CacheLimits, MatchCache};
@@ -31,6 +31,8 @@ pub(crate) struct Deliverer {
     wakes: Wakes,
     dropped: Dropped,
     metrics: Arc<Metrics>,
+    /// The messages expire by this.
+    pub(crate) clock: Clock,
 }
 
 /// A message to deliver, replicated or direct.
@@ -56,6 +58,7 @@ struct Dropped {
 
 impl<'a> Published<'a> {
     pub(crate) fn new(
+        clock: &Clock,
         publisher: &'a ClientId,
         qos: QoS,
         retain: bool,
@@ -67,7 +70,7 @@ impl<'a> Published<'a> {
             publisher,
             qos,
             retain,
-            expires_at: clock::expires_at(message, published_ms),
+            expires_at: clock::expires_at(clock, message, published_ms),
             message,
         }
     }
@@ -86,6 +89,7 @@ impl Deliverer {
         subscribers: Arc<Subscribers>,
         cache: CacheLimits,
         metrics: Arc<Metrics>,
+        clock: Clock,
     ) -> Self {
         Self {
             subscribers,
@@ -95,6 +99,7 @@ impl Deliverer {
             wakes: Wakes::default(),
             dropped: Dropped::default(),
             metrics,
+            clock,
         }
     }
 

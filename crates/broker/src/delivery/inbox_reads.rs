@@ -75,7 +75,7 @@ pub(crate) async fn retained(
             Err(error) => return Err(error),
         };
         let items = page.items.into_iter().map(|it| (it.item, it.is_direct));
-        read.handle_page(client, items, page.next, clock::now());
+        read.handle_page(client, items, page.next, clock::now(&cluster.clock));
     }
     Ok(())
 }

@@ -289,7 +289,7 @@ impl ShareGroups {
             let Some(messages) = messages else {
                 return;
             };
-            let now = clock::now();
+            let now = clock::now(&self.cluster.clock);
             for message in &messages {
                 while !self.try_deliver(partition, &subscribers, message, &mut wakes, now) {
                     wakes.flush();

@@ -56,6 +56,7 @@ fn deliver_all(deliverer: &mut Deliverer, subscribers: &Subscribers, batch: &Tai
 
 fn deliver(deliverer: &mut Deliverer, item: &LogMessage) {
     let published = Published::new(
+        &deliverer.clock,
         &item.publisher,
         item.qos,
         item.retain,

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use magpie_cluster::Clock;
 use magpie_config::Problem;
 use magpie_transport::{ListenerConfig, TicketKeys, Tls};
 use tracing::warn;
@@ -26,8 +27,9 @@ impl Certificate {
         &self,
         config: &ListenerConfig,
         metrics: &Metrics,
+        clock: &Clock,
     ) -> Result<(), Vec<Problem>> {
-        let loaded = magpie_transport::load_tls(config, &self.ticket_keys)?;
+        let loaded = magpie_transport::load_tls(config, &self.ticket_keys, clock)?;
         for warning in &loaded.validity.warnings {
             warn!(target: "magpie_broker::context", "tls_cert: {warning}");
         }

@@ -11,7 +11,6 @@ use magpie_transport::{OpeningError, UpgradeRefusal};
 use metrics::Counter;
 
 use crate::auth::access::Access;
-use crate::clock;
 use crate::limits::connect_rate::{ConnectRates, Exceeded};
 use crate::limits::slots::HalfOpen;
 use crate::metrics::Metrics;
@@ -70,7 +69,10 @@ impl Gate {
     fn check(&self, half_open: &mut HalfOpen, remote: SocketAddr) -> Result<(), Denied> {
         let address = remote.ip();
         let policy = self.access.policy();
-        if policy.address_ban(address, clock::wall_ms()).is_some() {
+        if policy
+            .address_ban(address, self.access.ban_time_ms())
+            .is_some()
+        {
             return Err(Denied::Banned);
         }
         if !half_open.is_admitted(address) {

@@ -74,7 +74,10 @@ pub(crate) fn foresee(
 fn loss(clients: &Clients, access: &Access, policy: &Policy, handle: &Handle) -> Option<Loss> {
     let identity = handle.identity()?;
     let subject = &identity.subject;
-    if Access::eviction_reason(policy, &identity, handle.peer.remote).is_some() {
+    if access
+        .eviction_reason(policy, &identity, handle.peer.remote)
+        .is_some()
+    {
         return Some(Loss::Connection);
     }
     let memberships = handle.memberships();

@@ -15,7 +15,6 @@ use magpie_state::ClientId;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::clock;
 use crate::delivery::clients::Clients;
 use crate::delivery::fan_out::{Deliverer, Published};
 use crate::delivery::subscribers::Receivers;
@@ -81,9 +80,16 @@ fn add_audience(
 
 fn publish(deliverer: &mut Deliverer, messages: &[Arc<Message>]) {
     let publisher = ClientId(Text::from_static("$SYS"));
-    let now_ms = clock::wall_ms();
+    let now_ms = deliverer.clock.later_ms();
     for message in messages {
-        let published = Published::new(&publisher, QoS::AtMostOnce, false, now_ms, message);
+        let published = Published::new(
+            &deliverer.clock,
+            &publisher,
+            QoS::AtMostOnce,
+            false,
+            now_ms,
+            message,
+        );
         deliverer.deliver(published);
     }
     deliverer.flush();

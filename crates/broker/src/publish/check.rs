@@ -86,9 +86,9 @@ impl Checker {
         let result =
             |result: &'static str| counter!("magpie_publish_checks_total", "result" => result);
         Ok(Self {
+            service: PublishCheck::new(&config.publish_check, &cluster.clock)?,
             cluster,
             history,
-            service: PublishCheck::new(&config.publish_check)?,
             filters: ArcSwap::from_pointee(filters_of(config)),
             has_filters: AtomicBool::new(!config.publish_check.filters.is_empty()),
             on_failure: Live::new(config.publish_check.on_failure),

@@ -133,6 +133,7 @@ pub(crate) async fn publish(
         clients.registry.next_number(),
         peer,
         &MailboxConfig::default(),
+        cluster.clock.clone(),
     );
     let deliverer = clients.deliverer(CACHE);
     let nobody = ClientId(Text::from_static(""));

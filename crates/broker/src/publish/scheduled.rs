@@ -63,10 +63,9 @@ pub(crate) fn check(cluster: &Cluster, seconds: u64) -> Result<u32, Refusal> {
         .filter(|_| seconds <= max.as_secs());
     let seconds =
         seconds.ok_or(Cause::InvalidDelay.because("the delay is longer than cluster.delay_max"))?;
-    if cluster.members.has_wrong_clock() {
-        return Err(
-            Cause::Unavailable.because("the clock of this node is wrong: retry on another node")
-        );
+    if !cluster.clock.is_agreed() {
+        return Err(Cause::Unavailable
+            .because("the nodes' clocks disagree: correct them, or retry on another node"));
     }
     match cluster.allows(Version::SCHEDULED_MESSAGES) {
 true => Ok(seconds),

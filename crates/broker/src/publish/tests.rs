@@ -18,6 +18,7 @@ fn publisher() -> Publisher {
         Arc::new(Subscribers::new(8)),
         CacheLimits::default(),
         metrics,
+        Default::default(),
     );
     Publisher::new(
         ClientId(Text::from_static("c")),

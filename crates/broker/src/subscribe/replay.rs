@@ -11,6 +11,7 @@ use magpie_cluster::{Cluster, Error, HistorySelection};
 use magpie_codec::{MessageId, ReasonCode, Text, TopicFilter, TopicName};
 use magpie_inbox::{Origin, ReplayPage, ReplayPart, ReplayRead, Resends};
 use magpie_session::Eviction;
+use magpie_state::partition::DISORDER_MS_MAX;
 use magpie_state::partition::StoredSession;
 use magpie_state::{
     ClientId, Epoch, HistoryRule, Position, Record, Replay, ReplayChange, ReplayCursor,
@@ -138,9 +139,10 @@ pub(super) async fn resolve(cluster: &Cluster, planned: &mut Planned) -> Result<
             ..HistorySelection::new(replay.filter.clone(), 1)
         };
         let page = read_one(cluster, cursor.partition, selection).await?;
-        replay.from_ms = replay
-            .from_ms
-            .max(page.messages.first().map_or(1, |it| it.published_ms));
+        // A time from a jump that was corrected would hide the later messages of other partitions.
+        let time_ms = page.messages.first().map(|it| it.published_ms);
+        let time_ms = time_ms.filter(|it| *it <= cluster.clock.later_ms() + DISORDER_MS_MAX);
+        replay.from_ms = replay.from_ms.max(time_ms.unwrap_or(1));
     }
     Ok(())
 }
@@ -287,7 +289,7 @@ pub(crate) fn authorize_resends(
     let Some(identity) = handle.identity().filter(|_| !stored.replays.all.is_empty()) else {
         return;
     };
-    let mut permissions = Permissions::new(identity, access.policy());
+    let mut permissions = Permissions::new(identity, access.policy(), access.clock());
     if let Some(memberships) = handle.memberships() {
         permissions.set_memberships(memberships);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use magpie_access::{Policy, Subject};
 use magpie_codec::{Text, TopicName};
-use magpie_failpoint::{Size, wall_ms};
+use magpie_failpoint::Size;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::query::{partition_id, replica, unavailable};
 use magpie_partitions::replica_task::Partition;
@@ -205,6 +205,7 @@ async fn serve(
     let mut reply = proto::RecipientsReply::default();
     let mut bytes_left = request.bytes_max.min(PAGE_BYTES) as usize;
     let mut after = request.after.as_str();
+    let now_ms = groups.clock().now_ms();
     for (message, newest) in (0..).zip(request.messages) {
         let by_membership = newest.by_membership;
         let wants_markers = newest.wants_markers;
@@ -215,7 +216,15 @@ async fn serve(
         let found = group.with_state(|state: &PartitionState| {
             if by_membership {
                 let newest = (partition, &newest);
-                return Some(members(state, message, newest, after, limit, wants_markers));
+                return Some(members(
+                    state,
+                    message,
+                    newest,
+                    after,
+                    limit,
+                    wants_markers,
+                    now_ms,
+                ));
             }
             let is_pending = request.may_wait
                 && state
@@ -273,9 +282,9 @@ fn members(
     after: &str,
     limit: usize,
     wants_markers: bool,
+    now_ms: u64,
 ) -> Vec<proto::Recipient> {
     let memberships = state.memberships();
-    let now_ms = wall_ms();
     // At the end of time, no chat is muted.
     let mutes_at_ms = if wants_markers { u64::MAX } else { now_ms };
     let unread = memberships.unread_members((partition, newest), mutes_at_ms, after, limit);

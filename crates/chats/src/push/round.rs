@@ -7,7 +7,7 @@ use bytes::Bytes;
 use magpie_archive::history::History;
 use magpie_archive::history::read::{HISTORY_LIMIT_MAX, HistorySelection};
 use magpie_codec::{Message, Text, TopicFilter, TopicName};
-use magpie_failpoint::{Size, wall_ms};
+use magpie_failpoint::Size;
 use magpie_partitions::index::PartitionIndex;
 use magpie_partitions::proto::Recipient;
 use magpie_state::partition::{NewestMessage, OpenRound};
@@ -129,6 +129,7 @@ impl Round {
         partition: PartitionId,
         after: Position,
         upto: Position,
+        now_ms: u64,
     ) -> Option<()> {
         let filters = if after < upto {
             self.member_filters.clone()
@@ -154,7 +155,7 @@ impl Round {
                             published_ms: stored.published_ms,
                             ..Publish::from_broker(stored.message)
                         };
-                        self.add(stored.position, &publish, wall_ms());
+                        self.add(stored.position, &publish, now_ms);
                     }
                 }
                 selection.after = page.next;
@@ -178,10 +179,11 @@ impl Round {
         filters: &[TopicFilter],
         mut after: Position,
         upto: Position,
+        now_ms: u64,
     ) -> Option<Position> {
         while after < upto {
             let fetched = index.fetch(filters, after, READ_BYTES.get()).await.ok()?;
-            let (mut records, now_ms) = (fetched.records.bytes, wall_ms());
+            let mut records = fetched.records.bytes;
             let positions = fetched.records.positions.into_iter();
             for position in positions.take_while(|it| *it <= upto) {
                 if let Record::Publish(publish) = Record::decode(&mut records).ok()?

@@ -5,15 +5,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use magpie_archive::replica::Archive;
-use magpie_failpoint::wall_ms;
 use magpie_state::{Erasure, PartitionId, Version};
 
 use super::Eraser;
-use crate::Readiness;
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// The time that the pings get to notice a jump of the wall clock.
-const CLOCK_CHECKED_WITHIN: Duration = Duration::from_secs(1);
+const LOOK_FOR_EXPIRED_EVERY: Duration = Duration::from_secs(1);
 const LEFTOVERS: Erasure = Erasure::Leftovers { is_urgent: false };
 
 impl Eraser {
@@ -25,7 +22,10 @@ impl Eraser {
         loop {
             magpie_task::tick(LOOK_EVERY).await;
             self.recent_erasures.expire();
-            let end_ms = self.partitions.config.erasure_period_at(wall_ms());
+            let end_ms = self
+                .partitions
+                .config
+                .erasure_period_at(self.partitions.clock.later_ms());
             if end_ms != spread_ms
                 && self.has_erasures_in(spread_ms..end_ms, Erasure::names_messages)
             {
@@ -46,17 +46,13 @@ impl Eraser {
 
     /// At the end of each expiry period, erases the expired messages of the local replicas. Never returns.
     pub(crate) async fn erase_expired_messages(&self) {
-        let (config, readiness, mut done_ms) =
-            (&self.partitions.config, self.health.readiness(), 0);
+        let config = &self.partitions.config;
+        let mut done_ms = 0;
         loop {
-            let Some(now_ms) = self.checked_wall_ms().await else {
-                continue;
-            };
-            let until_ms = config.expiry_period_at(now_ms);
-            if until_ms == done_ms
-                || !self.control.allows(Version::EXPIRY_ERASURE)
-                || *readiness.borrow() != Readiness::Ready
-            {
+            magpie_task::tick(LOOK_FOR_EXPIRED_EVERY).await;
+            let until_ms = config.expiry_period_at(self.partitions.clock.earlier_ms());
+            // Without an agreed time, both are 0.
+            if until_ms == done_ms || !self.control.allows(Version::EXPIRY_ERASURE) {
                 continue;
             }
             let (mut due, mut others): (Vec<_>, Vec<_>) = self
@@ -65,7 +61,7 @@ impl Eraser {
                 .partition(|it| self.has_expired(*it, until_ms));
             if !due.is_empty() {
                 let (end_ms, expired) = (
-                    config.erasure_period_at(now_ms),
+                    config.erasure_period_at(self.partitions.clock.later_ms()),
                     Erasure::Expired { until_ms },
                 );
                 // A will has a copy in the partition of its session.
@@ -78,13 +74,6 @@ impl Eraser {
                 done_ms = until_ms;
             }
         }
-    }
-
-    /// The time of the call, once the other nodes have had time to contradict it. A clock that is ahead would destroy live messages.
-    pub(super) async fn checked_wall_ms(&self) -> Option<u64> {
-        let now_ms = wall_ms();
-        magpie_task::tick(CLOCK_CHECKED_WITHIN).await;
-        (!self.members.has_wrong_clock()).then_some(now_ms)
     }
 
     /// Adds an erasure to the batch of the period that ends at `end_ms`. Keeps the partitions in which that failed.

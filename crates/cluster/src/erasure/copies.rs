@@ -6,7 +6,6 @@ use bytes::BytesMut;
 use futures::future::BoxFuture;
 use magpie_archive::HistorySelection;
 use magpie_codec::{Text, TopicFilter, TopicName};
-use magpie_failpoint::wall_ms;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::query::{no_replica, partition_id, replica, unavailable};
 use magpie_partitions::{Exception, proto};
@@ -119,7 +118,7 @@ impl Eraser {
             topic: topic.clone(),
             position,
             user,
-            at_ms: wall_ms(),
+            at_ms: self.partitions.clock.later_ms(),
         };
         Box::pin(async move {
             let done = stream.commit(&[record.into()]).await?;
@@ -205,9 +204,10 @@ async fn serve(
     for at in queued.positions {
         all.push((at, Publish::decode(&mut queued.bytes).map_err(unavailable)?));
     }
+    let now_ms = groups.clock().earlier_ms();
     all.retain(|(at, it)| {
         let is_version = it.message.edits().or_else(|| it.message.scheduled()) == Some(position.0);
-        (*at == position || is_version) && it.expires_ms().is_none_or(|it| it > wall_ms())
+        (*at == position || is_version) && it.expires_ms().is_none_or(|it| it > now_ms)
     });
     all.truncate(EDITS_MAX as usize);
     let mut records = BytesMut::new();

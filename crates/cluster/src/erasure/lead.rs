@@ -11,7 +11,6 @@ use magpie_archive::replica::Archive;
 use magpie_delivery::queued::retention::trim;
 use magpie_delivery::queued::sweep::sweep;
 use magpie_delivery::queued::undelivered::UndeliveredQuery;
-use magpie_failpoint::wall_ms;
 use magpie_history::Erased;
 use magpie_partitions::OldPass;
 use magpie_partitions::groups::Groups;
@@ -57,10 +56,11 @@ impl Eraser {
                 oldest_open_ms,
             } = group.with_state(Backlog::of)
             {
-                let overdue_ms = self
-                    .partitions
-                    .config
-                    .erasure_overdue_ms(oldest_ms, oldest_open_ms);
+                let overdue_ms = self.partitions.config.erasure_overdue_ms(
+                    oldest_ms,
+                    oldest_open_ms,
+                    &self.partitions.clock,
+                );
                 gauges.set([pending, overdue_ms.div_ceil(1000)]);
                 if group.with_state(|state| self.may_be_completed(state, asked_at)) {
                     asked_at = Some(Instant::now());
@@ -68,9 +68,11 @@ impl Eraser {
                     let _ = self.forget_erasures(partition, &group).await;
                 }
                 let since = due_since.take().unwrap_or_else(Instant::now);
-                if let Some(upto) =
-                    group.with_state(|state| self.partitions.config.due_erasures(state))
-                {
+                if let Some(upto) = group.with_state(|state| {
+                    self.partitions
+                        .config
+                        .due_erasures(state, &self.partitions.clock)
+                }) {
                     let released = self.release_erasures(partition, &group, upto, since);
                     due_since = released.await.is_none().then_some(since);
                 }
@@ -85,7 +87,7 @@ impl Eraser {
     fn may_be_completed(&self, state: &PartitionState, asked_at: Option<Instant>) -> bool {
         let (progress, config) = (state.pending_erasures().progress(), &self.partitions.config);
         progress.released > progress.forgotten
-            || config.old_pass(state, progress.cleared) == OldPass::Urgent
+            || config.old_pass(state, progress.cleared, &self.partitions.clock) == OldPass::Urgent
             || asked_at.is_none_or(|it| {
                 it.elapsed() >= DEFERRED_ASK_EVERY.min(config.old_erasure_deadline() / 16)
             })
@@ -148,7 +150,7 @@ impl Eraser {
         if upto <= progress.forgotten && cleared <= progress.cleared {
             return None;
         }
-        let now_ms = wall_ms();
+        let now_ms = self.partitions.clock.later_ms();
         let command = match self.control.allows(Version::ERASURE_RECORD) {
             true if cleared < upto => PartitionCommand::DeferErasures {
                 upto,

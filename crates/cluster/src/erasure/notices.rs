@@ -11,7 +11,6 @@ use futures::future::{BoxFuture, try_join_all};
 use magpie_codec::{
     ERASED_PROPERTY, Message, MessageId, MessageProperties, QUIET_PROPERTY, Text, TopicName,
 };
-use magpie_failpoint::wall_ms;
 use magpie_state::{Erasure, PartitionId, Position, Publish, Record, Version, name_digest};
 
 use super::Eraser;
@@ -133,7 +132,7 @@ impl Eraser {
             ..Message::new(topic.clone(), Bytes::new())
         };
         Some(Publish {
-            published_ms: wall_ms(),
+            published_ms: self.partitions.clock.later_ms(),
             ..Publish::from_broker(Arc::new(message))
         })
     }

@@ -19,7 +19,6 @@ const BYTES_PER_S_MIN: f64 = (8 << 20) as f64;
 impl Eraser {
     /// Never returns.
     pub(super) async fn erase_old_history(&self) {
-        let config = &self.partitions.config;
         loop {
             magpie_task::tick(LOOK_EVERY).await;
             let mut has_failed = false;
@@ -37,7 +36,10 @@ impl Eraser {
                     )
                 };
                 let group = archive.group.group();
-                match archive.erase_old(config, &self.rewrites, pause).await {
+                match archive
+                    .erase_old(&self.partitions, &self.rewrites, pause)
+                    .await
+                {
                     Ok(()) => {
                         metrics::counter!("magpie_erasure_old_passes_total").increment(1);
                         tracing::debug!(%group, took_ms = began.elapsed().as_millis(), "erased messages removed from old history");
@@ -66,9 +68,11 @@ impl Eraser {
 
     fn old_pass(&self, archive: &Archive) -> OldPass {
         let above = Position(archive.store.erased().old);
-        archive
-            .group
-            .with_state(|state| self.partitions.config.old_pass(state, above))
+        archive.group.with_state(|state| {
+            self.partitions
+                .config
+                .old_pass(state, above, &self.partitions.clock)
+        })
     }
 
     /// The rate at which the pauses for all history of this node add up to a quarter of the deadline. A pass has half of it.

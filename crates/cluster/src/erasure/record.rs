@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use magpie_failpoint::wall_ms;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::proto;
@@ -34,9 +33,8 @@ impl Eraser {
                 group.with_state(|it| it.erasure_record().bytes()),
                 self.unsaved_percent(&group),
             ]);
-            // The clock is read before the sleep, so that the other nodes have had time to contradict it.
-            let now_ms = wall_ms();
             magpie_task::tick(TRIM_EVERY).await;
+            let now_ms = self.partitions.clock.earlier_ms();
             let settings = self.partitions.config.settings.get();
             let age_ms = u64::try_from(settings.erasure_record_age.as_millis()).unwrap_or(u64::MAX);
             let limits = RecordLimits {
@@ -44,7 +42,6 @@ impl Eraser {
                 bytes_max: self.record_bytes_max(),
             };
             if !settings.is_provisional
-                && !self.members.has_wrong_clock()
                 && group.with_state(|state| state.exceeds_erasure_record(limits))
             {
                 propose(&group, &PartitionCommand::TrimErasureRecord(limits)).await;

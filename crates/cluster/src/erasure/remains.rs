@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use magpie_archive::HistorySelection;
 use magpie_codec::Message;
-use magpie_failpoint::wall_ms;
 use magpie_state::{Condition, LogMessage, PartitionId, Position, Publish};
 
 use super::Eraser;
@@ -26,7 +25,7 @@ impl Eraser {
         for (position, publish) in remains {
             let remains = LogMessage::new(partition, position, publish);
             if remains.message.edits().is_none() {
-                deletes.push(repetition(&remains));
+                deletes.push(repetition(&remains, self.partitions.clock.later_ms()));
                 continue;
             }
             match self.repeat_edit(partition, &remains).await {
@@ -66,15 +65,14 @@ impl Eraser {
         magpie_failpoint::case!("a blank edit is repeated");
         let publish = Publish {
             condition: Some(Condition::Verified(page.upto)),
-            ..repetition(edit)
+            ..repetition(edit, self.partitions.clock.later_ms())
         };
         self.publish_notices(partition, vec![publish]).await
     }
 }
 
 /// A new message that does not expire before `remains`.
-fn repetition(remains: &LogMessage) -> Publish {
-    let published_ms = wall_ms();
+fn repetition(remains: &LogMessage, published_ms: u64) -> Publish {
     let age_s = published_ms.saturating_sub(remains.published_ms) / 1000;
     let mut message = Message::clone(&remains.message);
     if let Some(properties) = &mut message.properties

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all, try_join_all};
 use magpie_codec::{AmendmentKind, Message, TopicFilter};
-use magpie_failpoint::wall_ms;
 use magpie_partitions::proto;
 use magpie_partitions::query::partition_id;
 use magpie_partitions::stream::Done;
@@ -84,7 +83,7 @@ impl Eraser {
                 }
             };
             let positions = self
-                .commit_erasure(&partitions, &erasure, wall_ms())
+                .commit_erasure(&partitions, &erasure, self.partitions.clock.later_ms())
                 .await?;
             let mut encoded = Vec::new();
             erasure.encode(&mut encoded);
@@ -126,13 +125,14 @@ impl Eraser {
                 Vec::from_iter(self.partitions.all()),
                 Erasure::Leftovers { is_urgent: true },
             );
-            if self.control.allows(Version::EXPIRY_ERASURE)
-                && let Some(until_ms) = self.checked_wall_ms().await
-            {
+            let until_ms = self.partitions.clock.earlier_ms();
+            if self.control.allows(Version::EXPIRY_ERASURE) && until_ms > 0 {
                 self.commit_erasure(&partitions, &Erasure::Expired { until_ms }, until_ms)
                     .await?;
             }
-            let positions = self.commit_erasure(&partitions, &flush, wall_ms()).await?;
+            let positions = self
+                .commit_erasure(&partitions, &flush, self.partitions.clock.later_ms())
+                .await?;
             let target = |it: &Report| positions[usize::from(it.partition.0)].0;
             loop {
                 magpie_task::tick(LOOK_EVERY).await;
@@ -170,10 +170,11 @@ impl Eraser {
     pub fn has_overdue(&self) -> bool {
         let mut backlogs = self.led().map(|group| group.with_state(Backlog::of));
         backlogs.any(|it| {
-            self.partitions
-                .config
-                .erasure_overdue_ms(it.oldest_ms, it.oldest_open_ms)
-                > 0
+            self.partitions.config.erasure_overdue_ms(
+                it.oldest_ms,
+                it.oldest_open_ms,
+                &self.partitions.clock,
+            ) > 0
         })
     }
 
@@ -322,10 +323,11 @@ impl Eraser {
         let oldest_open_ms = status
             .cleared
             .map_or(status.oldest_ms, |_| status.oldest_open_ms);
-        self.partitions
-            .config
-            .erasure_overdue_ms(status.oldest_ms, oldest_open_ms)
-            > 0
+        self.partitions.config.erasure_overdue_ms(
+            status.oldest_ms,
+            oldest_open_ms,
+            &self.partitions.clock,
+        ) > 0
     }
 
     /// A replica whose old history is not rewritten yet counts as lagging only for a flush, or after the deadline.

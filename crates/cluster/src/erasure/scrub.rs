@@ -77,7 +77,10 @@ impl Eraser {
             let (progress, is_due) = group.with_state(|state| {
                 (
                     state.pending_erasures().progress(),
-                    self.partitions.config.due_erasures(state).is_some(),
+                    self.partitions
+                        .config
+                        .due_erasures(state, &self.partitions.clock)
+                        .is_some(),
                 )
             });
             are_more_coming |= is_due;
@@ -107,11 +110,7 @@ impl Eraser {
             }
             let owned = Arc::clone(&archive);
             let collected = blocking(move || collect_garbage(&owned)).await;
-            match collected.and(
-                archive
-                    .erase(upto, &self.partitions.config, &self.rewrites)
-                    .await,
-            ) {
+            match collected.and(archive.erase(upto, &self.partitions, &self.rewrites).await) {
                 Ok(erased) => rewritten.push((archive, erased)),
                 Err(error) => result = Err(error.to_string()),
             }

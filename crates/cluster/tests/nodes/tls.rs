@@ -149,7 +149,8 @@ fn files_that_cannot_be_used_are_problems() {
 
 /// Whether a call from a node with the files `client` gets a response from one with the files `server`.
 async fn is_reached(client: Option<&TlsFiles>, server: Option<&TlsFiles>) -> bool {
-    let load = |files: &TlsFiles| NodeTls::load(files.clone()).unwrap();
+    let load =
+        |files: &TlsFiles| NodeTls::load(files.clone(), magpie_cluster::Clock::default()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let directory = Directory::default();
     directory.set(NodeId(2), listener.local_addr().unwrap().to_string());

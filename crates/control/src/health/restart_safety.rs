@@ -43,8 +43,13 @@ impl Health {
         pending.map(|group| format!("the node is still catching up with {}", name_of(group)))
     }
 
-    /// Why stopping this node now would cost a group its majority.
+    /// Why stopping this node now would cost a group its majority, or other nodes their readiness.
     pub fn stop_objection(&self) -> Option<String> {
+        self.majority_objection()
+            .or_else(|| self.time.stop_objection())
+    }
+
+    fn majority_objection(&self) -> Option<String> {
         let partitions: Vec<_> = self
             .control
             .state(|state| state.placement().keys().copied().collect());

@@ -12,9 +12,6 @@ use tokio::time::Instant;
 use super::load::Load;
 use crate::proto::Vitals;
 
-/// Clocks that differ by more make messages expire too early or too late.
-pub(crate) const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(5);
-
 /// The other members' latest replies. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Peers {
@@ -39,8 +36,6 @@ pub(crate) struct Answer {
     pub(crate) received: Instant,
     /// The incarnation that replied.
     pub(crate) id: NodeIncarnation,
-    /// How far its clock is ahead of ours, in milliseconds.
-    pub(crate) clock_ahead_ms: i64,
     /// The groups that it has a replica of.
     pub(crate) hosted: HashSet<GroupId>,
     /// Whether it is draining or shutting down, and declines leadership.
@@ -300,16 +295,6 @@ impl Peers {
         self.recent(node, age, |answer| answer.load.uptime_s)
     }
 
-    /// How far this node's clock is off, as the nodes that answered within the last `age` see it.
-    pub(crate) fn clock_off(&self, age: Duration) -> Duration {
-        let known = self.known.lock();
-        let answers = known.answers.values();
-        let ahead = answers
-            .filter(|answer| answer.asked.elapsed() <= age)
-            .map(|answer| answer.clock_ahead_ms.unsigned_abs());
-        Duration::from_millis(majority_difference(ahead.collect()))
-    }
-
     /// Forgets nodes that are not members.
     pub(crate) fn retain(&self, members: &BTreeSet<NodeId>) {
         self.known
@@ -317,14 +302,6 @@ impl Peers {
             .answers
             .retain(|node, _| members.contains(node));
     }
-}
-
-/// The clock difference that at least half of all nodes reach, counting this node as 0. It is large on a node with a wrong clock, and small
-/// on the others, which see only that node as off. With two nodes, it is large on both.
-fn majority_difference(mut others_ms: Vec<u64>) -> u64 {
-    others_ms.push(0);
-    others_ms.sort_unstable();
-    others_ms[others_ms.len() / 2]
 }
 
 #[cfg(test)]
@@ -360,7 +337,6 @@ mod tests {
             asked: Instant::now(),
             received: Instant::now(),
             id: id(counter),
-            clock_ahead_ms: 0,
             hosted: HashSet::new(),
             is_draining: false,
             load: Load::default(),
@@ -382,15 +358,5 @@ mod tests {
         let heard = [1, 2, 3].map(|counter| peers.heard(id(counter)));
         let last = start + Duration::from_secs(2);
         assert_eq!(heard, [Some(start), Some(last), None]);
-    }
-
-    #[test]
-    fn only_the_node_whose_clock_is_wrong_finds_it_so() {
-        let day = 86_400_000;
-        assert_eq!(majority_difference(vec![day, 3]), 3);
-        assert_eq!(majority_difference(vec![day, day]), day);
-        assert_eq!(majority_difference(vec![day]), day);
-        assert_eq!(majority_difference(vec![]), 0);
-        assert_eq!(majority_difference(vec![day, 1, 2]), 2);
     }
 }

@@ -217,7 +217,7 @@ impl Nodes {
             incarnation: identity.incarnation,
         };
         let channels = Channels::new(Arc::clone(&identity), Directory::default());
-        let partitions = Partitions::new(local, Arc::clone(&config), channels);
+        let partitions = Partitions::new(local, Arc::clone(&config), channels, Default::default());
         let (groups, leaders) = (partitions.groups.clone(), partitions.leaders.clone());
         let fatal = FatalSwitch::default();
         let (events, received) = mpsc::channel(16);
@@ -226,6 +226,7 @@ impl Nodes {
             identity_file: identity_file.clone(),
             identity,
             guard,
+            tls: None,
             log: log.clone(),
             stores,
             feed_of: Arc::new(|_| (Arc::new(()), Arc::new(u64::MAX.into()))),

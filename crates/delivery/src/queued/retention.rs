@@ -31,7 +31,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::eviction::{self, Eviction, Limit, by_topic};
-use super::retention_rules::{self, Ages};
+use super::retention_rules;
 use super::sweep::sweep;
 use crate::queued::undelivered::{Sessionless, UndeliveredQuery};
 
@@ -73,7 +73,6 @@ pub(crate) struct Retention {
 struct Round {
     /// The current sweep has checked the topics up to this one.
     swept: Option<TopicName>,
-    ages: Ages,
     sessionless: Sessionless,
     sizes: LeaderGauges,
 }
@@ -147,7 +146,7 @@ impl Retention {
         eviction::begin_to_count(partition);
         let mut round = Round {
             swept: None,
-            ages: Ages::default(),
+
             sessionless: Sessionless::default(),
             sizes: LeaderGauges::new(partition, &SIZES),
         };
@@ -237,7 +236,7 @@ impl Retention {
             &evictor,
             &index,
             &undelivered_query,
-            &mut round.ages,
+            self.partitions.clock.earlier_ms(),
             is_swept,
         )
         .await;

@@ -7,12 +7,10 @@
 use std::time::Duration;
 
 use magpie_codec::TopicFilter;
-use magpie_failpoint::wall_ms;
 use magpie_partitions::Config;
 use magpie_partitions::index::{PartitionIndex, Waiting};
 use magpie_state::PartitionId;
 use magpie_state::partition::PartitionCommand;
-use tokio::time::Instant;
 
 use super::eviction::{Eviction, Limit, by_topic, excess};
 use super::holdings::Holdings;
@@ -24,32 +22,10 @@ const LOG: &str = "magpie_cluster::queued::retention_rules";
 const MESSAGES_MAX: usize = 32_768;
 const TOPICS_MAX: usize = 1024;
 
-/// The clock for message age. Messages carry the timestamp of the node that accepted them. This clock never exceeds the newest timestamp
-/// plus the time elapsed since it was seen, so a leader whose wall clock is a day ahead does not remove messages early.
-#[derive(Debug, Default)]
-pub(super) struct Ages {
-    newest: Option<(u64, Instant)>,
-}
-
 struct Rule {
     filter: Option<TopicFilter>,
     age: Option<Duration>,
     bytes: Option<u64>,
-}
-
-impl Ages {
-    fn now_ms(&mut self, newest_ms: u64, wall_ms: u64, now: Instant) -> u64 {
-        let (known_ms, since) = *self.newest.get_or_insert((newest_ms, now));
-        if newest_ms > known_ms {
-            self.newest = Some((newest_ms, now));
-        }
-        let (known_ms, since) = match newest_ms > known_ms {
-            true => (newest_ms, now),
-            false => (known_ms, since),
-        };
-        let passed = now.saturating_duration_since(since).as_millis();
-        wall_ms.min(known_ms.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX)))
-    }
 }
 
 /// Removes at most one batch of messages for each age limit. Enforces the size limits only if the
@@ -59,10 +35,9 @@ pub(super) async fn enforce(
     evictor: &Eviction,
     index: &PartitionIndex,
     query: &UndeliveredQuery<'_>,
-    ages: &mut Ages,
+    now_ms: u64,
     is_swept: bool,
 ) -> Option<()> {
-    let now_ms = ages.now_ms(index.newest_ms(), wall_ms(), Instant::now());
     for rule in rules(&evictor.config, evictor.partition, evictor.partitions) {
         let filter = rule.filter.as_ref();
         if let Some(age) = rule.age {
@@ -177,21 +152,4 @@ async fn evict(evictor: &Eviction, old: &Waiting, limit: Limit) -> Option<()> {
         }
     };
     evictor.remove(limit, by_topic(old), removal, log).await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_clock_that_is_ahead_makes_no_message_old() {
-        let (mut ages, start) = (Ages::default(), Instant::now());
-        let day = 86_400_000;
-        assert_eq!(ages.now_ms(5000, 5000 + day, start), 5000);
-        let later = start + Duration::from_secs(3);
-        assert_eq!(ages.now_ms(5000, 8000 + day, later), 8000);
-        assert_eq!(ages.now_ms(7000, 8000 + day, later), 7000);
-        // One that is behind makes them live longer.
-        assert_eq!(ages.now_ms(7000, 100, later), 100);
-    }
 }

@@ -72,7 +72,9 @@ pub(crate) async fn read_page(
     };
     let late = Error::NotProposed("reading a partition's retained messages timed out");
     let page = here_or_leader(context, here, leader, late);
-    Ok(page.await?.into_items(partition))
+    Ok(page
+        .await?
+        .into_items(partition, asking.groups.clock().earlier_ms()))
 }
 
 magpie_partitions::query!(RetainedRequest -> RetainedReply: retained, serve);
@@ -150,8 +152,7 @@ impl Page {
         page
     }
 
-    fn into_items(self, partition: PartitionId) -> RetainedPage {
-        let now_ms = magpie_failpoint::wall_ms();
+    fn into_items(self, partition: PartitionId, now_ms: u64) -> RetainedPage {
         let found = self.messages.len();
         let messages = self.messages.into_iter();
         let alive = messages.filter(|(_, publish)| !has_expired(publish, now_ms));
@@ -270,7 +271,7 @@ mod tests {
             retained(3, 1, Some(u32::MAX)),
         ];
         let page = Page::from_reply(Page::cut(found).into_reply()).unwrap();
-        let page = page.into_items(PartitionId(0));
+        let page = page.into_items(PartitionId(0), magpie_failpoint::wall_ms());
         let items = page.items.iter().map(|it| &it.item);
         let topics: Vec<_> = items.map(|item| item.message.topic.as_str()).collect();
         // The second was published in 1970.

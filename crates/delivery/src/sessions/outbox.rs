@@ -18,7 +18,6 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_failpoint::wall_ms;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_partitions::replica_task::{Partition, propose, uncancelled};
 use magpie_partitions::stream::{Appended, propose_append};
@@ -213,7 +212,7 @@ impl Outbox {
             seq: batch.seq,
             count: batch.count,
             has_control: true,
-            records: batch.stamped(wall_ms()),
+            records: batch.stamped(self.parts.sessions.partitions.clock.later_ms()),
             outbox_of: None,
         });
         let batches: Vec<_> = batches.collect();

@@ -102,7 +102,12 @@ fn what_is_no_message_is_no_gap_either() {
 async fn a_silent_leader_is_given_up_as_source_when_another_is_elected() {
     let partition = PartitionId(0);
     let leader = SilentLeader::of(partition);
-    let mut partitions = Partitions::new(leader.local, Arc::default(), leader.channels.clone());
+    let mut partitions = Partitions::new(
+        leader.local,
+        Arc::default(),
+        leader.channels.clone(),
+        Default::default(),
+    );
     partitions.leaders = leader.leaders.clone();
     let ((feeds, passed), interest) = (Default::default(), Interest::new(partition.0 + 1));
     let mut tail = Tail::new(partition, partitions, feeds, interest, passed);

@@ -1,13 +1,13 @@
 //! When the disk work for erasures begins.
 //!
-//! Wall clock time is cut into periods of half of `erase_within`, and the erasures of one period form a batch. So all partitions begin at
+//! Cluster time is cut into periods of half of `erase_within`, and the erasures of one period form a batch. So all partitions begin at
 //! the same time, and each node scrubs its disk once for all of them. A batch begins `log_retain` after its period, when the log has been
 //! trimmed past it anyway; that spares slow readers. Expired messages join the batch at the end of an expiry period, which is a multiple of that.
 //! The pass over old history has periods of half of `erase_old_within` in the same way.
 
 use std::time::Duration;
 
-use magpie_failpoint::wall_ms;
+use magpie_clock::Clock;
 use magpie_state::partition::{ERASURE_BYTES_MAX, PartitionState, PendingErasure};
 use magpie_state::{Erasure, Position};
 
@@ -42,8 +42,8 @@ impl Config {
     }
 
     /// The last erasure of the batch that a partition's leader should release now.
-    pub fn due_erasures(&self, state: &PartitionState) -> Option<Position> {
-        self.due_erasures_at(state, wall_ms())
+    pub fn due_erasures(&self, state: &PartitionState, clock: &Clock) -> Option<Position> {
+        self.due_erasures_at(state, clock.later_ms())
     }
 
     /// The time within which erased topics and users leave old history too.
@@ -56,10 +56,16 @@ impl Config {
 
     /// How long a deadline has passed, in milliseconds; 0 if none has. The times are those of a partition's oldest pending erasure, and of the
     /// oldest that is not deferred.
-    pub fn erasure_overdue_ms(&self, oldest_ms: Option<u64>, oldest_open_ms: Option<u64>) -> u64 {
+    pub fn erasure_overdue_ms(
+        &self,
+        oldest_ms: Option<u64>,
+        oldest_open_ms: Option<u64>,
+        clock: &Clock,
+    ) -> u64 {
         let overdue = |at_ms: Option<u64>, deadline| {
             at_ms.map_or(0, |it| {
-                wall_ms()
+                clock
+                    .earlier_ms()
                     .saturating_sub(it)
                     .saturating_sub(2 * half_ms(deadline))
             })
@@ -69,8 +75,8 @@ impl Config {
     }
 
     /// The state of the pass over old history for the erasures above a position.
-    pub fn old_pass(&self, state: &PartitionState, above: Position) -> OldPass {
-        self.old_pass_at(state, above, wall_ms())
+    pub fn old_pass(&self, state: &PartitionState, above: Position, clock: &Clock) -> OldPass {
+        self.old_pass_at(state, above, clock.later_ms())
     }
 
     fn old_pass_at(&self, state: &PartitionState, above: Position, now_ms: u64) -> OldPass {

@@ -38,6 +38,11 @@ pub struct ClusterSettings {
     /// until it has kept up for five times this time. `magpie_will_waits_failed_total` counts the timeouts.
     #[serde(with = "humantime_serde")]
     pub will_wait: Duration,
+    /// How long expiry, scheduled messages and the end of bans keep to the old time after the clocks
+    /// of most nodes have jumped by more than 5s, or after all nodes were stopped for longer than
+    /// this. A jump that is corrected within this time deletes nothing. 0s ends a hold at once.
+    #[serde(with = "humantime_serde")]
+    pub clock_hold: Duration,
     /// Bytes of log retained per Raft group for slow readers, beyond what replication needs. Older messages that sessions still need are stored
     /// separately.
     pub log_retain_bytes: ByteSize,
@@ -194,6 +199,7 @@ impl Default for ClusterSettings {
             down_after: None,
             slow_after: None,
             will_wait: WILL_WAIT,
+            clock_hold: Duration::from_secs(900),
             log_retain_bytes: ByteSize::mib(64),
             log_retain: Duration::from_secs(60),
             log_hold: Duration::from_secs(900),

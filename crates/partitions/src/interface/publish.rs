@@ -96,7 +96,7 @@ pub struct Direct {
     pub qos: QoS,
     /// RETAIN flag of the PUBLISH, for Retain As Published.
     pub retain: bool,
-    /// Wall clock time of acceptance at the first node, milliseconds since 1970, for the message expiry.
+    /// Cluster time of acceptance at the first node, milliseconds since 1970, for the message expiry.
     pub published_ms: u64,
     /// The Application Message.
     pub message: Arc<Message>,

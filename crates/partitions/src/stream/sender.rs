@@ -453,7 +453,7 @@ mod tests {
         };
         let identity = Identity::new(local.node, local.incarnation, Secret::new(b"secret"));
         let channels = Channels::new(identity, Directory::default());
-        let mut partitions = Partitions::new(local, Arc::default(), channels);
+        let mut partitions = Partitions::new(local, Arc::default(), channels, Default::default());
         partitions.leaders = leaders;
         let (_, queued) = mpsc::channel(1);
         let mut sender = Sender::new(

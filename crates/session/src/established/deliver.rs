@@ -158,7 +158,9 @@ impl Established {
             packet_id: Some(packet_id),
             topic_alias: None,
             subscription_ids: published.subscription_ids.clone(),
-            expiry_interval_s: published.expires_at.map(|at| seconds_left(at, now).max(1)),
+            expiry_interval_s: published
+                .expires_at
+                .map(|at| seconds_left(at, now).min(interval(&message)).max(1)),
             mark: self.terms.mark.map(|it| it.for_delivery(message.stamp)),
             sender: self.terms.sender,
         };

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::select_ok;
+use magpie_clock::Clock;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::Instant;
 
@@ -61,11 +62,15 @@ pub(super) struct Lease {
 }
 
 impl Brokers {
-    pub(super) fn new(target: Target, destination: &Destination) -> Result<Self, Invalid> {
+    pub(super) fn new(
+        target: Target,
+        destination: &Destination,
+        clock: &Clock,
+    ) -> Result<Self, Invalid> {
         Ok(Self {
             topic: target.topic,
             bootstrap: target.servers.clone(),
-            dialer: Dialer::new(destination)?,
+            dialer: Dialer::new(destination, clock)?,
             sasl: destination.sasl.clone(),
             discovery: Mutex::new(Discovery {
                 servers: target.servers,

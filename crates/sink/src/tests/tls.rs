@@ -25,9 +25,10 @@ async fn servers((own, key): &(rcgen::Certificate, KeyPair), client: Option<&str
             let roots = Arc::new(trust::parse(pem).unwrap());
             let verifier =
                 WebPkiClientVerifier::builder_with_provider(roots, magpie_tls::provider());
-            magpie_tls::server().with_client_cert_verifier(verifier.build().unwrap())
+            magpie_tls::server(&magpie_tls::Clock::default())
+                .with_client_cert_verifier(verifier.build().unwrap())
         }
-        None => magpie_tls::server().with_no_client_auth(),
+        None => magpie_tls::server(&magpie_tls::Clock::default()).with_no_client_auth(),
     };
     let config = config.with_single_cert(
         vec![own.der().clone()],

@@ -105,7 +105,7 @@ pub enum PartitionCommand {
     CompleteErasures {
         /// The position of the last erasure.
         upto: Position,
-        /// The leader's wall clock, in Unix milliseconds.
+        /// The leader's cluster time, in Unix milliseconds.
         now_ms: u64,
     },
     /// As [`CompleteErasures`](Self::CompleteErasures), but the erasures of topics and users stay pending while old history has their messages.
@@ -114,7 +114,7 @@ pub enum PartitionCommand {
         upto: Position,
         /// The position of the last one for which every replica has rewritten its old history too.
         cleared: Position,
-        /// The leader's wall clock, in Unix milliseconds.
+        /// The leader's cluster time, in Unix milliseconds.
         now_ms: u64,
     },
     /// Drops what is beyond the limits from the record of erasures.
@@ -172,7 +172,7 @@ pub enum PartitionCommand {
     /// Removes a limited number of expired retained messages. The leader repeats it while the [next
     /// expiry](super::RetainedMessages::next_expiry_ms) has passed.
     ExpireRetained {
-        /// The leader's wall clock, in Unix milliseconds.
+        /// The leader's cluster time, in Unix milliseconds.
         now_ms: u64,
     },
     /// Records that the changes of topic memberships up to a revision are in effect on all sessions and connections.

@@ -20,7 +20,7 @@ pub enum Erasure {
     Sender(Text),
     /// All messages that have expired. Readers hide those anyway, so it only removes them from the disks. Since data format 5.
     Expired {
-        /// The wall clock of a node that was ready, in Unix milliseconds.
+        /// The earlier reading of cluster time, in Unix milliseconds.
         until_ms: u64,
     },
     /// No message: it only clears the disks of the data that the partition has already deleted. That covers the copies which a message

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use magpie_access::{API_KEYS_MAX, ApiKey, Change, Scope, Snapshot};
-use magpie_failpoint::wall_ms;
+use magpie_cluster::Clock;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -30,8 +30,8 @@ pub(super) struct DeclaredKey {
     expires_ms: Option<u64>,
 }
 
-pub(super) fn export(tables: &Snapshot) -> Section {
-    let keys = valid_keys(tables).into_iter();
+pub(super) fn export(tables: &Snapshot, clock: &Clock) -> Section {
+    let keys = valid_keys(tables, clock).into_iter();
     keys.map(|(name, key)| (name, exported(&entry_of(&key))))
         .collect()
 }
@@ -42,7 +42,8 @@ pub(super) fn compare(
     wanted: &Section,
     caller: Option<&str>,
 ) -> Result<(), ApiError> {
-    let known = valid_keys(plan.policy.tables());
+    let clock = plan.cluster.clock.clone();
+    let known = valid_keys(plan.policy.tables(), &clock);
     // A request presents only the secret, so two keys must never share one, even for a moment.
     let mut owners: HashMap<_, _> = known
         .values()
@@ -50,7 +51,8 @@ pub(super) fn compare(
         .collect();
     for (name, entry) in wanted {
         let path = format!("api_keys.{name}");
-        let key = key_of(name, entry, known.get(name)).map_err(|error| within(&path, error))?;
+        let key =
+            key_of(name, entry, known.get(name), &clock).map_err(|error| within(&path, error))?;
         if let Some(other) = owners
             .insert(key.hash.clone(), name)
             .filter(|it| *it != name)
@@ -79,10 +81,14 @@ pub(super) fn compare(
     Ok(())
 }
 
-fn key_of(name: &str, entry: &Value, known: Option<&ApiKey>) -> Result<ApiKey, ApiError> {
+fn key_of(
+    name: &str,
+    entry: &Value,
+    known: Option<&ApiKey>,
+    clock: &Clock,
+) -> Result<ApiKey, ApiError> {
     let declared: DeclaredKey = parse(entry)?;
-    let now_ms = wall_ms();
-    if declared.expires_ms.is_some_and(|end| end <= now_ms) {
+    if declared.expires_ms.is_some_and(|end| end <= clock.now_ms()) {
         let what = "the key has expired: give it a later time, or delete its entry";
         return Err(ApiError::bad_request(&what).field("expires_ms"));
     }
@@ -97,9 +103,10 @@ fn key_of(name: &str, entry: &Value, known: Option<&ApiKey>) -> Result<ApiKey, A
     };
     let key = ApiKey {
         name: name.to_owned(),
+        // Adding a key deletes those that have expired by this time.
         created_ms: known
             .filter(|it| it.hash == hash)
-            .map_or(now_ms, |it| it.created_ms),
+            .map_or_else(|| clock.earlier_ms(), |it| it.created_ms),
         hash,
         scope: declared.scope,
         topics: declared.topics,
@@ -111,8 +118,10 @@ fn key_of(name: &str, entry: &Value, known: Option<&ApiKey>) -> Result<ApiKey, A
     }
 }
 
-fn valid_keys(tables: &Snapshot) -> BTreeMap<String, ApiKey> {
-    let keys = tables.api_keys().filter(|key| !key.is_expired(wall_ms()));
+fn valid_keys(tables: &Snapshot, clock: &Clock) -> BTreeMap<String, ApiKey> {
+    let keys = tables
+        .api_keys()
+        .filter(|key| !key.is_expired(clock.now_ms()));
     keys.map(|key| (key.name.clone(), ApiKey::clone(key)))
         .collect()
 }

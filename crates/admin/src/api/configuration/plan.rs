@@ -182,7 +182,7 @@ impl Step {
             Self::SetHistory(rule) => {
                 cluster
                     .history
-                    .change(history_rules::change_to(&rule))
+                    .change(history_rules::change_to(cluster, &rule))
                     .await?;
                 if let Some(rule) = history_rules::find(cluster, rule.filter.as_str()) {
                     warnings = history_rules::describe_new(cluster, &rule).warnings;

@@ -63,7 +63,7 @@ fn compare_one(
     let before = known.map(stored_entry).unwrap_or_default();
     fill_secrets(&mut entry, &before)?;
     let settings: SinkSettings = parse(&entry)?;
-    let sink = settings.new_sink(name)?;
+    let sink = settings.new_sink(name, &plan.cluster.clock)?;
     let Some(difference) = Difference::between("sinks", name, &before, &entry_of(&sink)) else {
         return Ok(());
     };

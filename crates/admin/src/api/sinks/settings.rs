@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::num::{NonZeroU8, NonZeroU32};
 
 use magpie_broker::history::parse_time_ms;
+use magpie_cluster::Clock;
 use magpie_cluster::NewSink;
-use magpie_failpoint::wall_ms;
 use magpie_sink::{Compression, ContentType, Destination, Invalid, MqttVersion, Sasl};
 use magpie_state::SinkStart;
 use serde::{Deserialize, Serialize};
@@ -75,14 +75,14 @@ pub struct SinkSettings {
 }
 
 impl SinkSettings {
-    pub(crate) fn new_sink(&self, name: &str) -> Result<NewSink, ApiError> {
+    pub(crate) fn new_sink(&self, name: &str, clock: &Clock) -> Result<NewSink, ApiError> {
         Ok(NewSink {
             name: name.to_owned(),
             filters: self.filters()?,
             destination: self.applied_to(Destination::default())?,
             bytes_max: self.bytes_max,
             dead_letter_topic: self.dead_letter_topic.clone(),
-            start: self.start()?,
+            start: self.start(clock)?,
         })
     }
 
@@ -94,11 +94,11 @@ impl SinkSettings {
         Ok(filters)
     }
 
-    pub(super) fn start(&self) -> Result<SinkStart, ApiError> {
+    pub(super) fn start(&self, clock: &Clock) -> Result<SinkStart, ApiError> {
         let from_ms = match self.from.as_deref() {
             None | Some("now") => return Ok(SinkStart::Now),
             Some("all") => Some(0),
-            Some(time) => parse_time_ms(time).filter(|ms| *ms <= wall_ms()),
+            Some(time) => parse_time_ms(time).filter(|ms| *ms <= clock.later_ms()),
         };
         let what = "the start must be now, all, or a past time such as 2026-01-31T12:00:00Z";
         let from_ms = from_ms.ok_or_else(|| ApiError::bad_request(&what).field("from"))?;

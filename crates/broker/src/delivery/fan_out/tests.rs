@@ -19,7 +19,12 @@ impl World {
         let subscribers = Arc::new(Subscribers::new(8));
         let metrics = Arc::new(Metrics::register());
         Self {
-            deliverer: Deliverer::new(Arc::clone(&subscribers), CacheLimits::default(), metrics),
+            deliverer: Deliverer::new(
+                Arc::clone(&subscribers),
+                CacheLimits::default(),
+                metrics,
+                Clock::default(),
+            ),
             subscribers,
             numbers: 0,
         }
@@ -61,8 +66,14 @@ impl World {
     fn publish(&mut self, publisher: &'static str, topic: &'static str, qos: QoS) {
         let message = message(topic);
         let publisher = ClientId(Text::from_static(publisher));
-        self.deliverer
-            .deliver(Published::new(&publisher, qos, true, 0, &message));
+        self.deliverer.deliver(Published::new(
+            &Clock::default(),
+            &publisher,
+            qos,
+            true,
+            0,
+            &message,
+        ));
         self.deliverer.flush();
     }
 }
@@ -212,7 +223,14 @@ fn a_crowd_gets_from_the_log_what_came_after_each_subscribed() {
     world.subscribe(&early[0], "#", QoS::AtLeastOnce, None);
     let (publisher, message) = (ClientId(Text::from_static("writer")), message("news"));
     for (index, expected) in [(5, 0), (6, 1)] {
-        let published = Published::new(&publisher, QoS::AtLeastOnce, false, 0, &message);
+        let published = Published::new(
+            &Clock::default(),
+            &publisher,
+            QoS::AtLeastOnce,
+            false,
+            0,
+            &message,
+        );
         let position = Position::at(index, 0);
         world.deliverer.deliver(published.at(position));
         world.deliverer.flush();
@@ -232,7 +250,14 @@ fn one_member_of_a_share_group_gets_each() {
     }
     let publisher = ClientId(Text::from_static("writer"));
     let message = message("a");
-    let published = Published::new(&publisher, QoS::AtLeastOnce, false, 0, &message);
+    let published = Published::new(
+        &Clock::default(),
+        &publisher,
+        QoS::AtLeastOnce,
+        false,
+        0,
+        &message,
+    );
     // Members of a share group get nothing from non-shared delivery.
     world.deliverer.deliver(published);
     for _ in 0..6 {
@@ -260,10 +285,22 @@ fn publishers_share_one_round_robin_and_see_members_leave() {
             world.subscribe(member, "$share/g/a", QoS::AtMostOnce, None);
         }
         let (publisher, message) = (ClientId(Text::from_static("writer")), message("a"));
-        let published = Published::new(&publisher, QoS::AtMostOnce, false, 0, &message);
+        let published = Published::new(
+            &Clock::default(),
+            &publisher,
+            QoS::AtMostOnce,
+            false,
+            0,
+            &message,
+        );
         let mut deliverers = [(); 2].map(|()| {
             let (subscribers, metrics) = (Arc::clone(&world.subscribers), Metrics::register());
-            Deliverer::new(subscribers, CacheLimits::default(), Arc::new(metrics))
+            Deliverer::new(
+                subscribers,
+                CacheLimits::default(),
+                Arc::new(metrics),
+                Clock::default(),
+            )
         });
         for _ in 0..2 {
             for turn in 0..members.len() {

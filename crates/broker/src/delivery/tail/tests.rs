@@ -32,7 +32,12 @@ impl World {
         let subscribers = Arc::new(Subscribers::new(PARTITIONS));
         let metrics = Arc::new(Metrics::register());
         Self {
-            deliverer: Deliverer::new(Arc::clone(&subscribers), CacheLimits::default(), metrics),
+            deliverer: Deliverer::new(
+                Arc::clone(&subscribers),
+                CacheLimits::default(),
+                metrics,
+                Default::default(),
+            ),
             registry: Registry::new(),
             inbox: Inbox::default(),
             subscribers,

@@ -18,11 +18,6 @@ impl TopicIndex {
         self.times.published_by(ms)
     }
 
-    /// When the newest message was published, about.
-    pub(in crate::index) fn newest_ms(&self) -> u64 {
-        self.times.newest_ms()
-    }
-
     /// Bytes of the kept messages that a filter matches; without one, of all.
     pub(in crate::index) fn kept_bytes_of(&self, filter: Option<&TopicFilter>) -> u64 {
         let Some(filter) = filter else {

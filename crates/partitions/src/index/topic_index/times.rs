@@ -63,7 +63,7 @@ impl Times {
     }
 
     /// The latest time that is known.
-    pub(super) fn newest_ms(&self) -> u64 {
+    fn newest_ms(&self) -> u64 {
         self.samples.back().map_or(0, |(_, published)| *published)
     }
 }

@@ -78,7 +78,7 @@ pub enum VisibleHistory {
 /// The start of a topic membership.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MembershipStart {
-    /// The wall clock of the node that took the request, in Unix milliseconds.
+    /// The cluster time of the node that took the request, in Unix milliseconds.
     pub at_ms: u64,
     /// Messages above these positions belong to it, as in [`StoredSubscription::since`](crate::StoredSubscription::since).
     pub since: Box<[(PartitionId, Position)]>,
