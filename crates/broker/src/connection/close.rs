@@ -35,7 +35,7 @@ impl Driver {
     /// Closes the connection. All its resources are released when this returns.
     pub(super) async fn end(mut self: Box<Self>, mut end: End) {
         self.timer.cancel(&self.node.coarse_timers);
-        self.honour_unread_disconnect(&mut end).await;
+        self.look_ahead().honour_disconnect(&mut end).await;
         let cause = end.cause;
         self.node.metrics.closed(cause);
         debug!(?cause, "connection closed");

@@ -53,7 +53,17 @@ impl Driver {
             MailboxEvent::Finish(reply_to) => {
                 self.waiters.get_or_insert_default().newer.push(reply_to)
             }
-            MailboxEvent::TakeoverFollows(reply_to) => self.close_before_takeover(reply_to, now),
+            MailboxEvent::TakeoverFollows(reply_to) => {
+                let is_reading = self.submitting.is_none()
+                    && self.out.can_write(&self.node)
+                    && self.session.wants_packets()
+                    && self.may_take(now);
+                if !is_reading && self.look_ahead().has_disconnected() {
+                    // The takeover would publish the will, so it waits for the detach.
+                    self.waiters.get_or_insert_default().newer.push(reply_to);
+                    self.session.handle_close(Eviction::TakenOver, now);
+                }
+            }
             MailboxEvent::ChangeSubscription(change) => {
                 let (change, reply_to) = *change;
                 let changes = &mut self.waiters.get_or_insert_default().changes;

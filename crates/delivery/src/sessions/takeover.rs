@@ -267,12 +267,7 @@ impl Takeover {
         let handed_over = left.into_iter().flatten().next().map(|it| it.progress);
         if let Some(progress) = &handed_over {
             let progress = progress.clone();
-            let detaching = &self.inner.detaching;
-            detaching.pass_on(
-                client,
-                Handover { epoch, progress },
-                self.handover_lifetime(),
-            );
+            self.pass_on(client, Handover { epoch, progress });
         }
         if answer.session_present {
             let mut session = self.load(client, epoch).await?;

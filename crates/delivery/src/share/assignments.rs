@@ -307,14 +307,14 @@ mod tests {
             let mut returned = Returned::default();
             let mut all = [&read[..received], &read].concat();
             all.retain(|&(index, position, membership)| {
-                let dealt = proto::Dealt {
+                let assigned = proto::Dealt {
                     filter: "$share/g/a".to_owned(),
                     index,
                     position,
                     membership,
                     ..proto::Dealt::default()
                 };
-                returned.advance(&from_proto(dealt).expect("valid"))
+                returned.advance(&from_proto(assigned).expect("valid"))
             });
             assert_eq!(all, read);
         }

@@ -75,16 +75,6 @@ impl Detaching {
         })
     }
 
-    /// Keeps the handover that an attach has received. If yet another connection takes over before this one begins, it gets the handover.
-    pub(super) fn pass_on(&self, client: &ClientId, left: Handover, lifetime: Duration) {
-        if let Some(kept) = self.keep(client, left) {
-            magpie_task::spawn(async move {
-                tokio::time::sleep(lifetime).await;
-                drop(kept);
-            });
-        }
-    }
-
     fn begin(&self, client: &ClientId) -> UnderWay {
         // Nobody waits for a detach to begin.
         self.under_way.send_if_modified(|all| {
@@ -139,7 +129,18 @@ impl Drop for HandoverGuard {
 }
 
 impl Takeover {
-    pub(super) fn handover_lifetime(&self) -> Duration {
+    /// Keeps the handover that an attach has received. If yet another connection takes over before this one begins, it gets the handover.
+    pub(super) fn pass_on(&self, client: &ClientId, left: Handover) {
+        if let Some(kept) = self.inner.detaching.keep(client, left) {
+            let lifetime = self.handover_lifetime();
+            magpie_task::spawn(async move {
+                tokio::time::sleep(lifetime).await;
+                drop(kept);
+            });
+        }
+    }
+
+    fn handover_lifetime(&self) -> Duration {
         self.inner.partitions.config.for_call(KEPT_FOR)
     }
 
