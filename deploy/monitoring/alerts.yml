@@ -149,6 +149,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Nodes that {{ $labels.instance }} reaches only through a third one: {{ $value }}. Run magpie ctl alarms, and check the network"
+      - alert: MagpieLinkBroken
+        expr: magpie_links_broken > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Links of {{ $labels.instance }} that work in only one direction or only for small packets: {{ $value }}. Run magpie ctl alarms, and check the firewall and the MTU"
       - alert: MagpieZoneCritical
         expr: max by (job, zone) (magpie_zone_dependent_groups) > 0
         for: 15m
@@ -157,11 +163,16 @@ groups:
           summary: "Raft groups that the loss of zone {{ $labels.zone }} would stop: {{ $value }}. Run magpie ctl alarms for the remedy"
       # The range spans the short returns of a node that is slow only under load.
       - alert: MagpieNodeSlow
-        expr: max by (job, member, cause) (max_over_time(magpie_member_slow[1m])) > 0
+        expr: max by (job, member, cause) (max_over_time(magpie_member_slow{cause!="crashes"}[1m])) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} is much slower than the other nodes ({{ $labels.cause }}). Run magpie ctl alarms for the remedy"
+      - alert: MagpieCrashLoop
+        expr: max by (job, member) (max_over_time(magpie_member_slow{cause="crashes"}[2m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} keeps crashing. Check its log and its memory limit"
       - alert: MagpieWrongClock
         expr: abs(magpie_clock_offset_seconds) > 1
         for: 2m

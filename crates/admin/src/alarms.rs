@@ -73,7 +73,7 @@ pub struct Alarm {
     /// A stable identifier of the condition, such as `node_down`. Later releases add kinds.
     #[cfg_attr(test, schemars(with = "String"))]
     pub(crate) kind: Kind,
-    /// The other node of `link_relayed`, or the setting of `limit_nearly_reached`; otherwise null.
+    /// The other node of `link_relayed` and `link_broken`, or the setting of `limit_nearly_reached`; otherwise null.
     pub(crate) subject: Option<String>,
 }
 
@@ -142,6 +142,7 @@ pub(crate) fn of_node(
     let mut alarms = of_cluster(status);
     alarms.extend(nodes::of_secrets(status));
     alarms.extend(nodes::of_relays(status));
+    alarms.extend(nodes::of_broken_links(status));
     alarms.extend(limits::of_limits(&status.groups));
     let mut raise = |kind, severity, text: &str| {
         alarms.push(Alarm::about_node(&status.node_name, kind, severity, text));
@@ -348,6 +349,7 @@ mod tests {
             state: state.into(),
             reachable: true,
             relay: None,
+            broken_link: None,
             draining: false,
             slow: None,
             set_aside: false,
@@ -497,6 +499,34 @@ mod tests {
         let left = gathered.answers.iter().flat_map(|(_, alarms)| alarms);
         let left = Vec::from_iter(left.map(|it| it.subject.as_deref()));
         assert_eq!(left, [Some("node10")]);
+    }
+
+    #[test]
+    fn both_ends_of_a_one_way_link_raise_the_same_alarm() {
+        use magpie_cluster::BrokenLink;
+        let alarms = |this: usize, fault| {
+            let mut status = status();
+            status.members[0].this = this == 0;
+            status.members[1].this = this == 1;
+            status.members[1 - this].broken_link = Some(fault);
+            Vec::from_iter(nodes::of_broken_links(&status))
+        };
+        let at_dialler = alarms(0, BrokenLink::Outgoing);
+        assert_eq!(at_dialler, alarms(1, BrokenLink::Incoming));
+        assert_eq!(at_dialler[0].node.as_deref(), Some("node1"));
+        assert_eq!(at_dialler[0].subject.as_deref(), Some("node2"));
+        assert!(alarms(0, BrokenLink::LargePackets)[0].text.contains("MTU"));
+    }
+
+    #[test]
+    fn a_crash_loop_has_its_own_kind() {
+        let mut member = status().members.remove(0);
+        member.slow = Some(Slowness::Crashes);
+        for (set_aside, severity) in [(false, Severity::Critical), (true, Severity::Warning)] {
+            member.set_aside = set_aside;
+            let alarm = of_slow_node(&member, &mut Gathered::from_iter([])).expect("it crashes");
+            assert_eq!((alarm.kind, alarm.severity), (Kind::CrashLoop, severity));
+        }
     }
 
     #[test]

@@ -61,6 +61,7 @@ impl Follower {
         let forget_former =
             |now: &Incarnations| self.members.retain(&now.keys().copied().collect());
         self.control.copy_facts(incarnations, forget_former);
+        self.members.observe_restarts();
         self.check_own_incarnation();
     }
 

@@ -16,6 +16,7 @@ use crate::health::Health;
 use crate::identity_file::Founding;
 use crate::members::Members;
 use crate::members::hello::hello;
+use crate::members::relay::Relays;
 use crate::placement::removal::Removal;
 use crate::proto::formation_server::Formation as Calls;
 use crate::proto::{self, from_json, to_json};
@@ -27,6 +28,7 @@ pub(crate) struct FormationService {
     pub(crate) node: OpaqueArc<ThisNode>,
     pub(crate) control: ControlGroup,
     pub(crate) members: Members,
+    pub(crate) relays: Relays,
     pub(crate) formation: Formation,
     pub(crate) announcer: Announcer,
     pub(crate) seed_check: SeedCheck,
@@ -86,8 +88,10 @@ impl FormationService {
         let known = self
             .control
             .state(|state| state.members().get(&caller.id).cloned());
+        let age = self.node.config.quorum_lost_after;
         let Some(original) = known.filter(|it| {
-            it.incarnation != caller.incarnation && self.members.is_reachable(it.node_incarnation())
+            it.incarnation != caller.incarnation
+                && self.members.peers.is_running(it.node_incarnation(), age)
         }) else {
             return Ok(None);
         };
@@ -98,6 +102,22 @@ impl FormationService {
         let reply = reply.map_err(|_| Status::unavailable("the previous process may still run"))?;
         let newest = original.incarnation;
         Ok((reply.member.incarnation == newest).then_some(ControlAnswer::Fenced { newest }))
+    }
+
+    /// Fails if the caller is a new incarnation that this node cannot call. The cluster would wait
+    /// for it until it is declared down, and again after each restart.
+    async fn dial_back(&self, caller: &Member, previous: Incarnation) -> Result<(), Status> {
+        let id = caller.node_incarnation();
+        let is_new = self.control.state(|state| {
+            let known = state.members().get(&id.node);
+            known.is_some_and(|it| it.incarnation != id.incarnation)
+                && state.check_announce(id, previous) == ControlAnswer::Done
+        });
+        if is_new && !self.relays.dial_back(id.node).await {
+            // After `Refused`, the caller would not try the next member.
+            return Err(Status::unavailable("this node cannot reach the caller"));
+        }
+        Ok(())
     }
 
     /// The member that a joining node replaces: one that had the same address and is gone. The address alone does not prove that, because
@@ -299,9 +319,14 @@ impl Calls for FormationService {
         &self,
         request: Request<proto::AnnounceRequest>,
     ) -> Result<Response<proto::ProposeReply>, Status> {
+        // Release 0.6.0 allows no time for the call back, so on long links it would never succeed.
+        let awaits_call = Peer::of(&request)?.newest >= Version::DIAL_BACK;
         let (member, previous) = self.announced_by(request)?;
         if let Some(refusal) = self.refuse_clone(&member).await? {
             return Ok(Response::new(reply_of(0, &refusal)));
+        }
+        if awaits_call {
+            self.dial_back(&member, previous).await?;
         }
         let command = ControlCommand::Announce { member, previous };
         match self.control.propose(command).await {

@@ -77,7 +77,7 @@ fn readiness(facts: &Facts<'_>) -> Readiness {
     let not = |why: String| Readiness::NotReady(why);
     if facts.is_set_aside {
         return not(String::from(
-            "the node is set aside because it is slow: magpie ctl nodes shows the cause",
+            "the node is set aside because it is slow or keeps crashing: magpie ctl nodes shows the cause",
         ));
     }
     if facts.is_draining {
@@ -161,6 +161,8 @@ pub struct Health {
     pub(crate) events: mpsc::Sender<Event>,
     pub(crate) readiness: watch::Sender<Readiness>,
     pub(crate) is_draining: Arc<AtomicBool>,
+    /// Whether the drain ends as soon as the node has caught up.
+    pub(crate) is_returning: Arc<AtomicBool>,
     /// Whether this incarnation has been seen to count towards all its majorities.
     pub(crate) has_synced: Arc<AtomicBool>,
     /// Whether this node's connections may be served.

@@ -7,14 +7,14 @@
 //! |---|---|---|
 //! | `archives` | [`Archives`] | what placement needs from the replicas' history |
 //! | `group` | [`ControlGroup`] | the applied state, proposals and read indexes |
-//! | `members` | [`Members`], [`Loads`] | addresses, ping replies, secrets, zones and relays |
+//! | `members` | [`Members`], [`Loads`] | addresses, ping replies, secrets, zones, restarts, broken links and relays |
 //! | `time` | [`Timekeeper`] | cluster time |
 //! | `access`, `disk`, `formats` | [`Access`], [`Disk`], [`Formats`] | the access policy; this node's disk; upgrades of the data format |
 //! | `placement` | [`Removal`] | local replicas, the leaders' periodic tasks, failover and consistency checks |
 //! | `follow` | | passes each change of the state on to the parts above |
 //! | `formation` | | forms or joins a cluster, announces each incarnation, and detects foreign seeds |
 //! | `health` | [`Health`], [`Lease`] | readiness, pauses, draining, and whether the node may stop |
-//! | `slowness` | | finds a slow node, and sets it aside |
+//! | `slowness` | | finds a node that is slow or keeps crashing, and sets it aside |
 //! | `ping`, `formation_service`, `membership_service`, `status` | | the calls of other nodes, and the reports of all parts |
 //!
 //! A member is its data directory, not its address:

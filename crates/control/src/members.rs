@@ -4,8 +4,10 @@
 //! [`addresses`](addresses) finds members that have moved, and [`relay`](relay) routes around a partial network partition.
 //! [`secrets`](secrets), [`zones`](zones) and [`load`](load) track what else they report.
 //! [`probes`](probes) measures this node and its links, and [`delays`](delays) rates the results.
+//! [`contacts`](contacts) finds one-way links, [`trials`](trials) those that lose large packets, and [`restarts`](restarts) a crash loop.
 
 pub(crate) mod addresses;
+pub(crate) mod contacts;
 pub(crate) mod delays;
 pub(crate) mod hello;
 pub(crate) mod load;
@@ -13,7 +15,9 @@ pub(crate) mod peers;
 pub(crate) mod probes;
 pub(crate) mod relay;
 pub(crate) mod reports;
+pub(crate) mod restarts;
 pub(crate) mod secrets;
+pub(crate) mod trials;
 pub(crate) mod tunnel;
 pub(crate) mod zones;
 
@@ -22,15 +26,18 @@ use std::sync::Arc;
 
 use addresses::AddressBook;
 use magpie_partitions::interface::group_ids::group_of;
-use magpie_raft::{GroupId, Metrics};
+use magpie_raft::{GroupId, Metrics, Reach};
 use magpie_state::control::{Member, Slowness};
 use magpie_state::{NodeId, NodeIncarnation, PartitionId};
 use magpie_task::OpaqueArc;
 use parking_lot::Mutex;
 use peers::Peers;
 use secrets::SecretCheck;
+use tokio::time::Instant;
 
+use self::contacts::Contacts;
 use self::probes::Measured;
+use self::restarts::Restarts;
 use crate::group::ControlGroup;
 use crate::this_node::ThisNode;
 
@@ -43,12 +50,15 @@ pub struct Members {
     pub(crate) address_book: Arc<AddressBook>,
     pub(crate) secret_check: Arc<SecretCheck>,
     pub(crate) measured: Arc<Measured>,
+    pub(crate) contacts: Arc<Mutex<Contacts>>,
+    pub(crate) restarts: Arc<Mutex<Restarts>>,
     /// The member that is slow now. Only the watchdog writes it.
     pub(crate) verdict: Arc<Mutex<Option<(NodeId, Slowness)>>>,
 }
 
 impl Members {
     pub(crate) fn new(control: &ControlGroup) -> Self {
+        let contacts = Contacts::new(control.node.config.quorum_lost_after);
         Self {
             node: control.node.clone(),
             control: control.clone(),
@@ -56,17 +66,19 @@ impl Members {
             address_book: Arc::default(),
             secret_check: Arc::default(),
             measured: Arc::default(),
+            contacts: Arc::new(Mutex::new(contacts)),
+            restarts: Arc::default(),
             verdict: Arc::default(),
         }
     }
 
-    /// Whether this incarnation of a node answered a recent ping.
+    /// Whether this incarnation of a node answered a recent ping, and can call this node too.
     pub fn is_reachable(&self, id: NodeIncarnation) -> bool {
         let age = self.node.config.quorum_lost_after;
         id == self.node.local() || self.peers.is_reachable(id, age)
     }
 
-    /// The other members that answered a recent ping.
+    /// The other members that are [reachable](Self::is_reachable).
     pub fn reachable_others(&self) -> Vec<NodeId> {
         let this_node = self.node.local().node;
         self.control.state(|state| {
@@ -84,11 +96,54 @@ impl Members {
         others
     }
 
-    /// Why a member is slow, or is still set aside.
+    /// Why a member that is up is slow, or is still set aside.
     pub fn slowness(&self, node: NodeId) -> Option<Slowness> {
         let verdict = self.verdict.lock().filter(|(slow, _)| *slow == node);
-        let set_aside = self.control.state(|state| state.service(node).set_aside);
-        set_aside.or_else(|| verdict.map(|(_, cause)| cause))
+        let looping = self.restarts.lock().looping(Instant::now());
+        let crashes = looping.filter(|id| id.node == node);
+        let service = self
+            .control
+            .state(|state| state.is_up(node).then(|| state.service(node)))?;
+        service
+            .set_aside
+            .or_else(|| crashes.map(|_| Slowness::Crashes))
+            .or_else(|| verdict.map(|(_, cause)| cause))
+    }
+
+    /// Records the other members' incarnations. Call it after each change of the control state.
+    pub(crate) fn observe_restarts(&self) {
+        let local = self.node.local();
+        let members: Vec<_> = self.control.state(|state| {
+            let ids = state.members().values().map(Member::node_incarnation);
+            ids.map(|id| (id, state.service(id.node))).collect()
+        });
+        // Until its own announcement, this node replays the restarts of its absence in a moment.
+        if members.iter().all(|(id, _)| *id != local) {
+            return;
+        }
+        let mut restarts = self.restarts.lock();
+        for (id, service) in members {
+            restarts.observe(id, |earlier| self.peers.heard(earlier), Instant::now());
+            if service.is_withdrawn {
+                restarts.set_leaving(id, service.set_aside.is_none());
+            }
+        }
+    }
+
+    /// The members that this node can and cannot call, for the Raft groups.
+    pub(crate) fn reach(&self) -> Reach {
+        let mut lost = self.contacts.lock().lost(Instant::now());
+        self.control
+            .state(|state| lost.retain(|node| state.members().contains_key(node)));
+        let mutual = self.reachable_others().into_iter().chain([self.node.id()]);
+        Reach {
+            lost,
+            mutual: mutual.collect(),
+        }
+    }
+
+    pub(crate) fn set_loses_large_packets(&self, node: NodeId, is_so: bool) {
+        self.contacts.lock().set_loses_large_packets(node, is_so);
     }
 
     /// Moves a slow member to the end of a list of sources, and keeps the order of the others.
@@ -122,6 +177,7 @@ impl Members {
         is_placed || self.peers.hosts(node, group_of(partition))
     }
 
+    /// Whether a node answered a recent ping. It may be unable to call this node.
     pub(crate) fn hears(&self, node: NodeId) -> bool {
         let age = self.node.config.quorum_lost_after;
         self.peers.hears(node, age)
@@ -196,6 +252,7 @@ impl Members {
             channels.forget(*gone);
         }
         self.peers.retain(members);
+        self.restarts.lock().retain(members);
         self.address_book.retain(members);
     }
 }

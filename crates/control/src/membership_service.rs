@@ -32,7 +32,8 @@ impl Calls for MembershipService {
         let caller = caller_of(&request)?;
         self.node.channels.heard_from(caller.node);
         self.members.compare_secrets(caller.node, &request);
-        Ok(Response::new(self.pinger.answer_ping(caller)))
+        let reply = self.pinger.answer_ping(caller, request.get_ref());
+        Ok(Response::new(reply))
     }
 
     async fn probe(

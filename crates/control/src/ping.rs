@@ -18,9 +18,11 @@ use crate::formats::Formats;
 use crate::group::ControlGroup;
 use crate::health::Health;
 use crate::members::Members;
+use crate::members::delays::millis;
 use crate::members::load::{Load, Loads};
 use crate::members::peers::{Answer, SupportedVersions};
 use crate::members::relay::Relays;
+use crate::members::trials::PADDING;
 use crate::placement::consistency_check::ConsistencyChecker;
 use crate::proto;
 use crate::proto::membership_client::MembershipClient;
@@ -51,8 +53,8 @@ impl Pinger {
             self.members
                 .peers
                 .begin_round(self.node.config.quorum_lost_after);
-            for (node, _) in self.members.addresses() {
-                if node != self.node.id() && self.members.peers.begin(node) {
+            for node in self.review_contacts() {
+                if self.members.peers.begin(node) {
                     magpie_task::spawn(self.clone().ping(node));
                 }
             }
@@ -70,12 +72,39 @@ impl Pinger {
         }
     }
 
+    /// Passes the results of the earlier rounds on to Raft, and returns the members to ping.
+    fn review_contacts(&self) -> Vec<NodeId> {
+        let Members {
+            peers, contacts, ..
+        } = &self.members;
+        let all = self.members.addresses().into_iter().map(|(node, _)| node);
+        let others = Vec::from_iter(all.filter(|node| *node != self.node.id()));
+        let asks_since = peers.asks_since(self.node.config.quorum_lost_after);
+        contacts
+            .lock()
+            .begin_round(&others, asks_since, Instant::now());
+        self.announcer.registry.set_reach(self.members.reach());
+        others
+    }
+
+    /// Records that a ping has reached `node`, whose Raft calls are then accepted at once.
+    fn record_reply(&self, node: NodeId, unheard: Duration) {
+        let contacts = &self.members.contacts;
+        let was_lost = contacts.lock().handle_reply(node, unheard, Instant::now());
+        if was_lost {
+            self.announcer.registry.set_reach(self.members.reach());
+        }
+    }
+
     /// Sends one ping. The reply counts as evidence only for the time at which the ping was sent.
     async fn ping(self, node: NodeId) {
         let asked = Instant::now();
         let channel = self.node.channels.to(node, Purpose::Control);
         let mut client = MembershipClient::new(channel);
-        let call = client.ping(proto::PingRequest {});
+        let call = client.ping(proto::PingRequest {
+            hears_callee: self.members.hears(node),
+            ..Default::default()
+        });
         let mut call = pin!(timeout(self.node.config.quorum_lost_after, call));
         let outcome = match timeout(self.relays.ping_late_after(), &mut call).await {
             Ok(outcome) => outcome,
@@ -96,6 +125,7 @@ impl Pinger {
             Ok(Err(status)) if status.code() == Code::PermissionDenied => {
                 // The peer considers this incarnation ended. A new announcement lets the control group decide.
                 self.announcer.incarnation_rejected.notify_one();
+                self.record_reply(node, Duration::ZERO);
                 None
             }
             Ok(Err(status)) if status.code() == Code::Unauthenticated => {
@@ -116,6 +146,12 @@ impl Pinger {
         };
         if let Some(answer) = &answer {
             self.members.measure_ping(answer.id, asked);
+            // A node that stops does not wait long for its withdrawal to commit.
+            let service = self.control.service_of(answer.id);
+            let is_leaving =
+                (answer.is_draining || service.is_withdrawn) && service.set_aside.is_none();
+            let mut restarts = self.members.restarts.lock();
+            restarts.set_leaving(answer.id, is_leaving);
         }
         self.members.peers.answered(node, answer);
     }
@@ -123,8 +159,16 @@ impl Pinger {
     fn learn(&self, node: NodeId, asked: Instant, reply: &proto::PingReply) -> Answer {
         self.members.learn_leaders(node, asked, reply);
         self.health.time.learn(node, asked.elapsed(), reply);
+        let unheard = Duration::from_millis(reply.caller_unheard_ms.into());
+        self.record_reply(node, unheard);
+        // The member's own ping may just be on its way.
+        let config = &self.node.config;
+        let one_way = unheard.saturating_sub(config.quorum_lost_after);
         Answer {
             asked,
+            mutual: asked
+                .checked_sub(one_way.min(config.down_after))
+                .unwrap_or(self.node.started),
             received: Instant::now(),
             id: NodeIncarnation {
                 node,
@@ -135,6 +179,7 @@ impl Pinger {
             },
             hosted: reply.hosted.iter().copied().map(GroupId).collect(),
             is_draining: reply.is_draining,
+            is_returning: reply.is_returning,
             is_recovering: reply.is_recovering,
             load: reply.load.map_or_else(Load::default, Load::from),
             supported_versions: SupportedVersions::of(
@@ -153,7 +198,16 @@ impl Pinger {
     }
 
     /// Builds the reply to another member's ping.
-    pub(crate) fn answer_ping(&self, caller: NodeIncarnation) -> proto::PingReply {
+    pub(crate) fn answer_ping(
+        &self,
+        caller: NodeIncarnation,
+        request: &proto::PingRequest,
+    ) -> proto::PingReply {
+        let contacts = &self.members.contacts;
+        let unheard =
+            contacts
+                .lock()
+                .handle_call(caller.node, request.hears_callee, Instant::now());
         let control_applied = *self.control.applied().borrow();
         let incarnation = self.node.identity.incarnation;
         let groups = &self.node.groups;
@@ -189,6 +243,9 @@ impl Pinger {
             vitals: Some(self.members.vitals()),
             control_applied,
             is_caller_set_aside: self.control.service_of(caller).set_aside.is_some(),
+            padding: PADDING.slice(..request.padding.len().min(PADDING.len())),
+            caller_unheard_ms: millis(unheard),
+            is_returning: self.health.is_returning(),
         }
     }
 }

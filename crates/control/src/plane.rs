@@ -226,6 +226,7 @@ impl ControlPlane {
             events: parts.events,
             readiness: watch::Sender::new(Readiness::NotReady(String::from("starting"))),
             is_draining: Arc::default(),
+            is_returning: Arc::default(),
             has_synced: Arc::default(),
             lease: Lease::new(),
             renewed: watch::Sender::default(),
@@ -260,6 +261,7 @@ impl ControlPlane {
         };
         let prober = Prober {
             members: members.clone(),
+            relays: relays.clone(),
             log: disk.log.clone(),
         };
         let failover = Failover {
@@ -270,6 +272,7 @@ impl ControlPlane {
             node: node.clone(),
             control: control.clone(),
             members: members.clone(),
+            relays: relays.clone(),
             formation: formation.clone(),
             announcer: announcer.clone(),
             seed_check: seed_check.clone(),

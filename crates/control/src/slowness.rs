@@ -1,4 +1,5 @@
-//! Finds a node that is much slower than the others, and takes it out of service (ADR 52).
+//! Finds a node that is much slower than the others or keeps crashing, and takes it out of service
+//! (ADRs 52 and 65).
 //!
 //! Ping replies carry the results of each node's probes, so all nodes reach the same [`verdict`].
 //!
@@ -7,6 +8,8 @@
 //!      ▲                                                                 │
 //!      └──── the node catches up ◄──── recovered, or another node fails ─┘
 //! ```
+//!
+//! Only one node is set aside. If it is well and another one is not, they change places.
 //!
 //! Every node keeps the timers, so a new control leader needs no handover. No step on the way out
 //! needs the slow node: its followers depose it, and its lease ends by itself.
@@ -24,11 +27,11 @@ use magpie_state::{NodeId, NodeIncarnation, StateMachine, Version};
 use magpie_task::OpaqueArc;
 use tokio::time::Instant;
 
-use self::verdict::{Report, slow_node};
+use self::verdict::{Report, rate_by_latest, slow_node, slow_node_beside};
 use crate::group::ControlGroup;
 use crate::health::Health;
 use crate::members::Members;
-use crate::members::delays::SUSTAINED_INTERVALS;
+use crate::members::delays::{OCCASIONAL_INTERVALS, SUSTAINED_INTERVALS};
 use crate::placement::probation::Probation;
 use crate::this_node::ThisNode;
 
@@ -49,6 +52,8 @@ pub(crate) struct Watchdog {
     /// The previous round's finding. It takes two in a row to make a verdict.
     suspect: Option<NodeId>,
     aside: Option<Aside>,
+    /// The node that has returned last, and when. Its ratings may still show its fault.
+    returned: Option<(NodeId, Instant)>,
     probations: BTreeMap<NodeId, Probation>,
 }
 
@@ -71,6 +76,7 @@ impl Watchdog {
             health: health.clone(),
             suspect: None,
             aside: None,
+            returned: None,
             probations: BTreeMap::new(),
         }
     }
@@ -80,9 +86,17 @@ impl Watchdog {
         loop {
             magpie_task::tick(self.node.config.heartbeat * 2).await;
             let slow = self.judge();
+            // A node that crashes may look slow too, but only this cause outlasts its restart.
+            let crashing = self
+                .crashing()
+                .filter(|id| slow.is_none_or(|it| it.0 == *id));
+            let slow = crashing.map(|id| (id, Slowness::Crashes)).or(slow);
             self.follow_state();
             let step = async {
                 match (self.aside, slow) {
+                    (Some(aside), Some((id, _))) if self.can_replace(aside.id, id) => {
+                        self.end_probation(aside, id).await;
+                    }
                     (Some(aside), _) => self.supervise(aside, slow).await,
                     (None, Some((id, cause))) => self.set_aside(id, cause).await,
                     (None, None) => {}
@@ -113,7 +127,16 @@ impl Watchdog {
                 is_current: self.members.is_reachable(*id),
             })
         });
-        let found = slow_node(&Vec::from_iter(reports), all.len());
+        let mut reports = Vec::from_iter(reports);
+        if let Some((node, at)) = self.returned
+            && at.elapsed() < self.timeouts(OCCASIONAL_INTERVALS)
+        {
+            rate_by_latest(node, &mut reports);
+        }
+        let found = match self.aside {
+            Some(aside) => slow_node_beside(aside.id.node, &reports, all.len()),
+            None => slow_node(&reports, all.len()),
+        };
         let before = std::mem::replace(&mut self.suspect, found.map(|(node, _)| node));
         let verdict = found.filter(|_| before == self.suspect);
         *self.members.verdict.lock() = verdict;
@@ -121,16 +144,38 @@ impl Watchdog {
         Some((all.into_iter().find(|id| id.node == node)?, cause))
     }
 
+    /// The member that keeps crashing, if it may be set aside for that.
+    fn crashing(&self) -> Option<NodeIncarnation> {
+        let id = self.members.restarts.lock().looping(Instant::now())?;
+        let vitals = self.members.peers.vitals(id, Duration::MAX)?;
+        // A group of one or two replicas needs the node anyway.
+        let is_needed = self.control.state(|state| {
+            let mut placed = state.placement().values();
+            placed.any(|replicas| replicas.len() < NODES_MIN && replicas.contains(&id.node))
+        });
+        let may = self.control.allows(Version::CRASH_LOOPS) && vitals.slow_after_ms > 0;
+        (may && !is_needed && !self.control.has_ended(id)).then_some(id)
+    }
+
     fn follow_state(&mut self) {
         let before = self.aside.take();
-        let Some((id, service)) = self.control.state(|state| {
-            let member = state.members().get(&state.set_aside()?)?;
+        let current = self.control.state(|state| {
+            let node = state.set_aside().filter(|node| state.is_up(*node))?;
+            let member = state.members().get(&node)?;
             Some((member.node_incarnation(), state.service(member.id)))
-        }) else {
+        });
+        let node = current.map(|(id, _)| id.node);
+        if let Some(before) = before.filter(|it| Some(it.id.node) != node) {
+            self.returned = Some((before.id.node, Instant::now()));
+        } else if node.is_some() {
+            self.returned
+                .take_if(|(returned, _)| Some(*returned) == node);
+        }
+        let Some((id, service)) = current else {
             return;
         };
         let before = before.filter(|it| it.id == id);
-        if before.is_none() {
+        if before.is_none() && service.set_aside != Some(Slowness::Crashes) {
             let probation = self.probations.entry(id.node).or_default();
             probation.fail(0, self.node.config.election_timeout);
         }
@@ -163,8 +208,42 @@ impl Watchdog {
         service.set_aside = Some(cause);
         if self.control.set_service(id, service).await {
             case!("a node is set aside");
+            case!("a crash loop is set aside", cause == Slowness::Crashes);
             metrics::counter!("magpie_set_aside_total").increment(1);
             tracing::warn!(target: LOG, node = self.control.name_of(id.node), %cause, "a slow node is set aside");
+        }
+    }
+
+    /// Whether the node that is set aside can return, so that `slow` can be set aside in its place.
+    fn can_replace(&self, aside: NodeIncarnation, slow: NodeIncarnation) -> bool {
+        let age = self.node.config.quorum_lost_after;
+        let mut others = self.incarnations();
+        others.retain(|id| ![aside, slow].contains(id));
+        aside.node != slow.node
+            && self.members.is_reachable(aside)
+            && others.iter().all(|id| self.will_serve(*id, age))
+    }
+
+    /// Returns a node to service early. A later round sets `slow` aside.
+    async fn end_probation(&self, aside: Aside, slow: NodeIncarnation) {
+        let Some(control) = self.node.groups.control() else {
+            return;
+        };
+        if !control.is_leader() {
+            self.depose(control, slow.node).await;
+        } else if slow != self.node.local() {
+            case!("a probation ends for another slow node");
+            self.release(aside, false).await;
+        }
+    }
+
+    async fn release(&self, aside: Aside, has_recovered: bool) {
+        let service = Service {
+            set_aside: None,
+            ..aside.service
+        };
+        if self.control.set_service(aside.id, service).await {
+            tracing::info!(target: LOG, node = self.control.name_of(aside.id.node), has_recovered, "a node is no longer set aside");
         }
     }
 
@@ -191,13 +270,14 @@ impl Watchdog {
             return;
         }
         let is_needed = !self.can_spare(id, 2 * config.quorum_lost_after);
-        let has_recovered = aside.slow_at.elapsed() > self.timeouts(RECOVERED_TIMEOUTS)
-            && self.probations.get(&id.node).is_none_or(Probation::is_over);
+        let is_over = if service.set_aside == Some(Slowness::Crashes) {
+            self.members.restarts.lock().is_stable(id, Instant::now())
+        } else {
+            self.probations.get(&id.node).is_none_or(Probation::is_over)
+        };
+        let has_recovered = is_over && aside.slow_at.elapsed() > self.timeouts(RECOVERED_TIMEOUTS);
         if is_needed || has_recovered {
-            service.set_aside = None;
-            if self.control.set_service(id, service).await {
-                tracing::info!(target: LOG, node = self.control.name_of(id.node), has_recovered, "a node is no longer set aside");
-            }
+            self.release(aside, has_recovered).await;
         } else if !service.is_withdrawn
             && since.elapsed() > config.lease() + config.heartbeat
             && !self.leads_partition(id.node)
@@ -220,14 +300,16 @@ impl Watchdog {
     /// Whether all other members are in service, and have responded within `age`.
     fn can_spare(&self, slow: NodeIncarnation, age: Duration) -> bool {
         let all = self.incarnations();
-        let is_in_service = |id: &NodeIncarnation| {
-            if *id == self.node.local() {
-                !self.health.is_draining()
-            } else {
-                !self.control.has_ended(*id) && self.members.peers.can_lead(id.node, age)
-            }
-        };
-        all.len() >= NODES_MIN && all.iter().filter(|id| **id != slow).all(is_in_service)
+        let mut others = all.iter().filter(|id| **id != slow);
+        all.len() >= NODES_MIN && others.all(|id| self.will_serve(*id, age))
+    }
+
+    fn will_serve(&self, id: NodeIncarnation, age: Duration) -> bool {
+        if id == self.node.local() {
+            !self.health.is_draining() || self.health.is_returning()
+        } else {
+            !self.control.has_ended(id) && self.members.peers.will_serve(id.node, age)
+        }
     }
 
     /// Takes a group over if `slow` leads it. Its followers take turns by cluster time, because

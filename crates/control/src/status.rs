@@ -7,8 +7,9 @@ use magpie_partitions::{
     GroupStatus, LogStatus, MemberStatus, PartitionContents, Readiness, Status,
 };
 use magpie_raft::RaftGroup;
-use magpie_state::control::{ControlState, MemberState};
+use magpie_state::control::MemberState;
 use magpie_state::{NodeId, PartitionId, StateMachine};
+use tokio::time::Instant;
 
 use crate::members::Members;
 use crate::members::peers::SupportedVersions;
@@ -28,9 +29,14 @@ impl ControlPlane {
             .filter_map(|(node, supported_versions)| Some((node, supported_versions?)))
             .collect();
         let zones = self.members.reported_zones();
-        let verdict = *self.members.verdict.lock();
+        let nodes = self.members.recorded().into_iter();
+        let slow = nodes.filter_map(|(node, ..)| Some((node, self.members.slowness(node)?)));
+        let slow: HashMap<_, _> = slow.collect();
         let own = self.health.is_set_aside().then(|| self.node.id());
-        let set_aside = own.or_else(|| self.control.state(ControlState::set_aside));
+        let set_aside = own.or_else(|| {
+            self.control
+                .state(|state| state.set_aside().filter(|node| state.is_up(*node)))
+        });
         let (members, routes) = self.control.state(|state| {
             let members = state.members().values().map(|member| MemberStatus {
                 cluster_secret: self.members.secrets_of(member.id).0,
@@ -48,11 +54,12 @@ impl ControlPlane {
                     .relays
                     .of(member.id)
                     .and_then(|relay| Some(state.members().get(&relay)?.name.clone())),
-                slow: state.service(member.id).set_aside.or_else(|| {
-                    verdict
-                        .filter(|(node, _)| *node == member.id)
-                        .map(|(_, cause)| cause)
-                }),
+                broken_link: self
+                    .members
+                    .contacts
+                    .lock()
+                    .fault(member.id, Instant::now()),
+                slow: slow.get(&member.id).copied(),
                 set_aside: set_aside == Some(member.id),
                 draining: set_aside != Some(member.id)
                     && match member.id == self.node.id() {
@@ -143,15 +150,13 @@ fn group_status<M: StateMachine>(
     group: &RaftGroup<M>,
 ) -> GroupStatus {
     let metrics = group.metrics();
-    // A leader with a hung disk cannot store the next term, and so never steps down.
-    let report = members.peers.report_of(group.group());
-    let is_replaced = report.is_some_and(|it| it.term > group.leadership().term);
     GroupStatus {
         group: name,
         term: metrics.term,
         leader: metrics.leader.map(|leader| leader.to_string()),
         has_quorum: members.node.is_confirmed(group.group()),
-        leading: group.is_leader() && !is_replaced,
+        // A leader with a hung disk cannot store the next term, and so never steps down.
+        leading: group.is_leader() && !members.is_replaced(group),
         voters: group
             .members()
             .voters

@@ -255,7 +255,7 @@ async fn serve(
         tokio::select! {
             biased;
             () = server.drain_asked() => info!("the operator drains this node"),
-            () = cluster.health.taken_out() => warn!("this node is set aside because it is slow"),
+            () = cluster.health.taken_out() => warn!("this node is set aside because it is slow or keeps crashing"),
             error = listen_when_ready(broker, cluster, server, addresses) => return error,
         }
         let undrained = async {

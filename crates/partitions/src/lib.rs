@@ -39,8 +39,9 @@ pub use interface::publish::{
     Committed, Direct, DirectOutcome, Exception, ShareTarget, Submission, Submitted, TopicRoutes,
 };
 pub use interface::status::{
-    ConsistencyCheck, Fatal, ForeignSeed, GroupStatus, LogStatus, MemberStatus, PartitionContents,
-    SecretMatch, SecretRefusals, StartError, Status, Upgrade, UpgradeBlocker, ZoneStatus,
+    BrokenLink, ConsistencyCheck, Fatal, ForeignSeed, GroupStatus, LogStatus, MemberStatus,
+    PartitionContents, SecretMatch, SecretRefusals, StartError, Status, Upgrade, UpgradeBlocker,
+    ZoneStatus,
 };
 pub use interface::subscribe::{ShareMember, Watch};
 pub use magpie_clock::Clock;

@@ -2,7 +2,7 @@
 //!
 //! `magpie_rpc` has authenticated the caller by then, and `transport` is the sending side.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -18,7 +18,6 @@ use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
 use tokio::task::coop::unconstrained;
-use tonic::metadata::MetadataMap;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{Instrument as _, Span};
@@ -36,6 +35,7 @@ use super::proto::{
     AppendReply, AppendRequest, Heartbeat, HeartbeatResult, HeartbeatsReply, HeartbeatsRequest,
     Replica, SnapshotPart, SnapshotReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
 };
+use super::reach::Reach;
 use super::read_round::Reporter;
 use super::rollback::{Participation, ReplicaGuard};
 use super::transport::GROUP;
@@ -53,6 +53,7 @@ pub struct Registry {
     broken: Arc<Notify>,
     /// Ends the heartbeat streams when it turns false, because a server that stops waits for them.
     has_groups: watch::Sender<bool>,
+    reach: Arc<RwLock<Reach>>,
 }
 
 impl Registry {
@@ -93,6 +94,11 @@ impl Registry {
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.participation.check().is_ok()
+    }
+
+    /// From now on, each group refuses the calls of the lost nodes if it has a majority without them.
+    pub fn set_reach(&self, reach: Reach) {
+        *self.reach.write() = reach;
     }
 
     /// Notified whenever an incoming append stream fails, which may mean that a leader's process has died.
@@ -144,9 +150,14 @@ impl Registry {
         self.has_groups.send_replace(!groups.is_empty());
     }
 
-    pub(super) async fn reply_to(&self, batch: HeartbeatsRequest) -> HeartbeatsReply {
+    pub(super) async fn reply_to(
+        &self,
+        caller: NodeId,
+        batch: HeartbeatsRequest,
+    ) -> HeartbeatsReply {
         let reply_to = async |Heartbeat { group, request }| {
             let group = self.get(group).ok()?;
+            self.check_caller(caller, &*group).ok()?;
             // A stalled group must not cost the others their replies, or delay their next heartbeats.
             let within = group.heartbeat_every() * 3 / 4;
             let reply = group.heartbeat(request?).instrument(group.span());
@@ -162,14 +173,27 @@ impl Registry {
         }
     }
 
-    fn find(&self, metadata: &MetadataMap) -> Result<Arc<dyn Handler>, Status> {
-        let group: u32 = metadata
+    /// The group that a call names, unless it refuses the caller.
+    fn find<T>(&self, request: &Request<T>) -> Result<Arc<dyn Handler>, Status> {
+        let group: u32 = request
+            .metadata()
             .get(GROUP)
             .and_then(|value| value.to_str().ok()?.parse().ok())
             .ok_or_else(|| {
                 Status::invalid_argument("the magpie-group header is missing or malformed")
             })?;
-        self.get(group)
+        let group = self.get(group)?;
+        self.check_caller(Peer::of(request)?.node, &*group)?;
+        Ok(group)
+    }
+
+    fn check_caller(&self, caller: NodeId, group: &dyn Handler) -> Result<(), Status> {
+        let reach = self.reach.read();
+        if reach.lost.contains(&caller) && reach.can_spare(caller, &group.voters()) {
+            magpie_failpoint::case!("a node that cannot be called is refused");
+            return Err(Status::unavailable("this node cannot reach the caller"));
+        }
+        Ok(())
     }
 
     fn get(&self, group: u32) -> Result<Arc<dyn Handler>, Status> {
@@ -199,6 +223,8 @@ pub(super) trait Handler: Send + Sync {
     fn guard(&self) -> &ReplicaGuard;
     fn reporter(&self) -> &Reporter;
     fn describe_to(&self, caller: NodeId) -> Replica;
+    /// The effective voters, as two sets during a membership change.
+    fn voters(&self) -> Vec<BTreeSet<u64>>;
     fn span(&self) -> Span;
     fn heartbeat_every(&self) -> Duration;
     /// Turns elections on, unless the node is held back or the membership is outdated.
@@ -275,6 +301,12 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
             term: metrics.current_term,
             matched: matched.as_ref().map(wire::log_id),
         }
+    }
+
+    fn voters(&self) -> Vec<BTreeSet<u64>> {
+        let metrics = self.raft.metrics();
+        let members = &metrics.borrow_watched().membership_config;
+        members.membership().get_joint_config().clone()
     }
 
     fn span(&self) -> Span {
@@ -423,13 +455,15 @@ impl RaftRpcs for Service {
         &self,
         request: Request<Streaming<AppendRequest>>,
     ) -> Result<Response<Self::StreamAppendStream>, Status> {
-        let group = self.registry.find(request.metadata())?;
+        let group = self.registry.find(&request)?;
+        let leader = Peer::of(&request)?.node;
         let received = request.into_inner().boxed();
         let requests = incoming_appends::decode(received, self.registry.broken(), group.span());
         let state = (requests, self.registry.clone(), Arc::clone(&group));
         // A refused request ends the stream, and the leader opens another one.
-        let admitted = stream::unfold(state, async |(mut requests, registry, group)| {
+        let admitted = stream::unfold(state, move |(mut requests, registry, group)| async move {
             let (request, lineage) = requests.next().await?;
+            registry.check_caller(leader, &*group).ok()?;
             registry
                 .admit(group.guard(), &request, lineage)
                 .await
@@ -445,7 +479,7 @@ impl RaftRpcs for Service {
         &self,
         request: Request<AppendRequest>,
     ) -> Result<Response<AppendReply>, Status> {
-        let group = self.registry.find(request.metadata())?;
+        let group = self.registry.find(&request)?;
         respond(group.heartbeat(request.into_inner()), group.span()).await
     }
 
@@ -453,7 +487,8 @@ impl RaftRpcs for Service {
         &self,
         request: Request<HeartbeatsRequest>,
     ) -> Result<Response<HeartbeatsReply>, Status> {
-        let reply = self.registry.reply_to(request.into_inner()).await;
+        let caller = Peer::of(&request)?.node;
+        let reply = self.registry.reply_to(caller, request.into_inner()).await;
         Ok(Response::new(reply))
     }
 
@@ -470,18 +505,18 @@ impl RaftRpcs for Service {
         let replies = request.into_inner().take_until(stopped).then(move |batch| {
             // A leader that has been declared down since it opened the stream must lose its leases.
             let (admitted, registry) = (guard.ask_doorkeeper(&peer), registry.clone());
-            async move { Ok(registry.reply_to(admitted.and(batch)?).await) }
+            async move { Ok(registry.reply_to(peer.node, admitted.and(batch)?).await) }
         });
         Ok(Response::new(replies.boxed()))
     }
 
     async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteReply>, Status> {
-        let group = self.registry.find(request.metadata())?;
+        let group = self.registry.find(&request)?;
         respond(group.vote(request.into_inner(), false), group.span()).await
     }
 
     async fn pre_vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteReply>, Status> {
-        let group = self.registry.find(request.metadata())?;
+        let group = self.registry.find(&request)?;
         respond(group.vote(request.into_inner(), true), group.span()).await
     }
 
@@ -489,7 +524,7 @@ impl RaftRpcs for Service {
         &self,
         request: Request<TransferRequest>,
     ) -> Result<Response<TransferReply>, Status> {
-        let group = self.registry.find(request.metadata())?;
+        let group = self.registry.find(&request)?;
         respond(group.transfer(request.into_inner()), group.span()).await
     }
 
@@ -497,7 +532,7 @@ impl RaftRpcs for Service {
         &self,
         request: Request<Streaming<SnapshotPart>>,
     ) -> Result<Response<SnapshotReply>, Status> {
-        let group = self.registry.find(request.metadata())?;
+        let group = self.registry.find(&request)?;
         let leader = Peer::of(&request)?.node;
         self.registry.allow_discard(group.guard(), leader).await?;
         respond(group.snapshot(request.into_inner()), group.span()).await

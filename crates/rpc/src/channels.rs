@@ -53,6 +53,8 @@ pub enum Purpose {
     Operators,
     /// [Tunnels](Tunnel) to other nodes.
     Relay,
+    /// Padded pings. On a link that loses large packets, they would block any other traffic.
+    Probe,
 }
 
 /// The pool of this node's channels. Cheap to clone. It must be used inside a tokio runtime, which then runs the connections.

@@ -446,7 +446,8 @@ impl ControlState {
     }
 
     fn forget_member(&mut self, node: NodeId) {
-        self.end_incarnation(node);
+        self.drop_routes(node);
+        self.drop_service(node);
         self.members.remove(&node);
         self.former.insert(node);
         if self.zones.0.remove(&node).is_some() {

@@ -1,6 +1,6 @@
-//! Alarms about missing replicas, relayed nodes, and about cluster secrets that differ between nodes.
+//! Alarms about missing replicas, relayed or broken links, and about cluster secrets that differ between nodes.
 
-use magpie_cluster::{SecretMatch, Status};
+use magpie_cluster::{BrokenLink, SecretMatch, Status};
 
 use super::{Alarm, Kind, NAMED_MAX, Severity};
 
@@ -32,6 +32,34 @@ pub(super) fn of_relays(status: &Status) -> impl Iterator<Item = Alarm> {
         );
         let reporter = &status.node_name;
         let alarm = Alarm::about_node(reporter, Kind::LinkRelayed, Severity::Warning, text);
+        Some(alarm.with_subject(name))
+    })
+}
+
+/// The alarms about the reporting node's links that no relay replaces. Each is about the node that
+/// dials, so that both ends raise the same one.
+pub(super) fn of_broken_links(status: &Status) -> impl Iterator<Item = Alarm> {
+    let this = status.members.iter().find(|it| it.this);
+    status.members.iter().filter_map(move |member| {
+        let fault = member.broken_link?;
+        let (from, to) = match fault {
+            BrokenLink::Outgoing | BrokenLink::LargePackets => (this?, member),
+            BrokenLink::Incoming => (member, this?),
+        };
+        let name = &to.name;
+        let address = &to.cluster_addr;
+        let text = if fault == BrokenLink::LargePackets {
+            format!(
+                "loses large packets on its connections to {name}, and no relay helps: check the \
+                 MTU of the network between it and {address}"
+            )
+        } else {
+            format!(
+                "cannot connect to {name}, although {name} connects to it, and no relay helps: \
+                 check the firewall between it and {address}"
+            )
+        };
+        let alarm = Alarm::about_node(&from.name, Kind::LinkBroken, Severity::Critical, text);
         Some(alarm.with_subject(name))
     })
 }

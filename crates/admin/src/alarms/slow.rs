@@ -1,4 +1,4 @@
-//! The alarm for a slow node, which replaces the alarms about its symptoms.
+//! The alarm for a node that is slow or keeps crashing, which replaces the alarms about its symptoms.
 //!
 //! Only the node that gathers the alarms raises it, because nodes may disagree about the cause.
 
@@ -17,6 +17,7 @@ pub(crate) fn of_slow_node(
         Some(Slowness::Disk) => ("has a slow or hung disk", "its volume and I/O limits"),
         Some(Slowness::Network) => ("has a slow network", "its links to the other nodes"),
         Some(Slowness::Cpu) => ("gets too little CPU", "its cpu limit and its host's load"),
+        Some(Slowness::Crashes) => ("keeps crashing", "its log and its memory limit"),
         None if member.set_aside => ("is slow", "magpie ctl nodes on another node"),
         None => return None,
     };
@@ -34,8 +35,14 @@ pub(crate) fn of_slow_node(
             }
         });
     }
+    let is_crashing = member.slow == Some(Slowness::Crashes);
     let (severity, effect) = if member.set_aside {
         (Severity::Warning, "is set aside until it recovers")
+    } else if is_crashing {
+        (
+            Severity::Critical,
+            "interrupts its clients each time, because it is not set aside, which needs three replicas, all other nodes and data format 8 (magpie ctl upgrade)",
+        )
     } else {
         (
             Severity::Critical,
@@ -44,8 +51,12 @@ pub(crate) fn of_slow_node(
     };
     let text =
         format!("{cause}, and {effect}: check {remedy}, and keep all other nodes in service");
-    let alarm = Alarm::about_node(&member.name, Kind::NodeSlow, severity, text);
-    Some(alarm)
+    let kind = if is_crashing {
+        Kind::CrashLoop
+    } else {
+        Kind::NodeSlow
+    };
+    Some(Alarm::about_node(&member.name, kind, severity, text))
 }
 
 const fn is_symptom(kind: &Kind) -> bool {

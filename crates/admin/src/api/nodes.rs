@@ -62,7 +62,7 @@ pub struct Node {
     /// Whether it is draining or stopping, and so accepts no clients. Its `state` stays `up`.
     #[serde(default)]
     pub draining: bool,
-    /// Why it is much slower than the others: `disk`, `network` or `cpu`; null if it is not.
+    /// Why it is much slower than the others: `disk`, `network`, `cpu`, or `crashes` in a crash loop; null if it is not.
     pub slow: Option<String>,
     /// Whether the cluster has taken it out of service because it is slow. It returns by itself.
     #[serde(default)]

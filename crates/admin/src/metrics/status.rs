@@ -50,7 +50,12 @@ fn report_time(cluster: &Cluster) {
 
 fn report_slowness(status: &Status) {
     for member in &status.members {
-        for cause in [Slowness::Disk, Slowness::Network, Slowness::Cpu] {
+        for cause in [
+            Slowness::Disk,
+            Slowness::Network,
+            Slowness::Cpu,
+            Slowness::Crashes,
+        ] {
             // Members may share a name, and a healthy one must not reset the value.
             gauge!("magpie_member_slow", "member" => member.name.clone(), "cause" => cause.to_string())
                 .increment(f64::from(member.slow == Some(cause)));
@@ -130,6 +135,8 @@ fn report(status: &Status) {
         .iter()
         .filter(|it| it.reachable && it.relay.is_some());
     gauge!("magpie_members_relayed").set(relayed.count() as f64);
+    let broken = status.members.iter().filter(|it| it.broken_link.is_some());
+    gauge!("magpie_links_broken").set(broken.count() as f64);
     gauge!("magpie_foreign_seeds").set(status.foreign_seeds.len() as f64);
     gauge!("magpie_partitions_under_replicated").set(status.under_replicated.len() as f64);
     let with_secret = |wanted| {
@@ -284,7 +291,7 @@ fn describe_node() {
     );
     describe_gauge!(
         "magpie_node_set_aside",
-        "1 while this node is out of service because it is slow."
+        "1 while this node is out of service because it is slow or keeps crashing."
     );
     describe_gauge!(
         "magpie_ready",
@@ -336,7 +343,7 @@ fn describe_node() {
 fn describe_cluster() {
     describe_gauge!(
         "magpie_member_slow",
-        "1 while a node is slow or set aside for this cause: disk, network or cpu."
+        "1 while a node is slow or set aside for this cause: disk, network, cpu or crashes."
     );
     describe_gauge!(
         "magpie_backup_last_timestamp_seconds",
@@ -353,6 +360,10 @@ fn describe_cluster() {
     describe_gauge!(
         "magpie_members_relayed",
         "Nodes that this node reaches only through a third one."
+    );
+    describe_gauge!(
+        "magpie_links_broken",
+        "Links of this node that work in only one direction or only for small packets, on every route."
     );
     describe_gauge!(
         "magpie_members_unreachable",

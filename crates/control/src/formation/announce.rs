@@ -255,7 +255,8 @@ impl Announcer {
         channels: &mut HashMap<String, PeerChannel>,
     ) -> Option<ControlAnswer> {
         let control = self.node.groups.control()?;
-        if control.is_leader() {
+        // A leader that no node can call never receives the next term.
+        if control.is_leader() && !self.members.is_replaced(control) {
             let (member, previous) = (self.node.member(), self.node.file.previous());
             let command = ControlCommand::Announce { member, previous };
             return self
@@ -273,22 +274,24 @@ impl Announcer {
         let request = self.announcement();
         let others = self.members.addresses().into_iter();
         let others = others.filter(|(node, _)| *node != self.node.id());
-        let mut addresses: Vec<String> = others.map(|(_, address)| address).collect();
+        let others = others.map(|(node, address)| (address, self.members.hears(node)));
+        let mut addresses = Vec::from_iter(others);
         for seed in self.node.seeds() {
-            if !addresses.contains(&seed) && seed != self.node.config.cluster_advertise {
-                addresses.push(seed);
+            let is_new = addresses.iter().all(|(address, _)| *address != seed);
+            if is_new && seed != self.node.config.cluster_advertise {
+                addresses.push((seed, false));
             }
         }
-        for address in addresses {
+        let config = &self.node.config;
+        let call_within = config.for_round_trips(CALL_WITHIN, CALL_ROUND_TRIPS);
+        for (address, is_heard) in addresses {
+            // Only a member that responds gets the time to call back, or a stalled one would delay the start.
+            let within = call_within + config.dial_back_within() * u32::from(is_heard);
             let channel = channels
                 .entry(address)
                 .or_insert_with_key(|address| self.node.channels.stranger(address));
             let mut client = FormationClient::new(channel.clone());
             let call = client.announce(request.clone());
-            let within = self
-                .node
-                .config
-                .for_round_trips(CALL_WITHIN, CALL_ROUND_TRIPS);
             let reply = tokio::time::timeout(within, call).await;
             if let Ok(Ok(reply)) = reply
                 && let Ok(answer) = serde_json::from_slice(&reply.into_inner().answer)

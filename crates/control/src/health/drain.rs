@@ -18,6 +18,7 @@ impl Health {
     pub fn hand_over(&self, deadline: Duration) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.is_draining.store(true, Ordering::Relaxed);
+            self.is_returning.store(false, Ordering::Relaxed);
             if !self.is_out() {
                 self.set_readiness(Readiness::NotReady(super::DRAINING.into()));
             }
@@ -46,6 +47,10 @@ impl Health {
 
     pub(crate) fn is_draining(&self) -> bool {
         self.is_draining.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_returning(&self) -> bool {
+        self.is_returning.load(Ordering::Relaxed)
     }
 
     pub(super) async fn give_away<M: StateMachine>(&self, group: &RaftGroup<M>) {

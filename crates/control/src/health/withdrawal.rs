@@ -3,6 +3,7 @@
 //! Nothing waits for a withdrawn node, so it misses changes of memberships and erasures. It has no
 //! lease from before its withdrawal can commit until it has closed all clients and caught up.
 
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use magpie_raft::RaftGroup;
@@ -77,6 +78,8 @@ impl Health {
         if !self.is_out() {
             return;
         }
+        // Catching up may need a slow leader to be deposed, for which this node must count.
+        self.is_returning.store(true, Ordering::Relaxed);
         loop {
             self.cleared().await;
             // Once the return is committed, the others would have to wait for this.

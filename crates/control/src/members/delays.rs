@@ -19,8 +19,8 @@ pub(crate) const SUSTAINED_INTERVALS: u32 = 24;
 /// The others' rating rises sooner and falls later. So when all nodes become slow or recover,
 /// neither the first nor the last stands out.
 const OCCASIONAL_WEIGHT: u32 = WEIGHT_MAX + 1;
-const OCCASIONAL_INTERVALS: u32 = 32;
-/// The number of probes in [`Delays::least`].
+pub(crate) const OCCASIONAL_INTERVALS: u32 = 32;
+/// The number of probes in [`Delays::least`], and of intervals in the latest rating.
 const LATEST: usize = 4;
 
 /// The probes of one disk, link or scheduler. `interval` is always the usual time between two.
@@ -58,6 +58,7 @@ impl Delays {
         Rating {
             sustained_ms: reached_ms(SUSTAINED_WEIGHT, SUSTAINED_INTERVALS),
             occasional_ms: reached_ms(OCCASIONAL_WEIGHT, OCCASIONAL_INTERVALS),
+            latest_ms: Some(reached_ms(1, LATEST as u32)),
         }
     }
 

@@ -32,6 +32,8 @@ struct Known {
 pub(crate) struct Answer {
     /// When the ping was sent.
     pub(crate) asked: Instant,
+    /// `asked`, or an earlier time if the member cannot call this node: when it last could.
+    pub(crate) mutual: Instant,
     /// When the reply arrived.
     pub(crate) received: Instant,
     /// The incarnation that replied.
@@ -40,6 +42,8 @@ pub(crate) struct Answer {
     pub(crate) hosted: HashSet<GroupId>,
     /// Whether it is draining or shutting down, and declines leadership.
     pub(crate) is_draining: bool,
+    /// Whether it is draining only until it has caught up.
+    pub(crate) is_returning: bool,
     /// Its reported load.
     pub(crate) load: Load,
     /// The data formats that it supports.
@@ -124,9 +128,13 @@ impl Peers {
         known.asking.remove(&node);
         if let Some(mut answer) = answer {
             let before = known.answers.remove(&node);
+            if let Some(before) = before.as_ref().filter(|it| it.id == answer.id) {
+                // A lease may have been granted on the strength of the earlier time.
+                answer.mutual = answer.mutual.max(before.mutual);
+            }
             answer.former = before.and_then(|before| match before.id == answer.id {
                 true => before.former,
-                false => Some((before.id, before.asked)),
+                false => Some((before.id, before.mutual)),
             });
             known.answers.insert(node, answer);
         }
@@ -166,8 +174,20 @@ impl Peers {
         (answer.asked.elapsed() <= age).then(|| read(answer))
     }
 
-    /// Whether this incarnation of a node answered a ping sent within the last `age`.
+    /// Like [`recent`](Self::recent), if the node could also call this one within the last `age`.
+    fn mutual<T>(&self, node: NodeId, age: Duration, read: impl FnOnce(&Answer) -> T) -> Option<T> {
+        let known = self.known.lock();
+        let answer = known.answers.get(&node)?;
+        (answer.mutual.elapsed() <= age).then(|| read(answer))
+    }
+
+    /// Whether calls to and from this incarnation of a node have worked within the last `age`.
     pub(crate) fn is_reachable(&self, id: NodeIncarnation, age: Duration) -> bool {
+        self.mutual(id.node, age, |answer| answer.id) == Some(id)
+    }
+
+    /// Whether this incarnation of a node answered a ping sent within the last `age`.
+    pub(crate) fn is_running(&self, id: NodeIncarnation, age: Duration) -> bool {
         self.recent(id.node, age, |answer| answer.id) == Some(id)
     }
 
@@ -195,9 +215,14 @@ impl Peers {
         answers.any(|answer| answer.asked.elapsed() <= age)
     }
 
-    /// Whether `node` answered within the last `age` and accepts leadership.
+    /// Whether `node` was reachable within the last `age` and accepts leadership.
     pub(crate) fn can_lead(&self, node: NodeId, age: Duration) -> bool {
-        self.recent(node, age, |answer| answer.is_draining) == Some(false)
+        self.mutual(node, age, |answer| answer.is_draining) == Some(false)
+    }
+
+    /// Whether `node` was reachable within the last `age`, and is in service or returning to it.
+    pub(crate) fn will_serve(&self, node: NodeId, age: Duration) -> bool {
+        self.mutual(node, age, |it| !it.is_draining || it.is_returning) == Some(true)
     }
 
     /// Whether `node` answered within the last `age` that it is draining.
@@ -217,12 +242,12 @@ impl Peers {
         answer.is_some_and(|answer| answer.hosted.contains(&group))
     }
 
-    /// The send time of the last ping that this incarnation answered.
+    /// The send time of the last ping that this incarnation answered while it could call this node.
     pub(crate) fn heard(&self, id: NodeIncarnation) -> Option<Instant> {
         let known = self.known.lock();
         let answer = known.answers.get(&id.node)?;
         if answer.id == id {
-            return Some(answer.asked);
+            return Some(answer.mutual);
         }
         let former = answer.former.filter(|(former, _)| *former == id);
         former.map(|(_, asked)| asked)
@@ -335,10 +360,12 @@ mod tests {
         let peers = Peers::default();
         let answer = |counter| Answer {
             asked: Instant::now(),
+            mutual: Instant::now(),
             received: Instant::now(),
             id: id(counter),
             hosted: HashSet::new(),
             is_draining: false,
+            is_returning: false,
             load: Load::default(),
             supported_versions: SupportedVersions::default(),
             digests: HashMap::new(),

@@ -2,6 +2,7 @@
 //!
 //! A probe waits in the queues that real work uses: that of the log, and the connections for Raft
 //! entries and for messages. So it finds a congested link, which pings miss, and an idle hung disk.
+//! Padded pings on a connection of their own find a link that loses large packets.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -9,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_rpc::Purpose;
-use magpie_state::NodeIncarnation;
 use magpie_state::control::{Member, Slowness};
+use magpie_state::{NodeId, NodeIncarnation};
 use magpie_storage::{Log, Space};
 use magpie_task::Backoff;
 use parking_lot::Mutex;
@@ -19,12 +20,15 @@ use tokio::time::{Instant, Sleep, timeout};
 use tonic::Code;
 
 use super::delays::{Delays, WEIGHT_MAX, millis};
+use super::relay::Relays;
 use crate::members::Members;
 use crate::proto::membership_client::MembershipClient;
-use crate::proto::{LinkVitals, ProbeRequest, Vitals};
+use crate::proto::{LinkVitals, ProbeRequest, Rating, Vitals};
 
 /// A call waits for a node's scheduler up to this many times.
 pub(crate) const LAGS_PER_CALL: u32 = 8;
+/// A link gets one padded ping for so many probes.
+const PROBES_PER_PADDED: u32 = 4;
 /// The share of the newest sample in the average CPU usage.
 const CPU_SMOOTHING: f32 = 0.25;
 
@@ -42,30 +46,30 @@ pub(crate) struct Measured {
 struct Link {
     calls: Mutex<Delays>,
     pings: Mutex<Delays>,
+    padded: Mutex<Delays>,
 }
 
 impl Members {
     /// This node's report for its ping replies.
     pub(crate) fn vitals(&self) -> Vitals {
         let config = &self.node.config;
-        let rate = |delays: &Mutex<Delays>| {
-            Some(
-                delays
-                    .lock()
-                    .rating(Instant::now(), config.election_timeout),
-            )
-        };
+        let now = Instant::now();
+        let rate = |delays: &Mutex<Delays>| delays.lock().rating(now, config.election_timeout);
+        let hung_ms = millis(config.quorum_lost_after);
         let links = self.measured.links.lock();
-        let links = links.iter().map(|(id, link)| LinkVitals {
-            node: id.node.0,
-            counter: id.incarnation.counter,
-            calls: rate(&link.calls),
-            pings: rate(&link.pings),
+        let links = links.iter().map(|(id, link)| {
+            let padded = rate(&link.padded);
+            LinkVitals {
+                node: id.node.0,
+                counter: id.incarnation.counter,
+                calls: Some(with_hangs(rate(&link.calls), padded, hung_ms)),
+                pings: Some(with_hangs(rate(&link.pings), padded, hung_ms)),
+            }
         });
         Vitals {
             slow_after_ms: millis(config.slow_after()),
-            disk: rate(&self.measured.disk),
-            scheduler: rate(&self.measured.scheduler),
+            disk: Some(rate(&self.measured.disk)),
+            scheduler: Some(rate(&self.measured.scheduler)),
             cpu_cores: *self.measured.cpu_cores.lock(),
             links: links.collect(),
         }
@@ -101,10 +105,27 @@ impl Members {
     }
 }
 
+/// Padded pings take longer on a narrow or long link that works, so only those that hang count.
+fn with_hangs(small: Rating, padded: Rating, hung_ms: u32) -> Rating {
+    let worse = |small_ms: u32, padded_ms| {
+        if padded_ms >= hung_ms {
+            small_ms.max(padded_ms)
+        } else {
+            small_ms
+        }
+    };
+    Rating {
+        sustained_ms: worse(small.sustained_ms, padded.sustained_ms),
+        occasional_ms: worse(small.occasional_ms, padded.occasional_ms),
+        latest_ms: Some(worse(small.latest_ms(), padded.latest_ms())),
+    }
+}
+
 /// Runs the probes.
 #[derive(Clone)]
 pub(crate) struct Prober {
     pub(crate) members: Members,
+    pub(crate) relays: Relays,
     pub(crate) log: Log,
 }
 
@@ -198,15 +219,41 @@ impl Prober {
                 Backoff::Background.pause().await;
             }
         };
-        while is_wanted() {
-            let calls = async {
-                tokio::join!(call(Purpose::Log), call(Purpose::Forwarding));
-                Instant::now()
-            };
-            self.measure(&link.calls, calls, || self.members.is_reachable(id))
-                .await;
-            self.tick().await;
+        let ping_padded = async || {
+            while is_wanted() {
+                let channel = self.members.node.channels.to(id.node, Purpose::Probe);
+                if self.members.ping_padded(id.node, channel).await {
+                    return self.members.set_loses_large_packets(id.node, false);
+                }
+                Backoff::Background.pause().await;
+            }
+        };
+        let is_alive = || self.members.is_reachable(id);
+        let small = async {
+            while is_wanted() {
+                let calls = async { tokio::join!(call(Purpose::Log), call(Purpose::Forwarding)) };
+                let calls = self.watch_route(id.node, calls);
+                self.measure(&link.calls, calls, is_alive).await;
+                self.tick().await;
+            }
+        };
+        let large = async {
+            while is_wanted() {
+                let ping = self.watch_route(id.node, ping_padded());
+                self.measure(&link.padded, ping, is_alive).await;
+                magpie_task::tick(self.interval() * PROBES_PER_PADDED).await;
+            }
+        };
+        tokio::join!(Box::pin(small), Box::pin(large));
+    }
+
+    /// Looks for a better route to `node` for as long as `probe` hangs. Returns the probe's end.
+    async fn watch_route(&self, node: NodeId, probe: impl Future) -> Instant {
+        let mut probe = pin!(probe);
+        while timeout(2 * self.interval(), &mut probe).await.is_err() {
+            self.relays.compare_routes(node);
         }
+        Instant::now()
     }
 
     /// Records how long `probe` takes, which returns its end. While it hangs although its subject

@@ -1,7 +1,8 @@
 //! Chooses the route to each member: direct, or through a [`tunnel`] while only a third node reaches it (ADR 37).
 //!
-//! A late or failed ping starts a search, which pings the member on new connections: directly, and through other members. Raft and the
-//! data path see only a connection that broke and came back, sooner than an election would begin.
+//! A late or failed ping starts a search, which sends padded pings on new connections: directly, and through other members. Raft and the
+//! data path see only a connection that broke and came back, sooner than an election would begin. While small pings pass,
+//! [`trials`](super::trials) chooses the route.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -9,17 +10,17 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::select_ok;
-use magpie_rpc::{Purpose, Tunnel};
+use magpie_rpc::{PeerChannel, Purpose, Tunnel};
 use magpie_state::NodeId;
+use magpie_state::control::Member;
 use magpie_task::OpaqueArc;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::trials::Trial;
 use super::{Members, tunnel};
 use crate::group::ControlGroup;
-use crate::proto;
-use crate::proto::membership_client::MembershipClient;
 use crate::this_node::ThisNode;
 
 const LOG: &str = "magpie_cluster::control::relay";
@@ -29,12 +30,20 @@ const CANDIDATES_MAX: usize = 3;
 /// The direct route is tried at this interval, and used again after so many successes in a row. Each change breaks the connections.
 const RETRY_DIRECT_EVERY: Duration = Duration::from_secs(1);
 const DIRECT_SUCCESSES_MIN: u32 = 5;
+/// The number doubles, up to a limit, whenever a direct route fails again so soon. It may fail only under load.
+const DIRECT_SUCCESSES_MAX: u32 = 40;
+const RELAPSE_WITHIN: Duration = Duration::from_secs(30);
+
+/// The relay through which a member is dialled; `None` is the direct route.
+pub(crate) type Route = Option<NodeId>;
 
 /// The members that this node reaches through others, and the tunnels that it carries for them.
 pub(crate) struct Routes {
     /// The relay of each member that has one.
     chosen: Mutex<BTreeMap<NodeId, NodeId>>,
     searching: Mutex<HashSet<NodeId>>,
+    /// A comparison takes seconds, and must not hold up a search.
+    pub(super) comparing: Mutex<HashSet<NodeId>>,
     pub carried: Arc<Semaphore>,
 }
 
@@ -51,6 +60,7 @@ impl Default for Routes {
         Self {
             chosen: Mutex::default(),
             searching: Mutex::default(),
+            comparing: Mutex::default(),
             carried: Arc::new(Semaphore::new(tunnel::CARRIED_MAX)),
         }
     }
@@ -79,7 +89,7 @@ impl Relays {
         }
         let this = self.clone();
         magpie_task::spawn(async move {
-            let search = timeout(this.node.config.quorum_lost_after, this.search(node));
+            let search = timeout(this.node.config.dial_back_within(), this.search(node));
             match this.node.stop.run_until_cancelled(search).await {
                 Some(Ok(Found::Direct)) => this.set_route(node, None),
                 Some(Ok(Found::Relay(relay))) => this.set_route(node, Some(relay)),
@@ -119,14 +129,18 @@ impl Relays {
     }
 
     /// Members that answer directly and promptly. Successive searches start with different ones, in case only a few reach `node`.
-    fn relay_candidates(&self, node: NodeId) -> Vec<NodeId> {
-        let mut others = self.members.reachable_others();
-        others.retain(|other| *other != node && self.of(*other).is_none());
-        others.retain(|other| {
-            self.members
-                .peers
-                .was_prompt(*other, self.ping_late_after())
+    pub(super) fn relay_candidates(&self, node: NodeId) -> Vec<NodeId> {
+        let age = self.node.config.quorum_lost_after;
+        // A relay need not be able to call this node.
+        let mut others: Vec<_> = self.control.state(|state| {
+            let ids = state.members().values().map(Member::node_incarnation);
+            let running = ids.filter(|id| self.members.peers.is_running(*id, age));
+            running.map(|id| id.node).collect()
         });
+        others.retain(|other| *other != node && self.of(*other).is_none());
+        // On the longest supported link, every ping is slightly late.
+        let prompt = self.ping_late_after() * 5 / 4;
+        others.retain(|other| self.members.peers.was_prompt(*other, prompt));
         if others.len() > CANDIDATES_MAX {
             let first = self.node.started.elapsed().as_secs() as usize % others.len();
             others.rotate_left(first);
@@ -135,24 +149,22 @@ impl Relays {
         others
     }
 
-    /// Whether `node` answers a ping on a new connection.
-    async fn probe(&self, node: NodeId, relay: Option<NodeId>) -> bool {
-        let channel = self.node.channels.probe(node, self.tunnel(node, relay));
-        let asked = Instant::now();
-        let reply = MembershipClient::new(channel)
-            .ping(proto::PingRequest {})
-            .await;
-        // Without this, the leaders on that node would be unconfirmed until the first ping on the new route.
-        reply
-            .map(|reply| self.members.learn_leaders(node, asked, reply.get_ref()))
-            .is_ok()
+    /// Whether `node` answers a padded ping on a new connection.
+    pub(super) async fn probe(&self, node: NodeId, route: Route) -> bool {
+        let channel = self.new_channel(node, route);
+        self.members.ping_padded(node, channel).await
     }
 
-    fn tunnel(&self, node: NodeId, relay: Option<NodeId>) -> Option<Tunnel> {
+    pub(super) fn new_channel(&self, node: NodeId, route: Route) -> PeerChannel {
+        self.node.channels.probe(node, self.tunnel(node, route))
+    }
+
+    fn tunnel(&self, node: NodeId, relay: Route) -> Option<Tunnel> {
         relay.map(|relay| tunnel::through(self.node.channels.to(relay, Purpose::Relay), node))
     }
 
-    fn set_route(&self, node: NodeId, relay: Option<NodeId>) {
+    pub(super) fn set_route(&self, node: NodeId, relay: Route) {
+        self.members.set_loses_large_packets(node, false);
         let tunnel = self.tunnel(node, relay);
         let mut chosen = self.routes.chosen.lock();
         if let Some(relay) = relay {
@@ -169,23 +181,34 @@ impl Relays {
     /// Returns to the direct route to each relayed member once that has been stable for a while. Runs until the node stops.
     pub(crate) async fn restore_direct_links(self) {
         let mut successes: HashMap<NodeId, u32> = HashMap::new();
+        // When each route was last restored, and after how many successes.
+        let mut restored: HashMap<NodeId, (Instant, u32)> = HashMap::new();
         let rounds = async {
             loop {
                 magpie_task::tick(RETRY_DIRECT_EVERY).await;
-                let relayed: Vec<_> = self.routes.chosen.lock().keys().copied().collect();
-                successes.retain(|node, _| relayed.contains(node));
-                for node in relayed {
-                    let probe = timeout(self.node.config.quorum_lost_after, self.probe(node, None));
+                let relayed = self.routes.chosen.lock().clone();
+                successes.retain(|node, _| relayed.contains_key(node));
+                restored.retain(|node, (at, _)| {
+                    relayed.contains_key(node) || at.elapsed() < RELAPSE_WITHIN
+                });
+                for (node, relay) in relayed {
+                    let trial = self.trial(node, None, &[Some(relay)]).await;
                     let count = successes.entry(node).or_default();
-                    *count = if probe.await == Ok(true) {
+                    *count = if trial == Trial::Passed {
                         *count + 1
                     } else {
                         0
                     };
+                    let needed = restored
+                        .get(&node)
+                        .map_or(DIRECT_SUCCESSES_MIN, |(_, before)| {
+                            DIRECT_SUCCESSES_MAX.min(2 * before)
+                        });
                     let is_member = self
                         .control
                         .state(|state| state.members().contains_key(&node));
-                    if *count >= DIRECT_SUCCESSES_MIN || !is_member {
+                    if *count >= needed || !is_member {
+                        restored.insert(node, (Instant::now(), needed));
                         successes.remove(&node);
                         self.set_route(node, None);
                     }
@@ -196,7 +219,7 @@ impl Relays {
     }
 
     /// The node through which this one reaches `node`, if any.
-    pub(crate) fn of(&self, node: NodeId) -> Option<NodeId> {
+    pub(crate) fn of(&self, node: NodeId) -> Route {
         self.routes.chosen.lock().get(&node).copied()
     }
 }

@@ -49,6 +49,12 @@ impl Members {
         self.peers.report(group, report);
     }
 
+    /// Whether another node has reported that it leads a later term than the local replica has.
+    pub(crate) fn is_replaced<M: magpie_state::StateMachine>(&self, group: &RaftGroup<M>) -> bool {
+        let report = self.peers.report_of(group.group());
+        report.is_some_and(|it| it.term > group.leadership().term)
+    }
+
     /// Groups that this node leads with a live quorum.
     pub(crate) fn led_here(&self) -> Vec<proto::Led> {
         let groups = &self.node.groups;

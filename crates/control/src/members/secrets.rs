@@ -58,7 +58,8 @@ impl Members {
             magpie_task::spawn(async move {
                 let mut client = MembershipClient::new(channel);
                 // If this fails, the connection is broken, and the next one begins with the new secrets.
-                let _ = tokio::time::timeout(within, client.ping(proto::PingRequest {})).await;
+                let _ =
+                    tokio::time::timeout(within, client.ping(proto::PingRequest::default())).await;
             });
         }
     }

@@ -20,7 +20,7 @@ use crate::proto::membership_client::MembershipClient;
 
 /// The most bytes in one frame, and in the buffer of each direction.
 const FRAME_BYTES: usize = 64 << 10;
-/// The most tunnels that a node carries for others. A pair of nodes needs up to 14.
+/// The most tunnels that a node carries for others. A pair of nodes needs up to 16.
 pub(crate) const CARRIED_MAX: usize = 512;
 
 pub(crate) type Frames = BoxStream<'static, Result<RelayFrame, Status>>;

@@ -104,7 +104,12 @@ impl ControlLeader {
             up.map(Member::node_incarnation).collect()
         });
         let (peers, config) = (&self.members.peers, &self.node.config);
-        let heard = |id| peers.heard(id);
+        // A member that only answers calls may still be needed for this leader's quorum.
+        let can_spare = self.members.reaches_majority();
+        let heard = |id| {
+            let is_needed = !can_spare && peers.is_running(id, config.down_after);
+            is_needed.then(Instant::now).or_else(|| peers.heard(id))
+        };
         let asks_since = peers.asks_since(config.quorum_lost_after);
         // By then a node without a confirmed leader has lost its lease.
         let grace = config.lease() + config.quorum_lost_after;

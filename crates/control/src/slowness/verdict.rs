@@ -17,6 +17,7 @@ const HOT_CORES_MIN: f32 = 0.25;
 const HOT_RATIO: f32 = 1.25;
 
 /// The latest vitals of a member that is up.
+#[derive(Clone)]
 pub(crate) struct Report {
     pub(crate) node: NodeId,
     /// The counter of its current incarnation.
@@ -28,13 +29,48 @@ pub(crate) struct Report {
 
 /// The slow node in a cluster of so many `members`, and the cause.
 pub(crate) fn slow_node(reports: &[Report], members: usize) -> Option<(NodeId, Slowness)> {
-    reports.iter().find_map(|suspect| {
-        let others = reports
-            .iter()
-            .filter(|it| it.is_current && it.node != suspect.node);
-        let cause = judge(suspect, &Vec::from_iter(others), members)?;
-        Some((suspect.node, cause))
-    })
+    let mut nodes = reports.iter();
+    nodes.find_map(|suspect| verdict_on(suspect.node, reports, members))
+}
+
+fn verdict_on(node: NodeId, reports: &[Report], members: usize) -> Option<(NodeId, Slowness)> {
+    let suspect = reports.iter().find(|it| it.node == node)?;
+    let others = reports.iter().filter(|it| it.is_current && it.node != node);
+    Some((node, judge(suspect, &Vec::from_iter(others), members)?))
+}
+
+/// The verdict while a node is set aside: another node if only that one is slow now.
+pub(crate) fn slow_node_beside(
+    aside: NodeId,
+    reports: &[Report],
+    members: usize,
+) -> Option<(NodeId, Slowness)> {
+    let mut latest = reports.to_vec();
+    rate_by_latest(aside, &mut latest);
+    // If both are slow, the other one is not named, or they would take turns.
+    let is_well = verdict_on(aside, &latest, members).is_none();
+    let other = slow_node(&latest, members).filter(|_| is_well);
+    other.or_else(|| verdict_on(aside, reports, members))
+}
+
+/// Lowers the ratings of a node and its links to their latest probes. They still show a fault that
+/// may be over, which would hide that another node has become slow.
+pub(crate) fn rate_by_latest(node: NodeId, reports: &mut [Report]) {
+    for report in reports {
+        let is_own = report.node == node;
+        let vitals = &mut report.vitals;
+        let links = vitals.links.iter_mut();
+        let links = links.filter(|link| is_own || link.node == node.0);
+        let mut ratings = Vec::from_iter(links.flat_map(|it| [&mut it.calls, &mut it.pings]));
+        if is_own {
+            ratings.extend([&mut vitals.disk, &mut vitals.scheduler]);
+        }
+        for rating in ratings.into_iter().flatten() {
+            let latest_ms = rating.latest_ms.unwrap_or(u32::MAX);
+            rating.sustained_ms = rating.sustained_ms.min(latest_ms);
+            rating.occasional_ms = rating.occasional_ms.min(latest_ms);
+        }
+    }
 }
 
 fn judge(suspect: &Report, others: &[&Report], members: usize) -> Option<Slowness> {
@@ -116,36 +152,42 @@ mod tests {
         Some(Rating {
             sustained_ms: delay,
             occasional_ms: delay,
+            latest_ms: Some(delay),
         })
     }
 
-    /// The verdict on three and on five healthy nodes, after `change` of each node's vitals.
+    /// The reports of so many healthy nodes, after `change` of each node's vitals.
+    fn reports(count: u64, change: impl Fn(u64, &mut Vitals)) -> Vec<Report> {
+        let reports = (0..count).map(|node| {
+            let link = |node| LinkVitals {
+                node,
+                counter: 2,
+                calls: ms(1),
+                pings: ms(1),
+            };
+            let mut vitals = Vitals {
+                slow_after_ms: 50,
+                disk: ms(2),
+                scheduler: ms(1),
+                cpu_cores: 0.5,
+                links: (0..count).filter(|it| *it != node).map(link).collect(),
+            };
+            change(node, &mut vitals);
+            Report {
+                node: NodeId(node),
+                counter: 2,
+                vitals,
+                is_current: true,
+            }
+        });
+        reports.collect()
+    }
+
+    /// The verdict on three and on five nodes.
     #[track_caller]
     fn check(expected: Option<Slowness>, change: impl Fn(u64, &mut Vitals)) {
         for count in [3, 5] {
-            let reports = (0..count).map(|node| {
-                let link = |node| LinkVitals {
-                    node,
-                    counter: 2,
-                    calls: ms(1),
-                    pings: ms(1),
-                };
-                let mut vitals = Vitals {
-                    slow_after_ms: 50,
-                    disk: ms(2),
-                    scheduler: ms(1),
-                    cpu_cores: 0.5,
-                    links: (0..count).filter(|it| *it != node).map(link).collect(),
-                };
-                change(node, &mut vitals);
-                Report {
-                    node: NodeId(node),
-                    counter: 2,
-                    vitals,
-                    is_current: true,
-                }
-            });
-            let found = slow_node(&Vec::from_iter(reports), count as usize);
+            let found = slow_node(&reports(count, &change), count as usize);
             assert_eq!(
                 found,
                 expected.map(|cause| (NodeId(1), cause)),
@@ -181,6 +223,25 @@ mod tests {
         });
         check_one(Some(Slowness::Network), congest);
         check(None, |_, it| delay(it));
+    }
+
+    #[test]
+    fn a_node_on_probation_hides_no_other_but_one_that_is_still_slow_stays_the_suspect() {
+        // Node 2 was set aside for a hung disk.
+        let suspect = |latest_ms, change: fn(&mut Vitals)| {
+            let reports = reports(3, |node, it| match node {
+                1 => change(it),
+                2 => it.disk = ms(2000).map(|it| Rating { latest_ms, ..it }),
+                _ => {}
+            });
+            slow_node_beside(NodeId(2), &reports, 3).map(|(node, _)| node.0)
+        };
+        assert_eq!(suspect(Some(2), |it| it.disk = ms(2000)), Some(1));
+        assert_eq!(suspect(Some(2), delay), Some(1));
+        assert_eq!(suspect(Some(2), |_| {}), Some(2));
+        assert_eq!(suspect(Some(2000), delay), Some(2));
+        assert_eq!(suspect(Some(2000), |it| it.disk = ms(2000)), None);
+        assert_eq!(suspect(None, delay), Some(2), "release 0.6.0");
     }
 
     #[test]

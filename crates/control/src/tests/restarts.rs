@@ -125,7 +125,7 @@ fn a_node_that_lives_is_dialled_at_once() {
         caller.block_on(async {
             let channel = channels.to(callee, Purpose::Snapshot);
             let mut client = MembershipClient::new(channel);
-            client.ping(proto::PingRequest {}).await
+            client.ping(proto::PingRequest::default()).await
         })
     };
     eventually(call, || call().ok());

@@ -78,6 +78,12 @@ impl Config {
         self.down_after / 2
     }
 
+    /// How long a ping on a new connection may take, also through a relay.
+    #[must_use]
+    pub fn dial_back_within(&self) -> Duration {
+        self.quorum_lost_after * 2
+    }
+
     /// The delay from which this node may count as slow; zero if it never does.
     #[must_use]
     pub fn slow_after(&self) -> Duration {

@@ -164,11 +164,13 @@ pub struct MemberStatus {
     pub reachable: bool,
     /// The name of the node through which the reporting node reaches it, during a partial network partition.
     pub relay: Option<String>,
+    /// The fault of the link with it, if no route avoids that.
+    pub broken_link: Option<BrokenLink>,
     /// Whether it is reachable, and has reported that it is draining or stopping.
     pub draining: bool,
     /// The part of it that is much slower than on the other nodes, or was when it was set aside.
     pub slow: Option<magpie_state::control::Slowness>,
-    /// Whether the cluster has taken it out of service because it is slow.
+    /// Whether the cluster has taken it out of service because it is slow or keeps crashing.
     pub set_aside: bool,
     /// Its current incarnation, which changes with every start.
     pub incarnation: String,
@@ -192,6 +194,18 @@ pub struct MemberStatus {
     pub cluster_secret: Option<SecretMatch>,
     /// Whether it has a second cluster secret; `None` if that is unknown.
     pub has_second_secret: Option<bool>,
+}
+
+/// How the link between the reporting node and a running member fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BrokenLink {
+    /// The reporting node cannot call the member, whose calls arrive.
+    Outgoing,
+    /// The member answers calls, but cannot call the reporting node.
+    Incoming,
+    /// The reporting node's connections to the member carry only small packets.
+    LargePackets,
 }
 
 /// The cluster's data format, and what blocks the upgrade to a newer one.

@@ -113,7 +113,7 @@ impl Queries {
             votes_of: Vec::from_iter(groups),
         };
         if node == self.channels.identity().node {
-            return Some(self.registry.reply_to(request).await);
+            return Some(self.registry.reply_to(node, request).await);
         }
         let mut client = Client::new(self.channels.to(node, Purpose::Control));
         let heartbeats = self.registry.heartbeats();

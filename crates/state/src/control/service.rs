@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::{ControlAnswer, ControlState, refused, rows};
 use crate::{Incarnation, NodeId};
 
-/// Whether one incarnation of a member serves clients. Each begins with the default, in service.
+/// Whether one incarnation of a member serves clients. Each begins with the default, in service,
+/// unless the member is set aside for its [crashes](Slowness::Crashes).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     /// Counts the changes, so that a delayed command cannot undo a later one.
@@ -28,6 +29,8 @@ pub enum Slowness {
     Network,
     /// Its process gets too little CPU time.
     Cpu,
+    /// Its process keeps crashing. Only this cause outlasts an incarnation.
+    Crashes,
 }
 
 impl fmt::Display for Slowness {
@@ -36,6 +39,7 @@ impl fmt::Display for Slowness {
             Self::Disk => "disk",
             Self::Network => "network",
             Self::Cpu => "cpu",
+            Self::Crashes => "crashes",
         })
     }
 }
@@ -84,6 +88,18 @@ impl ControlState {
     /// Drops what belongs to a member's incarnation, which has ended.
     pub(super) fn end_incarnation(&mut self, node: NodeId) {
         self.drop_routes(node);
+        match self.services.get_mut(&node) {
+            Some(service) if service.set_aside == Some(Slowness::Crashes) => {
+                // The next incarnation gets no lease before it has applied this, so it never serves.
+                service.is_withdrawn = true;
+                service.revision += 1;
+                self.changed.insert(rows::service_key(node));
+            }
+            _ => self.drop_service(node),
+        }
+    }
+
+    pub(super) fn drop_service(&mut self, node: NodeId) {
         if self.services.remove(&node).is_some() {
             self.changed.insert(rows::service_key(node));
         }
@@ -146,5 +162,24 @@ mod tests {
         assert!(state.is_serving(A));
         assert!(!set(&mut state, A, ASIDE));
         assert!(set(&mut state, B, ASIDE));
+    }
+
+    #[test]
+    fn a_crash_loop_outlasts_incarnations_but_not_a_removal() {
+        let mut state = two_members();
+        let crashing = Service {
+            set_aside: Some(Slowness::Crashes),
+            ..Service::default()
+        };
+        assert!(set(&mut state, B, crashing));
+        state.mark_down(B, Incarnation::default());
+        let mut restarted = state.members[&B].clone();
+        restarted.incarnation.counter += 1;
+        state.announce(restarted.clone(), Incarnation::default());
+        assert!(state.is_up(B) && !state.is_serving(B));
+        assert_eq!(state.set_aside(), Some(B));
+        state.mark_down(B, restarted.incarnation);
+        assert_eq!(state.remove(B), ControlAnswer::Done);
+        assert_eq!(state.set_aside(), None);
     }
 }

@@ -220,4 +220,8 @@ impl Version {
 impl Version {
     /// The newest format that this release reads and writes.
     pub const NEWEST: Self = Self(8);
+    /// A node that keeps crashing is set aside, and stays so when it restarts.
+    pub const CRASH_LOOPS: Self = Self(8);
+    /// A node that announces itself waits until it has been called back.
+    pub const DIAL_BACK: Self = Self(8);
 }

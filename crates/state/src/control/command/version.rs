@@ -6,6 +6,7 @@
 use magpie_access::{Action, BanTarget, Change, Limits, PasswordHash, Rule, Scope, User, Who};
 
 use super::ControlCommand;
+use crate::control::{Service, Slowness};
 use crate::{HistoryChange, SinkChange, SinkStart, Version};
 
 /// The data format that a feature needs. It is displayed as the error for a cluster that still writes an older one.
@@ -46,6 +47,7 @@ impl Requirement {
     const HISTORY_QUOTA: Self =
         Self::new(Version::HISTORY_QUOTA, Some("user_bytes_per_day"), "a history quota needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const SERVICE: Self = Self::new(Version::SERVICE_STATES, None, "taking a node out of service needs data format {}");
+    const CRASH_LOOPS: Self = Self::new(Version::CRASH_LOOPS, None, "setting a node aside for its crashes needs data format {}");
     const ZONES: Self = Self::new(Version::ZONES, None, "zones need data format {}");
     const HISTORY: Self = Self::new(Version::HISTORY, None, "history needs data format {}: run `magpie ctl upgrade` once all nodes have this version");
     const EDITS: Self = Self::new(Version::EDITS, Some("edit_within_s"), "edits need data format {}: run `magpie ctl upgrade` once all nodes have this release");
@@ -94,7 +96,10 @@ impl ControlCommand {
             | Self::MarkFounded { partitions: _ }
             | Self::Routes { node: _, incarnation: _, changes: _ }
             | Self::SetDirect { filters: _ } => Vec::new(),
-            Self::SetService { node: _, incarnation: _, service: _ } => vec![Requirement::SERVICE],
+            Self::SetService { node: _, incarnation: _, service: Service { revision: _, set_aside, is_withdrawn: _ } } => match set_aside {
+                None | Some(Slowness::Disk | Slowness::Network | Slowness::Cpu) => vec![Requirement::SERVICE],
+                Some(Slowness::Crashes) => vec![Requirement::CRASH_LOOPS],
+            },
             Self::SetSharedSettings(_) => vec![Requirement::SHARED_SETTINGS],
             Self::SetZone { node: _, zone: _ } => vec![Requirement::ZONES],
             Self::UseTopicMemberships => vec![Requirement::MEMBERSHIPS],

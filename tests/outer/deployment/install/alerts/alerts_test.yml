@@ -279,6 +279,24 @@ tests:
           - exp_labels: {job: magpie, instance: a, severity: warning}
             exp_annotations: {summary: "Nodes that a reaches only through a third one: 1. Run magpie ctl alarms, and check the network"}
 
+  - name: a link is broken, and a node keeps crashing
+    interval: 30s
+    input_series:
+      - {series: 'magpie_links_broken{job="m",instance="a"}', values: '1x10'}
+      - {series: 'magpie_member_slow{job="m",instance="a",member="b",cause="crashes"}', values: '1x10'}
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: MagpieLinkBroken
+        exp_alerts:
+          - exp_labels: {job: m, instance: a, severity: critical}
+            exp_annotations: {summary: "Links of a that work in only one direction or only for small packets: 1. Run magpie ctl alarms, and check the firewall and the MTU"}
+      - eval_time: 4m
+        alertname: MagpieCrashLoop
+        exp_alerts:
+          - exp_labels: {job: m, member: b, severity: warning}
+            exp_annotations: {summary: "b keeps crashing. Check its log and its memory limit"}
+      - {eval_time: 4m, alertname: MagpieNodeSlow, exp_alerts: []}
+
   - name: a node that is set aside raises one alert until it returns
     interval: 30s
     input_series:
