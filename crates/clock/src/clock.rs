@@ -17,8 +17,8 @@ pub(crate) const TIME_US_MAX: i64 = 1 << 57;
 
 /// Cluster time on one node. Clones share their readings. The default is the system clock.
 ///
-/// The readings are equal unless a jump is held, or the node has no agreed time yet. Choose the one
-/// whose error does no harm:
+/// The readings are equal unless a jump is held, or the node has no agreed time yet. Choose the
+/// reading whose error does no harm:
 ///
 /// | Reading | For |
 /// |---|---|

@@ -23,7 +23,7 @@ pub(crate) use self::target::Target;
 use crate::cloud_event::Encoder;
 use crate::outcome::Accepted;
 use crate::stream::CONNECT_TIMEOUT;
-use crate::{ContentType, Destination, Event, Failure, FailureKind, Invalid, Origin, trust};
+use crate::{ContentType, Destination, Event, Failure, FailureKind, Invalid, trust};
 
 const ONE: &str = "application/cloudevents+json; charset=utf-8";
 const BATCH: &str = "application/cloudevents-batch+json; charset=utf-8";
@@ -54,13 +54,14 @@ enum NoAnswer {
 
 impl Webhook {
     pub(crate) fn new(
-        origin: &Origin,
+        sink_name: &str,
         target: Box<Target>,
         destination: &Destination,
+        clock: &Clock,
     ) -> Result<Self, Invalid> {
         let tcp = Names::default().connector(CONNECT_TIMEOUT);
         let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(trust::client_config(destination, &origin.clock)?)
+            .with_tls_config(trust::client_config(destination, clock)?)
             .https_or_http()
             .enable_http1()
             .wrap_connector(tcp);
@@ -70,8 +71,8 @@ impl Webhook {
             .pool_idle_timeout(IDLE_TIMEOUT);
         Ok(Self {
             target,
-            encoder: Encoder::new(&origin.sink),
-            clock: origin.clock.clone(),
+            encoder: Encoder::new(sink_name),
+            clock: clock.clone(),
             is_batched: destination.batch.is_some(),
             content_type: destination.content_type,
             pooled: builder.build(connector.clone()),

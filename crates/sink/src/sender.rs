@@ -62,7 +62,7 @@ impl Sender {
     pub fn new(origin: &Origin, destination: &Destination) -> Result<Self, Invalid> {
         let (client, batch_default) = match destination.parse()? {
             Protocol::Http(target) => {
-                let webhook = Webhook::new(origin, target, destination)?;
+                let webhook = Webhook::new(&origin.sink, target, destination, &origin.clock)?;
                 (Client::Http(Arc::new(webhook)), 1)
             }
             Protocol::Kafka(target) => {

@@ -491,3 +491,32 @@ WveEbHX+hj6Iy1A=
     let error = Jwt::new(&config, &Web::new(None, &Default::default()).unwrap()).unwrap_err();
     assert!(error.to_string().contains("uncompressed"), "{error}");
 }
+
+#[tokio::test]
+async fn a_token_is_judged_by_the_first_reading_of_cluster_time() {
+    const NOW_S: i64 = 1_000_000_000;
+    let dir = tempfile::tempdir().unwrap();
+    let clock = Clock::default();
+    clock.set(magpie_clock::Readings {
+        first: NOW_S * 1_000_000,
+        second: 0,
+        is_agreed: true,
+    });
+    let config = AuthConfig {
+        jwt_leeway: Duration::from_secs(1000),
+        ..with_secret(&dir)
+    };
+    let jwt = Jwt::new(&config, &Web::new(None, &clock).unwrap())
+        .unwrap()
+        .unwrap();
+    for (nbf, exp, is_valid) in [
+        (0, 9000, true),
+        (-9000, -500, true),
+        (500, 9000, true),
+        (-9000, -1500, false),
+        (1500, 9000, false),
+    ] {
+        let token = hs256(&json!({"sub": "ann", "nbf": NOW_S + nbf, "exp": NOW_S + exp}));
+        assert_eq!(!is_refused(&jwt, &token).await, is_valid, "{nbf} {exp}");
+    }
+}

@@ -38,8 +38,8 @@ pub struct ClusterSettings {
     /// until it has kept up for five times this time. `magpie_will_waits_failed_total` counts the timeouts.
     #[serde(with = "humantime_serde")]
     pub will_wait: Duration,
-    /// How long expiry, scheduled messages and the end of bans keep to the old time after the clocks
-    /// of most nodes have jumped by more than 5s, or after all nodes were stopped for longer than
+    /// How long expiry, scheduled messages and the end of bans keep to the old time after most
+    /// clocks have jumped by more than 5s, or after all nodes were stopped for longer than
     /// this. A jump that is corrected within this time deletes nothing. 0s ends a hold at once.
     #[serde(with = "humantime_serde")]
     pub clock_hold: Duration,
