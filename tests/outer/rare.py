@@ -20,7 +20,7 @@ import paho.mqtt.client as paho
 import disks
 from clients import Paho, PahoClient, properties
 from failpoints import VARIABLE, leader_of, partition_of, publish
-from nodes import CALM, Cluster
+from nodes import CALM, Cluster, http
 from report import Failure, Skipped, Suite, check, wait_until
 from wire_client import PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, SUBACK, Lost, Wire
 
@@ -47,7 +47,7 @@ def main():
 
 @contextlib.contextmanager
 def cluster_of(suite, settings=(), clock_ahead_of=None):
-    """Three nodes with these settings, ready but for the one whose clock is wrong."""
+    """Three nodes with these settings, all ready."""
     cluster = Cluster(suite.magpie)
     for node in cluster.nodes:
         node.points = node.directory.with_suffix(".points")
@@ -58,8 +58,7 @@ def cluster_of(suite, settings=(), clock_ahead_of=None):
     try:
         for node in cluster.nodes:
             node.start()
-        right = [node for node in cluster.nodes if node is not wrong]
-        wait_until("the nodes are ready", 60, lambda: all(node.is_ready() for node in right))
+        wait_until("the nodes are ready", 60, lambda: all(node.is_ready() for node in cluster.nodes))
         yield cluster
     finally:
         cluster.__exit__(None, None, None)
@@ -78,7 +77,7 @@ def clock(suite):
     """The leader's clock is a day ahead: it says so, and nothing that waits for time to pass comes early."""
     with cluster_of(suite, clock_ahead_of=0) as cluster:
         wrong, one, other = cluster.nodes
-        wait_until("the wrong clock is seen", 20, lambda: wrong.readiness()[0] == 503 and "clock" in wrong.readiness()[1])
+        wait_until("the wrong clock is seen", 20, lambda: "wrong_clock" in http(wrong.http, "/api/v1/alarms", token=wrong.token)[1])
         wait_until("it leads something", 30, lambda: any(group["leading"] for group in wrong.status()["groups"] if group["group"] != "control"))
         sleeper, short, mortal = (key_led_by(cluster, wrong, prefix) for prefix in ("sleeper", "short", "mortal"))
         topic = key_led_by(cluster, wrong, "kept")
@@ -113,8 +112,8 @@ def clock(suite):
             if expected:
                 check([got.payload for got in client.take(1)] == [b"hour"], "the message that waited is gone")
             client.close()
-        check(wrong.readiness()[0] == 503, "ready in spite of its clock")
-        return f"the will came after {after:.1f} s; {wrong.readiness()[1].strip()}"
+        check(wrong.is_ready(), "not ready because of its clock")
+        return f"the will came after {after:.1f} s"
 
 
 def vanish(node, name, topic, delay_s):

@@ -1,0 +1,269 @@
+"""Wrong system clocks under libfaketime. A minority has no effect but an alarm, and a jump of all clocks deletes and fires nothing while it is held."""
+
+import contextlib
+import itertools
+import time
+from collections.abc import Iterator
+
+import pytest
+
+import packets
+from kit import logins
+from kit.clocks import Clocks
+from kit.cluster import STEADY, Cluster, Node
+from kit.mqtt.blocking import Client
+from kit.mqtt.decoding import EXPIRY
+from report import wait_until
+from resilience.availability.certificates import secure
+from storage.rolling import released
+
+pytestmark = pytest.mark.default
+
+HOUR_S = 3600
+DAY_S = 24 * HOUR_S
+YEAR_S = 365 * DAY_S
+WITHIN_S = 60
+# Every task that deletes or fires looks at the time at least once in this time.
+EXPOSURE_S = 2.5
+# Enough to reach every partition.
+TOPICS = 4
+# Expired messages leave the disks at once, so that a correction of the clocks cannot bring them back.
+SETTINGS = {"cluster.delayed": True, "history.expire_within": "4s"}
+
+
+class Witness:
+    """Keeps retained, queued, history and scheduled messages with an hour to live, a ban and an API key, and checks that they stay."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster, self.api = cluster, cluster.nodes[0].api
+        self.numbers = itertools.count()
+        self.topics: set[str] = set()
+        self.api.keep_history("kept/#", for_s=HOUR_S)
+        self.api.call("PUT", "/bans/client:banned", {"for_s": HOUR_S})
+        self.api.call("POST", "/api-keys", {"name": "lasting", "scope": "read", "for_s": HOUR_S}, 201)
+        for node in cluster.nodes:
+            session = self.resume(node)
+            session.subscribe("kept/#", qos=1)
+            session.disconnect()
+        self.publish()
+
+    def resume(self, node: Node) -> Client:
+        return Client(node.mqtt, f"offline-{node.name}", clean=False, properties=packets.session_expiry(HOUR_S))
+
+    def publish(self) -> None:
+        """Publishes and schedules messages on every node."""
+        for node in self.cluster.nodes:
+            for number in itertools.islice(self.numbers, TOPICS):
+                node.api.publish(f"kept/{number}", retain=True, expiry_s=HOUR_S)
+                node.api.publish(f"later/{number}", delay_s=HOUR_S)
+                self.topics.add(f"kept/{number}")
+
+    def expose(self) -> None:
+        """Publishes under the current clocks, gives the cluster time to do harm, and checks every node."""
+        self.publish()
+        for node in self.cluster.nodes:
+            # Each of these changes removes the entries that have ended.
+            name = f"other{next(self.numbers)}"
+            node.api.call("PUT", f"/bans/client:{name}", {"for_s": HOUR_S})
+            node.api.call("POST", "/api-keys", {"name": name, "scope": "read"}, 201)
+        time.sleep(EXPOSURE_S)
+        self.check()
+
+    def check(self) -> None:
+        for node in self.cluster.nodes:
+            assert node.is_ready(), node.readiness()
+            # The session acknowledges nothing, so its messages stay queued.
+            session = self.resume(node)
+            self.receive_all(session)
+            session.disconnect()
+            subscriber = Client(node.mqtt, "subscriber")
+            subscriber.subscribe("kept/#")
+            self.receive_all(subscriber)
+            subscriber.disconnect()
+            assert [topic for topic in self.topics if len(node.api.messages(topic)["messages"]) != 1] == []
+            assert sum(len(page["messages"]) for page in node.api.pages("/delayed")) == len(self.topics)
+            assert "lasting" in {key["name"] for key in node.api.get("/api-keys")["keys"]}
+            with pytest.raises(packets.Closed, match="0x8a"):
+                Client(node.mqtt, "banned")
+
+    def receive_all(self, client: Client) -> None:
+        missing = set(self.topics)
+        while missing:
+            message = client.receive(packets.PUBLISH)
+            assert HOUR_S / 2 < message.values(EXPIRY)[0] <= HOUR_S
+            missing.discard(message.topic)
+
+
+@contextlib.contextmanager
+def running(magpie, first_ahead_s: tuple[int, ...] = ()) -> Iterator[tuple[Cluster, Clocks]]:
+    cluster = Cluster(magpie, 3, STEADY, SETTINGS | {"session.inflight_max": 1000, "session.adaptive_inflight": False}).with_chats()
+    clocks = Clocks(cluster)
+    for node, ahead_s in zip(cluster.nodes, first_ahead_s, strict=False):
+        clocks.set(ahead_s, node)
+    with cluster:
+        yield cluster, clocks
+
+
+def await_alarms(cluster: Cluster, kind: str | None, *nodes: Node) -> None:
+    """Waits until these nodes raise this alarm, and there is no other alarm about clocks."""
+    def raised() -> set[tuple[str, str]]:
+        return {(alarm["kind"], alarm["node"]) for alarm in cluster.nodes[0].api.alarms() if "clock" in alarm["kind"]}
+
+    wait_until(f"only the alarm {kind}", WITHIN_S, lambda: raised() == {(kind, node.name) for node in nodes}, 0.2)
+
+
+def await_metric(name: str, value: float, *nodes: Node, within: float = 1) -> None:
+    wait_until(f"{name} is {value}", WITHIN_S, lambda: all(abs(node.api.metric(name) - value) < within for node in nodes), 0.2)
+
+
+def is_stoppable(node: Node) -> bool:
+    return node.api.request("GET", "/stoppablez").status == 200
+
+
+def check_tokens(node: Node) -> None:
+    """The node judges tokens by the true time."""
+    now_s = int(time.time())
+    client = Client(node.mqtt, "ann", username="ann", password=logins.token({"nbf": now_s, "exp": now_s + 600}))
+    client.subscribe("anything")
+    client.disconnect()
+    for claims in ({"exp": now_s - 10}, {"nbf": now_s + 600, "exp": now_s + 1200}):
+        with pytest.raises(packets.Closed, match="CONNACK"):
+            Client(node.mqtt, "ann", username="ann", password=logins.token(claims))
+
+
+def check_schedule(cluster: Cluster) -> None:
+    """A message with a short delay arrives from every node."""
+    subscriber = Client(cluster.nodes[0].mqtt, "awaiting")
+    subscriber.subscribe("soon/#")
+    topics = {node.name: f"soon/{node.name}" for node in cluster.nodes}
+    for node in cluster.nodes:
+        node.api.publish(topics[node.name], delay_s=1)
+    assert {subscriber.receive(packets.PUBLISH).topic for _ in topics} == set(topics.values())
+    subscriber.disconnect()
+
+
+def test_one_wrong_clock_only_raises_an_alarm(magpie, long):
+    errors_s = [-YEAR_S, DAY_S, *([3, -3, 60, -60, 30 * YEAR_S, -30 * YEAR_S] if long else [])]
+    with running(magpie, (errors_s[0],)) as (cluster, clocks):
+        wrong = cluster.nodes[0]
+        wait_until("it leads a partition", WITHIN_S, lambda: wrong.leads() - {"control"})
+        witness = Witness(cluster)
+        for ahead_s in errors_s:
+            clocks.set(ahead_s, wrong)
+            await_metric("magpie_clock_offset_seconds", ahead_s, wrong)
+            if long:
+                wrong.stop()
+                wrong.start()
+                cluster.wait_ready()
+            await_alarms(cluster, "wrong_clock", wrong)
+            witness.expose()
+            check_tokens(wrong)
+            check_schedule(cluster)
+        # Without a third clock, the two others keep the time that they had.
+        wait_until("a third node may stop", WITHIN_S, lambda: is_stoppable(cluster.nodes[2]))
+        cluster.nodes[2].stop()
+        cluster.nodes.pop()
+        cluster.wait_ready()
+        witness.expose()
+        check_tokens(wrong)
+        clocks.set(0, wrong)
+        await_alarms(cluster, None)
+        witness.check()
+
+
+def test_a_corrected_jump_of_all_clocks_deletes_and_fires_nothing(magpie, long):
+    with running(magpie) as (cluster, clocks):
+        witness = Witness(cluster)
+        for ahead_s in [DAY_S, -YEAR_S, *([600, -600, -DAY_S, 30 * YEAR_S] if long else [])]:
+            clocks.set(ahead_s, *cluster.nodes)
+            await_metric("magpie_clock_held_jump_seconds", ahead_s, *cluster.nodes)
+            await_alarms(cluster, "clock_hold", *cluster.nodes)
+            witness.expose()
+            if long:
+                restart_all(cluster)
+                await_alarms(cluster, "clock_hold", *cluster.nodes)
+                witness.expose()
+                # After a stop, the saved time is behind the true one, so the correction is held too.
+                stopped_s = witness.api.metric("magpie_clock_held_jump_seconds") - ahead_s
+                clocks.set(0, *cluster.nodes)
+                await_metric("magpie_clock_held_jump_seconds", stopped_s, *cluster.nodes, within=6)
+                end_hold(cluster)
+        clocks.set(0, *cluster.nodes)
+        await_alarms(cluster, None)
+        witness.expose()
+        check_schedule(cluster)
+
+        # The same tasks do delete and fire once a jump is accepted.
+        clocks.set(40 * YEAR_S, *cluster.nodes)
+        await_metric("magpie_clock_held_jump_seconds", 40 * YEAR_S, *cluster.nodes)
+        end_hold(cluster)
+        wait_until("the messages are due", WITHIN_S, lambda: not witness.api.get("/delayed")["messages"])
+        wait_until("the messages expire", WITHIN_S, lambda: cluster.metric("magpie_retained_messages") == 0)
+        Client(cluster.nodes[0].mqtt, "banned").disconnect()
+
+
+def restart_all(cluster: Cluster) -> None:
+    for node in cluster.nodes:
+        node.kill()
+    for node in cluster.nodes:
+        node.start()
+    cluster.wait_ready()
+
+
+def end_hold(cluster: Cluster) -> None:
+    cluster.nodes[0].ctl("settings", "set", "cluster.clock_hold", "0s")
+    await_alarms(cluster, None)
+    cluster.nodes[0].ctl("settings", "unset", "cluster.clock_hold")
+
+
+@pytest.mark.long
+def test_nodes_that_start_with_three_different_times_serve_but_expire_nothing(magpie):
+    with running(magpie, (-YEAR_S, 0, -DAY_S)) as (cluster, clocks):
+        await_alarms(cluster, "clock_hold", *cluster.nodes)
+        api = cluster.nodes[0].api
+        api.keep_history("kept/#", for_s=HOUR_S)
+        api.publish("kept/early", expiry_s=HOUR_S)
+        api.call("POST", "/publish", {"topic": "later", "payload": "x", "qos": 1, "delay_s": 1}, 503)
+        clocks.set(0, cluster.nodes[2])
+        await_alarms(cluster, "wrong_clock", cluster.nodes[0])
+        check_schedule(cluster)
+        assert len(api.messages("kept/early")["messages"]) == 1
+
+
+@pytest.mark.long
+def test_tls_between_nodes_uses_cluster_time(magpie):
+    cluster = Cluster(magpie, 3, STEADY)
+    secure(cluster)
+    clocks = Clocks(cluster)
+    with cluster:
+        wrong, other, _ = cluster.nodes
+        clocks.set(YEAR_S, wrong)
+        await_alarms(cluster, "wrong_clock", wrong)
+        # The new connections need handshakes with the node whose clock is past the certificates' expiry.
+        other.stop()
+        other.start()
+        cluster.wait_ready()
+        wait_until("all links are direct", WITHIN_S, lambda: [alarm["kind"] for alarm in other.api.alarms()] == ["wrong_clock"])
+        wrong.stop()
+        wrong.start()
+        wait_until("it names the cause", WITHIN_S, lambda: "correct the clock" in wrong.readiness()[1])
+        clocks.set(0, wrong)
+        cluster.wait_ready()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_a_wrong_clock_keeps_the_others_running_beside_the_last_release(magpie, baseline):
+    cluster = Cluster(magpie, 3, STEADY)
+    new, old, other = cluster.nodes
+    old.run_by(baseline or released.binary() or pytest.skip(released.MISSING), {})
+    clocks = Clocks(cluster)
+    with cluster:
+        for wrong, right in ((old, new), (new, other)):
+            wait_until("it may stop", WITHIN_S, lambda node=right: is_stoppable(node))
+            clocks.set(60, wrong)
+            wait_until("it must stay", WITHIN_S, lambda node=right: "clock" in node.api.request("GET", "/stoppablez").text)
+            assert not is_stoppable(right)
+            assert new.is_ready() and other.is_ready()
+            clocks.set(0, wrong)
+            cluster.wait_ready()
