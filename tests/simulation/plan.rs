@@ -223,6 +223,11 @@ impl Plan {
         2 * distances.iter().rev().take(2).sum::<u64>()
     }
 
+    /// What the links add to an observer's connects, subscription, join, message and removal.
+    pub(crate) fn observation_ms(&self) -> u64 {
+        30 * self.round_trip_ms()
+    }
+
     pub(crate) fn has_chats(&self) -> bool {
         self.settings.contains_key("cluster.chats")
     }

@@ -128,8 +128,12 @@ impl Route {
         // The routes of backends are called too often for another round trip, and their data is in
         // the partitions.
         let is_for_backends = accepted(self.scopes).any(|scope| scope == Scope::Backend);
-        if !self.is_per_node && !is_for_backends {
-            let state = SharedState::clone(state);
+        let state = SharedState::clone(state);
+        if is_for_backends {
+            handler = handler.layer(from_fn(move |request, next| {
+                catch_up::require_settings(SharedState::clone(&state), request, next)
+            }));
+        } else if !self.is_per_node {
             handler = handler.layer(from_fn(move |request, next| {
                 catch_up::before(SharedState::clone(&state), request, next)
             }));

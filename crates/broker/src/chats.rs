@@ -57,6 +57,10 @@ impl Chats {
 
     fn require_chats(&self) -> Result<(), Failure> {
         if !self.cluster.memberships.has_chats() {
+            if self.cluster.settings.is_provisional() {
+                let error = "the node is waiting for the cluster's settings: try again";
+                return Err(Failure::new(Code::Unavailable, error));
+            }
             let error = "chats are not enabled: run magpie ctl settings set cluster.chats true";
             return Err(Failure::new(Code::NotEnabled, error));
         }

@@ -47,7 +47,9 @@ async fn watch(
     if outcast.is_in_use.get() && faults.iter().any(is_obvious) {
         expect_alarm(&others, outcast).await?;
     }
-    for round in (0..).take_while(|_| start.elapsed() + ROUND_EVERY < time) {
+    // A round must not last into the node's return, which may cost an election.
+    let round_takes = ROUND_EVERY + Duration::from_millis(world.plan.observation_ms());
+    for round in (0..).take_while(|_| start.elapsed() + round_takes < time) {
         if let Some(unready) = others.iter().find(|it| !it.is_ready()) {
             return Err(Violation::new(
                 "a majority that can talk is ready",

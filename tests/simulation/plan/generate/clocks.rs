@@ -15,7 +15,7 @@ impl Generator {
                     self.insert_anywhere(Fault::WrongClock { node, ahead_ms });
                 }
             }
-            4 => {
+            4 | 5 => {
                 let ahead_ms = self.offset_ms();
                 self.insert_anywhere(Fault::WrongClocks(ahead_ms));
             }
@@ -36,15 +36,16 @@ impl Generator {
         steps.any(|it| matches!(it.1, Step::Fault(Fault::Restore { .. }, _)))
     }
 
-    /// From a few milliseconds to eight years, with each order of magnitude equally likely.
+    /// From a few milliseconds to eight years. Two in three exceed most lifetimes and delays.
     fn offset_ms(&mut self) -> i64 {
-        let magnitude = 1 << self.rng.u8(4..38);
+        let exponent = self.rng.u8(4..64);
+        let magnitude = 1 << exponent.min(26 + exponent % 12);
         self.rng.i64(magnitude..2 * magnitude) * self.pick(&[1, 1, -1])
     }
 
     fn insert_anywhere(&mut self, fault: Fault) {
         let index = self.rng.usize(..self.plan.steps.len());
-        let step = Step::Fault(fault, self.pick(&[100, 1000, 5000, 13_000]));
+        let step = Step::Fault(fault, self.pick(&[100, 5000, 5000, 13_000]));
         self.plan
             .steps
             .insert(index, (self.plan.steps[index].0, step));

@@ -32,7 +32,7 @@ impl Generator {
             node,
             faults: faults.collect(),
         };
-        let ms = fault.harmless_after_ms() + WATCHED_MS;
+        let ms = fault.harmless_after_ms() + WATCHED_MS + self.plan.observation_ms();
         let end_ms = self.at_ms + ms;
         self.plan.steps.push((self.at_ms, Step::Fault(fault, ms)));
         // Some devices leave before the cluster has noticed the fault, and stay away.
