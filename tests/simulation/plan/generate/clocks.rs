@@ -1,7 +1,7 @@
 //! Generates wrong clocks. One wrong clock must have no effect, so it also goes into plans that have no other fault.
 
 use super::Generator;
-use crate::plan::{Fault, Step};
+use crate::plan::{Action, Fault, Step};
 
 impl Generator {
     pub(super) fn maybe_add_wrong_clocks(&mut self) {
@@ -20,6 +20,12 @@ impl Generator {
                 self.insert_anywhere(Fault::WrongClocks(ahead_ms));
             }
             _ => return,
+        }
+        // A clock can harm only a message with a lifetime.
+        for (_, step) in &mut self.plan.steps {
+            if let Step::Device(_, Action::Publish { expiry_s, .. }) = step {
+                expiry_s.get_or_insert(900);
+            }
         }
         // What was stamped by a clock that was ahead, and not outvoted, may outlive the run.
         let mut steps = self.plan.steps.iter();
