@@ -89,7 +89,7 @@ async def test_equally_slow_nodes_raise_no_alarm(rig, result, fault):
         # The nodes' ratings do not all recover at the same moment.
         await asyncio.sleep(AFTERMATH_S)
     trial.expect_no_failure(trial.onset)
-    result.expect(not trial.unready, f"readiness checks failed: {dict(trial.unready)}")
+    trial.expect_no_blame()
 
 
 @pytest.mark.parametrize(("benchmark", "evidence", "rounds"), [
@@ -108,4 +108,4 @@ async def test_an_overload_raises_no_alarm(rig, result, benchmark, evidence, rou
             result.expect(report[evidence], f"the benchmark did no work: {report}")
             print(f"{evidence}: {report[evidence]}")
         await asyncio.sleep(3)
-    result.expect(not trial.unready, f"readiness checks failed: {dict(trial.unready)}")
+    trial.expect_no_blame()

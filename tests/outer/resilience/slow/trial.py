@@ -63,6 +63,7 @@ class Trial:
         # When each node, by name, was first reported as slow or set aside.
         self.suspected_at: dict[str, float] = {}
         self.unready: Counter[str] = Counter()
+        self.alarm_kinds: set[str] = set()
 
     @contextlib.asynccontextmanager
     async def running(self, has_bulk: bool = False) -> AsyncIterator[None]:
@@ -95,6 +96,7 @@ class Trial:
                 for member in (await api(asked, "GET", "/status"))["members"]:
                     if member.get("slow") or member.get("set_aside"):
                         self.suspected_at.setdefault(member["name"], time.monotonic())
+                self.alarm_kinds.update(it["kind"] for it in (await api(asked, "GET", "/alarms"))["alarms"])
                 for node in self.healthy:
                     response = await health(node, "/readyz")
                     if response.status != 200:
@@ -107,6 +109,7 @@ class Trial:
         expect(all({"slow", "set_aside"} <= member.keys() for member in members), "the status does not report slow nodes")
         suspected = {node.name: round(at - self.onset) for node in self.healthy if (at := self.suspected_at.get(node.name))}
         expect(not suspected, f"false alarms, in seconds after the onset: {suspected}")
+        expect(not self.alarm_kinds & {"wrong_clock", "clock_hold"}, f"a right clock raised an alarm: {self.alarm_kinds}")
         residents = [device for device in self.load.residents if device.node in self.healthy]
         closed = Counter(device.close_reason for device in residents if device.closed.done())
         expect(not closed, f"{closed.total()} of {len(residents)} idle clients were closed: {dict(closed)}")
@@ -118,6 +121,11 @@ class Trial:
     async def all_serving(self) -> float:
         """Waits until the load balancer uses every node, and returns how long that took."""
         return await eventually("all nodes are in the load balancer", RETURN_WITHIN_S, lambda: not self.out_since)
+
+    def expect_no_blame(self) -> None:
+        blame = self.alarm_kinds & {"link_broken", "link_relayed", "crash_loop"}
+        self.result.expect(not blame, f"false alarms: {blame}")
+        self.result.expect(not self.unready, f"readiness checks failed: {dict(self.unready)}")
 
     def expect_no_failure(self, since: float) -> None:
         samples = self.load.between(since)
