@@ -1,8 +1,8 @@
 //! Wills, as the auditor receives them. The check for duplicates covers one that is published twice.
 
-use super::{Found, excuses};
 use std::time::Duration;
 
+use super::{Found, excuses};
 use crate::plan::{Leave, WILLS};
 use crate::record::{At, Connection, Delivery, MessageId, Record};
 
@@ -47,13 +47,26 @@ impl Record {
         let is_taken_over = self
             .next_connection(it)
             .is_some_and(|next| next.span.sent < published);
-        self.is_disturbed(it.ended.min(published), it.ended.min(published))
-            && (excuses("a node dies with a DISCONNECT", has_died)
-                || excuses(
-                    "a close crosses a DISCONNECT",
-                    it.closed.time < it.ended.time + crossing,
-                )
-                || excuses("a takeover overtakes a DISCONNECT", is_taken_over))
+        let is_disturbed = self.is_disturbed(it.ended.min(published), it.ended.min(published));
+        excuses("a refusal precedes a DISCONNECT", self.may_be_refused(it))
+            || is_disturbed
+                && (excuses("a node dies with a DISCONNECT", has_died)
+                    || excuses(
+                        "a close crosses a DISCONNECT",
+                        it.closed.time < it.ended.time + crossing,
+                    )
+                    || excuses("a takeover overtakes a DISCONNECT", is_taken_over))
+    }
+
+    /// Whether the publish check may have refused a message of the connection, which MQTT 3 reports with a close.
+    fn may_be_refused(&self, it: &Connection) -> bool {
+        !self.plan.profile(it.device).is_v5
+            && self.messages.iter().any(|message| {
+                message.publisher.is_some_and(|by| by.0 == it.device)
+                    && message.verdicts.denied + message.verdicts.failed > 0
+                    && message.span.sent <= it.ended
+                    && it.ended < message.span.answered
+            })
     }
 
     fn next_connection(&self, after: &Connection) -> Option<&Connection> {
