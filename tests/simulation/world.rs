@@ -14,7 +14,7 @@ use crate::machine::{Machine, SECRET, name_of};
 use crate::network::{self, Links, Stacks};
 use crate::os::{self, threads};
 use crate::plan::Plan;
-use crate::record::{Record, Violation};
+use crate::record::{At, Record, Violation};
 use crate::workload::backups::Backups;
 use crate::workload::changes::Denials;
 use crate::workload::settings::Configured;
@@ -30,6 +30,9 @@ const TICK: Duration = Duration::from_millis(5);
 const SETTLES_WITHIN: Duration = Duration::from_secs(90);
 /// How often that time starts again, because slow devices are still receiving messages.
 const EXTENSIONS_MAX: usize = 4;
+/// The restarts that make a crash loop, and the longest time that the node then stays aside.
+const CRASHES_MIN: usize = 3;
+const SET_ASIDE_MAX_S: u32 = 120;
 
 pub(crate) struct World {
     pub(crate) plan: Plan,
@@ -180,6 +183,16 @@ impl World {
         self.within(what, polling).await
     }
 
+    /// Whether a node may have been set aside for a crash loop, for which an operator has to wait.
+    fn has_crashed_often_since(&self, since: At) -> bool {
+        let lives = &self.record.borrow().lives;
+        self.machines.iter().any(|machine| {
+            let own = lives.iter().filter(|(node, _)| *node == machine.index);
+            own.skip(CRASHES_MIN)
+                .any(|(_, life)| since < life.sent.plus_s(SET_ASIDE_MAX_S))
+        })
+    }
+
     pub(crate) async fn within<T>(
         &self,
         what: &str,
@@ -195,10 +208,10 @@ impl World {
         };
         let mut work = Box::pin(work);
         for _ in 0..EXTENSIONS_MAX {
-            let before = progress();
+            let (before, began) = (progress(), At::now());
             match timeout(SETTLES_WITHIN, &mut work).await {
                 Ok(result) => return Ok(result),
-                Err(_) if progress() == before => break,
+                Err(_) if progress() == before && !self.has_crashed_often_since(began) => break,
                 Err(_) => {}
             }
         }

@@ -44,7 +44,7 @@ struct Offsets {
 /// The two readings, as offsets from [`Clock::monotonic_us`] in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Readings {
-    /// The majority's time. Without an agreement, it is the system clock.
+    /// The majority's time. Without an agreement, it is the likeliest system clock.
     pub first: i64,
     /// The time without the jump that is held. Without an agreement, it is a lower bound.
     pub second: i64,

@@ -27,6 +27,8 @@ pub struct Keeper {
     samples: BTreeMap<u64, Sample>,
     /// The offset of this node's system clock at the last review.
     system: i64,
+    /// The length of a hold at the last review.
+    hold_us: i64,
     /// The second reading of the previous incarnation, continued from this start, and whether it was held.
     saved: Option<(i64, bool)>,
     /// `None` until the first agreement.
@@ -94,6 +96,7 @@ impl Keeper {
             this,
             samples: BTreeMap::new(),
             system: system.middle(),
+            hold_us: 0,
             saved: saved.map(|it| (from_ms(it.second_ms) - now_us, it.is_held)),
             time: None,
             pending_since_us: None,
@@ -113,6 +116,7 @@ impl Keeper {
     /// Updates the readings.
     pub fn review(&mut self, round: &Round<'_>) {
         self.system = round.system.middle();
+        self.hold_us = micros(round.hold);
         self.time = match self.time {
             None => self.begin(round),
             Some(time) => Some(self.advance(time, round)),
@@ -231,10 +235,19 @@ impl Keeper {
         let latest_clock = || self.samples.values().map(|it| it.system.low).max();
         let saved = self.latest_saved().map(|(second, _)| second);
         Readings {
-            first: self.system,
+            first: saved.map_or(self.system, |it| self.likeliest_clock(it)),
             second: saved.or_else(latest_clock).unwrap_or(self.system),
             is_agreed: false,
         }
+    }
+
+    /// Without a majority, the saved time decides between the system clocks: one that continues it
+    /// is the likeliest, and one before it is wrong. Otherwise this node's own clock is as good as any.
+    fn likeliest_clock(&self, saved: i64) -> i64 {
+        let others = self.samples.values().map(|it| it.system.middle());
+        let doubt = |clock: &i64| (clock - saved < -JUMP_US, clock - saved > self.hold_us);
+        let all = std::iter::once(self.system).chain(others);
+        all.min_by_key(doubt).unwrap_or(self.system)
     }
 
     /// This node's reply to a ping, given its system clock's offset at the monotonic time `now_us`.
@@ -268,7 +281,7 @@ impl Keeper {
     /// The state after the last review.
     #[must_use]
     pub fn standing(&self) -> Standing {
-        let time = self.time.unwrap_or(Time::settled(self.system));
+        let time = self.time.unwrap_or(Time::settled(self.readings().first));
         Standing {
             is_agreed: self.time.is_some(),
             system_ahead_ms: (self.system - time.first) / 1000,

@@ -28,9 +28,9 @@ use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_delivery::sessions::Sessions;
 use magpie_delivery::sessions::outbox::OutboxPause;
 use magpie_partitions::Partitions;
-use magpie_state::NodeId;
 use magpie_state::control::Slowness;
 use magpie_state::control::{ControlCommand, ControlState};
+use magpie_state::{NodeId, Version};
 use magpie_task::Backoff;
 use tokio::sync::{Semaphore, mpsc, watch};
 
@@ -44,6 +44,8 @@ use spool::Spool;
 pub use base::BackupBase;
 pub use part::{HistoryPart, WantedPart};
 
+/// A recorded backup that is this far ahead was dated by a wrong clock.
+const FUTURE_FROM_MS: u64 = 60_000;
 /// How often the rows are collected before the backup fails.
 const ATTEMPTS_MAX: usize = 5;
 /// The interval of progress notes.
@@ -163,7 +165,14 @@ impl Backups {
     pub fn record(&self, started_ms: u64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let control = &self.control;
-            let command = ControlCommand::RecordBackup { started_ms };
+            // A time in the future would silence the alert about old backups until then.
+            let soon_ms = self.partitions.clock.now_ms() + FUTURE_FROM_MS;
+            let is_correction = control.allows(Version::BACKUP_TIME_CORRECTIONS)
+                && control.state(ControlState::last_backup_ms) > Some(soon_ms);
+            let command = ControlCommand::RecordBackup {
+                started_ms,
+                is_correction,
+            };
             let index = control.commit(command).await?;
             // The command is committed, so a slow local apply is not an error.
             let applied = control.wait_applied(index);

@@ -68,6 +68,10 @@ impl FormationService {
         if peer.node == self.node.id() && peer.incarnation != self.node.local().incarnation {
             return Err(Status::failed_precondition("this node has the caller's id"));
         }
+        // A seed may be another name of this node. The announcement must reach a node that calls back.
+        if peer.node == self.node.id() {
+            return Err(Status::unavailable("this node is the caller"));
+        }
         let version = self.control.state(|state| state.version());
         if peer.newest < version {
             return Err(Status::failed_precondition(version.refuses(peer.newest)));

@@ -117,7 +117,9 @@ fn readiness(facts: &Facts<'_>) -> Readiness {
         });
     }
     let Some(partitions) = facts.partitions else {
-        return not(String::from("the cluster is being formed"));
+        return not(String::from(
+            "the cluster is being formed; if this lasts, check that the other nodes can connect to the address in cluster_advertise",
+        ));
     };
     if !facts.is_announced {
         return not(String::from(

@@ -98,10 +98,12 @@ impl Timekeeper {
 
     fn review(&self) {
         let config = &self.node.config;
-        let voters = self.node.groups.control().map(|it| it.members().voters);
+        // Whether a stop was a jump depends on the cluster's `clock_hold`, and not on the file's.
+        let control = self.node.groups.control();
+        let control = control.filter(|_| !config.settings.get().is_provisional);
+        let voters = control.map(|it| it.members().voters);
         let voters = Vec::from_iter(voters.into_iter().flatten().map(|node| node.0));
         let has_quorum = self.node.has_control();
-        let hold = config.settings.get().clock_hold;
         let members: BTreeSet<NodeId> = self
             .control
             .state(|it| it.members().keys().copied().collect());
@@ -120,7 +122,7 @@ impl Timekeeper {
             voters: &voters,
             sample_age_max: config.quorum_lost_after,
             patience: config.election_timeout,
-            hold,
+            hold: self.hold(),
         });
         self.clock.set(known.keeper.readings());
         let now = known.keeper.standing();
@@ -188,6 +190,11 @@ impl Timekeeper {
         let grace = self.node.config.quorum_lost_after * GRACE;
         let has_waited = known.quorum_at.is_some_and(|at| at.elapsed() >= grace);
         (standing.is_agreed || has_waited).then_some(standing)
+    }
+
+    /// The setting `cluster.clock_hold`.
+    pub fn hold(&self) -> Duration {
+        self.node.config.settings.get().clock_hold
     }
 
     pub(crate) fn objection(&self) -> Option<TimeObjection> {

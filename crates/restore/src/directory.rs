@@ -33,6 +33,8 @@ pub(crate) struct Directory {
     pub(crate) format: u32,
     /// Describes the damage if the end of the log is missing. The rest can still be restored.
     pub(crate) missing_end: Option<String>,
+    /// Cluster time shortly before the node stopped.
+    pub(crate) saved_ms: Option<u64>,
     log: Arc<ReadOnlyLog>,
     /// The logs of the directories whose replicas are used instead of this one's.
     preferred: Vec<Arc<ReadOnlyLog>>,
@@ -68,6 +70,7 @@ impl Directory {
             identity,
             format,
             missing_end,
+            saved_ms: dir.saved_time().map(|(time_ms, _)| time_ms),
             log,
             preferred: Vec::new(),
             stores: Stores {

@@ -323,6 +323,8 @@ impl Loader {
         (target.begin(Group::Control)?).finish(&self.control, node, index)?;
         let cluster = self.control.cluster().ok_or(Error::NoControlGroup)?;
         StoredIdentity::create(dir, node, cluster)?;
+        // The new cluster begins with one node. Without this, its clock alone would expire the messages.
+        dir.save_time(self.sources_ms().unwrap_or_else(wall_ms), false);
         Ok(Restored {
             cluster,
             contents,
@@ -335,6 +337,15 @@ impl Loader {
             }),
             is_clock_wrong: by_clock.is_none(),
         })
+    }
+
+    /// The latest time that the sources have seen, as far as they show it.
+    fn sources_ms(&self) -> Option<u64> {
+        let backup = self.backup.as_ref().map(|it| it.header.started_ms);
+        let choices = self.plan.groups.iter().flat_map(|(_, choice)| choice);
+        let saved = self.directories.iter().filter_map(|it| it.saved_ms).max();
+        let messages = || choices.filter_map(|it| it.last_message_ms).max();
+        saved.or_else(messages).max(backup)
     }
 
     /// Loads the state of each old partition, and streams its queued messages into the new ones.

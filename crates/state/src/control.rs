@@ -241,7 +241,10 @@ impl StateMachine for ControlState {
                 newest,
             }) => self.join(member, replaces, newest),
             Ok(ControlCommand::PrepareRaise(raise)) => self.prepare_raise(raise),
-            Ok(ControlCommand::RecordBackup { started_ms }) => self.record_backup(started_ms),
+            Ok(ControlCommand::RecordBackup {
+                started_ms,
+                is_correction,
+            }) => self.record_backup(started_ms, is_correction),
             Ok(ControlCommand::CancelRaise) => self.cancel_raise(),
             Ok(ControlCommand::CommitRaise { raise, confirmed }) => {
                 self.commit_raise(raise, &confirmed)

@@ -179,19 +179,20 @@ def test_a_corrected_jump_of_all_clocks_deletes_and_fires_nothing(magpie, long):
             await_metric("magpie_clock_held_jump_seconds", ahead_s, *cluster.nodes)
             await_alarms(cluster, "clock_hold", *cluster.nodes)
             witness.expose()
+            witness.api.call("PUT", "/backup/last", None, 204)
             if long:
                 restart_all(cluster)
                 await_alarms(cluster, "clock_hold", *cluster.nodes)
                 witness.expose()
-                # After a stop, the saved time is behind the true one, so the correction is held too.
-                stopped_s = witness.api.metric("magpie_clock_held_jump_seconds") - ahead_s
                 clocks.set(0, *cluster.nodes)
-                await_metric("magpie_clock_held_jump_seconds", stopped_s, *cluster.nodes, within=6)
-                end_hold(cluster)
+                await_alarms(cluster, None)
         clocks.set(0, *cluster.nodes)
         await_alarms(cluster, None)
         witness.expose()
         check_schedule(cluster)
+        # No backup of a jump forward silences the alert about old backups.
+        witness.api.call("PUT", "/backup/last", None, 204)
+        await_metric("magpie_backup_last_timestamp_seconds", time.time(), *cluster.nodes, within=WITHIN_S)
 
         # The same tasks do delete and fire once a jump is accepted.
         clocks.set(40 * YEAR_S, *cluster.nodes)
@@ -211,9 +212,32 @@ def restart_all(cluster: Cluster) -> None:
 
 
 def end_hold(cluster: Cluster) -> None:
-    cluster.nodes[0].ctl("settings", "set", "cluster.clock_hold", "0s")
-    await_alarms(cluster, None)
+    cluster.nodes[0].ctl("settings", "set", "cluster.clock_hold", "0s", "--yes")
+    await_metric("magpie_clock_held_jump_seconds", 0, *cluster.nodes)
+    # The alarm now asks for the next step.
+    await_alarms(cluster, "clock_hold", *cluster.nodes)
     cluster.nodes[0].ctl("settings", "unset", "cluster.clock_hold")
+    await_alarms(cluster, None)
+
+
+def test_a_wrong_clock_on_the_first_restored_node_deletes_and_fires_nothing(magpie, tmp_path):
+    backup = tmp_path / "backup"
+    with Cluster(magpie, 1, STEADY, SETTINGS) as source:
+        api = source.nodes[0].api
+        api.keep_history("kept/#", for_s=HOUR_S)
+        api.publish("kept/message", retain=True, expiry_s=HOUR_S)
+        api.publish("later", delay_s=HOUR_S)
+        source.nodes[0].ctl("backup", backup)
+    cluster = Cluster(magpie, 1, STEADY, SETTINGS)
+    clocks, node = Clocks(cluster), cluster.nodes[0]
+    clocks.set(DAY_S, node)
+    with cluster.restored("--backup", backup):
+        await_alarms(cluster, "clock_hold", node)
+        time.sleep(EXPOSURE_S)
+        clocks.set(0, node)
+        await_alarms(cluster, None)
+        assert len(node.api.messages("kept/message")["messages"]) == len(node.api.get("/delayed")["messages"]) == 1
+        assert cluster.metric("magpie_retained_messages") == 1
 
 
 @pytest.mark.long

@@ -153,7 +153,22 @@ def test_a_node_with_a_blocked_side_is_left_out(rig, side, place):
         expect_service(others, time.monotonic())
         assert member(others[0], victim)["state"] == "down", "the node was accepted again"
         assert not victim.is_ready(), "the node accepts clients"
+        expect_alarm(victim, "node_not_ready", victim)
     rig.expect_recovery()
+
+
+@pytest.mark.long
+def test_a_node_with_a_wrong_advertised_address_stays_down(rig):
+    """Its seeds have its real address, so it can announce itself to itself."""
+    *others, victim = rig.nodes
+    victim.stop()
+    victim.arguments += ["--cluster-advertise", f"{victim.host}:1"]
+    victim.start()
+    expect_service(others, time.monotonic(), until=lambda: member(others[0], victim)["state"] == "down")
+    expect_alarm(others[0], "link_broken", others[0], victim)
+    incarnation = member(others[0], victim)["incarnation"]
+    expect_service(others, time.monotonic())
+    assert member(others[0], victim)["incarnation"] == incarnation, "the node was accepted again"
 
 
 @pytest.mark.parametrize("fault", ["large_packets", long_only("from_the_leader"), long_only("to_the_leader")])

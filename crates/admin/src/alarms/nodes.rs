@@ -56,7 +56,7 @@ pub(super) fn of_broken_links(status: &Status) -> impl Iterator<Item = Alarm> {
         } else {
             format!(
                 "cannot connect to {name}, although {name} connects to it, and no relay helps: \
-                 check the firewall between it and {address}"
+                 check the firewall between it and {address}, and that this is the right cluster_advertise of {name}"
             )
         };
         let alarm = Alarm::about_node(&from.name, Kind::LinkBroken, Severity::Critical, text);

@@ -6,7 +6,7 @@ use magpie_cluster::Standing;
 
 use super::{Alarm, Kind, Severity};
 
-pub(crate) fn of_time(node: &str, standing: Standing) -> Vec<Alarm> {
+pub(crate) fn of_time(node: &str, standing: Standing, hold: Duration) -> Vec<Alarm> {
     let mut alarms = Vec::new();
     let mut raise = |kind, severity, text: String| {
         alarms.push(Alarm::about_node(node, kind, severity, text));
@@ -24,9 +24,12 @@ pub(crate) fn of_time(node: &str, standing: Standing) -> Vec<Alarm> {
     } else if standing.is_held() {
         let jump = describe(standing.held_jump_ms, "forward", "back");
         let text = format!(
-            "has seen the time jump {jump}, or all nodes were stopped. Until cluster.clock_hold has passed, expiry and scheduled messages use the earlier time: if the clocks are wrong, correct them before that"
+            "has seen the time jump {jump}, or all nodes were stopped. Until cluster.clock_hold has passed, expiry and scheduled messages use the earlier time: if the clocks are wrong, correct them before that. If they are right, a cluster.clock_hold of 0s ends the wait"
         );
         raise(Kind::ClockHold, Severity::Critical, text);
+    } else if hold.is_zero() {
+        let text = "would follow a jump of all clocks at once, and delete messages: run magpie ctl settings unset cluster.clock_hold";
+        raise(Kind::ClockHold, Severity::Warning, text.to_owned());
     }
     alarms
 }
@@ -48,7 +51,7 @@ mod tests {
             system_ahead_ms,
             held_jump_ms,
         };
-        let alarms = of_time("node1", standing);
+        let alarms = of_time("node1", standing, Duration::from_secs(900));
         assert_eq!(alarms.len(), expected.len(), "{alarms:?}");
         for (alarm, (kind, text)) in alarms.iter().zip(expected) {
             assert!(

@@ -69,8 +69,9 @@ impl PeerQuery for AlarmsQuery {
         );
         alarms.extend(of_access_limits(policy.tables()));
         alarms.extend(of_history(state.cluster()?));
-        if let Some(standing) = state.cluster()?.health.time.standing() {
-            alarms.extend(of_time(&status.node_name, standing));
+        let time = &state.cluster()?.health.time;
+        if let Some(standing) = time.standing() {
+            alarms.extend(of_time(&status.node_name, standing, time.hold()));
         }
         if let Some(text) = state.cluster()?.disk.disk_shortfall() {
             alarms.push(Alarm::about_node(
@@ -127,6 +128,10 @@ async fn show(State(state): State<SharedState>) -> Result<Json<AlarmList>, ApiEr
             }
             alarms.extend(of_settings(&settings.answers));
             for member in cluster.status().members {
+                // The query leaves out the members that are down.
+                if member.this && member.state == "down" {
+                    alarms.extend(AlarmsQuery {}.answer(&state).await?);
+                }
                 alarms.extend(of_slow_node(&member, &mut gathered));
             }
             alarms.extend(gathered.answers.into_iter().flat_map(|(_, alarms)| alarms));

@@ -70,6 +70,10 @@ impl Time {
             }),
         };
         time.follow(first, round);
+        // It does explain what remains of that jump after a further one, such as the correction.
+        if let Some(hold) = &mut time.hold {
+            hold.is_resumed = true;
+        }
         time
     }
 

@@ -332,6 +332,36 @@ fn a_restart_of_all_nodes_does_not_end_the_hold_of_a_small_jump() {
 }
 
 #[test]
+fn a_correction_ends_a_hold_that_a_restart_has_interrupted() {
+    for seed in 0..SEEDS {
+        let mut cluster = Cluster::agreed(seed);
+        let jump = cluster.draw_jump();
+        cluster.set_all(jump + jump.signum() * HOLD);
+        cluster.run(4 * SECOND, is_safe(0));
+        cluster.restart_all(MINUTE);
+        cluster.run(4 * SECOND, is_safe(MINUTE));
+        cluster.set_all(0);
+        cluster.run(4 * SECOND, is_safe(MINUTE));
+        cluster.expect(0, 0);
+    }
+}
+
+#[test]
+fn the_saved_time_outvotes_a_wrong_clock_while_the_third_node_is_stopped() {
+    for seed in 0..SEEDS {
+        let mut cluster = Cluster::agreed(2 + 5 * seed);
+        let jump = cluster.draw_jump();
+        cluster.nodes[0].ahead = jump + jump.signum() * HOLD;
+        cluster.restart_all(MINUTE);
+        cluster.nodes[2].keeper = None;
+        cluster.run(4 * SECOND, |_| true);
+        cluster.run(MINUTE, |it| !it.is_agreed && is_near(it.first, 0));
+        let standing = cluster.nodes[0].keeper.as_ref().map(Keeper::standing);
+        assert!(standing.is_some_and(Standing::is_clock_wrong));
+    }
+}
+
+#[test]
 fn a_node_that_has_missed_the_hold_follows_the_majority_at_once() {
     let mut cluster = Cluster::agreed(2);
     cluster.nodes[0].is_isolated = true;

@@ -17,7 +17,7 @@ use crate::Error;
 
 /// The most edits that each source contributes.
 const EDITS_MAX: u32 = 8;
-/// The size of the topic's queued messages, from the position on, that are searched.
+/// The size of one read of the topic's queued messages.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
 
 /// The unexpired copies of a message.
@@ -192,23 +192,33 @@ async fn serve(
     }
     let retained = group.with_state(|state| state.retained().matching(&filter, None, 1));
     let mut all = Vec::from_iter(retained.into_iter().map(|it| (it.position, it.publish)));
-    let (index, before) = (
-        groups.index(partition).ok_or_else(no_replica)?,
-        Position(position.0.saturating_sub(1)),
-    );
-    let mut queued = index
-        .fetch(&[filter], before, QUEUED_BYTES_MAX)
-        .await
-        .map_err(unavailable)?
-        .records;
-    for at in queued.positions {
-        all.push((at, Publish::decode(&mut queued.bytes).map_err(unavailable)?));
-    }
     let now_ms = groups.clock().earlier_ms();
-    all.retain(|(at, it)| {
+    let is_copy = |(at, it): &(Position, Publish)| {
         let is_version = it.message.edits().or_else(|| it.message.scheduled()) == Some(position.0);
         (*at == position || is_version) && it.expires_ms().is_none_or(|it| it > now_ms)
-    });
+    };
+    all.retain(is_copy);
+    let (index, filters) = (groups.index(partition).ok_or_else(no_replica)?, [filter]);
+    let mut after = Position(position.0.saturating_sub(1));
+    // Any number of other messages may precede an edit, or the publication of a scheduled message.
+    for page in 0.. {
+        let fetched = index.fetch(&filters, after, QUEUED_BYTES_MAX).await;
+        let fetched = fetched.map_err(unavailable)?;
+        let mut queued = fetched.records;
+        let is_last = queued.positions.is_empty();
+        for at in queued.positions {
+            let message = (at, Publish::decode(&mut queued.bytes).map_err(unavailable)?);
+            all.extend(Some(message).filter(is_copy));
+        }
+        if is_last || !all.is_empty() {
+            magpie_failpoint::case!(
+                "a queued copy is found beyond the first page",
+                !is_last && page > 0
+            );
+            break;
+        }
+        after = fetched.upto;
+    }
     all.truncate(EDITS_MAX as usize);
     let mut records = BytesMut::new();
     all.iter().for_each(|(_, it)| it.encode(&mut records));

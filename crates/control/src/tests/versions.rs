@@ -74,8 +74,9 @@ fn a_cluster_is_upgraded_node_by_node_and_then_raised() {
         panic!("one node is old");
     };
     assert!(why.contains("node-3"), "{why}");
-    nodes.exchange(2, OLD);
-    nodes.exchange(2, NEXT);
+    // A third kill of node 2 in a row would count as a crash loop.
+    nodes.exchange(1, OLD);
+    nodes.exchange(1, NEXT);
     nodes.all_write(OLD);
 
     // A dead old node is named, and holds it up.

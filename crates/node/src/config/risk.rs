@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::cluster_wide::{duration, size};
 
+const JUMPS: &str = "after a jump of all clocks, messages expire and are published sooner, even if the clocks are wrong";
 const QUEUED: &str = "queued messages beyond the new limit are deleted";
 const RECORD: &str = "older erasures are deleted from the record, so a restore can undo them";
 const SESSIONS: &str = "sessions are deleted sooner, with their queued messages";
@@ -18,6 +19,7 @@ pub(crate) fn loss(name: &str, from: &Value, to: &Value) -> Option<&'static str>
             (size(to) < size(from), QUEUED)
         }
         "cluster.message_hold_age" => (is_stricter(age(to), age(from)), QUEUED),
+        "cluster.clock_hold" => (duration(to) < duration(from), JUMPS),
         "cluster.retention" => {
             let old = from.as_array()?;
             let is_new = |rule| !old.iter().any(|it| keeps_as_much(rule, it));
@@ -64,6 +66,7 @@ mod tests {
         let rule = |age| json!([{"filter": "a/#", "age": age}]);
         for (name, strict, generous) in [
             ("cluster.message_hold_age", json!("1d"), json!("0s")),
+            ("cluster.clock_hold", json!("0s"), json!("15m")),
             ("cluster.session_bytes_max", json!("9MiB"), json!("1GiB")),
             ("cluster.retention", rule("9h"), rule("1d")),
             ("cluster.retention", rule("1d"), json!([])),

@@ -124,6 +124,9 @@ pub enum ControlCommand {
     RecordBackup {
         /// The time at which the backup began, in Unix milliseconds.
         started_ms: u64,
+        /// Whether it also replaces a later time, which a wrong clock has left.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_correction: bool,
     },
     /// Begins an upgrade of the data format: each member marks its data directory, which locks out older releases, and then confirms.
     PrepareRaise(Raise),

@@ -10,11 +10,12 @@ impl ControlState {
         self.last_backup_ms
     }
 
-    pub(super) fn record_backup(&mut self, started_ms: u64) -> ControlAnswer {
+    pub(super) fn record_backup(&mut self, started_ms: u64, is_correction: bool) -> ControlAnswer {
         if self.version < Version::BACKUP_TIME {
             return refused("recording the time of a backup needs data format 4");
         }
-        self.last_backup_ms = self.last_backup_ms.max(Some(started_ms));
+        let known = self.last_backup_ms.filter(|_| !is_correction);
+        self.last_backup_ms = known.max(Some(started_ms));
         self.changed.insert(rows::last_backup_key());
         ControlAnswer::Done
     }

@@ -224,4 +224,6 @@ impl Version {
     pub const CRASH_LOOPS: Self = Self(8);
     /// A node that announces itself waits until it has been called back.
     pub const DIAL_BACK: Self = Self(8);
+    /// A backup replaces a recorded time that is in the future.
+    pub const BACKUP_TIME_CORRECTIONS: Self = Self(8);
 }

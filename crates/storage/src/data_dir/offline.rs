@@ -62,6 +62,12 @@ impl StoppedDataDir {
         self.0.read_file(name)
     }
 
+    /// As [`DataDir::saved_time`].
+    #[must_use]
+    pub fn saved_time(&self) -> Option<(u64, bool)> {
+        self.0.saved_time()
+    }
+
     /// Reads and verifies the log.
     ///
     /// # Errors

@@ -48,6 +48,7 @@ impl Requirement {
         Self::new(Version::HISTORY_QUOTA, Some("user_bytes_per_day"), "a history quota needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const SERVICE: Self = Self::new(Version::SERVICE_STATES, None, "taking a node out of service needs data format {}");
     const CRASH_LOOPS: Self = Self::new(Version::CRASH_LOOPS, None, "setting a node aside for its crashes needs data format {}");
+    const BACKUP_TIME_CORRECTIONS: Self = Self::new(Version::BACKUP_TIME_CORRECTIONS, None, "correcting the time of a backup needs data format {}");
     const ZONES: Self = Self::new(Version::ZONES, None, "zones need data format {}");
     const HISTORY: Self = Self::new(Version::HISTORY, None, "history needs data format {}: run `magpie ctl upgrade` once all nodes have this version");
     const EDITS: Self = Self::new(Version::EDITS, Some("edit_within_s"), "edits need data format {}: run `magpie ctl upgrade` once all nodes have this release");
@@ -103,7 +104,8 @@ impl ControlCommand {
             Self::SetSharedSettings(_) => vec![Requirement::SHARED_SETTINGS],
             Self::SetZone { node: _, zone: _ } => vec![Requirement::ZONES],
             Self::UseTopicMemberships => vec![Requirement::MEMBERSHIPS],
-            Self::RecordBackup { started_ms: _ } => vec![Requirement::BACKUP_TIME],
+            Self::RecordBackup { started_ms: _, is_correction: false } => vec![Requirement::BACKUP_TIME],
+            Self::RecordBackup { started_ms: _, is_correction: true } => vec![Requirement::BACKUP_TIME_CORRECTIONS],
             Self::History(HistoryChange::Set { filter: _, retention_s: _, bytes_max: _, edit_within_s, announces_erasures, user_bytes_per_day, now_ms: _ }) => {
                 let rule = if *edit_within_s == 0 { Requirement::HISTORY } else { Requirement::EDITS };
                 let quota = (*user_bytes_per_day > 0).then_some(Requirement::HISTORY_QUOTA);
