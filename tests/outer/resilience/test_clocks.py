@@ -231,7 +231,7 @@ def test_a_wrong_clock_on_the_first_restored_node_deletes_and_fires_nothing(magp
     cluster = Cluster(magpie, 1, STEADY, SETTINGS)
     clocks, node = Clocks(cluster), cluster.nodes[0]
     clocks.set(DAY_S, node)
-    with cluster.restored("--backup", backup):
+    with cluster.restored(backup):
         await_alarms(cluster, "clock_hold", node)
         time.sleep(EXPOSURE_S)
         clocks.set(0, node)
