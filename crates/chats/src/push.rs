@@ -252,6 +252,7 @@ impl Leader<'_> {
         after: Position,
         upto: Position,
     ) -> Option<Position> {
+        self.push.partitions.groups.await_time().await;
         let trimmed =
             || Position::end_of(self.group.with_state(PartitionState::trimmed)).clamp(after, upto);
         let (before, history) = (trimmed(), &self.push.history);

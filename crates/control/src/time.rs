@@ -65,6 +65,7 @@ impl Timekeeper {
         let saved = saved.map(|(second_ms, is_held)| Saved { second_ms, is_held });
         let now_us = clock.monotonic_us();
         let keeper = Keeper::new(node.id().0, saved, clock.system_offset(), now_us);
+        node.groups.set_time_pending(true);
         clock.set(keeper.readings());
         Self {
             node,
@@ -127,6 +128,7 @@ impl Timekeeper {
         self.clock.set(known.keeper.readings());
         let now = known.keeper.standing();
         drop(known);
+        self.node.groups.set_time_pending(self.standing().is_none());
         log_changes(before, now);
         if (before.is_agreed, before.is_held()) != (now.is_agreed, now.is_held()) {
             self.changed.notify_one();

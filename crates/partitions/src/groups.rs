@@ -38,6 +38,7 @@ struct LocalReplicas {
     partitions: RwLock<HashMap<PartitionId, Replica>>,
     generation: watch::Sender<u64>,
     clock: Clock,
+    is_time_pending: watch::Sender<bool>,
 }
 
 /// The state that a higher crate keeps for a replica. It is registered and removed together with
@@ -71,6 +72,22 @@ impl Groups {
     /// Cluster time, by which the replicas' messages expire. The control plane sets it.
     pub fn clock(&self) -> &Clock {
         &self.inner.clock
+    }
+
+    /// Records whether a starting node is still waiting for the clocks to agree.
+    pub fn set_time_pending(&self, is_pending: bool) {
+        self.inner.is_time_pending.send_replace(is_pending);
+    }
+
+    /// Resolves when that wait is over. Until then nothing has expired by the [clock](Self::clock),
+    /// so whatever hands out messages calls this first.
+    pub async fn await_time(&self) {
+        let is_pending = &self.inner.is_time_pending;
+        if *is_pending.borrow() {
+            magpie_failpoint::case!("a read waits for cluster time");
+            // The sender is in `self`.
+            let _ = is_pending.subscribe().wait_for(|it| !it).await;
+        }
     }
 
     /// The control group, once this node belongs to a cluster.

@@ -323,6 +323,7 @@ async fn serve(
     }
     let archive = archive_of(groups, request.partition)?;
     follow(&archive, request.index).await?;
+    groups.await_time().await;
     let rules = archive.dated_rules().await.map_err(unavailable)?;
     let awaited = archive.awaited();
     let now_ms = groups.clock().earlier_ms();

@@ -284,6 +284,7 @@ impl<'a> Delivery<'a> {
         batch_max: usize,
     ) -> Result<Page, magpie_history::Error> {
         self.archive.follow(upto).await?;
+        self.sinks.groups.await_time().await;
         let reader = PageReader {
             archive: Arc::clone(&self.archive),
             outlet: Arc::clone(self.outlet),

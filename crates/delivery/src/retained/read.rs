@@ -71,10 +71,9 @@ pub(crate) async fn read_page(
         Page::from_reply(asking.leader(partition, question, APPLIED_WITHIN).await?)
     };
     let late = Error::NotProposed("reading a partition's retained messages timed out");
-    let page = here_or_leader(context, here, leader, late);
-    Ok(page
-        .await?
-        .into_items(partition, asking.groups.clock().earlier_ms()))
+    let page = here_or_leader(context, here, leader, late).await?;
+    asking.groups.await_time().await;
+    Ok(page.into_items(partition, asking.groups.clock().earlier_ms()))
 }
 
 magpie_partitions::query!(RetainedRequest -> RetainedReply: retained, serve);
