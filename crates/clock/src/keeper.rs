@@ -149,7 +149,10 @@ impl Keeper {
         }
         self.pending_since_us = None;
         let saved = self.latest_saved();
-        Some(saved.map_or(Time::settled(first), |it| Time::resumed(first, it, round)))
+        Some(saved.map_or_else(
+            || Time::settled(first),
+            |it| Time::resumed(first, it, round),
+        ))
     }
 
     fn advance(&mut self, mut time: Time, round: &Round<'_>) -> Time {
@@ -258,7 +261,7 @@ impl Keeper {
             (None, Some((second, is_held))) => (Some(second), is_held.then_some(0)),
             (None, None) => (None, None),
         };
-        let first = self.time.map_or(system.middle(), |it| it.first);
+        let first = self.time.map_or_else(|| system.middle(), |it| it.first);
         Report {
             system_ms: to_ms(now_us + system.middle()),
             first_ms: to_ms(now_us + first),
@@ -281,7 +284,9 @@ impl Keeper {
     /// The state after the last review.
     #[must_use]
     pub fn standing(&self) -> Standing {
-        let time = self.time.unwrap_or(Time::settled(self.readings().first));
+        let time = self
+            .time
+            .unwrap_or_else(|| Time::settled(self.readings().first));
         Standing {
             is_agreed: self.time.is_some(),
             system_ahead_ms: (self.system - time.first) / 1000,

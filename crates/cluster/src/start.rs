@@ -140,7 +140,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
             )
         })
     };
-    let (plane, services) = ControlPlane::start(ControlParts {
+    let (plane, services) = Box::pin(ControlPlane::start(ControlParts {
         partitions: partitions.clone(),
         identity_file: disk.identity_file.clone(),
         identity: Arc::clone(&disk.identity),
@@ -152,7 +152,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         archives: Box::new(ReplicaArchives(partitions.clone())),
         events: events.clone(),
         fatal: fatal.clone(),
-    })
+    }))
     .await
     .map_err(|error| match error {
         StartError::Disk(why) if disk.stores.rows.has_found_no_room() => StartError::Full(why),

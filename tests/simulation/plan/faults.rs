@@ -59,7 +59,7 @@ pub(crate) enum Fault {
     /// It waits for other faults to end, but not for the cluster to recover from them.
     Outcast {
         node: usize,
-        faults: Vec<Fault>,
+        faults: Vec<Self>,
     },
     /// One user queues more than [`HOLD_BYTES`](super::HOLD_BYTES) in the only partition. No other may lose a message.
     Hoard,

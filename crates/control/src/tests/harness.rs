@@ -235,7 +235,7 @@ impl Nodes {
             fatal: fatal.clone(),
         };
         let control = runtime.block_on(async {
-            let (control, services) = ControlPlane::start(parts).await?;
+            let (control, services) = Box::pin(ControlPlane::start(parts)).await?;
             let listener = TcpListener::bind(&config.cluster_advertise).await.unwrap();
             magpie_task::spawn(magpie_rpc::serve(
                 listener.into(),
