@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::api::Request;
 use super::faults::apply;
+use super::slowness::canary;
 use super::slowness::sick_node::{ROUND_EVERY, use_node};
 use super::slowness::violates;
 use crate::machine::Machine;
@@ -25,6 +26,11 @@ pub(super) async fn observe(
 ) -> Result<(), Violation> {
     let is_up = || world.nodes().all(Machine::is_up);
     world.until("all nodes run", is_up).await?;
+    // A node's first change of a membership takes about six more round trips, even without a fault.
+    if world.plan.round_trip_ms() > 0 {
+        let leave = canary::leave("nobody", &canary::topic("nobody"));
+        join_all(world.nodes().map(|it| leave.ask(it.index))).await;
+    }
     faults
         .iter()
         .for_each(|it| count(format_args!("outcast: {}", kind(it))));
