@@ -66,7 +66,7 @@ pub(crate) struct Plan {
     /// The groups of [sizes](magpie_failpoint::Size) that are tiny.
     pub(crate) tiny: Vec<String>,
     pub(crate) latency_max_ms: u64,
-    /// What each machine adds to the latency of its links to other nodes; 0 for those that are not listed.
+    /// The time that each machine adds to the latency of its links to other nodes; 0 for those that are not listed.
     #[serde(default)]
     pub(crate) distances_ms: Vec<u64>,
     /// A machine whose clock is wrong from start to end, with the milliseconds that it is ahead.
@@ -216,14 +216,14 @@ impl Plan {
         self.distances_ms.get(machine).copied().unwrap_or(0)
     }
 
-    /// What the distances add to the longest round trip between nodes.
+    /// The time that the distances add to the longest round trip between nodes.
     pub(crate) fn round_trip_ms(&self) -> u64 {
         let mut distances = self.distances_ms.clone();
         distances.sort_unstable();
         2 * distances.iter().rev().take(2).sum::<u64>()
     }
 
-    /// What the links add to an observer's connects, subscription, join, message and removal.
+    /// The time that the links add to an observer's connects, subscription, join, message and removal.
     pub(crate) fn observation_ms(&self) -> u64 {
         30 * self.round_trip_ms()
     }

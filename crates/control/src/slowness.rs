@@ -85,13 +85,14 @@ impl Watchdog {
     pub(crate) async fn run(mut self) {
         loop {
             magpie_task::tick(self.node.config.heartbeat * 2).await;
+            // This comes first, or a node that has just returned would be judged by its old fault.
+            self.follow_state();
             let slow = self.judge();
             // A node that crashes may look slow too, but only this cause outlasts its restart.
             let crashing = self
                 .crashing()
                 .filter(|id| slow.is_none_or(|it| it.0 == *id));
             let slow = crashing.map(|id| (id, Slowness::Crashes)).or(slow);
-            self.follow_state();
             let step = async {
                 match (self.aside, slow) {
                     (Some(aside), Some((id, _))) if self.can_replace(aside.id, id) => {

@@ -138,9 +138,9 @@ pub(crate) struct Filter {
     pub(crate) node: usize,
     /// `None` for all other nodes.
     pub(crate) peer: Option<usize>,
-    /// Who has opened the connection.
+    /// The side that has opened the connection.
     pub(crate) dialler: Side,
-    /// Whose writes are affected.
+    /// The side whose writes are affected.
     pub(crate) sender: Side,
     pub(crate) effect: Effect,
 }
