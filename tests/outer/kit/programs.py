@@ -57,7 +57,15 @@ class Program:
             raise Failure(f"{error}\n{self.log.read_text(errors='replace')[-1000:]}") from None
 
     def await_output(self, text: str, seconds: float = 20) -> None:
-        self.wait_until(f"{self.log.name} has {text!r}", lambda: text in self.log.read_text(errors="replace"), seconds)
+        """The text may be the program's last words."""
+        def is_written() -> bool:
+            return text in self.log.read_text(errors="replace")
+
+        try:
+            self.wait_until(f"{self.log.name} has {text!r}", is_written, seconds)
+        except Failure:
+            if self.process.poll() is None or not is_written():
+                raise
 
 
 @contextlib.contextmanager
