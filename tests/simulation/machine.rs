@@ -146,6 +146,11 @@ impl Machine {
             .is_some_and(|it| *it.status().borrow() == Status::Ready)
     }
 
+    pub(crate) fn is_set_aside(&self) -> bool {
+        self.handle()
+            .is_some_and(|it| it.status().borrow().to_string().contains("set aside"))
+    }
+
     /// Sets `cluster_id` for the next start.
     pub(crate) fn pin_cluster(&self, id: &str) {
         self.settings

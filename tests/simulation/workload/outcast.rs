@@ -56,6 +56,10 @@ async fn watch(
     // A round must not last into the node's return, which may cost an election.
     let round_takes = ROUND_EVERY + Duration::from_millis(world.plan.observation_ms());
     for round in (0..).take_while(|_| start.elapsed() + round_takes < time) {
+        // The previous outcast may finish its probation while this one is in service.
+        let is_in_service = faults.iter().all(breaks_links) && outcast.is_ready();
+        let is_spare = |it: &Machine| is_in_service && it.is_set_aside();
+        let others = Vec::from_iter(others.iter().filter(|it| !is_spare(it)));
         if let Some(unready) = others.iter().find(|it| !it.is_ready()) {
             return Err(Violation::new(
                 "a majority that can talk is ready",
@@ -67,7 +71,7 @@ async fn watch(
             .map_err(violates("a majority that can talk serves its clients"))?;
         count("outcast: the others serve promptly");
         // A load balancer sends clients to it. With other faults, its readiness may be out of date.
-        if faults.iter().all(breaks_links) && outcast.is_ready() {
+        if is_in_service && outcast.is_ready() {
             count("outcast: it is still ready");
             let used = use_node(world, outcast.index, round).await;
             if outcast.is_ready() && start.elapsed() < time {

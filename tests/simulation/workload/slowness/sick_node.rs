@@ -157,7 +157,9 @@ async fn promptly<T>(
     what: &str,
     operation: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
-    let step_ms = world.plan.latency_max_ms + world.plan.round_trip_ms() + world.plan.sync_max_ms;
+    // A relay doubles the distance.
+    let distance_ms = 2 * world.plan.round_trip_ms();
+    let step_ms = world.plan.latency_max_ms + distance_ms + world.plan.sync_max_ms;
     let limit = Duration::from_millis(PROMPT_MS + PROMPT_STEPS * step_ms);
     let start = Instant::now();
     let result = timeout(limit, operation).await;
