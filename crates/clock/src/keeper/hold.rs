@@ -70,7 +70,7 @@ impl Time {
             }),
         };
         time.follow(first, round);
-        // It does explain what remains of that jump after a further one, such as the correction.
+        // It does explain what remains of that jump after its correction.
         if let Some(hold) = &mut time.hold {
             hold.is_resumed = true;
         }
@@ -81,7 +81,8 @@ impl Time {
     pub(super) fn follow(&mut self, first: i64, round: &Round<'_>) {
         let has_jumped = (first - self.first).abs() > JUMP_US;
         let mut hold = self.hold.unwrap_or_default();
-        let ahead_max = if has_jumped && hold.is_resumed {
+        let is_further_ahead = self.second < self.first && self.first < first;
+        let ahead_max = if has_jumped && hold.is_resumed && !is_further_ahead {
             micros(round.hold).max(JUMP_US)
         } else {
             JUMP_US

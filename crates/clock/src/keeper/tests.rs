@@ -328,6 +328,9 @@ fn a_restart_of_all_nodes_does_not_end_the_hold_of_a_small_jump() {
         cluster.restart_all(0);
         cluster.run(HOLD / 2, is_safe(0));
         cluster.expect(HOLD / 2, 0);
+        // A further jump in the same direction is no correction.
+        cluster.set_all(HOLD / 2 + 2 * JUMP_US);
+        cluster.run(4 * SECOND, is_safe(0));
     }
 }
 
