@@ -7,6 +7,7 @@ mod fail_stop;
 mod file_limit;
 mod log_targets;
 mod logging;
+mod memory_limit;
 pub(crate) mod reload_socket;
 mod restart;
 mod service_manager;
@@ -42,6 +43,9 @@ pub(crate) struct StartArgs {
     /// Stop without draining when standard input closes, so that no child outlives `magpie dev`
     #[arg(long, hide = true)]
     stop_with_stdin: bool,
+    /// For the Compose files: this many nodes divide the memory of the machine, if `memory_max` is `auto`
+    #[arg(long, hide = true, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    nodes_on_machine: u16,
     /// For benchmarks: connect this many idle clients over streams within the process
     #[arg(long, hide = true, default_value_t = 0)]
     in_memory_clients: usize,
@@ -56,6 +60,7 @@ impl StartArgs {
         for warning in config.outdated.iter().chain(&config.adjusted) {
             warn!("{warning}");
         }
+        memory_limit::apply(&mut config, self.nodes_on_machine);
         fail_stop::install(EXIT_BROKEN, log.clone());
         let result = serve(
             config,

@@ -204,6 +204,7 @@ impl Node {
             cluster = config.cluster_listen,
             advertised = config.cluster_advertise,
             data_dir = config.data_dir.display().to_string(),
+            memory_max = config.memory_max,
             "magpie starts"
         );
         for (key, what) in &self.config.secret_warnings {

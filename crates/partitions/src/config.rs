@@ -87,6 +87,8 @@ pub struct Config {
     pub settings: Live<ClusterSettings>,
     /// The limit on bytes queued in one link to a peer, or in one stream into a partition. Default 16 MiB.
     pub queue_bytes: usize,
+    /// The memory that this node may use, in bytes. It does not change while the node runs. Default `None`: no limit.
+    pub memory_max: Option<u64>,
 }
 
 /// A smaller outbox could block Will Messages and session ends forever.
@@ -141,6 +143,7 @@ impl Default for Config {
             verify_bytes_per_s: 8 << 20,
             settings: Live::default(),
             queue_bytes: 16 << 20,
+            memory_max: None,
         }
     }
 }

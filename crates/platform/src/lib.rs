@@ -15,9 +15,9 @@ pub mod open_files;
 use std::time::Duration;
 
 #[cfg(target_os = "linux")]
-pub use linux::{disk, net, process, usage};
+pub use linux::{disk, memory, net, process, usage};
 #[cfg(target_os = "macos")]
-pub use macos::{disk, net, process, usage};
+pub use macos::{disk, memory, net, process, usage};
 
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
 compile_error!("MagpieMQ needs Linux or macOS; on Windows, use WSL or Docker");
@@ -31,6 +31,15 @@ pub struct Usage {
     pub resident_bytes: u64,
     /// Written to disks since it started, in whole pages.
     pub disk_bytes: u64,
+}
+
+/// The memory that counts against a limit, at one moment.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MemoryUse {
+    /// The heaps and stacks of the process, or of all processes in its cgroup.
+    pub process_bytes: u64,
+    /// The socket buffers and other kernel memory of its cgroup.
+    pub kernel_bytes: u64,
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 #![expect(unsafe_code, reason = "rustix does not wrap Apple's own functions")]
 
 pub mod disk;
+pub mod memory;
 pub mod net;
 pub mod process;
 mod sysctl;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, bail};
+use magpie_node::config::MemoryMax;
 
 use super::data_root::DataRoot;
 use super::node_settings::NodeSettings;
@@ -64,6 +65,7 @@ impl Plan {
         let flags: Vec<String> = websocket(args, &for_all)
             .chain(for_all.flags.clone())
             .collect();
+        let memory_max = memory_share(args.nodes).filter(|_| !for_all.sets("memory_max"));
         let node = |number: u16| {
             let mqtt = address(args.mqtt_port, number, "--mqtt-port")?;
             let http = address(args.http_port, number, "--http-port")?;
@@ -89,6 +91,9 @@ impl Plan {
             );
             if !for_all.sets("log_level") {
                 flag("--log-level", LOG_LEVEL.to_owned());
+            }
+            if let Some(memory_max) = memory_max.clone() {
+                flag("--memory-max", memory_max);
             }
             let (flags, listeners) = flags_of(&flags, number);
             arguments.extend(flags);
@@ -153,6 +158,12 @@ impl NodePlan {
             .collect::<Vec<_>>()
             .join(" ")
     }
+}
+
+/// The value of `memory_max` for each of several nodes, which share this process's machine and its cgroup.
+fn memory_share(nodes: u16) -> Option<String> {
+    let bytes = magpie_platform::usage::memory_limit_bytes()? / u64::from(nodes);
+    (nodes > 1).then(|| format!("{}MiB", bytes.max(MemoryMax::BYTES_MIN) >> 20))
 }
 
 /// Flags for MQTT over WebSocket, which the dashboard's test client needs. Unless the user sets `ws_listen`, the nodes use the default ports; if

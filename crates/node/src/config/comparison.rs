@@ -60,7 +60,7 @@ const OWN: &[(&str, &str)] = &[
         "",
         "data_dir node_name zone cluster_listen cluster_advertise seeds cluster_id cluster_secret_file second_cluster_secret_file \
         cluster_tls_cert cluster_tls_key cluster_tls_ca cluster_tls_mode http_listen api_token_file second_api_token_file \
-        watch_secrets direct_filters partitions replication_factor audit_log log_format log_level mqtt_listen mqtt_plain_listen \
+        watch_secrets direct_filters partitions replication_factor memory_max audit_log log_format log_level mqtt_listen mqtt_plain_listen \
         mqtts_listen ws_listen wss_listen https_listen tls_cert tls_key tls_client_ca tls_client_cert tls_ticket_sharing \
         proxy_protocol allow_anonymous tcp_keepalive max_connections max_half_open max_half_open_per_address max_connect_rate \
         max_connect_rate_per_address",

@@ -26,6 +26,7 @@ const PUBLIC_TYPES: &[&str] = &[
     "ClientCertificate",
     "Kind",
     "LogFormat",
+    "MemoryMax",
     "NameSource",
     "OnFailure",
     "RatePolicy",

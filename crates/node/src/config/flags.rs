@@ -129,6 +129,7 @@ fn value_name(key: &str) -> &'static str {
         Some("mode") => "required|optional",
         Some("keepalive") => "DURATION",
         Some("cert") => "FILE",
+        Some("max") if key == "memory_max" => "SIZE|auto|off",
         Some("dir") => "DIR",
         Some("id") => "ID",
         Some("name" | "zone") => "NAME",

@@ -16,7 +16,7 @@ use super::log_level;
 use super::problem::{Problem, Problems};
 use super::rotation::{Finding, Sources, Values};
 use super::settings::TlsMode;
-use super::{LogFormat, Settings};
+use super::{LogFormat, MemoryMax, Settings};
 
 /// A validated configuration, ready for [`Node::bind`](crate::Node::bind).
 pub struct NodeConfig {
@@ -32,6 +32,8 @@ pub struct NodeConfig {
     pub(crate) watch_secrets: bool,
     /// Warnings about the cluster secrets and the API tokens, which the node logs at its start.
     pub(crate) secret_warnings: Vec<Finding>,
+    /// For the caller, which knows the limits of the process. If this is `Auto`, `cluster.memory_max` is `None` until the caller sets it.
+    pub memory_max: MemoryMax,
     /// The file of the audit log, if there is one.
     pub audit_log: Option<PathBuf>,
     /// For the caller, which installs the log subscriber.
@@ -178,6 +180,7 @@ impl NodeConfig {
             verify_every: settings.history.verify_every,
             verify_bytes_per_s: settings.history.verify_rate.as_u64(),
             settings: Live::new(settings.of_cluster()),
+            memory_max: settings.memory_max.bytes(),
             ..magpie_cluster::Config::default()
         };
         cluster.settings.get_mut().is_provisional = true;
@@ -206,6 +209,7 @@ impl NodeConfig {
             api_token,
             watch_secrets: settings.watch_secrets,
             secret_warnings: [secrets.warnings, tokens.warnings].concat(),
+            memory_max: settings.memory_max,
             audit_log: settings.audit_log.clone(),
             log_format: settings.log_format,
             log_level: log_level::filter(&settings.log_level).unwrap_or_default(),

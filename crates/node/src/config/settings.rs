@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use super::MemoryMax;
+
 /// The settings of one node. A key without a section is also a flag of `magpie start`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -68,6 +70,9 @@ pub(crate) struct Settings {
     pub(crate) partitions: u16,
     /// Number of replicas of each partition, 1 to 7. A smaller cluster uses all of its nodes. Fixed when the cluster forms.
     pub(crate) replication_factor: u8,
+    /// The memory that the node may use: a size, `auto` or `off`. `auto` is the limit of its container or service, or else the memory of the
+    /// machine. The node slows down or refuses growth before it reaches this limit.
+    pub(crate) memory_max: MemoryMax,
     /// File for the audit log. Changes by operators and refused access are appended as lines of JSON. Reopened by `magpie ctl reload` or SIGHUP. Without a file, these
     /// events appear only in the node's log, under the target `audit`.
     pub(crate) audit_log: Option<PathBuf>,
@@ -130,6 +135,7 @@ impl Default for Settings {
             direct_filters: Vec::new(),
             partitions: cluster.partitions,
             replication_factor: cluster.replication_factor,
+            memory_max: MemoryMax::Auto,
             audit_log: None,
             log_format: LogFormat::Text,
             log_level: "info".to_owned(),

@@ -1,11 +1,11 @@
 //! The resource usage of processes, from `/proc`.
 
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
 use rustix::param::{clock_ticks_per_second, page_size};
 
+use super::memory;
 use crate::Usage;
 
 /// The CPU time and the resident bytes of this process.
@@ -35,29 +35,8 @@ pub fn open_files() -> Option<usize> {
 /// The lowest of the host's memory and the limits of the process's cgroup and its ancestors.
 #[must_use]
 pub fn memory_limit_bytes() -> Option<u64> {
-    memory_limit_in(Path::new("/"))
-}
-
-fn memory_limit_in(root: &Path) -> Option<u64> {
-    let read = |path: PathBuf| fs::read_to_string(path).unwrap_or_default();
-    let host = read(root.join("proc/meminfo")).lines().find_map(|line| {
-        let kib = line.strip_prefix("MemTotal:")?.strip_suffix("kB")?;
-        kib.trim().parse::<u64>().ok()?.checked_mul(1024)
-    });
-    let mut limits = Vec::from_iter(host);
-    for line in read(root.join("proc/self/cgroup")).lines() {
-        let (mount, file, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", group] => ("sys/fs/cgroup", "memory.max", group),
-            [_, "memory", group] => ("sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
-            _ => continue,
-        };
-        // In a container, the mount may be the cgroup itself. That is the last ancestor.
-        for group in Path::new(group.trim_start_matches('/')).ancestors() {
-            let limit = read(root.join(mount).join(group).join(file));
-            limits.extend(limit.trim().parse::<u64>().ok());
-        }
-    }
-    limits.into_iter().min()
+    let cgroup = memory::cgroup_limit_bytes();
+    memory::machine_bytes().into_iter().chain(cgroup).min()
 }
 
 /// Returns the CPU time and the resident bytes.
@@ -90,8 +69,6 @@ fn parse_io(io: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "tests")]
-
     use super::*;
 
     #[test]
@@ -104,32 +81,5 @@ mod tests {
         assert_eq!(parse_status("Name:\ta\nVmRSS:\t  5120 kB\n"), Some(5 << 20));
         assert_eq!(parse_stat("42 (a) S 1"), None);
         assert_eq!(parse_io("wchar: 1\nwrite_bytes: 8192\n"), Some(8192));
-    }
-
-    fn check(cgroup: &str, limits: &[(&str, &str)], expected: u64) {
-        let root = tempfile::tempdir().unwrap();
-        let write = |path: &str, text: &str| {
-            let path = root.path().join(path);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, text).unwrap();
-        };
-        write("proc/meminfo", "MemTotal:       8 kB\nMemFree:   1 kB\n");
-        write("proc/self/cgroup", cgroup);
-        for (path, limit) in limits {
-            write(&format!("sys/fs/cgroup/{path}"), limit);
-        }
-        assert_eq!(memory_limit_in(root.path()), Some(expected), "{cgroup}");
-    }
-
-    #[test]
-    fn the_lowest_memory_limit_applies() {
-        check("0::/\n", &[("memory.max", "max\n")], 8192);
-        check("0::/\n", &[("memory.max", "4096\n")], 4096);
-        let nested = [("a/b/memory.max", "max\n"), ("a/memory.max", "2048\n")];
-        check("0::/a/b\n", &nested, 2048);
-        let v1 = "5:cpu,cpuacct:/docker/1\n4:memory:/docker/1\n";
-        check(v1, &[("memory/memory.limit_in_bytes", "1024\n")], 1024);
-        let unlimited = [("memory/memory.limit_in_bytes", "9223372036854771712\n")];
-        check(v1, &unlimited, 8192);
     }
 }

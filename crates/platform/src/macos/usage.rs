@@ -4,7 +4,7 @@ use std::mem::MaybeUninit;
 use std::time::Duration;
 use std::{fs, io};
 
-use super::sysctl;
+use super::{memory, sysctl};
 use crate::Usage;
 
 /// The CPU time and the resident bytes of this process.
@@ -44,5 +44,5 @@ pub fn open_files() -> Option<usize> {
 /// The host's memory.
 #[must_use]
 pub fn memory_limit_bytes() -> Option<u64> {
-    sysctl::number(c"hw.memsize").ok()
+    memory::machine_bytes()
 }

@@ -1,0 +1,48 @@
+//! The memory limit of the process: finds the value of `memory_max = "auto"`.
+
+use bytesize::ByteSize;
+use magpie_node::config::{MemoryMax, NodeConfig};
+use magpie_platform::memory;
+use tracing::warn;
+
+/// Sets the node's limit. `nodes` is the number of nodes that share the machine.
+pub(super) fn apply(config: &mut NodeConfig, nodes: u16) {
+    let machine = memory::machine_bytes();
+    let cgroup = memory::cgroup_limit_bytes();
+    let available = machine.into_iter().chain(cgroup).min();
+    match (config.memory_max, available) {
+        (MemoryMax::Auto, None) => warn!("cannot find the memory limit; set memory_max"),
+        (MemoryMax::Auto, Some(_)) => config.cluster.memory_max = auto(machine, cgroup, nodes),
+        (MemoryMax::Bytes(bytes), Some(available)) if bytes > available => warn!(
+            memory_max = %ByteSize(bytes),
+            available = %ByteSize(available),
+            "memory_max is more than the process can get, so the node can be killed for lack of memory"
+        ),
+        (MemoryMax::Bytes(_) | MemoryMax::Off, _) => {}
+    }
+}
+
+/// The limit of a cgroup is the operator's choice for this node, so only the machine is divided.
+fn auto(machine: Option<u64>, cgroup: Option<u64>, nodes: u16) -> Option<u64> {
+    let cgroup = cgroup.filter(|limit| machine.is_none_or(|machine| *limit < machine));
+    cgroup.or_else(|| Some(machine? / u64::from(nodes)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_divide_a_machine_but_not_a_cgroup() {
+        for (machine, cgroup, nodes, expected) in [
+            (Some(900), None, 1, Some(900)),
+            (Some(900), None, 3, Some(300)),
+            (Some(900), Some(500), 3, Some(500)),
+            (Some(900), Some(1000), 3, Some(300)),
+            (None, Some(500), 3, Some(500)),
+            (None, None, 3, None),
+        ] {
+            assert_eq!(auto(machine, cgroup, nodes), expected);
+        }
+    }
+}
