@@ -55,6 +55,19 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full: the node refuses QoS 1 and 2 messages"
+      # The result is the largest part. It can change from one scrape to the next, which would restart a `for`.
+      - alert: MagpieMemoryLow
+        expr: >-
+          topk by (job, instance) (1, avg_over_time(magpie_memory_used_bytes[2m]))
+          and on (job, instance) sum by (job, instance) (avg_over_time(magpie_memory_used_bytes[2m])) >= 0.8 * max by (job, instance) (magpie_memory_limit_bytes)
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses over 80 % of its memory limit, and the largest part is {{ $labels.part }}. Raise the limit"
+      - alert: MagpieMemoryShortage
+        expr: sum by (job, instance) (increase(magpie_memory_actions_total{action!="defer"}[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} drops, refuses or slows down traffic because it is short of memory. Its log says which"
       # The pause after a failure is ten times as long as the attempt, so a large store is retried only after hours.
       - alert: MagpieStoreNotRewritten
         expr: >-

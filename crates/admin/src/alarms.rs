@@ -16,6 +16,7 @@ mod counters;
 mod history;
 mod kind;
 mod limits;
+mod memory;
 mod nodes;
 mod received;
 mod resources;
@@ -30,6 +31,7 @@ use counters::{CERTIFICATE, CLUSTER_CERTIFICATE, RISING};
 pub(crate) use history::of_history;
 pub(crate) use kind::Kind;
 pub(crate) use limits::of_access_limits;
+pub(crate) use memory::of_memory;
 pub(crate) use resources::resource_of;
 pub use settings::export_digest;
 pub(crate) use settings::{of_files, of_settings};
@@ -73,7 +75,7 @@ pub struct Alarm {
     /// A stable identifier of the condition, such as `node_down`. Later releases add kinds.
     #[cfg_attr(test, schemars(with = "String"))]
     pub(crate) kind: Kind,
-    /// The other node of `link_relayed` and `link_broken`, or the setting of `limit_nearly_reached`; otherwise null.
+    /// The other node of `link_relayed` and `link_broken`, the setting of `limit_nearly_reached`, or the largest part of `memory_low`; otherwise null.
     pub(crate) subject: Option<String>,
 }
 

@@ -14,6 +14,8 @@ use subtle::ConstantTimeEq;
 /// How the API is served.
 #[derive(Debug, Clone)]
 pub struct Config {
+    /// The node's budget for memory, which large requests and responses need a part of.
+    pub memory: magpie_broker::Memory,
     /// Address and port.
     pub listen: SocketAddr,
     /// The API tokens. Without one, a listener that is not on loopback serves only health checks, metrics, and requests with an API key.

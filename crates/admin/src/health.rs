@@ -6,6 +6,7 @@ use axum::http::{HeaderName, StatusCode};
 use magpie_cluster::Readiness;
 
 use crate::api::rebalance;
+use crate::metrics::memory::MemoryUse;
 use crate::state::SharedState;
 
 /// 200 as long as the process responds.
@@ -57,6 +58,9 @@ fn verdict(passed: &str, objection: Option<String>) -> (StatusCode, String) {
 pub(crate) async fn metrics(
     State(state): State<SharedState>,
 ) -> ([(HeaderName, &'static str); 1], String) {
+    if let Some(memory) = MemoryUse::of(&state) {
+        memory.export();
+    }
     let text = state
         .metrics
         .scrape(&state.readiness(), state.cluster().ok());

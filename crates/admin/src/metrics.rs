@@ -5,6 +5,7 @@ use metrics::{counter, describe_counter, describe_gauge};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
 mod history;
+pub(crate) mod memory;
 mod process;
 mod publish_check;
 pub(crate) mod resources;
@@ -81,6 +82,7 @@ fn describe() {
     sinks::describe();
     publish_check::describe();
     history::describe();
+    memory::describe();
     count(
         "magpie_logging_lost_total",
         "Log lines that were dropped because standard error was too slow or could not be written.",

@@ -36,10 +36,13 @@ use crate::connections::{self, Connection, Connections};
 use crate::error::ApiError;
 use crate::reload::ReloadRequest;
 use crate::state::{SharedState, State};
-use crate::{Config, Metrics, api, background, dashboard, health, peer_service};
+use crate::{Config, Metrics, api, background, dashboard, health, memory, peer_service};
 
 /// The largest request body, unless a route sets its own limit.
 const BODY_BYTES_MAX: usize = 64 << 10;
+
+/// The kernel would otherwise take megabytes of each response that is not read.
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// Erasing a user takes as long as there are sessions and retained messages, and an erasure may wait for the disks.
 const ERASE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -80,7 +83,11 @@ impl Server {
             None => None,
         };
         let (address, https_address) = (plain.1, secure.as_ref().map(|(_, address)| *address));
-        let state = Arc::new(State::new(metrics, config.shared_settings.clone()));
+        let state = Arc::new(State::new(
+            metrics,
+            config.memory.clone(),
+            config.shared_settings.clone(),
+        ));
         let stop = CancellationToken::new();
         let connections = Connections::new(config.limits.max_connections);
         for ((socket, address), https) in once((plain, None)).chain(secure.map(|it| (it, https))) {
@@ -219,6 +226,7 @@ fn router(state: SharedState, config: &Config, address: SocketAddr) -> Router {
                 "this resource does not support the method",
             )
         })
+        .layer(from_fn_with_state(Arc::clone(&state), memory::admit))
         .layer(from_fn(connections::protect))
         .layer(from_fn_with_state(access, access::guard));
     let request_timeout = config.limits.request_timeout;
@@ -288,6 +296,10 @@ impl Listener {
                     continue;
                 }
             };
+            if let Some(socket) = stream.real() {
+                // If this fails, the socket is already broken.
+                let _ = magpie_platform::net::limit_unsent_bytes(socket, UNSENT_BYTES_MAX);
+            }
             let admitted = connections.admit().await;
             let caller = Caller {
                 remote,

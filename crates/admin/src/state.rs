@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use magpie_access::{Change, Changed, Policy};
-use magpie_broker::Node;
+use magpie_broker::{Memory, Node};
 use magpie_cluster::{Clock, Cluster, Readiness};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
@@ -33,6 +33,7 @@ pub(crate) type SharedState = Arc<State>;
 /// Lives as long as the process.
 pub(crate) struct State {
     pub(crate) metrics: Metrics,
+    pub(crate) memory: Memory,
     pub(crate) started: Instant,
     /// See [`Config::shared_settings`](crate::Config::shared_settings).
     pub(crate) shared_settings: BTreeMap<String, String>,
@@ -58,11 +59,16 @@ pub(crate) struct State {
 }
 
 impl State {
-    pub(crate) fn new(metrics: Metrics, shared_settings: BTreeMap<String, String>) -> Self {
+    pub(crate) fn new(
+        metrics: Metrics,
+        memory: Memory,
+        shared_settings: BTreeMap<String, String>,
+    ) -> Self {
         crate::alarms::export_digest(&shared_settings);
         Self {
             shared_settings,
             metrics,
+            memory,
             started: Instant::now(),
             waiting: Mutex::default(),
             cluster: OnceLock::new(),

@@ -19,6 +19,7 @@ async fn server(listen: &str, token: Option<&str>) -> Server {
 
 async fn with_limits(listen: &str, token: Option<&str>, limits: Limits) -> Server {
     let config = Config {
+        memory: magpie_broker::Memory::default(),
         listen: listen.parse().unwrap(),
         tokens: Tokens::new(token),
         limits,
@@ -145,6 +146,7 @@ async fn who_has_no_token_is_in_the_audit_log_once_and_no_token_is() {
     let path = directory.path().join("audit.jsonl");
     let audit = Audit::start("n1", Some(&path)).unwrap();
     let config = Config {
+        memory: magpie_broker::Memory::default(),
         listen: "127.0.0.1:0".parse().unwrap(),
         tokens: Tokens::new(["secret"]),
         limits: Limits::default(),

@@ -16,7 +16,7 @@ pub struct AuthConfig {
     /// are skipped. Default all, in this order.
     #[serde(deserialize_with = "list")]
     pub order: Vec<Kind>,
-    /// Concurrent password checks, each with its own thread and 19 MiB, and as many token checks; 0 means one per CPU. Not a setting: only tests change it.
+    /// Concurrent password checks, each with its own thread and 19 MiB, and as many token checks; 0 means one per CPU. Not a setting: a low memory limit reduces it.
     #[serde(skip)]
     pub password_threads: usize,
     /// Queued password checks, and as many token checks; further clients are refused with 0x89. Not a setting: only tests change it.

@@ -19,6 +19,7 @@ mod deliver;
 mod events;
 mod history;
 mod look_ahead;
+mod memory;
 mod notices;
 mod outputs;
 mod oversized;
@@ -59,6 +60,7 @@ use crate::handle::Handle;
 use crate::limits::publish_rate::PublishRate;
 use crate::limits::slots::HalfOpen;
 use crate::mailbox::{PendingAppend, Taken};
+use crate::memory::Pressure;
 use crate::metrics::Tally;
 use crate::publish::{Publisher, Submitting};
 use crate::sessions::persistent::PersistentSession;
@@ -66,6 +68,7 @@ use crate::subscribe::Subscribing;
 use crate::task;
 use auth::AuthExchange;
 use history::HistoryRequests;
+use memory::{Intake, WithShare};
 use pacing::AckWindow;
 use pause::Pause;
 pub(crate) use pause::wake_paused;
@@ -143,6 +146,7 @@ struct Driver {
     /// Undecoded bytes: an incomplete packet or, if `is_stalled`, packets that the session cannot take yet.
     unread: BytesMut,
     is_stalled: bool,
+    intake: Intake,
     /// An oversized PUBLISH that is being skipped.
     oversized: Option<Box<Oversized>>,
     /// Bytes that were read while the client was throttled. They follow `unread`.
@@ -228,6 +232,7 @@ impl Driver {
             decoder: Decoder::server(node.config.session.decoder_limits()),
             session: session::Connection::new(limits, random_id(), opened.opened_at),
             is_stalled: false,
+            intake: Intake::Light,
             oversized: None,
             overtaking: None,
             unread: BytesMut::new(),
@@ -262,16 +267,17 @@ impl Driver {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<End> {
         for _ in 0..ROUNDS_MAX {
             let now = Instant::now();
+            let pressure = self.node.memory.pressure();
             let mut has_progress = self.poll_mailbox(cx, now);
             if self.pause != Pause::Off || !self.node.lease.is_valid(now) {
                 self.follow_lease(now);
             }
-            has_progress |= self.poll_read(cx, now);
+            has_progress |= self.poll_read(cx, pressure, now);
             if self.pause == Pause::Off {
                 has_progress |= self.poll_check(cx, now);
                 self.resume_shares();
-                has_progress |= self.hand_over_deliveries(now);
-                self.start_reads();
+                has_progress |= self.hand_over_deliveries(pressure, now);
+                self.start_reads(pressure);
                 has_progress |= self.history.is_some() && self.poll_history(cx);
             }
             self.end_burst();
@@ -281,16 +287,18 @@ impl Driver {
             let is_paused = self.submitting.is_some() || !self.may_take(now);
             self.session.set_reading_paused(is_paused, now);
             // This comes last, because Keep Alive only runs while reading is not paused.
-            has_progress |= self.poll_time(cx, now);
+            has_progress |= self.poll_time(cx, pressure, now);
             if let Some(end) = self.end.take() {
                 return Poll::Ready(end);
             }
             if !has_progress {
                 self.notify_waiters(now);
+                memory::report(self, pressure);
                 return Poll::Pending;
             }
             self.active_at = now;
         }
+        memory::report(self, self.node.memory.pressure());
         cx.waker().wake_by_ref();
         Poll::Pending
     }
@@ -298,7 +306,9 @@ impl Driver {
     /// Wakes the client's newer connections if all received packets are processed. Call it only when the task is idle. A closing connection wakes
     /// them in `end` instead, after the detach.
     fn notify_waiters(&mut self, now: Instant) {
-        let may_read = self.out.can_write(&self.node) && self.throttled_until(now).is_none();
+        let may_read = self.out.can_write(&self.node)
+            && self.throttled_until(now).is_none()
+            && self.intake != Intake::Paused;
         let Some(waiters) = &mut self.waiters else {
             return;
         };
@@ -341,19 +351,27 @@ impl Driver {
     }
 
     /// Starts the reads from the partitions that the inbox requests.
-    fn start_reads(&mut self) {
+    fn start_reads(&mut self, pressure: Pressure) {
+        // A page for a client that cannot take it now would only wait in memory.
+        if pressure.is_short()
+            && (!self.out.can_deliver(&self.node) || memory::is_window_full(self, pressure))
+        {
+            return;
+        }
         let (Some(session), None) = (self.session.session(), &self.end) else {
             return;
         };
         let (cluster, handle) = (&self.node.cluster, &self.handle);
         let partitions = self.node.clients.subscribers.positions.partitions();
         let is_subscribing = self.subscribing.holds_deliveries();
+        let mailbox = WithShare(&handle.mailbox, pressure);
         while let Some(request) =
             self.inbox
-                .poll_read(&*handle.mailbox, session, partitions, is_subscribing)
+                .poll_read(&mailbox, session, partitions, is_subscribing)
         {
             task::spawn(inbox_reads::answer(
                 cluster.clone(),
+                self.node.memory.clone(),
                 Arc::clone(handle),
                 request,
             ));
@@ -363,7 +381,7 @@ impl Driver {
         }
     }
 
-    fn poll_time(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
+    fn poll_time(&mut self, cx: &mut Context<'_>, pressure: Pressure, now: Instant) -> bool {
         // Whatever has paused this node may also have held up the client's pings.
         let mut session_at = self
             .session
@@ -409,6 +427,7 @@ impl Driver {
             .chain(expires_at)
             .chain(unpaced_at)
             .chain(self.throttled_until(now))
+            .chain(memory::retry_at(self, pressure, now))
             .min();
         self.timer.poll(cx, &self.node.coarse_timers, next_at, now)
     }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -44,6 +44,9 @@ pub(crate) struct Handle {
     share_session: OnceLock<ShareSession>,
     /// Whether share groups skip the connection because it is stalled. Only its task writes.
     is_paused: AtomicBool,
+    /// See [`footprint`](Self::footprint). Only its task writes.
+    backlog_bytes: AtomicU32,
+    lasting_kib: AtomicU16,
 }
 
 /// The parameters of the CONNECT.
@@ -124,6 +127,8 @@ impl Handle {
             epoch: AtomicU64::new(0),
             share_session: OnceLock::new(),
             is_paused: AtomicBool::new(false),
+            backlog_bytes: AtomicU32::new(0),
+            lasting_kib: AtomicU16::new(0),
         }
     }
 
@@ -149,6 +154,22 @@ impl Handle {
 
     pub(crate) fn set_paused(&self, is_paused: bool) {
         self.is_paused.store(is_paused, Ordering::Relaxed);
+    }
+
+    /// The bytes that the connection's task holds, beside its mailbox: messages and packets on their
+    /// way, and its subscriptions and aliases.
+    pub(crate) fn footprint(&self) -> (u64, u64) {
+        let backlog = self.backlog_bytes.load(Ordering::Relaxed);
+        let lasting_kib = self.lasting_kib.load(Ordering::Relaxed);
+        (backlog.into(), u64::from(lasting_kib) << 10)
+    }
+
+    #[inline]
+    pub(crate) fn set_footprint(&self, backlog_bytes: usize, lasting_bytes: usize) {
+        let backlog = u32::try_from(backlog_bytes).unwrap_or(u32::MAX);
+        let lasting_kib = u16::try_from(lasting_bytes >> 10).unwrap_or(u16::MAX);
+        self.backlog_bytes.store(backlog, Ordering::Relaxed);
+        self.lasting_kib.store(lasting_kib, Ordering::Relaxed);
     }
 
     /// Records the persistent session. Only the first call has an effect.

@@ -4,7 +4,7 @@
 //! `magpie_cluster`. This crate connects them, and [`Node`] is its entry point.
 //!
 //! A message's path is `listener` → `connection` → `publish` → (cluster) → `delivery` → `mailbox` → `connection`. `publish` decides when the
-//! publisher gets its PUBACK. `auth` and `limits` guard the path, `sessions` and `subscribe` set it up, and `operator` inspects it.
+//! publisher gets its PUBACK. `auth`, `limits` and `memory` guard the path, `sessions` and `subscribe` set it up, and `operator` inspects it.
 //! [`chats`] is the messenger: memberships, chat lists, markers, watches, edits and deletes.
 
 mod abandoned;
@@ -20,6 +20,7 @@ mod handle;
 mod limits;
 mod listener;
 mod mailbox;
+mod memory;
 mod metrics;
 mod node;
 mod operator;
@@ -44,6 +45,9 @@ pub use magpie_transport::{
     ClientCertificate, ListenerConfig, Listening, Transport, WebSocketConfig,
 };
 pub use mailbox::{MailboxConfig, Outcome};
+pub use memory::{
+    Action as MemoryAction, Memory, MemoryUsage, Reservation, Sample as MemorySample,
+};
 pub use node::{Error, Node};
 pub use operator::acl_preview::{Foresight, Loser, Loss};
 pub use operator::clients::{ClientPage, ClientPlace, ClientQuery};

@@ -29,6 +29,7 @@ use crate::config::Config;
 use crate::connection::{self, Opened, Shared};
 use crate::limits::connect_rate::ConnectRates;
 use crate::limits::slots::{HalfOpen, Slots};
+use crate::memory::Action;
 use crate::{abandoned, task};
 
 /// The state that a node's listeners share.
@@ -237,6 +238,17 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
             return None;
         }
         refusal = Some(ReasonCode::ConnectionRateExceeded);
+    }
+    let memory = &acceptor.shared.memory;
+    if refusal.is_none() && memory.refuses_connections(acceptor.slots.connections()) {
+        memory.note(Action::RefuseConnection, 1);
+        let gate = &acceptor.gate;
+        let why = "connection refused: the node is short of memory";
+        gate.refuse(&gate.metrics.refused_memory, remote, why);
+        if !can_send_refusal(kind.transport, acceptor) {
+            return None;
+        }
+        refusal = Some(ReasonCode::ServerBusy);
     }
     let mut turn = None;
     if refusal.is_none() {

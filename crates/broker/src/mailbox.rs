@@ -124,7 +124,7 @@ impl Mailbox {
             Offered::Deferred => contents.waker.take(),
             // The eviction happens under the same lock, so that no later message overtakes the lost one.
             Offered::Overflowed => contents.evict(Eviction::QuotaExceeded),
-            Offered::Queued | Offered::Ignored | Offered::Dropped => None,
+            Offered::Queued | Offered::Ignored | Offered::Dropped | Offered::Shed => None,
         };
         wakes.add(waker);
         offered

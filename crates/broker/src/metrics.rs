@@ -18,6 +18,7 @@ pub(crate) struct Metrics {
     pub(crate) refused_banned: Counter,
     pub(crate) refused_too_slow: Counter,
     pub(crate) refused_busy: Counter,
+    pub(crate) refused_memory: Counter,
     pub(crate) refused_abandoned: Counter,
     pub(crate) refused_tls: Counter,
     pub(crate) refused_upgrade: Counter,
@@ -58,6 +59,7 @@ pub(crate) struct PerQoS {
 /// Deliveries that were not made.
 pub(crate) struct Dropped {
     mailbox_full: Counter,
+    memory: Counter,
     no_member: Counter,
     too_large: Counter,
     expired: Counter,
@@ -68,6 +70,7 @@ pub(crate) struct Dropped {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DropCause {
     MailboxFull,
+    Memory,
     NoShareMember,
     TooLarge,
     Expired,
@@ -82,7 +85,7 @@ pub(crate) struct Tally {
 
 /// Every value of [`cause_name`]. Their counters are registered at startup, because an alert on an increase misses a series that begins with its
 /// first event.
-const CAUSES: [&str; 16] = [
+const CAUSES: [&str; 17] = [
     "client",
     "lost",
     "connect_timeout",
@@ -98,6 +101,7 @@ const CAUSES: [&str; 16] = [
     "banned",
     "not_authorized",
     "rate_too_high",
+    "memory",
     "evicted",
 ];
 
@@ -143,6 +147,7 @@ impl Metrics {
             refused_banned: refused("banned"),
             refused_too_slow: refused("handshake_timeout"),
             refused_busy: refused("busy"),
+            refused_memory: refused("memory"),
             refused_abandoned: refused("abandoned"),
             refused_tls: refused("tls_handshake"),
             refused_upgrade: refused("websocket_upgrade"),
@@ -222,6 +227,7 @@ impl Dropped {
         let dropped = |reason| counter!("magpie_messages_dropped_total", "reason" => reason);
         Self {
             mailbox_full: dropped("mailbox_full"),
+            memory: dropped("memory"),
             no_member: dropped("no_share_member"),
             too_large: dropped("too_large"),
             expired: dropped("expired"),
@@ -232,6 +238,7 @@ impl Dropped {
     pub(crate) fn count(&self, cause: DropCause, messages: u64) {
         let counter = match cause {
             DropCause::MailboxFull => &self.mailbox_full,
+            DropCause::Memory => &self.memory,
             DropCause::NoShareMember => &self.no_member,
             DropCause::TooLarge => &self.too_large,
             DropCause::Expired => &self.expired,
@@ -298,6 +305,7 @@ fn cause_name(cause: CloseCause) -> &'static str {
         CloseCause::Evicted(Eviction::Banned) => "banned",
         CloseCause::Evicted(Eviction::NotAuthorized) => "not_authorized",
         CloseCause::Evicted(Eviction::RateTooHigh) => "rate_too_high",
+        CloseCause::Evicted(Eviction::MemoryShort) => "memory",
         CloseCause::Evicted(_) => "evicted",
     }
 }

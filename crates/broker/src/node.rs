@@ -41,6 +41,7 @@ use crate::limits::spent_budgets::SpentBudgets;
 use crate::limits::startups::Startups;
 use crate::listener::{self, Acceptor, ticket_sharing};
 use crate::mailbox::Outcome;
+use crate::memory::{Memory, governor};
 use crate::metrics::Metrics;
 use crate::operator::acl_preview::{self, Foresight};
 use crate::operator::gauges::{self, Totals};
@@ -104,6 +105,7 @@ impl Node {
         cluster: Cluster,
         events: Events,
         audit: Audit,
+        memory: Memory,
     ) -> Result<Self, Error> {
         for warning in config.auth.warnings() {
             warn!("{warning}");
@@ -111,7 +113,7 @@ impl Node {
         let authenticator = Authenticator::new(&config.auth, &cluster.clock)?;
         let access = Arc::new(Access::new(authenticator, audit, &cluster));
         let stop = CancellationToken::new();
-        let shared = Arc::new(build_shared(config, cluster, access, &stop)?);
+        let shared = Arc::new(build_shared(config, cluster, access, memory, &stop)?);
         let acceptor = Arc::new(Acceptor::new(Arc::clone(&shared)));
         spawn_tasks(&shared, &acceptor, events, &stop);
         Ok(Self(OpaqueArc::new(Parts {
@@ -481,6 +483,7 @@ fn build_shared(
     config: Config,
     cluster: Cluster,
     access: Arc<Access>,
+    memory: Memory,
     stop: &CancellationToken,
 ) -> Result<Shared, Error> {
     let startups = Arc::<Startups>::default();
@@ -497,11 +500,13 @@ fn build_shared(
         registry: Arc::new(Registry::new()),
         metrics: Arc::clone(&metrics),
         clock: cluster.clock.clone(),
+        memory: memory.clone(),
     };
-    let shares = ShareGroups::start(&cluster, &clients.subscribers, &metrics, stop);
+    let shares = ShareGroups::start(&cluster, &clients.subscribers, &metrics, &memory, stop);
     Ok(Shared {
         sessions: Arc::new(Sessions {
             cluster: cluster.clone(),
+            memory: memory.clone(),
             limits: Live::new(config.session.limits(cluster.partitions())),
             access: Arc::clone(&access),
             checker: Arc::clone(&checker),
@@ -514,6 +519,7 @@ fn build_shared(
         }),
         replays: Arc::new(PageReader {
             cluster: cluster.clone(),
+            memory: memory.clone(),
             slots: Semaphore::new(config.history.concurrent_replay_reads.into()),
             metrics: Arc::clone(&metrics),
         }),
@@ -528,6 +534,7 @@ fn build_shared(
         current: Arc::new(CurrentConfig::new(config.clone())),
         config: Arc::new(config),
         cluster,
+        memory,
         metrics,
         access,
         clients,
@@ -563,6 +570,14 @@ fn spawn_tasks(shared: &Shared, acceptor: &Acceptor, events: Events, stop: &Canc
         stop(),
     );
     task::spawn(gauges);
+    if shared.memory.usage().is_some() {
+        let slots = Arc::clone(&acceptor.slots);
+        let governing = governor::run(shared.memory.clone(), registry(), slots);
+        let stop = stop();
+        task::spawn(async move {
+            stop.run_until_cancelled(governing).await;
+        });
+    }
     task::spawn(Arc::clone(&shared.coarse_timers).run(stop()));
     let policy = shared.cluster.access.policy();
     task::spawn(revocation::run(access(), registry(), policy, stop()));

@@ -495,6 +495,7 @@ const fn evicted(eviction: Eviction) -> &'static str {
         Eviction::Banned => "the client is banned",
         Eviction::QuotaExceeded => "too many messages are queued for the client",
         Eviction::Busy => "the node has no quorum or is overloaded",
+        Eviction::MemoryShort => "the node is short of memory",
         Eviction::RateTooHigh => "the client exceeded its rate limit",
         Eviction::NotAuthorized => "the client is no longer authorized",
     }

@@ -90,6 +90,8 @@ pub(crate) struct Publisher {
     allows_keys: bool,
     /// Whether the cluster's data format (4 or later) stores senders.
     allows_senders: bool,
+    /// The size of the records that the last burst has submitted.
+    pub(crate) submitted_bytes: usize,
     /// Present if the client is a bridge from another cluster.
     pub(crate) strict_order: Option<Arc<StrictOrder>>,
 }
@@ -182,6 +184,7 @@ impl Publisher {
             user: None,
             allows_keys: false,
             allows_senders: false,
+            submitted_bytes: 0,
             strict_order: None,
         }
     }
@@ -465,6 +468,7 @@ impl Publisher {
             return None;
         }
         self.published_ms = 0;
+        self.submitted_bytes = self.replicated.iter().map(|it| it.records.size()).sum();
         let batches = self.replicated.drain(..);
         let submissions: Vec<_> = batches
             .map(|batch| batch.into_submission(&self.client, &self.mailbox))

@@ -19,6 +19,7 @@ use crate::auth::access::Access;
 use crate::delivery::share_groups::ShareGroups;
 use crate::limits::closing_turns::ClosingTurns;
 use crate::limits::startups::Startups;
+use crate::memory::Memory;
 use crate::publish::check::Checker;
 use crate::registry::Registry;
 use crate::registry::last_seen::LastSeen;
@@ -26,6 +27,7 @@ use crate::registry::last_seen::LastSeen;
 /// The parts of the node that attach, change and detach a stored session.
 pub(crate) struct Sessions {
     pub(crate) cluster: Cluster,
+    pub(crate) memory: Memory,
     pub(crate) limits: Live<Limits>,
     pub(crate) access: Arc<Access>,
     /// Checks Will Messages.

@@ -35,6 +35,7 @@ use magpie_state::{ClientId, Record, ReplayChange};
 use crate::delivery::inbox_reads;
 use crate::handle::Handle;
 use crate::mailbox::{MailboxEvent, Settled, Watched};
+use crate::memory::Memory;
 use crate::publish::Outgoing;
 use crate::publish::check::Check;
 use crate::task;
@@ -211,6 +212,11 @@ impl Subscribing {
     /// Whether reading must pause.
     pub(crate) const fn is_full(&self) -> bool {
         self.held_bytes >= HELD_BYTES_MAX
+    }
+
+    /// The memory of the packets that wait here.
+    pub(crate) const fn held_bytes(&self) -> usize {
+        self.held_bytes as usize
     }
 
     fn push(&mut self, pending: Pending) {
@@ -560,7 +566,7 @@ async fn note(cluster: Cluster, handle: Arc<Handle>, record: Record) {
 }
 
 async fn settle(
-    cluster: Cluster,
+    (cluster, memory): (Cluster, Memory),
     client: ClientId,
     mut commit: Option<Record>,
     mut retained: RetainedRead,
@@ -573,7 +579,7 @@ async fn settle(
         retained.require(&cluster.retained.settle(&filters).await);
     }
     // The read precedes the commit, which records whether retained messages are still to be delivered.
-    let mut error = inbox_reads::retained(&cluster, &client, &mut retained)
+    let mut error = inbox_reads::retained(&cluster, &memory, &client, &mut retained)
         .await
         .err();
     for replay in &mut planned {

@@ -82,6 +82,7 @@ fn serve(
     let connections_max = &mut config.broker.listener.max_connections;
     *connections_max = connections_max.saturating_add(in_memory_clients);
     let metrics = Metrics::install().map_err(|error| Error::Start(error.to_string()))?;
+    memory_limit::start_budget(&mut config)?;
     // With a delay, a busy node takes half as much memory again, and an idle one stays at its peak.
     mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
     let runtime = tokio::runtime::Builder::new_multi_thread()

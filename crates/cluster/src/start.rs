@@ -121,7 +121,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         config.second_cluster_secret.as_deref().map(secret),
     );
     let partitions = Partitions::new(local, config, channels, clock.clone());
-    let feeds = Feeds::default();
+    let feeds = Feeds::new(&partitions.config);
     let mut queues = Events::new();
     let mut new_queue = |capacity| {
         let (sender, receiver) = mpsc::channel(capacity);
@@ -262,8 +262,11 @@ async fn open_disk(config: &Arc<Config>) -> Result<OnDisk, StartError> {
         );
         let end = dir.log_end().map_err(in_dir)?;
         let end = (identity_file.format() >= Version::LOG_END).then_some(end);
+        let mut options = magpie_storage::Options::default();
+        options.cache_bytes = config.buffer_bytes(options.cache_bytes, 1);
+        options.queue_bytes = config.buffer_bytes(options.queue_bytes, 1);
         let (log, recovered) =
-            Log::open_complete(dir.log_dir(), Default::default(), RealDisk, end).map_err(in_dir)?;
+            Log::open_complete(dir.log_dir(), options, RealDisk, end).map_err(in_dir)?;
         tracing::info!(
             records = recovered.records,
             torn_tail = recovered.torn_tail.is_some(),

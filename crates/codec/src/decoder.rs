@@ -100,6 +100,11 @@ impl Decoder {
         self.limits.packet_bytes_max = max;
     }
 
+    /// The size of the packet at the start of `buf`, if its fixed header is complete and valid.
+    pub fn announced_bytes(&self, buf: &[u8]) -> Option<usize> {
+        Some(FixedHeader::read(buf).ok()??.packet_bytes())
+    }
+
     /// Finds the first DISCONNECT in `buf`, which starts with a packet. The packets before it are
     /// not validated. Returns `None` if there is none, or if it is incomplete or malformed.
     pub fn find_disconnect(&self, mut buf: &[u8]) -> Option<Disconnect> {

@@ -58,6 +58,12 @@ impl Overtaking {
         urgent
     }
 
+    /// The number of bytes that were overtaken.
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        self.held.len()
+    }
+
     /// Whether to feed more, if at most `bytes_max` are to be held.
     pub fn wants_bytes(&self, bytes_max: usize) -> bool {
         !self.has_ended && self.held.len() < bytes_max

@@ -68,6 +68,23 @@ impl TcpStream {
         }
     }
 
+    /// The number of bytes that the kernel has received, and that were not read yet. 0 in a simulation.
+    #[must_use]
+    pub fn unread_bytes(&self) -> usize {
+        let unread = self
+            .real()
+            .and_then(|it| rustix::io::ioctl_fionread(it).ok());
+        unread.map_or(0, |it| it as usize)
+    }
+
+    /// Fixes the size of the kernel's receive buffer, which otherwise grows to megabytes.
+    pub fn limit_receive_buffer(&self, bytes: usize) {
+        if let Some(socket) = self.real() {
+            // If this fails, the socket is already broken.
+            let _ = SockRef::from(socket).set_recv_buffer_size(bytes);
+        }
+    }
+
     /// See [`magpie_platform::net::silence_if_closed`].
     #[must_use]
     pub fn silence_if_closed(&self) -> Option<Duration> {

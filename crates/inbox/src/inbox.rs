@@ -420,6 +420,13 @@ impl Inbox {
         }
     }
 
+    /// The memory of the retained messages that were read and not yet sent. The queue does not count them.
+    #[inline]
+    #[must_use]
+    pub fn retained_bytes(&self) -> usize {
+        self.retained.as_ref().map_or(0, |it| it.ready_bytes)
+    }
+
     /// The filters whose stored subscriptions still wait for retained messages.
     #[must_use]
     pub fn pending_retained(&self) -> HashSet<TopicFilter> {

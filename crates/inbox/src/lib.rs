@@ -41,7 +41,7 @@ pub use grant::{Grant, Now};
 pub use inbox::{Done, Gap, Inbox};
 pub use origin::{AssignmentId, Origin, Positions};
 pub use overlap::{COPIES_MAX, record_identifier};
-pub use queue::{Offered, Queue, QueueLock};
+pub use queue::{NO_SHARE, Offered, Queue, QueueLock, SHARE_BYTES_MIN};
 pub use replays::{Kept, ReplayPage, ReplayPart, ReplayRead};
 pub use request::{LogRead, Page, ReadRequest, ReadResult, SharedRead};
 pub use retained_read::{PageQuery, RetainedRead};

@@ -16,6 +16,15 @@ use crate::lanes::{Lanes, Verdict};
 use crate::origin::{AssignmentId, Origin};
 use crate::weight::{Compactor, SLICE_BYTES_MIN, SLICES_MAX, Weight, compact};
 
+/// The [share](Queue::set_share) of a queue while memory is ample.
+pub const NO_SHARE: u32 = u32::MAX;
+
+/// A queue may hold this much, however small its share is.
+pub const SHARE_BYTES_MIN: usize = 32 << 10;
+
+/// Messages from a log may fill only one in this many bytes of a share, because deferring them loses nothing.
+const LOGGED_PART: usize = 4;
+
 /// The messages queued in memory for one client, and the client's position in each partition's log.
 ///
 /// Both must change under one lock. Otherwise the tail could queue a message after a read has made a lane live but before that read's messages are
@@ -35,6 +44,8 @@ pub struct Queue {
     /// A message was left in the log since the last [`Inbox::exchange`](crate::Inbox::exchange).
     pub(crate) has_deferred: bool,
     is_stopped: bool,
+    /// See [`set_share`](Self::set_share).
+    share: u32,
 }
 
 /// Gives an [`Inbox`](crate::Inbox) access to its queue. The inbox does slow work, such as matching filters, outside the lock, because a tail that
@@ -55,6 +66,8 @@ pub enum Offered {
     Ignored,
     /// The queue is full, and the message has QoS 0.
     Dropped,
+    /// The queue has used its share of the node's memory, and the message has QoS 0.
+    Shed,
     /// The queue is full, and the QoS 1 or 2 message is in no log. The connection must close.
     Overflowed,
 }
@@ -74,7 +87,15 @@ impl Queue {
             shared: None,
             has_deferred: false,
             is_stopped: false,
+            share: NO_SHARE,
         }
+    }
+
+    /// Sets the bytes that the node can spare for this queue; it applies to the following offers and reads. At 0, even an empty queue accepts no
+    /// large message. A QoS 1 or 2 message of the direct class is refused only then, because that closes the connection.
+    #[inline]
+    pub const fn set_share(&mut self, bytes: u32) {
+        self.share = bytes;
     }
 
     /// Offers a message from a log or of the direct class. The messages of one partition must be offered in log order.
@@ -84,6 +105,7 @@ impl Queue {
         let has_space = self.has_space_for(weight);
         match delivery.token.into() {
             Origin::Log(partition, position) if delivery.qos > QoS::AtMostOnce => {
+                let has_space = has_space && self.is_within_share(weight, LOGGED_PART);
                 if !has_space && self.lanes.is_none() {
                     if self.is_stopped {
                         return Offered::Ignored;
@@ -97,7 +119,9 @@ impl Queue {
                     Some(Verdict::Deferred) => return self.defer(),
                 }
             }
-            _ if has_space => {}
+            _ if has_space && self.is_within_share(weight, 1) => {}
+            _ if has_space && delivery.qos == QoS::AtMostOnce => return Offered::Shed,
+            _ if has_space && (self.share > 0 || self.held.messages == 0) => {}
             _ if self.is_stopped => return Offered::Ignored,
             _ if delivery.qos == QoS::AtMostOnce => return Offered::Dropped,
             _ => return Offered::Overflowed,
@@ -122,7 +146,10 @@ impl Queue {
             return Offered::Ignored;
         }
         let id = (partition, assigned.join_id, assigned.position);
-        let delivery = delivery.filter(|it| self.has_space_for(Weight::of(it)));
+        let delivery = delivery.filter(|it| {
+            let weight = Weight::of(it);
+            self.has_space_for(weight) && self.is_within_share(weight, LOGGED_PART)
+        });
         let shared = self.shared.get_or_insert_default();
         if !shared.offer(id, assigned) {
             return Offered::Ignored;
@@ -258,8 +285,9 @@ impl Queue {
     /// Whether a read is worthwhile: there is capacity for `wanted`, or at least half of the queue is free.
     pub(crate) fn has_space_to_read(&self, wanted: Weight) -> bool {
         let Self { held, limit, .. } = self;
+        let bytes_max = limit.bytes.min(self.share_bytes(LOGGED_PART));
         held.messages + wanted.messages.min(limit.messages / 2).max(1) <= limit.messages
-            && held.bytes + wanted.bytes.min(limit.bytes / 2) <= limit.bytes
+            && held.bytes + wanted.bytes.min(bytes_max / 2) <= bytes_max
     }
 
     pub(crate) fn has_unread(&self) -> bool {
@@ -284,6 +312,20 @@ impl Queue {
         let Self { held, limit, .. } = self;
         let fits = held.messages < limit.messages && held.bytes + weight.bytes <= limit.bytes;
         !self.is_stopped && (fits || held.messages == 0)
+    }
+
+    #[inline]
+    fn is_within_share(&self, weight: Weight, part: usize) -> bool {
+        self.held.bytes + weight.bytes <= self.share_bytes(part)
+            || (self.held.messages == 0 && self.share > 0)
+    }
+
+    #[inline]
+    fn share_bytes(&self, part: usize) -> usize {
+        match self.share {
+            NO_SHARE => usize::MAX,
+            share => SHARE_BYTES_MIN.max(share as usize / part),
+        }
     }
 
     const fn defer(&mut self) -> Offered {

@@ -17,6 +17,7 @@ use magpie_state::partition::StoredSession;
 use crate::origin::Origin;
 use crate::retained_read::{RetainedRead, Scan};
 use crate::subscriptions::has_lanes;
+use crate::weight::Weight;
 
 /// The most acknowledged messages to remember. The next connection may redeliver the others.
 const DONE_MAX: usize = 1024;
@@ -28,6 +29,8 @@ pub(crate) struct PendingRetained {
     is_reading: bool,
     /// Messages that were read, and not yet passed to the session.
     ready: VecDeque<Delivery>,
+    /// The weight of `ready`.
+    pub(crate) ready_bytes: usize,
     /// The number of QoS 1 and 2 messages that were read and are not acknowledged.
     open: usize,
     done: Vec<Origin>,
@@ -99,6 +102,10 @@ impl PendingRetained {
             let again: HashSet<Origin> = deliveries.iter().map(|it| it.token.into()).collect();
             self.done.retain(|done| !again.contains(done));
         }
+        self.ready_bytes += deliveries
+            .iter()
+            .map(|it| Weight::of(it).bytes)
+            .sum::<usize>();
         self.ready.extend(deliveries);
     }
 
@@ -108,7 +115,9 @@ impl PendingRetained {
     }
 
     pub(crate) fn next_if(&mut self, accepts: impl FnOnce(QoS) -> bool) -> Option<Delivery> {
-        self.ready.pop_front_if(|next| accepts(next.qos))
+        let next = self.ready.pop_front_if(|next| accepts(next.qos))?;
+        self.ready_bytes -= Weight::of(&next).bytes;
+        Some(next)
     }
 
     /// Records that a retained message was acknowledged or has expired.

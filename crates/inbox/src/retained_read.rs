@@ -159,6 +159,12 @@ impl RetainedRead {
         scan.after = next;
     }
 
+    /// The size of the messages that it has found.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Whether it has found any message.
     #[must_use]
     pub const fn has_found(&self) -> bool {

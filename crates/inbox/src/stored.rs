@@ -180,6 +180,12 @@ pub struct Resends {
 }
 
 impl Resends {
+    /// The size of the messages.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.found.values().map(|it| it.message.bytes()).sum()
+    }
+
     /// Keeps the messages that `is_kept` accepts, and all that a share group has assigned.
     pub fn retain_unshared(
         &mut self,

@@ -33,5 +33,5 @@ pub use error::Error;
 pub use handle::{Addresses, Handle, Status, Stop};
 pub use lifecycle::Node;
 pub use magpie_admin::Metrics;
-pub use magpie_broker::Listening;
+pub use magpie_broker::{Listening, Memory, MemorySample};
 pub use magpie_transport::InMemory;

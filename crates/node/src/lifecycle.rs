@@ -155,7 +155,9 @@ impl Node {
     /// Starts the broker, serves clients, and disconnects them.
     async fn run_broker(&mut self, cluster: &Cluster, events: Events) -> Result<(), Error> {
         let (config, audit) = (self.config.broker.clone(), self.audit.clone());
-        let broker = Broker::start(config, cluster.clone(), events, audit).map_err(Error::start)?;
+        let memory = self.config.http.memory.clone();
+        let broker = Broker::start(config, cluster.clone(), events, audit, memory);
+        let broker = broker.map_err(Error::start)?;
         let settings = SettingsFollower::new(&self.config, &broker, &self.audit, self.file.clone());
         self.tasks.spawn(Arc::clone(&settings).run());
         self.server.attach_settings(settings.clone());

@@ -91,6 +91,9 @@ pub struct Config {
     pub memory_max: Option<u64>,
 }
 
+/// A smaller buffer would not hold a full batch.
+const BUFFER_BYTES_MIN: usize = 512 << 10;
+
 /// A smaller outbox could block Will Messages and session ends forever.
 const OUTBOX_BYTES_MIN: u64 = 64 << 10;
 
@@ -160,6 +163,15 @@ impl Config {
     /// tolerate slow nodes.
     pub fn retained_wait(&self) -> Duration {
         self.quorum_lost_after.max(Duration::from_secs(2))
+    }
+
+    /// The size of one of `count` equal buffers or caches: `bytes`, or less on a node with little memory. Nothing else bounds their sum, so each
+    /// kind gets at most a 64th of the memory.
+    pub fn buffer_bytes(&self, bytes: usize, count: u16) -> usize {
+        let part = self
+            .memory_max
+            .map_or(u64::MAX, |it| it / 64 / u64::from(count.max(1)));
+        bytes.min(BUFFER_BYTES_MIN.max(part as usize))
     }
 
     /// The limits of one partition in a cluster with `partitions` partitions.

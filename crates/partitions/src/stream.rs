@@ -145,7 +145,8 @@ impl Stream {
         let overdue = Arc::new(Overdue::new());
         let (queue, queued) = mpsc::channel(QUEUED_MAX);
         let (progress, batches) = watch::channel(Batches::default());
-        let bytes_max = partitions.config.queue_bytes;
+        let config = &partitions.config;
+        let bytes_max = config.buffer_bytes(config.queue_bytes, config.partitions);
         magpie_task::spawn(
             sender::Sender::new(
                 partition,

@@ -48,6 +48,8 @@ pub enum Eviction {
     QuotaExceeded,
     /// The node has no quorum or is overloaded.
     Busy,
+    /// The node is short of memory, and this connection holds much of it.
+    MemoryShort,
     /// The client exceeds a rate limit.
     RateTooHigh,
     /// The client is no longer authorized.
@@ -63,7 +65,7 @@ impl Eviction {
             // DISCONNECT has no 0x8A.
             Self::Kicked | Self::Banned => ReasonCode::AdministrativeAction,
             Self::NotAuthorized => ReasonCode::NotAuthorized,
-            Self::QuotaExceeded => ReasonCode::QuotaExceeded,
+            Self::QuotaExceeded | Self::MemoryShort => ReasonCode::QuotaExceeded,
             Self::Busy => ReasonCode::ServerBusy,
             Self::RateTooHigh => ReasonCode::MessageRateTooHigh,
         }
@@ -77,7 +79,7 @@ impl Eviction {
             Self::Kicked | Self::NotAuthorized => ReasonCode::NotAuthorized,
             Self::Banned => ReasonCode::Banned,
             Self::QuotaExceeded => ReasonCode::QuotaExceeded,
-            Self::Busy => ReasonCode::ServerBusy,
+            Self::Busy | Self::MemoryShort => ReasonCode::ServerBusy,
             Self::RateTooHigh => ReasonCode::ConnectionRateExceeded,
         }
     }

@@ -4,6 +4,7 @@
 //! A message passes through twice: inbound from the decoder to `established/publish.rs`, and outbound from the inbox to `established/deliver.rs`.
 
 mod extensions;
+pub(crate) mod footprint;
 
 use std::collections::VecDeque;
 use std::num::NonZeroU32;

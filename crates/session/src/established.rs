@@ -73,7 +73,7 @@ pub(crate) struct Established {
     is_resumed: bool,
     pub(crate) keep_alive: KeepAlive,
     pub(crate) aliases_in: InboundAliases,
-    aliases_out: OutboundAliases,
+    pub(crate) aliases_out: OutboundAliases,
 
     /// The client's QoS 1 and 2 PUBLISH packets that await their PUBACK or PUBREC.
     pub(crate) publishes: InOrder<OpenPublish, Result<Accepted, Refused>>,

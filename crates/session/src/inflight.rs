@@ -18,6 +18,8 @@ pub(crate) struct Inflight {
     slots: Vec<Option<Entry>>,
     len: usize,
     waiting_len: usize,
+    /// The size of the entries' messages.
+    bytes: usize,
     /// The most recently assigned id; 0 before the first.
     last_id: u16,
     next_number: u64,
@@ -77,6 +79,11 @@ pub struct Published {
 #[must_use]
 pub fn copies_bytes(message: &Arc<Message>) -> usize {
     (size_of::<Message>() + message.bytes()) * Arc::strong_count(message)
+}
+
+#[inline]
+fn bytes_of(published: Option<&Published>) -> usize {
+    published.map_or(0, |it| it.message.bytes())
 }
 
 impl Entry {
@@ -152,6 +159,7 @@ impl Inflight {
 
     fn put(&mut self, packet_id: PacketId, token: Token, step: Step, published: Option<Published>) {
         let place = self.place(packet_id);
+        self.bytes += bytes_of(published.as_ref());
         self.slots[place] = Some(Entry {
             packet_id,
             number: self.next_number,
@@ -185,6 +193,7 @@ impl Inflight {
         self.get(id)?;
         let place = self.place(id);
         let entry = self.slots[place].take()?;
+        self.bytes -= bytes_of(entry.published());
         self.len -= 1;
         self.waiting_len -= usize::from(entry.step == Step::Waiting);
         Some(entry)
@@ -206,10 +215,11 @@ impl Inflight {
         if let Some(entry) = self.get_mut(id)
             && entry.step != Step::Released
         {
-            entry.published = None;
+            let published = entry.published.take();
             entry.number = number;
             let before = std::mem::replace(&mut entry.step, Step::Released);
             self.waiting_len -= usize::from(before == Step::Waiting);
+            self.bytes -= bytes_of(published.as_ref());
             self.next_number += 1;
         }
     }
@@ -217,11 +227,8 @@ impl Inflight {
     /// Removes the deliveries that were never sent.
     pub(crate) fn remove_unbound(&mut self) {
         for slot in &mut self.slots {
-            if slot
-                .as_ref()
-                .is_some_and(|entry| entry.step == Step::Unbound)
-            {
-                *slot = None;
+            if let Some(entry) = slot.take_if(|entry| entry.step == Step::Unbound) {
+                self.bytes -= bytes_of(entry.published());
                 self.len -= 1;
             }
         }
@@ -229,6 +236,11 @@ impl Inflight {
 
     pub(crate) fn len(&self) -> usize {
         self.len
+    }
+
+    /// The size of the messages that may have to be resent.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// The number of entries that wait for the window.

@@ -20,6 +20,8 @@ pub struct Session {
     /// The ids of accepted QoS 2 PUBLISH packets that await PUBREL, as far as this session has seen them.
     pub(crate) received: PacketIds,
     pub(crate) subscriptions: HashMap<TopicFilter, SubscriptionState>,
+    /// The total length of the filters in `subscriptions`.
+    pub(crate) filter_bytes: usize,
     pub(crate) expiry_s: u32,
 }
 
@@ -89,6 +91,8 @@ impl Session {
             expiry_s,
             ..Self::default()
         };
+        let filters = session.subscriptions.keys();
+        session.filter_bytes = filters.map(|it| it.as_str().len()).sum();
         for Restored {
             packet_id,
             token,
@@ -102,6 +106,20 @@ impl Session {
             session.inflight.restore(packet_id, token, published);
         }
         session
+    }
+
+    /// Adds, replaces or, with `None`, removes a subscription.
+    pub(crate) fn set_subscription(
+        &mut self,
+        filter: &TopicFilter,
+        state: Option<SubscriptionState>,
+    ) {
+        let before = match state {
+            Some(state) => self.subscriptions.insert(filter.clone(), state),
+            None => self.subscriptions.remove(filter),
+        };
+        self.filter_bytes += state.map_or(0, |_| filter.as_str().len());
+        self.filter_bytes -= before.map_or(0, |_| filter.as_str().len());
     }
 
     /// Returns the unacknowledged deliveries in the order in which they were sent. Released ones are in the order of their PUBREC.

@@ -36,6 +36,15 @@ impl InboundAliases {
         }
     }
 
+    /// The total length of the topics.
+    pub(crate) fn bytes(&self) -> usize {
+        self.topics
+            .iter()
+            .flatten()
+            .map(|it| it.as_str().len())
+            .sum()
+    }
+
     /// The topic of an alias that was set.
     pub(crate) fn get(&self, alias: NonZeroU16) -> Option<&TopicName> {
         self.topics.get(usize::from(alias.get()) - 1)?.as_ref()
@@ -94,6 +103,11 @@ impl OutboundAliases {
             turn: 0,
             misses: 0,
         }
+    }
+
+    /// The total length of the topics.
+    pub(crate) fn bytes(&self) -> usize {
+        self.topics.iter().map(|(it, _)| it.as_str().len()).sum()
     }
 
     /// Returns the alias for this topic, and whether the PUBLISH must also carry the topic. The caller must then send the PUBLISH.

@@ -127,6 +127,20 @@ pub(super) const RISING: &[Rising] = &[
         "QoS 0 messages were dropped because their subscribers read too slowly: check the clients with the most queued messages",
     ),
     rising(
+        Kind::MemoryShortage,
+        Warning,
+        "magpie_messages_dropped_total",
+        "reason=\"memory\"",
+        "QoS 0 messages for slow subscribers were dropped because memory was short: check the clients with the most queued messages, or raise the memory limit",
+    ),
+    rising(
+        Kind::MemoryShortage,
+        Warning,
+        "magpie_connections_closed_total",
+        "cause=\"memory\"",
+        "clients were disconnected because memory was short: the node's log names them; raise the memory limit",
+    ),
+    rising(
         Kind::LinkFull,
         Warning,
         "magpie_messages_dropped_total",

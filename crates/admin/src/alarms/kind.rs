@@ -37,6 +37,8 @@ pub(crate) enum Kind {
     LinkFull,
     LinkRelayed,
     MailboxFull,
+    MemoryLow,
+    MemoryShortage,
     MessagesDamaged,
     MessagesLost,
     MessagesNotRetained,

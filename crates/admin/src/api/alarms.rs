@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::alarms::{Alarm, Severity};
 use crate::alarms::{
-    Counts, Kind, of_access_limits, of_api_key, of_files, of_history, of_node, of_settings,
-    of_sinks, of_slow_node, of_stalled_members, of_time,
+    Counts, Kind, of_access_limits, of_api_key, of_files, of_history, of_memory, of_node,
+    of_settings, of_sinks, of_slow_node, of_stalled_members, of_time,
 };
 use crate::error::ApiError;
+use crate::metrics::memory::MemoryUse;
 use crate::peer_query::{self, MissingNode, PeerQuery};
 use crate::route::Route;
 use crate::state::{self, SharedState};
@@ -69,6 +70,7 @@ impl PeerQuery for AlarmsQuery {
         );
         alarms.extend(of_access_limits(policy.tables()));
         alarms.extend(of_history(state.cluster()?));
+        alarms.extend(MemoryUse::of(state).and_then(|it| of_memory(&status.node_name, &it)));
         let time = &state.cluster()?.health.time;
         if let Some(standing) = time.standing() {
             alarms.extend(of_time(&status.node_name, standing, time.hold()));

@@ -6,6 +6,7 @@ use magpie_access::Scope::Read;
 use serde::{Deserialize, Serialize};
 
 use crate::error::ApiError;
+use crate::metrics::memory::MemoryUse;
 use crate::metrics::resources::Resources;
 use crate::peer_query::{self, MissingNode, PeerQuery};
 use crate::route::Route;
@@ -42,6 +43,9 @@ pub(crate) struct NodeResources {
     name: String,
     #[serde(flatten)]
     resources: Resources,
+    /// The memory of the node against `memory_max`, by its main parts.
+    #[serde(default)]
+    memory: Option<MemoryUse>,
 }
 
 /// Requests the latest measurement of one node.
@@ -59,6 +63,7 @@ impl PeerQuery for ResourcesQuery {
         Ok(NodeResources {
             id: cluster.node_id().to_string(),
             name: cluster.name_of(cluster.node_id()),
+            memory: MemoryUse::of(state),
             resources: *state.resources.lock(),
         })
     }

@@ -14,6 +14,7 @@ use super::nodes;
 use super::target::{self, AMBIGUOUS, Targets, UNKNOWN};
 use crate::error::ApiError;
 use crate::extract::Query;
+pub use crate::metrics::memory::MemoryUse;
 use crate::peer_query::{self, MissingNode, PeerQuery};
 use crate::route::Route;
 use crate::state::{self, SharedState};
@@ -75,6 +76,9 @@ pub struct Status {
     /// When the newest stored backup of the cluster began, in milliseconds since the Unix epoch; null if none is recorded.
     #[serde(default)]
     pub last_backup_ms: Option<u64>,
+    /// The memory of this node against its limit; null if it has none.
+    #[serde(default)]
+    pub memory: Option<MemoryUse>,
     /// The log on this node's disk.
     #[serde(default)]
     pub log: Log,
@@ -282,6 +286,7 @@ fn of_this_node(state: &state::State) -> Result<Status, ApiError> {
         groups: status.groups.into_iter().map(Group::from).collect(),
         routes: status.routes,
         last_backup_ms: cluster.backups.status().last_ms,
+        memory: MemoryUse::of(state),
         log: Log {
             fsyncs_within_s: status.log.fsyncs_within_s,
             fsyncs: status.log.fsyncs,

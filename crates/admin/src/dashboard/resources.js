@@ -8,10 +8,11 @@ import { byName, bytes, some } from './words.js';
 /** As often as the nodes measure. */
 const REFRESH_MS = 5000;
 const [WARN_FROM, BAD_FROM] = [0.8, 0.95];
+const MEMORY_PARTS = ['state', 'messages', 'connections', 'kernel', 'other'];
 const COLUMNS = [
   { title: 'Node', cell: (node) => node.name },
   { title: 'CPU', cell: (node) => node.error ?? meter(node.cpu_cores_used, node.cpu_cores, (part) => `${percent(part)} of ${some(node.cpu_cores, 'core')}`) },
-  { title: 'Memory', cell: (node) => meter(node.memory_bytes, node.memory_limit_bytes, () => `${bytes(node.memory_bytes)} of ${bytes(node.memory_limit_bytes)}`) },
+  { title: 'Memory', cell: (node) => memory(node.memory?.used_bytes ?? node.memory_bytes, node.memory?.limit_bytes ?? node.memory_limit_bytes, node.memory) },
   { title: 'Disk', cell: (node) => meter(Number(node.disk_bytes) - Number(node.disk_free_bytes), node.disk_bytes, (part) => `${percent(part)} used, ${bytes(node.disk_free_bytes)} free`) },
 ];
 
@@ -32,6 +33,19 @@ export function resources(signal) {
     }
   });
   return place;
+}
+
+/**
+ * @param {number | null | undefined} used
+ * @param {number | null | undefined} limit
+ * @param {Record<string, number> | null | undefined} parts A node without a limit, or of an older release, has none.
+ */
+function memory(used, limit, parts) {
+  const total = meter(used, limit, () => `${bytes(used)} of ${bytes(limit)}`);
+  if (!parts) return total;
+  const sizes = MEMORY_PARTS.map((name) => ({ name, size: parts[`${name}_bytes`] })).filter(({ size }) => size >= 2 ** 20);
+  const named = sizes.sort((one, other) => other.size - one.size).map(({ name, size }) => `${name} ${bytes(size)}`);
+  return make('div', {}, total, make('div', { class: 'soft' }, named.join(', ')));
 }
 
 /**

@@ -20,6 +20,7 @@ use super::Driver;
 use crate::auth::reserved_topics::bridge_of;
 use crate::handle::ConnectInfo;
 use crate::mailbox::AttachResult;
+use crate::memory::Action;
 use crate::operator::shedding::Intake;
 use crate::publish::Publisher;
 use crate::publish::check::refusal_of_will;
@@ -55,6 +56,11 @@ impl Driver {
         {
             self.node.metrics.rate_exceeded.increment(1);
             let refused = Answer::AttachRefused(ReasonCode::ConnectionRateExceeded);
+            return self.session.handle_answer(ticket, refused, now);
+        }
+        if self.node.memory.refuses_user(permissions.username()) {
+            self.node.memory.note(Action::RefuseConnection, 1);
+            let refused = Answer::AttachRefused(ReasonCode::QuotaExceeded);
             return self.session.handle_answer(ticket, refused, now);
         }
         let access = &self.node.access;

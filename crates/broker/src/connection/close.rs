@@ -20,7 +20,7 @@ use tracing::debug;
 
 use super::subscription_change::BackendChanges;
 use super::write_buffer::WriteBuffer;
-use super::{Driver, End, buffer_pool};
+use super::{Driver, End, buffer_pool, memory};
 use crate::config::CLOSE_TIMEOUT;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
@@ -100,8 +100,14 @@ impl Driver {
             mut out,
             append,
             waiters,
+            session,
+            unread,
+            overtaking,
             ..
         } = *self;
+        // These may be large, and would otherwise stay until the socket is closed.
+        drop((session, unread, overtaking));
+        handle.set_footprint(0, 0);
         // The client may be slow to close its socket; a newer connection must not wait for that.
         drop(append);
         let leaving = async {
@@ -128,13 +134,14 @@ impl Driver {
             CloseCause::Lost => false,
             // TLS and WebSocket have their own closing handshakes.
             CloseCause::ByClient(_) => !matches!(socket, Stream::Tcp(_)),
+            CloseCause::Evicted(Eviction::MemoryShort) => memory::may_flush(out.buffer.len()),
             _ => true,
         };
         if is_graceful {
             let closing = close_gracefully(&node.metrics, socket, &mut out.buffer);
             tokio::join!(leaving, closing);
         } else {
-            drop(socket);
+            drop((socket, out));
             leaving.await;
         }
     }

@@ -10,11 +10,12 @@ use magpie_inbox::{AssignmentId, COPIES_MAX, Origin, QueueLock, record_identifie
 use magpie_session::Delivery;
 use magpie_state::{Position, Version};
 
-use super::Driver;
+use super::{Driver, memory};
+use crate::memory::Pressure;
 
 impl Driver {
     /// Returns whether there was a message to pass.
-    pub(super) fn hand_over_deliveries(&mut self, now: Instant) -> bool {
+    pub(super) fn hand_over_deliveries(&mut self, pressure: Pressure, now: Instant) -> bool {
         let mut has_any = self.inbox.is_sifting() && self.sift();
         if self
             .persistent
@@ -28,7 +29,7 @@ impl Driver {
             && self.out.can_deliver(&self.node)
             && !self.subscribing.holds_deliveries()
         {
-            let is_paced = self.ack_window.is_full();
+            let is_paced = self.ack_window.is_full() || memory::is_window_full(self, pressure);
             let accepts =
                 |qos| self.session.can_accept(qos) && (qos == QoS::AtMostOnce || !is_paced);
             let Some(next) = self.inbox.poll_delivery(&*self.handle.mailbox, accepts) else {

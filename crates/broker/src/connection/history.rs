@@ -53,6 +53,8 @@ struct Queued {
     after: Barrier,
     /// The number of marks that the connection had begun before it.
     marks: u64,
+    /// The size of the request's message.
+    bytes: usize,
 }
 
 struct Running {
@@ -156,6 +158,11 @@ impl HistoryRequests {
         !self.queue.is_empty() || self.marks.open() > 0
     }
 
+    /// The approximate memory of the requests that wait.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.queue.iter().map(|it| it.bytes).sum()
+    }
+
     /// Whether dropping this loses nothing.
     pub(super) fn is_unused(&self, now: Instant) -> bool {
         self.queue.is_empty()
@@ -189,6 +196,7 @@ impl HistoryRequests {
                     reply,
                     after: client.session.barrier(),
                     marks: self.marks.begun(),
+                    bytes: outgoing.message.bytes(),
                 }));
                 true
             }
@@ -300,6 +308,9 @@ impl HistoryRequests {
                 Read::Chats(it) => it.answer(&node.chats, permitted, envelope, bytes).await,
             }
         });
+        let memory = client.node.memory.clone();
+        let bytes_of = |it: &Result<Answered, _>| it.as_ref().map_or(0, |it| it.0.len());
+        let answer = Box::pin(async move { memory.read(answer, bytes_of).await });
         self.running = Some(Running { windows, answer });
     }
 }

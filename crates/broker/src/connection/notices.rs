@@ -129,6 +129,7 @@ const fn explain(cause: CloseCause) -> Option<(&'static str, ReasonCode)> {
                 Eviction::TakenOver => "client disconnected: a newer connection uses its client id",
                 Eviction::RateTooHigh => "client disconnected: it exceeds its publish rate",
                 Eviction::QuotaExceeded => "client disconnected: it reads too slowly",
+                Eviction::MemoryShort => "client disconnected: the node is short of memory",
                 Eviction::NotAuthorized => {
                     "client disconnected: its token expired, or its permissions changed"
                 }

@@ -12,7 +12,8 @@ use magpie_session::{Answer, Note, Outcome, Output, Ticket, Token};
 use magpie_state::{CloseKind, Record};
 use tracing::{debug, trace};
 
-use super::{Driver, End};
+use super::{Driver, End, memory};
+use crate::memory::Action;
 use crate::metrics::DropCause;
 use crate::packet_trace::{From, Head};
 use crate::publish::scheduled::is_scheduled;
@@ -138,6 +139,12 @@ impl Driver {
                 if subscriptions.is_empty() {
                     let reasons = vec![ReasonCode::NotAuthorized; denied.len()];
                     let answer = Answer::Subscribed(reasons);
+                    return self.session.handle_answer(ticket, answer, now);
+                }
+                if memory::refuses_subscriptions(self, &subscriptions) {
+                    self.node.memory.note(Action::RefuseSubscription, 1);
+                    let count = subscriptions.len() + denied.len();
+                    let answer = Answer::Subscribed(vec![ReasonCode::QuotaExceeded; count]);
                     return self.session.handle_answer(ticket, answer, now);
                 }
                 self.subscribing.subscribe(ticket, subscriptions, denied);

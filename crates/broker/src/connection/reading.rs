@@ -1,23 +1,26 @@
 //! Reads from the socket, decodes packets and feeds them to the session: the first step of a message's path.
 //!
-//! Backpressure is applied here. Reading pauses while the write buffer or the cluster's queue is full, or while the client is above its rate limit.
+//! Backpressure is applied here. Reading pauses while the write buffer or the cluster's queue is full, while the client is above its rate limit, or
+//! while memory is short.
 //! The meaning of the packets is left to the session.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use bytes::BytesMut;
+use bytes::{BufMut as _, BytesMut};
 use magpie_codec::Packet;
 use magpie_failpoint::fail_point;
 use magpie_session::Eviction;
 use tokio_util::io::poll_read_buf;
 
 use super::buffer_pool;
+use super::memory::{self, Intake};
 use super::{Driver, Pause};
 use crate::abandoned;
 use crate::limits::publish_rate::RateVerdict;
 use crate::limits::token_bucket::TokenBucket;
+use crate::memory::{Action, Pressure};
 use crate::packet_trace::From;
 
 /// An incomplete packet up to this size is copied into the next read's buffer. A larger one keeps its own buffer until it is complete.
@@ -25,7 +28,16 @@ const COPIED_BYTES_MAX: usize = 16 * 1024;
 
 impl Driver {
     /// Reads once, and handles all complete packets. Returns whether it made progress.
-    pub(super) fn poll_read(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
+    pub(super) fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        pressure: Pressure,
+        now: Instant,
+    ) -> bool {
+        let was_paused = self.intake == Intake::Paused;
+        if was_paused {
+            self.intake = Intake::Heavy;
+        }
         if self.end.is_some() || self.submitting.is_some() || !self.out.can_write(&self.node) {
             return false;
         }
@@ -49,6 +61,10 @@ impl Driver {
             self.keep_unread(buffer);
             return true;
         }
+        let bytes_max = memory::bytes_to_read(self, was_paused, pressure);
+        if bytes_max == 0 {
+            return false;
+        }
         let has_own_buffer = self.unread.len() > COPIED_BYTES_MAX;
         let mut buffer = if has_own_buffer {
             let mut own = std::mem::take(&mut self.unread);
@@ -59,22 +75,33 @@ impl Driver {
             borrowed.extend_from_slice(&self.unread);
             borrowed
         };
-        match poll_read_buf(Pin::new(&mut self.socket), cx, &mut buffer) {
+        let mut limited = (&mut buffer).limit(bytes_max);
+        let bytes = match poll_read_buf(Pin::new(&mut self.socket), cx, &mut limited) {
             Poll::Pending => {
                 if has_own_buffer {
                     self.unread = buffer;
                 } else {
                     buffer_pool::give_read(buffer);
                 }
+                memory::note_read(self, 0);
                 return false;
             }
             Poll::Ready(Ok(0) | Err(_)) => {
                 self.session.handle_disconnected(now);
                 self.drain(now);
+                0
             }
-            Poll::Ready(Ok(_)) => self.decode(&mut buffer, now),
-        }
+            Poll::Ready(Ok(bytes)) => {
+                self.decode(&mut buffer, now);
+                bytes
+            }
+        };
         self.keep_unread(buffer);
+        memory::note_read(self, bytes);
+        if memory::has_excessive_connect(self, pressure) {
+            self.node.memory.note(Action::RefuseConnection, 1);
+            self.evict(Eviction::MemoryShort, now);
+        }
         true
     }
 
@@ -84,7 +111,8 @@ impl Driver {
             return false;
         }
         // A client can make the node hold as much with one incomplete packet.
-        let bytes_max = self.decoder.limits().packet_bytes_max;
+        let share = self.node.memory.pressure().connection_bytes_max();
+        let bytes_max = self.decoder.limits().packet_bytes_max.min(share);
         let mut urgent = match &mut self.overtaking {
             None => {
                 self.is_stalled = false;
@@ -263,6 +291,7 @@ impl Driver {
     pub(super) fn may_take(&self, now: Instant) -> bool {
         !self.was_too_fast
             && self.pause != Pause::Holding
+            && self.intake != Intake::Paused
             && self.throttled_until(now).is_none()
             && !self.subscribing.is_full()
             && (self.history.as_ref())

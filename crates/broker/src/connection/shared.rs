@@ -19,6 +19,7 @@ use crate::delivery::share_groups::ShareGroups;
 use crate::handle::Handle;
 use crate::limits::dropped_publishes::DroppedPublishes;
 use crate::limits::spent_budgets::SpentBudgets;
+use crate::memory::Memory;
 use crate::metrics::Metrics;
 use crate::operator::shedding::Shedding;
 use crate::publish::check::Checker;
@@ -34,6 +35,7 @@ pub(crate) struct Shared {
     pub(crate) current: Arc<CurrentConfig>,
     pub(crate) cluster: Cluster,
     pub(crate) lease: Lease,
+    pub(crate) memory: Memory,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) access: Arc<Access>,
     pub(crate) sessions: Arc<Sessions>,
@@ -61,6 +63,7 @@ impl Shared {
     ) -> SubscribeContext<'a> {
         SubscribeContext {
             cluster: &self.cluster,
+            memory: &self.memory,
             subscribers: &self.clients.subscribers,
             shares: &self.shares,
             handle,

@@ -8,6 +8,7 @@ use magpie_router::CacheLimits;
 
 use crate::delivery::fan_out::Deliverer;
 use crate::delivery::subscribers::Subscribers;
+use crate::memory::Memory;
 use crate::metrics::Metrics;
 use crate::registry::Registry;
 
@@ -18,6 +19,7 @@ pub(crate) struct Clients {
     pub(crate) subscribers: Arc<Subscribers>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) clock: Clock,
+    pub(crate) memory: Memory,
 }
 
 impl Clients {
@@ -30,5 +32,6 @@ impl Clients {
             Arc::clone(&self.metrics),
             self.clock.clone(),
         )
+        .within(self.memory.clone())
     }
 }

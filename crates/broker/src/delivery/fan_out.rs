@@ -17,6 +17,7 @@ use smallvec::SmallVec;
 use crate::clock;
 use crate::delivery::subscribers::{Fit, Members, Receiver, Receivers, Subscribers, TopicMatch};
 use crate::mailbox::Wakes;
+use crate::memory::{Action, Memory, Pressure};
 use crate::metrics::{DropCause, Metrics};
 
 /// Delivers messages in bursts. Each delivering task owns one, with its own cache of subscriber lookups, so a repeated topic takes only the mailbox
@@ -31,6 +32,7 @@ pub(crate) struct Deliverer {
     wakes: Wakes,
     dropped: Dropped,
     metrics: Arc<Metrics>,
+    memory: Memory,
     /// The messages expire by this.
     pub(crate) clock: Clock,
 }
@@ -54,6 +56,9 @@ struct Dropped {
     mailbox_full: u64,
     overflowed: u64,
     no_member: u64,
+    shed: u64,
+    /// Only those while memory is short.
+    deferred: u64,
 }
 
 impl<'a> Published<'a> {
@@ -99,8 +104,14 @@ impl Deliverer {
             wakes: Wakes::default(),
             dropped: Dropped::default(),
             metrics,
+            memory: Memory::default(),
             clock,
         }
+    }
+
+    /// Keeps the mailboxes within this budget.
+    pub(crate) fn within(self, memory: Memory) -> Self {
+        Self { memory, ..self }
     }
 
     /// Looks up the current subscribers of `topic`.
@@ -141,6 +152,7 @@ impl Deliverer {
 
     /// Delivers to the subscribers that [`find`](Self::find) has just returned.
     pub(crate) fn deliver_to(&mut self, found: &TopicMatch, published: Published<'_>) {
+        let pressure = self.memory.pressure();
         let Self {
             subscribers,
             wakes,
@@ -150,7 +162,10 @@ impl Deliverer {
         let partition = found.partition;
         wakes.is_for_many |= matches!(found.receivers, Receivers::Many);
         let mut push = |receiver: &Receiver| {
-            dropped.count(push(receiver, published, partition, wakes));
+            dropped.count(
+                push(receiver, published, partition, wakes, pressure),
+                pressure,
+            );
         };
         // [MQTT-4.5.0-1], [MQTT-4.6.0-5], [MQTT-4.6.0-6], [MQTT-4.5.0-1 v3.1.1], [MQTT-4.6.0-5 v3.1.1], [MQTT-4.6.0-6 v3.1.1]: every subscriber gets
         // each message before the next.
@@ -261,8 +276,15 @@ impl Deliverer {
         }
         match member {
             Some((_, receiver)) => {
-                let offered = push(receiver, published, PartitionId(0), &mut self.wakes);
-                self.dropped.count(offered);
+                let pressure = self.memory.pressure();
+                let offered = push(
+                    receiver,
+                    published,
+                    PartitionId(0),
+                    &mut self.wakes,
+                    pressure,
+                );
+                self.dropped.count(offered, pressure);
             }
             None => self.dropped.no_member += 1,
         }
@@ -276,7 +298,14 @@ impl Deliverer {
             mailbox_full,
             overflowed,
             no_member,
+            shed,
+            deferred,
         } = std::mem::take(&mut self.dropped);
+        if shed + deferred > 0 {
+            self.metrics.dropped.count(DropCause::Memory, shed);
+            self.memory.note(Action::Drop, shed);
+            self.memory.note(Action::Defer, deferred);
+        }
         if mailbox_full + overflowed + no_member > 0 {
             self.metrics
                 .dropped
@@ -301,10 +330,12 @@ impl Deliverer {
 }
 
 impl Dropped {
-    fn count(&mut self, offered: Offered) {
+    fn count(&mut self, offered: Offered, pressure: Pressure) {
         match offered {
             // `Ignored` includes closing connections; that does not count as a loss.
-            Offered::Queued | Offered::Deferred | Offered::Ignored => {}
+            Offered::Queued | Offered::Ignored => {}
+            Offered::Deferred => self.deferred += u64::from(pressure.is_short()),
+            Offered::Shed => self.shed += 1,
             Offered::Dropped => self.mailbox_full += 1,
             Offered::Overflowed => self.overflowed += 1,
         }
@@ -316,12 +347,16 @@ fn push(
     published: Published<'_>,
     partition: PartitionId,
     wakes: &mut Wakes,
+    pressure: Pressure,
 ) -> Offered {
     let Some(delivery) = delivery(receiver, published, partition) else {
         return Offered::Ignored;
     };
     let mailbox = &receiver.handle.mailbox;
-    mailbox.offer(wakes, |queue, compactor| queue.offer(delivery, compactor))
+    mailbox.offer(wakes, |queue, compactor| {
+        queue.set_share(pressure.share);
+        queue.offer(delivery, compactor)
+    })
 }
 
 /// Builds the delivery for one receiver; `None` if No Local excludes it.

@@ -16,12 +16,18 @@ use tracing::debug;
 use crate::clock;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
+use crate::memory::Memory;
 
 /// The most pages of retained messages to search for an unacknowledged copy.
 const PAGES_SEARCHED: usize = 4;
 
 /// Performs a read that the inbox requested, and posts the result.
-pub(crate) async fn answer(cluster: Cluster, handle: Arc<Handle>, request: ReadRequest) {
+pub(crate) async fn answer(
+    cluster: Cluster,
+    memory: Memory,
+    handle: Arc<Handle>,
+    request: ReadRequest,
+) {
     let Some(client) = handle.client() else {
         return;
     };
@@ -30,12 +36,12 @@ pub(crate) async fn answer(cluster: Cluster, handle: Arc<Handle>, request: ReadR
             let fetch = Fetch {
                 filters: mem::take(&mut read.filters),
                 after: read.after,
-                bytes_max: LogRead::BYTES,
+                bytes_max: LogRead::BYTES.min(memory.pressure().connection_bytes_max()),
             };
             // The inbox reads one lane at a time, so an unavailable partition must not be waited for.
-            let page = or_pause(cluster.queued.try_fetch(read.partition, &fetch).await)
-                .await
-                .map(page);
+            let fetching = cluster.queued.try_fetch(read.partition, &fetch);
+            let fetched = memory.read(Box::pin(fetching), fetched_bytes).await;
+            let page = or_pause(fetched).await.map(page);
             let is_behind = |page: &Page| page.upto <= read.after && read.after < read.expected;
             if page.as_ref().is_some_and(is_behind) {
                 Backoff::Background.pause().await;
@@ -43,14 +49,13 @@ pub(crate) async fn answer(cluster: Cluster, handle: Arc<Handle>, request: ReadR
             ReadResult::Log(read, page)
         }
         ReadRequest::Shared(read) => {
-            let fetched = cluster
-                .queued
-                .fetch_some_at(read.partition, &read.positions())
-                .await;
+            let positions = read.positions();
+            let fetching = cluster.queued.fetch_some_at(read.partition, &positions);
+            let fetched = memory.read(Box::pin(fetching), fetched_bytes).await;
             ReadResult::Shared(read, or_pause(fetched).await.map(page))
         }
         ReadRequest::Retained(mut read) => {
-            or_pause(retained(&cluster, client, &mut read).await).await;
+            or_pause(retained(&cluster, &memory, client, &mut read).await).await;
             ReadResult::Retained(read)
         }
     };
@@ -60,6 +65,19 @@ pub(crate) async fn answer(cluster: Cluster, handle: Arc<Handle>, request: ReadR
 
 /// Reads the next retained messages. It fails only if the error comes before any message was found.
 pub(crate) async fn retained(
+    cluster: &Cluster,
+    memory: &Memory,
+    client: &ClientId,
+    read: &mut RetainedRead,
+) -> Result<(), Error> {
+    if read.poll_page().is_none() {
+        return Ok(());
+    }
+    let reading = async { (retained_pages(cluster, client, read).await, read.bytes()) };
+    memory.read(Box::pin(reading), |(_, bytes)| *bytes).await.0
+}
+
+async fn retained_pages(
     cluster: &Cluster,
     client: &ClientId,
     read: &mut RetainedRead,
@@ -124,6 +142,11 @@ async fn or_pause<T>(read: Result<T, Error>) -> Option<T> {
         Backoff::Background.pause().await;
     }
     read.ok()
+}
+
+fn fetched_bytes(fetched: &Result<Fetched, Error>) -> usize {
+    let items = fetched.iter().flat_map(|it| &it.items);
+    items.map(|it| it.message.bytes()).sum()
 }
 
 fn page(fetched: Fetched) -> Page {

@@ -26,6 +26,7 @@ use tracing::debug;
 use crate::delivery::subscribers::Subscribers;
 use crate::handle::Handle;
 use crate::mailbox::Wakes;
+use crate::memory::Memory;
 use crate::metrics::{DropCause, Metrics};
 use crate::{clock, task};
 use stalled::Pauses;
@@ -45,6 +46,7 @@ const RECORD_PLACES: usize = 8;
 /// The share group memberships of this node's connections.
 pub(crate) struct ShareGroups {
     cluster: Cluster,
+    memory: Memory,
     /// The connections that are in any share group, by connection number.
     members: Mutex<HashMap<u64, Member, foldhash::fast::RandomState>>,
     reports: Vec<Report>,
@@ -97,6 +99,7 @@ impl ShareGroups {
         cluster: &Cluster,
         subscribers: &Arc<Subscribers>,
         metrics: &Arc<Metrics>,
+        memory: &Memory,
         stop: &CancellationToken,
     ) -> Arc<Self> {
         let partitions = (0..cluster.partitions()).map(PartitionId);
@@ -108,6 +111,7 @@ impl ShareGroups {
         };
         let shares = Arc::new(Self {
             cluster: cluster.clone(),
+            memory: memory.clone(),
             members: Mutex::default(),
             reports: partitions.clone().map(report).collect(),
             stalled: Mutex::default(),
@@ -332,6 +336,7 @@ impl ShareGroups {
                 let mut is_settled = false;
                 mailbox.offer(wakes, |queue, _| {
                     is_settled = queue.is_settled_shared(id);
+                    queue.set_share(self.memory.pressure().share);
                     queue.offer_shared(partition, assigned, delivery)
                 });
                 if is_settled {

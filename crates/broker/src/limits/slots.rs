@@ -74,6 +74,11 @@ pub(crate) struct HalfOpen {
 }
 
 impl HalfOpen {
+    /// The number of connections that have not sent CONNECT, this one included.
+    pub(crate) fn total(&self) -> usize {
+        self.slots.half_open()
+    }
+
     /// Counts the connection against its source address. Returns false at that address's limit, which keeps one host from taking all slots.
     pub(crate) fn is_admitted(&mut self, address: IpAddr) -> bool {
         let address_key = connect_rate::address_key(address);

@@ -185,7 +185,12 @@ async fn resume(
     let (identity, memberships) = (handle.identity(), handle.memberships());
     let (suspended, ended) =
         suspension::on_resume(sessions, handle, client, epoch, session, &policy).await?;
-    let mut resends = inbox_reads::resends(&sessions.cluster, session).await?;
+    let mut resends = Resends::default();
+    if !session.inflight.is_empty() {
+        let reading = Box::pin(inbox_reads::resends(&sessions.cluster, session));
+        let bytes_of = |it: &Result<Resends, _>| it.as_ref().map_or(0, Resends::bytes);
+        resends = sessions.memory.read(reading, bytes_of).await?;
+    }
     replay::find_resends(&sessions.cluster, session, &mut resends).await?;
     replay::authorize_resends(&sessions.access, handle, session, &mut resends);
     resends.retain(|item| {

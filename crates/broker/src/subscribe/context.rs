@@ -19,6 +19,7 @@ use crate::delivery::share_groups::ShareGroups;
 use crate::delivery::subscribers::{Inserted, Insertion, Subscribers};
 use crate::handle::Handle;
 use crate::mailbox::{MailboxEvent, Settled, Watched};
+use crate::memory::Memory;
 use crate::task;
 
 /// The cursors that a client may have beyond `history.replays_per_client`, in replays that it has ended and that are not removed yet.
@@ -28,6 +29,7 @@ const ENDED_CURSORS_MAX: usize = 2048;
 #[derive(Clone, Copy)]
 pub(crate) struct SubscribeContext<'a> {
     pub(crate) cluster: &'a Cluster,
+    pub(crate) memory: &'a Memory,
     pub(crate) subscribers: &'a Subscribers,
     pub(crate) shares: &'a Arc<ShareGroups>,
     pub(crate) handle: &'a Arc<Handle>,
@@ -318,7 +320,13 @@ impl SubscribeContext<'_> {
     ) -> Option<Settled> {
         let (cluster, client) = (self.cluster.clone(), self.handle.client()?.clone());
         let mut settling = Box::pin(super::settle(
-            cluster, client, commit, retained, owed, replays, end,
+            (cluster, self.memory.clone()),
+            client,
+            commit,
+            retained,
+            owed,
+            replays,
+            end,
         ));
         if let Some(settled) = settling.as_mut().now_or_never() {
             return Some(settled);

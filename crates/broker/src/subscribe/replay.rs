@@ -227,7 +227,11 @@ pub(crate) async fn read_step(
     wants_live: bool,
 ) {
     reader.metrics.replay_reads.increment(1);
-    read_parts(&reader, &handle, &mut read, wants_live).await;
+    let reading = async {
+        read_parts(&reader, &handle, &mut read, wants_live).await;
+        read.bytes()
+    };
+    reader.memory.read(Box::pin(reading), |bytes| *bytes).await;
     reader.metrics.replay_reads.decrement(1);
     if handle.mailbox.is_closed() {
         return;

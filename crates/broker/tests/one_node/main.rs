@@ -12,6 +12,7 @@ mod history;
 mod idle;
 mod limits;
 mod memberships;
+mod memory;
 mod node;
 mod order;
 mod overlap;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use magpie_audit::Audit;
-use magpie_broker::{Config, Node};
+use magpie_broker::{Config, Memory, Node};
 use magpie_cluster::{Cluster, Events, Readiness};
 use magpie_codec::Text;
 use magpie_state::{ClientId, Epoch, PartitionId, Record};
@@ -37,6 +37,15 @@ impl TestNode {
         change_cluster: impl FnOnce(&mut magpie_cluster::Config),
         change: impl FnOnce(&mut Config),
     ) -> Self {
+        Self::start_within(Memory::default(), change_cluster, change).await
+    }
+
+    /// With a budget for memory, too.
+    pub(crate) async fn start_within(
+        memory: Memory,
+        change_cluster: impl FnOnce(&mut magpie_cluster::Config),
+        change: impl FnOnce(&mut Config),
+    ) -> Self {
         let data_dir = scratch_dir();
         let (cluster, events) = cluster(&data_dir, change_cluster).await;
         let formed = tokio::time::timeout(PATIENCE, cluster.formed());
@@ -46,7 +55,7 @@ impl TestNode {
         change(&mut config);
         let mut readiness = cluster.health.readiness();
         let audit = Audit::without_file("one");
-        let node = Node::start(config, cluster.clone(), events, audit).unwrap();
+        let node = Node::start(config, cluster.clone(), events, audit, memory).unwrap();
         let ready = readiness.wait_for(|it| *it == Readiness::Ready);
         tokio::time::timeout(PATIENCE, ready)
             .await

@@ -63,6 +63,9 @@ fn text(status: &Status) -> String {
         status.subscriptions,
         status.routes,
     );
+    if let Some(memory) = &status.memory {
+        text += &format!("memory   {memory}\n");
+    }
     let split = ForeignSeed::problem(&status.foreign_seeds);
     if let Some(split) = split.filter(|split| *split != status.not_ready) {
         text += &format!("alarm    {split}\n");

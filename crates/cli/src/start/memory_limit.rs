@@ -1,9 +1,13 @@
-//! The memory limit of the process: finds the value of `memory_max = "auto"`.
+//! The memory limit of the process: finds the value of `memory_max = "auto"`, and starts to measure the use.
 
 use bytesize::ByteSize;
 use magpie_node::config::{MemoryMax, NodeConfig};
+use magpie_node::{Error, Memory, MemorySample};
 use magpie_platform::memory;
 use tracing::warn;
+
+/// A password check takes 19 MiB, and the limit must have this much for each that runs at a time.
+const BYTES_PER_PASSWORD_CHECK: u64 = 256 << 20;
 
 /// Sets the node's limit. `nodes` is the number of nodes that share the machine.
 pub(super) fn apply(config: &mut NodeConfig, nodes: u16) {
@@ -20,6 +24,29 @@ pub(super) fn apply(config: &mut NodeConfig, nodes: u16) {
         ),
         (MemoryMax::Bytes(_) | MemoryMax::Off, _) => {}
     }
+}
+
+/// Gives the node its budget for transient memory, if it has a limit. The metrics must be installed.
+pub(super) fn start_budget(config: &mut NodeConfig) -> Result<(), Error> {
+    let Some(limit_bytes) = config.cluster.memory_max else {
+        return Ok(());
+    };
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let checks = (limit_bytes / BYTES_PER_PASSWORD_CHECK) as usize;
+    config.broker.auth.password_threads = checks.clamp(1, cores);
+    let Some(meter) = memory::Meter::open(limit_bytes) else {
+        warn!("cannot measure the memory in use, so the node may exceed memory_max");
+        return Ok(());
+    };
+    let measure = move || {
+        meter.measure().map(|it| MemorySample {
+            used_bytes: it.process_bytes + it.kernel_bytes,
+            kernel_bytes: it.kernel_bytes,
+        })
+    };
+    let memory = Memory::start(limit_bytes, measure);
+    config.set_memory(memory.map_err(|error| Error::Start(error.to_string()))?);
+    Ok(())
 }
 
 /// The limit of a cgroup is the operator's choice for this node, so only the machine is divided.

@@ -122,7 +122,8 @@ async fn a_follower_without_a_subscriber_waits_for_a_commit_only_before_the_sixt
     });
     for (format, is_awaited) in [(Version(5), true), (Version(6), false)] {
         let nodes = nodes_with(1, |config| config.newest = format).await;
-        let feed = Feeds::default().restart(PartitionId(0), &nodes[0].cluster.partitions.groups);
+        let feed = Feeds::new(&crate::Config::default())
+            .restart(PartitionId(0), &nodes[0].cluster.partitions.groups);
         assert_eq!(feed.is_awaited_on(NodeId(2), &append.encode()), is_awaited);
     }
 }

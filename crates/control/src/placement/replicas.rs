@@ -37,7 +37,9 @@ pub type FeedOf =
 
 /// The Raft settings, which are the same for all groups of a node.
 pub(crate) fn raft_config(config: &Config) -> magpie_raft::Config {
+    let defaults = magpie_raft::Config::default();
     magpie_raft::Config {
+        inflight_bytes_max: config.buffer_bytes(defaults.inflight_bytes_max, config.partitions),
         heartbeat_every: config.heartbeat,
         election_min: config.election_timeout,
         election_max: config.election_timeout * 2,
@@ -47,7 +49,7 @@ pub(crate) fn raft_config(config: &Config) -> magpie_raft::Config {
         log_retain_bytes: config.settings.get().log_retain_bytes.as_u64(),
         log_retain: config.settings.get().log_retain,
         log_hold: config.settings.get().log_hold,
-        ..magpie_raft::Config::default()
+        ..defaults
     }
 }
 

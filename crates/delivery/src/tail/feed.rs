@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use magpie_failpoint::Size;
+use magpie_partitions::Config;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::replica_task::Partition;
 use magpie_raft::{Observer, RaftGroup, RawAccess};
@@ -31,6 +32,8 @@ const ENTRY_BYTES_MIN: usize = 256;
 /// The feed of one partition: written on apply, and read by the local tail and by the tails of nodes without a replica.
 pub struct Feed {
     ring: Mutex<Ring>,
+    /// The most bytes of commands in the ring.
+    bytes_max: usize,
     /// The position of each reader. Entries that one has not read yet hold back the purge of the log.
     positions: Mutex<HashMap<u64, u64>>,
     next_reader: AtomicU64,
@@ -53,15 +56,28 @@ struct Ring {
 }
 
 /// The feeds of all partitions of a node, whether or not a replica is here now. Cheap to clone.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Feeds {
+    bytes_max: usize,
     by_partition: Arc<Mutex<HashMap<PartitionId, Arc<Feed>>>>,
 }
 
 impl Feeds {
+    /// Feeds whose size suits the node's memory.
+    pub fn new(config: &Config) -> Self {
+        Self {
+            bytes_max: config.buffer_bytes(FEED_BYTES.get(), config.partitions),
+            by_partition: Arc::default(),
+        }
+    }
+
     pub(crate) fn of(&self, partition: PartitionId) -> Arc<Feed> {
         let mut feeds = self.by_partition.lock();
-        Arc::clone(feeds.entry(partition).or_default())
+        let new = || Feed {
+            bytes_max: self.bytes_max,
+            ..Feed::default()
+        };
+        Arc::clone(feeds.entry(partition).or_insert_with(|| Arc::new(new())))
     }
 
     /// Empties the feed before a replica starts, because the replica will apply the entries after its checkpoint again.
@@ -79,6 +95,7 @@ impl Default for Feed {
     fn default() -> Self {
         Self {
             ring: Mutex::default(),
+            bytes_max: FEED_BYTES.get(),
             positions: Mutex::default(),
             next_reader: AtomicU64::new(0),
             hold: Arc::new(AtomicU64::new(u64::MAX)),
@@ -100,12 +117,13 @@ impl Observer<PartitionState> for Feed {
             ring.complete_from = index;
         }
         if let PartitionAnswer::Append(AppendAnswer::Accepted(outcome)) = answer {
-            ring.push(Entry {
+            let entry = Entry {
                 index,
                 command: command.clone(),
                 refused: Refused(outcome.skipped()),
                 ordinals: None,
-            });
+            };
+            ring.push(entry, self.bytes_max);
         }
     }
 
@@ -229,13 +247,13 @@ impl Feed {
 }
 
 impl Ring {
-    fn push(&mut self, entry: Entry) {
+    fn push(&mut self, entry: Entry, bytes_max: usize) {
         let now = Instant::now();
         self.bytes += weight(&entry);
         self.entries.push_back(entry);
         self.applied_at.push_back(now);
         while self.entries.len() > 1
-            && (self.bytes > FEED_BYTES.get()
+            && (self.bytes > bytes_max
                 || (self.bytes > FEED_BYTES_ALWAYS && now - self.applied_at[0] > FED_FOR))
         {
             self.applied_at.pop_front();

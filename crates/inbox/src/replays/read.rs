@@ -95,6 +95,12 @@ impl Kept {
 }
 
 impl ReplayRead {
+    /// The size of the pages that were read.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) const fn new(
         purpose: Purpose,
         parity: bool,

@@ -118,3 +118,49 @@ fn properties_count_as_the_payload_does() {
     assert_eq!(offer(&queue, &large), Offered::Dropped);
     assert!(queue.borrow().held().bytes > 600_000);
 }
+
+#[test]
+fn a_share_defers_logged_messages_before_it_drops_any() {
+    const SHARE: usize = 1 << 20;
+    let large = |qos| direct(qos, |it| it.payload = vec![0; 50_000].into());
+    let held = |queue: &RefCell<Queue>| queue.borrow().held().bytes;
+    let queue = queue(usize::MAX, 8 << 20);
+    queue.borrow_mut().set_share(SHARE as u32);
+    let logged = (1..100).map(|index| Delivery {
+        token: Origin::Log(PartitionId(0), Position::end_of(index)).into(),
+        ..large(QOS1)
+    });
+    let mut offers = logged.map(|it| offer(&queue, &it));
+    assert_eq!(
+        offers.find(|it| *it != Offered::Queued),
+        Some(Offered::Deferred)
+    );
+    assert!((SHARE / 5..=SHARE / 4).contains(&held(&queue)));
+
+    let mut offers = (0..100).map(|_| offer(&queue, &large(QOS0)));
+    assert_eq!(
+        offers.find(|it| *it != Offered::Queued),
+        Some(Offered::Shed)
+    );
+    assert!((SHARE * 9 / 10..=SHARE).contains(&held(&queue)));
+
+    assert_eq!(offer(&queue, &large(QOS1)), Offered::Queued);
+    queue.borrow_mut().set_share(0);
+    assert_eq!(offer(&queue, &large(QOS1)), Offered::Overflowed);
+    queue.borrow_mut().set_share(crate::NO_SHARE);
+    assert_eq!(offer(&queue, &large(QOS0)), Offered::Queued);
+}
+
+#[test]
+fn only_full_memory_keeps_a_large_message_from_an_empty_queue() {
+    let large = direct(QOS0, |it| it.payload = vec![0; 50_000].into());
+    for (share, delivery, expected) in [
+        (1, &large, Offered::Queued),
+        (0, &large, Offered::Shed),
+        (0, &direct(QOS0, |_| {}), Offered::Queued),
+    ] {
+        let queue = queue(usize::MAX, 8 << 20);
+        queue.borrow_mut().set_share(share);
+        assert_eq!(offer(&queue, delivery), expected);
+    }
+}

@@ -50,6 +50,11 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
+    /// Gives the node a budget for transient memory. Only a node that has its process to itself can have one.
+    pub fn set_memory(&mut self, memory: magpie_broker::Memory) {
+        self.http.memory = memory;
+    }
+
     /// Reads, merges and validates all layers.
     ///
     /// # Errors
@@ -201,6 +206,7 @@ impl NodeConfig {
                 websocket: settings.websocket.clone(),
             },
             http: magpie_admin::Config {
+                memory: magpie_broker::Memory::default(),
                 listen: settings.http_listen,
                 tokens: magpie_admin::Tokens::new(tokens.iter()),
                 limits: settings.http.clone(),

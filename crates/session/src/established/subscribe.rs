@@ -454,9 +454,8 @@ impl Established {
         if let Some(qos) = granted {
             // [MQTT-3.8.4-7], [MQTT-3.8.4-5 v3.1.1]
             options.qos = qos;
-            self.session
-                .subscriptions
-                .insert(filter.clone(), SubscriptionState { options, id });
+            let state = SubscriptionState { options, id };
+            self.session.set_subscription(&filter, Some(state));
         }
         self.note_answered(&filter);
         reason
@@ -466,7 +465,7 @@ impl Established {
         let reason = carried_by(PacketType::UnsubAck, reason);
         // [MQTT-3.10.4-1], [MQTT-3.10.4-3], [MQTT-3.10.4-1 v3.1.1], [MQTT-3.10.4-3 v3.1.1]: messages that are in flight stay in flight.
         if !reason.is_error() {
-            self.session.subscriptions.remove(&filter);
+            self.session.set_subscription(&filter, None);
         }
         self.note_answered(&filter);
         reason
@@ -478,11 +477,7 @@ impl Established {
         filter: &TopicFilter,
         state: Option<SubscriptionState>,
     ) {
-        let subscriptions = &mut self.session.subscriptions;
-        match state {
-            Some(state) => subscriptions.insert(filter.clone(), state),
-            None => subscriptions.remove(filter),
-        };
+        self.session.set_subscription(filter, state);
         self.recount(filter);
     }
 

@@ -10,6 +10,7 @@ use magpie_task::Backoff;
 use tokio::sync::Semaphore;
 
 use super::has_rule;
+use crate::memory::Memory;
 use crate::metrics::Metrics;
 
 /// The topic on which a client learns that its replay may lack messages. While the prefix is reserved, no client can subscribe or publish to it.
@@ -20,6 +21,7 @@ const RULES_READS_MAX: usize = 170;
 /// Reads history for the replays of all connections.
 pub(crate) struct PageReader {
     pub(crate) cluster: Cluster,
+    pub(crate) memory: Memory,
     /// One permit for each page that may be read at a time.
     pub(crate) slots: Semaphore,
     pub(crate) metrics: Arc<Metrics>,
