@@ -1,0 +1,148 @@
+"""Loads that would each take more than 512 MiB of a node that had no budget for memory.
+
+Each returns when it has sent everything or the node takes no more, and leaves its connections open in `Load.sockets`.
+"""
+
+import contextlib
+import selectors
+import socket
+import struct
+import time
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+
+import packets
+from kit.cluster import Node
+from kit.mqtt.blocking import Client
+
+# A load gives up on the connections that the node has not read for this long.
+BLOCKED_S = 3
+PICTURE = bytes(1_000_000)
+
+
+@dataclass
+class Load:
+    node: Node
+    # Another node of the cluster.
+    other: Node
+    sockets: list[socket.socket] = field(default_factory=list)
+
+    def close(self) -> None:
+        while self.sockets:
+            # A reset also discards what the node has not read yet.
+            with contextlib.suppress(OSError):
+                self.sockets[-1].setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            self.sockets.pop().close()
+
+    def clients(self, name: str, count: int, node: Node | None = None, **options: object) -> Iterator[Client]:
+        """Connects clients, without those that are refused for lack of memory."""
+        for number in range(count):
+            try:
+                client = Client((node or self.node).mqtt, f"{name}-{self.node.name}-{number}", keep_alive_s=0, **options)
+            except packets.Closed as error:
+                assert str(error) in ("CONNACK 0x89", "CONNACK 0x97"), error
+                continue
+            self.sockets.append(client.socket)
+            yield client
+
+    def open(self, port: int, source: str = "127.0.0.1") -> socket.socket:
+        opened = socket.socket()
+        self.sockets.append(opened)
+        opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        opened.bind((source, 0))
+        opened.connect((self.node.host, port))
+        return opened
+
+    def head(self, method: str, route: str, *headers: str) -> bytes:
+        lines = [f"{method} /api/v1{route} HTTP/1.1", f"Host: {self.node.host}", f"Authorization: Bearer {self.node.token}", *headers]
+        return "\r\n".join([*lines, "", ""]).encode()
+
+    def stalled_subscribers(self) -> None:
+        """A hundred subscribers stop reading, and each is sent 13 MB at QoS 0."""
+        self._flood_stalled("stalled", 100, bytes(65_000), 200, self.node)
+
+    def stalled_subscribers_of_a_peer(self) -> None:
+        """Large messages arrive from another node, where the publisher cannot be paused."""
+        self._flood_stalled("remote", 400, PICTURE, 3, self.other)
+
+    def _flood_stalled(self, name: str, count: int, payload: bytes, rounds: int, source: Node) -> None:
+        topics = [f"{name}/{self.node.name}/{number}" for number in range(count)]
+        for topic, client in zip(topics, self.clients(name, count)):
+            client.subscribe(topic)
+        heads = [packets.publish(topic, payload)[:-len(payload)] for topic in topics]
+        for publisher in self.clients(f"{name}-publisher", 1, source):
+            # A full link would drop what the test means to deliver.
+            send_all({publisher.socket: paced([[head, payload] for head in heads] * rounds, 0 if source is self.node else 0.01)})
+
+    def incomplete_packets(self) -> None:
+        """Clients send all but the last byte of a large PUBLISH."""
+        most = packets.publish("incomplete", PICTURE)[:-1]
+        send_all({client.socket: [most] for client in self.clients("incomplete", 700)})
+
+    def incomplete_connects(self) -> None:
+        most = packets.connect("incomplete", password=bytes(60_000), username="ann")[:-1]
+        for source in range(2, 6):
+            send_all({self.open(self.node.mqtt, f"127.0.0.{source}"): [most] for _ in range(2200)})
+
+    def large_publishes(self) -> None:
+        """More publishers than the log can take at once each send a large QoS 1 message."""
+        head = packets.publish("large", PICTURE, qos=1)[:-len(PICTURE)]
+        send_all({client.socket: [head, PICTURE] for client in self.clients("large", 600)})
+
+    def topic_aliases(self) -> None:
+        aliases = [packets.publish("a" * 60_000, properties=packets.topic_alias(number)) for number in range(1, 33)]
+        # One at a time, because a debug build takes long to check such topics.
+        for client in self.clients("aliases", 300):
+            with contextlib.suppress(packets.Closed):
+                client.send(b"".join([*aliases, packets.packet(packets.PINGREQ, b"")]), 60)
+                client.receive(packets.PINGRESP, 60)
+
+    def subscriptions(self) -> None:
+        """Clients subscribe to as many long filters as a session may have."""
+        requests = [packets.subscribe([f"{number}/{'a' * 60_000}"], number) for number in range(1, 131)]
+        for client in self.clients("filters", 70):
+            with contextlib.suppress(packets.Closed):
+                for request in requests:
+                    client.send(request, 60)
+                    if client.receive(packets.SUBACK, 60).payload == b"\x97":
+                        break
+
+    def http_bodies(self) -> None:
+        """Backends send all but the last megabyte of the largest body, half of them without announcing its length."""
+        json = "Content-Type: application/json"
+        announced = [self.head("POST", "/publish", json, "Content-Length: 16000000"), *[PICTURE] * 15]
+        chunked = [self.head("POST", "/publish", json, "Transfer-Encoding: chunked"), *[b"f4240\r\n", PICTURE, b"\r\n"] * 15]
+        send_all({self.open(self.node.http): pieces for pieces in [announced, chunked] * 30})
+
+    def http_responses(self) -> None:
+        """Backends request a large page of history, and do not read it."""
+        self.node.api.keep_history("pictures", bytes_max=1 << 30)
+        for client in self.clients("pictures", 1):
+            client.publish_all([("pictures", b"\xff" * len(PICTURE))] * 2, window=1)
+        send_all({self.open(self.node.http): [self.head("GET", "/messages/pictures")] for _ in range(240)})
+
+
+def paced(messages: Iterable[list[bytes]], pause_s: float) -> Iterator[bytes]:
+    for pieces in messages:
+        yield from pieces
+        if pause_s:
+            time.sleep(pause_s)
+
+
+def send_all(streams: dict[socket.socket, Iterable[bytes]]) -> None:
+    """Writes to all sockets at once, until each is done or closed, or none has taken anything for a while."""
+    with selectors.DefaultSelector() as selector:
+        for connection, pieces in streams.items():
+            connection.setblocking(False)
+            selector.register(connection, selectors.EVENT_WRITE, [memoryview(b""), iter(pieces)])
+        while selector.get_map() and (ready := selector.select(BLOCKED_S)):
+            for key, _ in ready:
+                rest = key.data[0] or memoryview(next(key.data[1], b""))
+                try:
+                    key.data[0] = rest[key.fileobj.send(rest):]
+                except BlockingIOError:
+                    key.data[0] = rest
+                except OSError:
+                    rest = None
+                if not rest:
+                    selector.unregister(key.fileobj)

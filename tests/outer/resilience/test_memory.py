@@ -1,0 +1,167 @@
+"""Three nodes of 512 MiB, whose clients and backends fill each kind of memory in turn, and then all at once.
+
+No node may be killed, a light client must keep publishing and receiving, and the memory must come back. The suite needs root and cgroups.
+The default tier has the stalled subscribers and the loads all at once.
+"""
+
+import contextlib
+import itertools
+import resource
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+import packets
+from kit import cgroups
+from kit.cluster import CALM, Cluster, Node
+from kit.mqtt.blocking import Client
+from report import check, wait_until
+
+from .memory_loads import Load
+
+pytestmark = pytest.mark.default
+
+LIMIT = 512 << 20
+PATIENCE_S = 120
+OPEN_FILES = 16_000
+ACTIONS = ("defer", "drop", "refuse_connection", "refuse_subscription", "refuse_request", "close", "pause")
+
+
+@dataclass
+class Rig:
+    cluster: Cluster
+    groups: list[cgroups.Cgroup]
+
+    @property
+    def node(self) -> Node:
+        """The node that gets the loads."""
+        return self.cluster.nodes[0]
+
+    def actions(self) -> dict[str, float]:
+        metrics = self.node.api.metrics()
+        return {it: metrics[f'magpie_memory_actions_total{{action="{it}"}}'] for it in ACTIONS}
+
+    @contextlib.contextmanager
+    def loaded(self, *expected: str) -> Iterator[Load]:
+        """Runs a light client beside a load. The node must take the `expected` actions, and give its memory back afterwards."""
+        before = self.actions()
+        for group in self.groups:
+            group.peak_bytes = 0
+        with contextlib.closing(Load(self.node, self.cluster.nodes[1])) as load, light_client(self.node):
+            yield load
+            wait_until(f"the node takes the actions {expected}", PATIENCE_S, lambda: all(self.actions()[it] > before[it] for it in expected), every=0.5)
+        wait_until("the memory comes back", PATIENCE_S, lambda: self.groups[0].used_bytes() < LIMIT / 2)
+        cgroups.check_within_limits(self.groups)
+        taken = {action: int(count - before[action]) for action, count in self.actions().items() if count > before[action]}
+        print(f"peaks of {[it.peak_bytes >> 20 for it in self.groups]} MiB, with {taken}")
+
+
+@contextlib.contextmanager
+def light_client(node: Node) -> Iterator[None]:
+    """Publishes to itself at QoS 0 and 1. It must stay connected, lose nothing, and complete further rounds at the end of the block."""
+    client, stop = Client(node.mqtt, "light"), threading.Event()
+    client.subscribe("light/#", qos=1)
+
+    def exchange(number: int) -> None:
+        payload, qos = str(number).encode(), number % 2
+        client.send(packets.publish(f"light/{number % 24}", payload, qos))
+        received = {it.kind: it for it in (client.receive(seconds=PATIENCE_S) for _ in range(1 + qos))}
+        check(packets.PUBLISH in received and received[packets.PUBLISH].payload == payload, f"message {number} is answered with {received}")
+        if qos:
+            check(received[packets.PUBACK].code == 0, f"message {number} is refused: {received}")
+            client.send(packets.acknowledge(packets.PUBACK, received[packets.PUBLISH].packet_id))
+
+    def run() -> None:
+        for number in itertools.takewhile(lambda _: not stop.wait(0.1), itertools.count()):
+            exchange(number)
+        for number in range(10):
+            exchange(number)
+
+    with contextlib.closing(client), ThreadPoolExecutor(1) as pool:
+        running = pool.submit(run)
+        try:
+            yield
+        finally:
+            stop.set()
+        running.result()
+
+
+def alarms(node: Node) -> set[tuple[str, str | None]]:
+    return {(it["kind"], it["subject"]) for it in node.api.alarms()}
+
+
+@pytest.fixture(scope="module")
+def rig(magpie: Path) -> Iterator[Rig]:
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if hard < OPEN_FILES:
+        pytest.skip(f"it needs {OPEN_FILES} open files")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, OPEN_FILES), hard))
+    # The default number of partitions, and time for a debug build to commit the large messages.
+    cluster = Cluster(magpie, defaults=CALM, settings={"partitions": 8, "session.publish_deadline": "60s"})
+    with cgroups.limited(cluster, LIMIT) as groups:
+        yield Rig(cluster, groups)
+
+
+def test_a_node_finds_its_limit(rig: Rig) -> None:
+    for node in rig.cluster.nodes:
+        assert node.api.metric("magpie_memory_limit_bytes") == LIMIT
+        assert 0 < node.api.metric("magpie_memory_used_bytes") < LIMIT / 2
+    assert " MiB of 512 MiB (" in rig.node.ctl("status").stdout
+    assert [it["memory"]["limit_bytes"] for it in rig.node.api.get("/resources")["nodes"]] == [LIMIT] * 3
+    assert "memory_low" not in dict(alarms(rig.node))
+
+
+def test_stalled_subscribers_lose_only_qos_0(rig: Rig) -> None:
+    """QoS 1 messages for a client that neither reads nor acknowledges wait in the log, and no client is closed or paused."""
+    payloads = [number.to_bytes(2) * 50_000 for number in range(60)]
+    before = rig.actions()
+    with rig.loaded("drop", "defer") as load:
+        [slow] = load.clients("slow", 1, properties=packets.session_expiry(60))
+        slow.subscribe("slow/#", qos=1)
+        load.stalled_subscribers()
+        [publisher] = load.clients("publisher", 1)
+        publisher.publish_all((("slow/one", it) for it in payloads), window=4)
+        for payload in payloads:
+            message = slow.receive(packets.PUBLISH, PATIENCE_S)
+            assert message.payload == payload
+            slow.send(packets.acknowledge(packets.PUBACK, message.packet_id))
+        slow.disconnect()
+    assert [rig.actions()[it] for it in ("close", "pause")] == [before["close"], before["pause"]]
+    assert rig.node.api.metric("magpie_messages_dropped_total", reason="memory") > 0
+    assert ("memory_shortage", None) in alarms(rig.node)
+    wait_until("the log names the drops", PATIENCE_S, lambda: "QoS 0 messages for slow clients were dropped" in rig.node.log.read_text())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("kind", "actions"),
+    [
+        (Load.stalled_subscribers_of_a_peer, ["drop"]),
+        (Load.incomplete_packets, ["close"]),
+        (Load.incomplete_connects, ["refuse_connection"]),
+        (Load.large_publishes, ["pause"]),
+        (Load.topic_aliases, ["pause", "close"]),
+        (Load.subscriptions, ["refuse_subscription"]),
+        (Load.http_bodies, ["refuse_request"]),
+        (Load.http_responses, ["refuse_request"]),
+    ],
+)
+def test_one_kind(rig: Rig, kind: Callable[[Load], None], actions: list[str]) -> None:
+    with rig.loaded(*actions) as load:
+        kind(load)
+
+
+def test_all_at_once(rig: Rig, long: bool) -> None:
+    kinds = [Load.stalled_subscribers, Load.incomplete_packets, Load.http_bodies]
+    if long:
+        kinds += [Load.stalled_subscribers_of_a_peer, Load.incomplete_connects, Load.large_publishes, Load.topic_aliases, Load.subscriptions]
+    with rig.loaded("drop", "refuse_request") as load, ThreadPoolExecutor(len(kinds)) as pool:
+        running = [pool.submit(kind, load) for kind in kinds]
+        wait_until("an alarm names the messages", PATIENCE_S, lambda: ("memory_low", "messages") in alarms(rig.node), every=0.2)
+        for it in running:
+            it.result()
+    assert ("memory_low", "messages") not in alarms(rig.node)
