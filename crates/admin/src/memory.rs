@@ -48,10 +48,20 @@ pub(crate) async fn admit(
     if memory.usage().is_none() || DIAGNOSES.contains(&request.uri().path()) {
         return next.run(request).await;
     }
-    let answered = if request.method() == Method::GET {
-        get(memory, request, next).await
+    let connection = request.extensions().get::<Arc<Connection>>();
+    let displaced = connection.map(|it| it.displaced.clone());
+    let is_read = request.method() == Method::GET;
+    let response = if is_read {
+        let running = Box::pin(next.run(request));
+        Some(memory.read(running, |it| length(it) as usize).await)
     } else {
-        change(memory, request, next).await
+        run_with_body(memory, request, next).await
+    };
+    let answered = match (response, displaced) {
+        (Some(response), Some(displaced)) if length(&response) > SMALL_BYTES => {
+            hold(memory, response, displaced, is_read).await
+        }
+        (response, _) => response,
     };
     answered.unwrap_or_else(|| {
         memory.note(MemoryAction::RefuseRequest, 1);
@@ -62,7 +72,7 @@ pub(crate) async fn admit(
 }
 
 /// Runs a request with a body. `None` means that its handler has not received all of it.
-async fn change(memory: &Memory, request: Request, next: Next) -> Option<Response> {
+async fn run_with_body(memory: &Memory, request: Request, next: Next) -> Option<Response> {
     match request.body().size_hint().exact() {
         Some(..=SMALL_BYTES) => return Some(next.run(request).await),
         Some(length) => {
@@ -100,19 +110,23 @@ struct Chunked {
     is_refused: AtomicBool,
 }
 
-/// Runs a request that changes nothing, so its response may be discarded.
-async fn get(memory: &Memory, request: Request, next: Next) -> Option<Response> {
-    let connection = request.extensions().get::<Arc<Connection>>();
-    let displaced = connection.map(|it| it.displaced.clone());
-    let length = |response: &Response| response.body().size_hint().exact().unwrap_or(0);
-    let response = memory
-        .read(next.run(request), |it| length(it) as usize)
-        .await;
-    let (Some(displaced), true) = (displaced, length(&response) > SMALL_BYTES) else {
-        return Some(response);
-    };
+/// 0 for a stream, which is produced as fast as it is read.
+fn length(response: &Response) -> u64 {
+    response.body().size_hint().exact().unwrap_or(0)
+}
+
+/// Reserves the memory of a response until it is written. Only that of a read may be discarded.
+async fn hold(
+    memory: &Memory,
+    response: Response,
+    displaced: CancellationToken,
+    is_read: bool,
+) -> Option<Response> {
     // A buffer that has grown by doubling may be twice as large as its content.
-    let reservation = memory.reserve(length(&response) * 2)?;
+    let reservation = memory.reserve(length(&response) * 2);
+    if is_read && reservation.is_none() {
+        return None;
+    }
     let (parts, body) = response.into_parts();
     let is_sent = CancellationToken::new();
     let unsent = Unsent {
@@ -130,7 +144,7 @@ async fn get(memory: &Memory, request: Request, next: Next) -> Option<Response> 
 /// A response body that keeps its reservation until its last byte is written.
 struct Unsent {
     bytes: Bytes,
-    _reservation: Reservation,
+    _reservation: Option<Reservation>,
     _is_sent: DropGuard,
 }
 

@@ -37,7 +37,7 @@ const BYTES_PER_READ: u64 = 16 << 20;
 /// A slower read gives up its turn, because it probably waits for another node.
 const READ_TURN_MAX: Duration = Duration::from_millis(250);
 
-/// What all paused publishers and reads together may still take, so that none waits for ever.
+/// All paused publishers and reads together still get this rate, so that none waits for ever.
 const ALLOWED_BYTES_PER_S: i64 = 4 << 20;
 
 /// The memory in use at one moment, without the page cache.

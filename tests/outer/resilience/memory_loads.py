@@ -89,10 +89,19 @@ class Load:
         head = packets.publish("large", PICTURE, qos=1)[:-len(PICTURE)]
         send_all({client.socket: [head, PICTURE] for client in self.clients("large", 600)})
 
+    def full_sockets(self) -> None:
+        """Fast publishers stop reading, so the node stops too, and their messages stay in its socket buffers."""
+        flood = [packets.publish("nobody", PICTURE)] * 4
+        for number, client in enumerate(list(self.clients("sockets", 300))):
+            with contextlib.suppress(packets.Closed):
+                client.subscribe(topic := f"sockets/{number}")
+                # The first messages make the kernel enlarge the buffer.
+                send_all({client.socket: [*flood, *[packets.publish(topic, PICTURE)] * 2, *flood * 3]}, 0.05)
+
     def topic_aliases(self) -> None:
         aliases = [packets.publish("a" * 60_000, properties=packets.topic_alias(number)) for number in range(1, 33)]
         # One at a time, because a debug build takes long to check such topics.
-        for client in self.clients("aliases", 300):
+        for client in list(self.clients("aliases", 300)):
             with contextlib.suppress(packets.Closed):
                 client.send(b"".join([*aliases, packets.packet(packets.PINGREQ, b"")]), 60)
                 client.receive(packets.PINGRESP, 60)
@@ -129,13 +138,13 @@ def paced(messages: Iterable[list[bytes]], pause_s: float) -> Iterator[bytes]:
             time.sleep(pause_s)
 
 
-def send_all(streams: dict[socket.socket, Iterable[bytes]]) -> None:
+def send_all(streams: dict[socket.socket, Iterable[bytes]], blocked_s: float = BLOCKED_S) -> None:
     """Writes to all sockets at once, until each is done or closed, or none has taken anything for a while."""
     with selectors.DefaultSelector() as selector:
         for connection, pieces in streams.items():
             connection.setblocking(False)
             selector.register(connection, selectors.EVENT_WRITE, [memoryview(b""), iter(pieces)])
-        while selector.get_map() and (ready := selector.select(BLOCKED_S)):
+        while selector.get_map() and (ready := selector.select(blocked_s)):
             for key, _ in ready:
                 rest = key.data[0] or memoryview(next(key.data[1], b""))
                 try:

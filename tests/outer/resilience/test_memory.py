@@ -144,6 +144,7 @@ def test_stalled_subscribers_lose_only_qos_0(rig: Rig) -> None:
         (Load.incomplete_packets, ["close"]),
         (Load.incomplete_connects, ["refuse_connection"]),
         (Load.large_publishes, ["pause"]),
+        (Load.full_sockets, ["close"]),
         (Load.topic_aliases, ["pause", "close"]),
         (Load.subscriptions, ["refuse_subscription"]),
         (Load.http_bodies, ["refuse_request"]),

@@ -57,11 +57,11 @@ impl Actions {
     }
 
     /// Logs the actions since the last call, and returns whether there were any.
-    pub(super) fn log(&self, used_bytes: u64, limit_bytes: u64) -> bool {
+    pub(super) fn log(&self) -> bool {
         let mut has_any = false;
         for ((_, unlogged), (_, text)) in self.0.iter().zip(TEXTS) {
             if let count @ 1.. = unlogged.swap(0, Ordering::Relaxed) {
-                warn!(count, used_bytes, limit_bytes, "memory is short: {text}");
+                warn!(count, "memory was short: {text}");
                 has_any = true;
             }
         }

@@ -18,8 +18,8 @@ pub(super) struct Summary {
     pub(super) majority: Majority,
 }
 
-/// Finds the user whose connections take more memory than all others together, by the majority vote
-/// of Boyer and Moore. A table of all users would itself take much memory.
+/// Finds the user whose connections take more memory than all others together, by the Boyer-Moore
+/// majority vote. A table of all users would itself take much memory.
 #[derive(Debug, Default)]
 pub(super) struct Majority {
     pub(super) user: Option<Text>,

@@ -50,7 +50,7 @@ pub(crate) async fn run(memory: Memory, registry: Arc<Registry>, slots: Arc<Slot
         *budget.summary.lock() = std::mem::take(&mut census.summary);
         let used_bytes = budget.sample().used_bytes;
         memory.note(Action::Close, census.close(budget, used_bytes));
-        if began >= log_at && budget.actions.log(used_bytes, budget.limit_bytes) {
+        if began >= log_at && budget.actions.log() {
             log_at = began + LOG_EVERY;
         }
         // The factors bound the CPU time that a node with very many clients spends here.

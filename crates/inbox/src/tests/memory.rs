@@ -147,7 +147,7 @@ fn a_share_defers_logged_messages_before_it_drops_any() {
     assert_eq!(offer(&queue, &large(QOS1)), Offered::Queued);
     queue.borrow_mut().set_share(0);
     assert_eq!(offer(&queue, &large(QOS1)), Offered::Overflowed);
-    queue.borrow_mut().set_share(crate::NO_SHARE);
+    queue.borrow_mut().set_share(NO_SHARE);
     assert_eq!(offer(&queue, &large(QOS0)), Offered::Queued);
 }
 
