@@ -28,7 +28,8 @@ pub trait KeyValue: Send + Sync + 'static {
     /// The names of the trees, in order.
     fn tree_names(&self) -> Vec<String>;
 
-    /// Drops a tree with its content; no error if there is none.
+    /// Drops a tree with its content; no error if there is none. After a crash, a large tree may
+    /// remain without its first rows.
     ///
     /// # Errors
     /// [`Error::KeyValue`].
@@ -124,6 +125,9 @@ impl Batch {
     /// The longest value in bytes; longer ones are for the caller to split. sled would keep bigger
     /// nodes in files of their own, which it does not make durable.
     pub const VALUE_BYTES_MAX: usize = 64 << 10;
+    /// Values should be no longer than this. sled keeps several thousand of them in memory, however
+    /// small its cache is.
+    pub const VALUE_BYTES_ADVISED: usize = 4 << 10;
 
     /// Sets a key.
     pub fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {

@@ -5,6 +5,7 @@
 
 mod database;
 mod directories;
+mod eviction;
 mod rewrite;
 mod room;
 
@@ -21,8 +22,12 @@ use parking_lot::{Mutex, RwLock};
 
 use self::database::Database;
 use self::directories::Directories;
+use self::eviction::scan;
 use super::{Batch, KeyValue, StoreUsage, Tree};
 use crate::error::Error;
+
+/// sled loads a whole tree to drop it. The rows of a larger tree are deleted first.
+const DROPPED_BYTES_MAX: u64 = 4 << 20;
 
 /// The store on disk.
 #[derive(Debug)]
@@ -169,6 +174,31 @@ impl Shared {
         }
         Ok(())
     }
+
+    /// Deletes the first rows of a tree until it is small enough to be dropped.
+    fn shrink(&self, name: &str) -> Result<(), Error> {
+        let mut from = Vec::new();
+        loop {
+            let database = self.database.read();
+            let is_large = database.memory_bytes(name) > DROPPED_BYTES_MAX;
+            let Some(tree) = database.tree(name).filter(|_| is_large) else {
+                return Ok(());
+            };
+            let (mut batch, mut bytes) = (Batch::default(), 0);
+            let scanned = scan(&tree, &from.clone(), &mut |key, value| {
+                from = key.to_vec();
+                batch.delete(key.to_vec());
+                bytes += (key.len() + value.len()) as u64;
+                batch.len() < Batch::KEYS_MAX && bytes < DROPPED_BYTES_MAX
+            });
+            scanned.map_err(|error| database.failed(error))?;
+            drop(database);
+            if batch.is_empty() {
+                return Ok(());
+            }
+            self.change(Change::Apply(name.to_owned(), batch), || Ok(()))?;
+        }
+    }
 }
 
 impl KeyValue for SledStore {
@@ -203,6 +233,7 @@ impl KeyValue for SledStore {
             .abandoned
             .lock()
             .retain(|(tree, _)| tree != name);
+        self.shared.shrink(name)?;
         self.shared.change(Change::Drop(name.to_owned()), || Ok(()))
     }
 
@@ -249,7 +280,11 @@ impl SledTree {
 impl Tree for SledTree {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let database = self.shared.database.read();
-        let value = self.find(&database)?.get(key);
+        let tree = self.find(&database)?;
+        let value = tree.get(key).and_then(|value| {
+            let row_bytes = value.as_ref().map_or(0, |it| key.len() + it.len());
+            eviction::after_lookup(&tree, key, row_bytes).map(|()| value)
+        });
         let value = value.map_err(|error| database.failed(error))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
@@ -261,13 +296,12 @@ impl Tree for SledTree {
         each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
         let database = self.shared.database.read();
-        for pair in self.find(&database)?.range(prefix.max(from)..) {
-            let (key, value) = pair.map_err(|error| database.failed(error))?;
-            if !key.starts_with(prefix) || !each(&key, &value) {
-                break;
-            }
-        }
-        Ok(())
+        let scanned = scan(
+            &self.find(&database)?,
+            prefix.max(from),
+            &mut |key, value| key.starts_with(prefix) && each(key, value),
+        );
+        scanned.map_err(|error| database.failed(error))
     }
 
     fn apply(&self, batch: Batch) -> Result<(), Error> {

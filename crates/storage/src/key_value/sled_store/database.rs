@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::RwLock;
 
+use super::eviction::{self, ROW_MEMORY_BYTES, scan};
 use super::room::Room;
 use crate::disk::{Disk as _, RealDisk};
 use crate::error::{Error, is_out_of_space};
@@ -92,6 +93,12 @@ impl Database {
         self.trees.read().values().map(|it| it.rows).sum()
     }
 
+    /// About the memory that all rows of a tree would take.
+    pub(super) fn memory_bytes(&self, name: &str) -> u64 {
+        let memory = |it: &Counted| it.live_bytes + it.rows * ROW_MEMORY_BYTES as u64;
+        self.trees.read().get(name).map_or(0, memory)
+    }
+
     /// Applies a batch atomically. Creates the tree if there is none.
     pub(super) fn apply(&self, name: &str, batch: &Batch) -> Result<(), Error> {
         let apply = || {
@@ -106,8 +113,16 @@ impl Database {
             let rows_before = counted.rows;
             let last_changes: BTreeMap<_, _> = batch.changes.iter().map(|(k, v)| (k, v)).collect();
             let mut changes = sled::Batch::default();
+            let average_bytes = (counted.live_bytes / counted.rows.max(1)) as usize;
+            let mut previous = None;
             for (key, value) in last_changes {
                 let replaced = counted.tree.get(key)?;
+                // Keys that differ only in their last byte share pages, and each is an access.
+                let stem = key.split_last().map(|(_, stem)| stem);
+                if std::mem::replace(&mut previous, stem) != stem {
+                    let bytes = replaced.as_ref().map_or(0, |it| it.len());
+                    eviction::after_lookup(&counted.tree, key, bytes.max(average_bytes))?;
+                }
                 counted.rows = (counted.rows + u64::from(value.is_some()))
                     .saturating_sub(replaced.is_some().into());
                 let freed = replaced.map_or(0, |value| row_bytes(key, &value));
@@ -130,6 +145,7 @@ impl Database {
         };
         let counted = apply().map_err(|error| self.failed(error))?;
         self.trees.write().insert(name.to_owned(), counted);
+        eviction::collect_garbage();
         Ok(())
     }
 
@@ -140,12 +156,14 @@ impl Database {
             .remove(name)
             .and_then(|_| self.db.remove(rows_key(name.as_bytes())))
             .and_then(|_| self.db.drop_tree(name));
+        eviction::collect_garbage();
         dropped.map(drop).map_err(|error| self.failed(error))
     }
 
     pub(super) fn flush(&self) -> Result<(), Error> {
         self.room.sync_length()?;
         self.db.flush().map_err(|error| self.failed(error))?;
+        eviction::collect_garbage();
         // sled's flush hands the pages to the disk but does not wait for its cache
         // (spacejam/sled#1452).
         self.room.sync()
@@ -175,9 +193,15 @@ fn counted_trees(db: &sled::Db) -> sled::Result<BTreeMap<String, Counted>> {
         };
         let (live_bytes, rows) = match (count(name)?, count(&rows_key(name))?) {
             (Some(live_bytes), Some(rows)) => (live_bytes, rows),
-            _ => tree.iter().try_fold((0, 0), |(bytes, rows), row| {
-                row.map(|(key, value)| (bytes + row_bytes(&key, &value), rows + 1))
-            })?,
+            _ => {
+                let (mut bytes, mut rows) = (0, 0);
+                scan(&tree, &[], &mut |key, value| {
+                    bytes += row_bytes(key, value);
+                    rows += 1;
+                    true
+                })?;
+                (bytes, rows)
+            }
         };
         let name = String::from_utf8_lossy(name).into_owned();
         trees.insert(

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use parking_lot::MutexGuard;
 
 use super::database::Database;
+use super::eviction::Scanned;
 use super::{Change, Shared};
 use crate::disk::{Disk as _, RealDisk};
 use crate::error::Error;
@@ -37,8 +38,6 @@ const BATCH_KEYS: usize = 512;
 /// A copy of these live bytes fits into about one segment. It is read in a moment, whereas each
 /// opening overwrites the rest of that segment.
 const SMALL_BYTES: u64 = 4 << 20;
-/// A row is looked up once for each so many of its bytes.
-const BYTES_PER_ACCESS: usize = 512;
 /// Changes that wait for the copy.
 const QUEUED_MAX: usize = 4;
 /// The copying gets this many bytes ahead for each byte that is replayed. That slows busy writers down, who would otherwise fill the copy with
@@ -194,6 +193,7 @@ impl<'a> Rewrite<'a> {
             return Ok(());
         };
         let mut after = Bound::Unbounded;
+        let mut scanned = Scanned::default();
         // The bytes that the copying is ahead of the replay.
         let mut ahead = 0_isize;
         loop {
@@ -207,10 +207,7 @@ impl<'a> Rewrite<'a> {
                     rows = tree.range(sled::IVec::from(end)..=last.clone());
                     continue;
                 }
-                // sled evicts pages only after many accesses, and a scan makes one for each page. Without more, it would keep thousands.
-                for _ in 0..value.len().div_ceil(BYTES_PER_ACCESS) {
-                    read(tree.get(&key).map(|_| None))?;
-                }
+                read(scanned.row(&tree, &key, &value).map(|()| None))?;
                 bytes += key.len() + value.len();
                 after = Bound::Excluded(key.clone());
                 batch.put(Bytes::from_owner(key), Bytes::from_owner(value));
