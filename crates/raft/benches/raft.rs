@@ -41,7 +41,7 @@ impl StateMachine for Counter {
     fn rows(&self) -> Vec<Row> {
         vec![Row {
             key: b"n".to_vec(),
-            value: Some(RowValue::Bytes(self.0.to_le_bytes().to_vec())),
+            value: Some(RowValue::from(self.0.to_le_bytes().to_vec())),
         }]
     }
 

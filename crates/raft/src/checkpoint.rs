@@ -21,6 +21,7 @@
 //! crash leaves either the old state or the new one.
 
 mod long_keys;
+mod parts;
 mod payloads;
 mod redo;
 mod rows;
@@ -28,21 +29,22 @@ mod shards;
 mod staging;
 mod upkeep;
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::sync::Arc;
 
-use bytes::{BufMut as _, Bytes};
+use bytes::Bytes;
 use magpie_failpoint::fail_point;
 use magpie_state::{Position, Row, RowValue, Shard, Tables, Version};
 use magpie_storage::{Batch, Claim, GroupId, KeyValue, PayloadDir, ShardFiles, Tree};
 use parking_lot::Mutex;
 use prost::Message as _;
 
+use self::parts::Replacement;
 pub(super) use self::payloads::Records;
 use self::payloads::{Payloads, Update};
 pub(super) use self::rows::Rows;
-use self::rows::{part_key, prefixed};
+use self::rows::prefixed;
 pub use self::shards::Shards;
 pub(super) use self::shards::{Rewrite, Rewritten, ShardChanges};
 pub(super) use self::staging::Staging;
@@ -58,8 +60,6 @@ const ROW: u8 = b'r';
 const PART: u8 = b'p';
 /// The first byte of the keys of rows that belong to the checkpoint and not to the state. They sort last.
 const OWN_ROWS: u8 = 0xFF;
-/// The length of a redo piece, and of the parts into which longer values are split.
-const PART_BYTES: usize = 60 << 10;
 /// The limit on bytes of rows in one batch.
 const BATCH_BYTES: usize = 2 << 20;
 /// The bytes of unchanged rows that one checkpoint moves to shortened keys.
@@ -84,8 +84,8 @@ pub(super) struct Checkpoint {
     slot: u8,
     tree: Arc<dyn Tree>,
     meta: SnapshotMeta,
-    /// The number of parts of each row whose value is split.
-    parts: HashMap<Vec<u8>, u32>,
+    /// The keys of the rows that an earlier release has stored in long [parts].
+    coarse: Vec<Vec<u8>>,
     /// The data format in effect, which decides whether [long keys](long_keys) are shortened.
     format: Version,
     /// The long keys that are stored in full, as before data format 5.
@@ -114,7 +114,6 @@ impl Checkpoint {
         if let Some(meta) = checkpoint.get(&[META])? {
             checkpoint.meta = decode_meta(meta)?;
         }
-        checkpoint.count_parts()?;
         checkpoint.recover()?;
         checkpoint.payloads.load()?;
         checkpoint.shards.load()?;
@@ -142,7 +141,7 @@ impl Checkpoint {
             slot,
             tree,
             meta: SnapshotMeta::default(),
-            parts: HashMap::new(),
+            coarse: Vec::new(),
             format: Version::FIRST,
             unshortened: BTreeSet::new(),
             tables,
@@ -305,21 +304,28 @@ impl Checkpoint {
         stored.chain(filed)
     }
 
-    /// Passes the [state's rows](Self::state_rows) to `each`, and finds the long keys that are
-    /// stored in full.
+    /// Passes the [state's rows](Self::state_rows) to `each`, and finds those that an earlier
+    /// release has stored with a long key in full, or in long parts.
     pub(super) fn load(
         &mut self,
         bytes_max: usize,
         each: &mut dyn FnMut(Row) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut unshortened = BTreeSet::new();
+        let mut coarse = Vec::new();
         for row in self.state_rows(bytes_max) {
             let row = row?;
             if long_keys::is_long(&row.key) && self.get(&prefixed(ROW, &row.key))?.is_some() {
                 unshortened.insert(row.key.clone());
             }
+            if let Some(RowValue::Bytes(value)) = &row.value
+                && self.is_coarse(&row.key, value.len())?
+            {
+                coarse.push(row.key.clone());
+            }
             each(row)?;
         }
+        self.coarse = coarse;
         self.unshortened = unshortened;
         Ok(())
     }
@@ -393,19 +399,6 @@ impl Checkpoint {
         self.store.flush().map_err(io::Error::other)
     }
 
-    /// Finds the rows that are split.
-    fn count_parts(&mut self) -> io::Result<()> {
-        let visited = self.tree.scan_prefix(&[PART], &[PART], &mut |key, _| {
-            // The last part of a row comes last.
-            if let Some((row, part)) = key[1..].split_last_chunk() {
-                self.parts
-                    .insert(row.to_vec(), u32::from_be_bytes(*part) + 1);
-            }
-            true
-        });
-        visited.map_err(io::Error::other)
-    }
-
     fn must_shorten(&self, key: &[u8]) -> bool {
         long_keys::is_long(key) && self.format >= Version::SHORTENED_KEYS
     }
@@ -450,17 +443,17 @@ impl Checkpoint {
         &self,
         rows: &[Row],
         read_back: ReadBack<'_>,
-    ) -> io::Result<Option<Vec<Change>>> {
+    ) -> io::Result<Option<Vec<Replacement>>> {
         if rows.len() >= Batch::KEYS_MAX {
             return Ok(None);
         }
         let (mut keys, mut bytes) = (0, 0);
         let mut changes = Vec::with_capacity(rows.len());
         for row in rows {
-            let change = (row.key.clone(), value_of(row.value.clone(), read_back)?);
-            // Parts and deletions of former parts count as keys, too.
-            keys += 1 + self.part_keys_max(&change);
-            bytes += change_bytes(&change);
+            let value = value_of(row.value.clone(), read_back)?;
+            let change = self.replacement((row.key.clone(), value))?;
+            keys += change.keys();
+            bytes += change.bytes();
             if keys >= Batch::KEYS_MAX || bytes > BATCH_BYTES {
                 return Ok(None);
             }
@@ -469,55 +462,21 @@ impl Checkpoint {
         Ok(Some(changes))
     }
 
-    /// An upper bound on the part keys that a change writes or deletes in addition to its row key.
-    fn part_keys_max(&self, (key, value): &Change) -> usize {
-        let new = value
-            .as_ref()
-            .map_or(0, |value| value.len() / PART_BYTES + 1);
-        self.parts.get(key).map_or(0, |old| *old as usize) + new
-    }
-
-    fn put(&mut self, batch: &mut Batch, (key, value): Change) {
-        if long_keys::is_long(&key) {
-            match value {
-                Some(_) => self.unshortened.insert(key.clone()),
-                None => self.unshortened.remove(&key),
+    fn put(&mut self, batch: &mut Batch, change: Replacement) {
+        change.add_to(batch);
+        if long_keys::is_long(&change.key) {
+            match change.value {
+                Some(_) => self.unshortened.insert(change.key),
+                None => self.unshortened.remove(&change.key),
             };
-        }
-        let old = self.parts.remove(&key).unwrap_or(0);
-        let mut new = 0;
-        let long = value.as_ref().filter(|value| value.len() > PART_BYTES);
-        for part in long.into_iter().flat_map(|value| value.chunks(PART_BYTES)) {
-            batch.put(part_key(&key, new), part.to_vec());
-            new += 1;
-        }
-        for part in new..old {
-            batch.delete(part_key(&key, part));
-        }
-        // Write the row key last, so that its parts exist before it does, even if the batch is split.
-        match value {
-            None => batch.delete(prefixed(ROW, &key)),
-            Some(_) if new > 0 => {
-                let mut head = vec![1];
-                head.put_u32_le(new);
-                batch.put(prefixed(ROW, &key), head);
-            }
-            Some(value) => {
-                let mut whole = Vec::with_capacity(value.len() + 1);
-                whole.push(0);
-                whole.extend_from_slice(&value);
-                batch.put(prefixed(ROW, &key), whole);
-            }
-        }
-        if new > 0 {
-            self.parts.insert(key, new);
         }
     }
 
     /// Adds a row to the pending batch. Writes that batch first if the row would overfill it.
     fn write_in_place(&mut self, pending: &mut PendingBatch, change: Change) -> io::Result<()> {
-        let more = change_bytes(&change);
-        let keys = 1 + self.part_keys_max(&change);
+        let change = self.replacement(change)?;
+        let more = change.bytes();
+        let keys = change.keys();
         if pending.batch.len() + keys > Batch::KEYS_MAX || pending.bytes + more > BATCH_BYTES {
             self.apply_all(std::mem::take(&mut pending.batch))?;
             pending.bytes = 0;
@@ -589,14 +548,10 @@ fn tree_name(group: GroupId, slot: u8) -> String {
     format!("raft-{group}-{slot}")
 }
 
-fn change_bytes((key, value): &Change) -> usize {
-    key.len() + value.as_ref().map_or(0, Bytes::len)
-}
-
 fn value_of(value: Option<RowValue>, read_back: ReadBack<'_>) -> io::Result<Option<Bytes>> {
     match value {
         None => Ok(None),
-        Some(RowValue::Bytes(value)) => Ok(Some(value.into())),
+        Some(RowValue::Bytes(value)) => Ok(Some(value)),
         Some(RowValue::Logged { position }) => read_back(position),
     }
 }

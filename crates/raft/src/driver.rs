@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _};
-use magpie_failpoint::fail_point;
-use magpie_state::{NodeId, Position, StateMachine};
+use magpie_failpoint::{Size, fail_point};
+use magpie_state::{NodeId, Position, Row, RowValue, StateMachine};
 use magpie_storage::GroupId;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{OptionalSend, alias};
@@ -30,12 +30,15 @@ use super::log_store::LogStore;
 use super::shard_rewrites::ShardRewrites;
 use super::snapshot::{AllRows, SnapshotBody};
 use super::stored::{RawAccess, ReadBack};
+use super::turns::Turns;
 use super::unread;
 
 /// The most entries applied under one write lock.
 const APPLY_ENTRIES: usize = 512;
 /// Bytes of rows read at a time while a state is loaded.
 const LOAD_BYTES: usize = 1 << 20;
+/// A checkpoint whose rows take this much memory keeps its [turn](Turns) until they are written.
+const LARGE_BYTES: Size<usize> = Size::new(1 << 20, "cache", 1000);
 /// How long a checkpoint waits on a full disk for space to be freed elsewhere; see [`AppliedState::wait_for_log`].
 const FULL_DISK_WAIT: Duration = Duration::from_secs(5);
 
@@ -109,6 +112,7 @@ pub(super) struct AppliedState<M: StateMachine> {
     pub(super) latest: LatestMeta,
     /// Whether the staging slot may have content. Locked while a snapshot is received and installed, because there is only one slot.
     pub(super) staging: Arc<tokio::sync::Mutex<bool>>,
+    pub(super) turns: Arc<Turns>,
     /// Bytes of commands applied since the group started.
     applied_bytes: AtomicU64,
     /// The value of `applied_bytes` when the last checkpoint collected its rows.
@@ -142,10 +146,11 @@ impl<M: StateMachine> Driver<M> {
         group: GroupId,
         store: LogStore,
         observer: Arc<dyn Observer<M>>,
+        turns: Arc<Turns>,
     ) -> io::Result<Self> {
         let mut checkpoint = Checkpoint::open(stores, group, M::TABLES)?;
         let meta = checkpoint.meta().clone();
-        let machine: M = load(&store, &mut checkpoint)?;
+        let machine: M = load(&store, &mut checkpoint, None)?;
         checkpoint.raise_format(machine.format_of_rows());
         let applied = meta.last_log_id.map_or(0, |last| last.index);
         let latest = LatestMeta::default();
@@ -175,6 +180,7 @@ impl<M: StateMachine> Driver<M> {
                 latest,
                 // A crash may have left a snapshot that was never installed, or the rows that one replaced.
                 staging: Arc::new(true.into()),
+                turns,
                 applied_bytes: AtomicU64::new(0),
                 checkpointed_bytes: AtomicU64::new(0),
             }),
@@ -265,6 +271,11 @@ impl<M: StateMachine> AppliedState<M> {
         *gap = from..index + 1;
     }
 
+    /// See [`LogStore::has_disk_space`].
+    pub(super) fn has_disk_space(&self) -> bool {
+        self.store.has_disk_space()
+    }
+
     /// See [`LogStore::unreadable`].
     pub(super) fn unreadable(&self) -> Option<Arc<str>> {
         self.store.unreadable()
@@ -334,6 +345,7 @@ impl<M: StateMachine> AppliedState<M> {
         // Do most of the waiting before taking the lock, so that snapshots can still be sent and installed while the disk is full.
         self.wait_for_log().await?;
         let mut checkpoint = Arc::clone(&self.checkpoint).write_owned().await;
+        let turn = self.turns.checkpoint().await;
         let (mut rows, changes, meta, lineage, purge_bound) = {
             let mut state = self.write();
             if state.is_broken {
@@ -358,6 +370,7 @@ impl<M: StateMachine> AppliedState<M> {
                 state.machine.purge_bound(),
             )
         };
+        let _turn = turn.filter(|_| rows.iter().map(row_bytes).sum::<usize>() >= LARGE_BYTES.get());
         self.wait_for_log().await?;
         let store = self.store.clone();
         let meta = magpie_task::spawn_blocking(move || {
@@ -483,10 +496,16 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
             SnapshotBody::Checkpoint(other) => Box::new(self.copy(other).await?),
         };
         let mut checkpoint = Arc::clone(&self.shared.checkpoint).write_owned().await;
-        let store = self.shared.store.clone();
+        let has_state = self.shared.state.read().last.is_some();
+        let turn = if has_state {
+            Some(self.shared.turns.install().await)
+        } else {
+            None
+        };
+        let shared = Arc::clone(&self.shared);
         let (machine, lineage, checkpoint, receiving) = magpie_task::spawn_blocking(move || {
             let (mut staging, receiving) = *staged;
-            let machine: M = load(&store, staging.checkpoint())?;
+            let machine: M = load(&shared.store, staging.checkpoint(), Some(&shared))?;
             checkpoint.install(staging)?;
             Ok::<_, io::Error>((machine, checkpoint.lineage()?, checkpoint, receiving))
         })
@@ -502,16 +521,17 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
         shared
             .purge_bound
             .store(machine.purge_bound(), Ordering::Release);
-        {
+        let replaced = {
             let mut state = shared.write();
             *shared.lineage.lock() = lineage;
-            *state = State {
+            let installed = State {
                 machine,
                 is_broken: false,
                 last: meta.last_log_id,
                 membership: meta.last_membership.clone(),
             };
-        }
+            std::mem::replace(&mut *state, installed)
+        };
         // Count after replacing the state, so that a reader of the old state sees the count change.
         shared.installs.fetch_add(1, Ordering::AcqRel);
         self.shared.latest.set(meta);
@@ -519,13 +539,15 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
         self.shared.applied.send_replace(index);
         self.shared.test_conditions();
         fail_point!("snapshot.installed", [index.to_le_bytes()]);
+        tracing::info!(group = %shared.store.group(), index, "snapshot installed");
         // Drop the old rows last, so that a reader that finds rows missing also sees the changed count.
-        magpie_task::spawn_blocking(move || {
+        // That can take longer than the sender waits. After a failure, `upkeep` tries again.
+        drop(magpie_task::spawn_blocking(move || {
+            drop((replaced, turn));
             let mut is_used = receiving;
-            checkpoint.drop_replaced().map(|()| *is_used = false)
-        })
-        .await
-        .map_err(io::Error::other)?
+            *is_used = checkpoint.drop_replaced().is_err();
+        }));
+        Ok(())
     }
 
     async fn get_current_snapshot(
@@ -551,12 +573,31 @@ impl<M: StateMachine> RaftSnapshotBuilder<Types> for Driver<M> {
     }
 }
 
-/// Builds a state machine from a checkpoint, without reading its payload files. Blocks.
-fn load<M: StateMachine>(store: &LogStore, checkpoint: &mut Checkpoint) -> io::Result<M> {
+/// About the memory of a row that a checkpoint has collected.
+fn row_bytes(row: &Row) -> usize {
+    let value_bytes = match &row.value {
+        Some(RowValue::Bytes(value)) => value.len(),
+        _ => 0,
+    };
+    size_of::<Row>() + row.key.len() + value_bytes
+}
+
+/// Builds a state machine from a checkpoint, without reading its payload files. It shares what it
+/// can with the state that it is going to replace. Blocks.
+fn load<M: StateMachine>(
+    store: &LogStore,
+    checkpoint: &mut Checkpoint,
+    replaced: Option<&AppliedState<M>>,
+) -> io::Result<M> {
     let mut machine = M::load_with(|machine| {
         checkpoint.load(LOAD_BYTES, &mut |row| {
+            let sharing = replaced.map(|it| (it, row.key.clone()));
             let loaded = machine.load(row);
-            loaded.map_err(|error| store.mark_unreadable("a row of the state", error))
+            loaded.map_err(|error| store.mark_unreadable("a row of the state", error))?;
+            if let Some((replaced, key)) = sharing {
+                replaced.with_state(|old| machine.share_row(&key, old));
+            }
+            Ok(())
         })
     })?;
     // The loaded rows are already on disk, so they do not count as changed.

@@ -172,8 +172,9 @@ impl<M: StateMachine> RaftGroup<M> {
             read_index: read_index.subscribe(),
         };
         let driver = {
-            let store = store.clone();
-            magpie_task::spawn_blocking(move || Driver::open(&stores, group, store, observer))
+            let (store, turns) = (store.clone(), Arc::clone(&registry.turns));
+            let open = move || Driver::open(&stores, group, store, observer, turns);
+            magpie_task::spawn_blocking(open)
         };
         let start_error = |source| match store.unreadable() {
             Some(why) => StartError::Newer(why),

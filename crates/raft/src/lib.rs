@@ -48,6 +48,7 @@ mod shard_rewrites;
 mod snapshot;
 mod stored;
 mod transport;
+mod turns;
 mod unread;
 mod upkeep;
 mod wire;

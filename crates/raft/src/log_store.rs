@@ -202,6 +202,11 @@ impl LogStore {
         self.log.space() == Space::Hard
     }
 
+    /// Whether the disk has enough free space for the node to accept messages.
+    pub(super) fn has_disk_space(&self) -> bool {
+        self.log.space() == Space::Ok
+    }
+
     /// Queues a log operation, and waits until it is durable.
     async fn run_durably(
         &self,

@@ -39,6 +39,7 @@ use super::reach::Reach;
 use super::read_round::Reporter;
 use super::rollback::{Participation, ReplicaGuard};
 use super::transport::GROUP;
+use super::turns::Turns;
 use super::{snapshot, wire};
 
 type Handlers = RwLock<HashMap<u32, Arc<dyn Handler>>>;
@@ -54,6 +55,7 @@ pub struct Registry {
     /// Ends the heartbeat streams when it turns false, because a server that stops waits for them.
     has_groups: watch::Sender<bool>,
     reach: Arc<RwLock<Reach>>,
+    pub(super) turns: Arc<Turns>,
 }
 
 impl Registry {

@@ -1,5 +1,5 @@
 //! Background work on a replica's checkpoint: it verifies and compacts payload files, and clears the staging slot after a start or a failed transfer.
-//! The cluster's crates decide when to repair and to scrub.
+//! It also splits the long rows of earlier releases. The cluster's crates decide when to repair and to scrub.
 
 use std::io;
 use std::sync::Arc;
@@ -63,12 +63,29 @@ async fn step<M: StateMachine>(shared: &AppliedState<M>) -> io::Result<bool> {
         verifying.await.map_err(io::Error::other)?;
     }
     if !checkpoint.try_read().is_ok_and(|it| it.is_compaction_due()) {
-        return Ok(is_verifying);
+        return Ok(split_coarse_rows(shared).await? || is_verifying);
     }
     if let Ok(mut checkpoint) = checkpoint.try_write_owned() {
         blocking(move || checkpoint.compact()).await?;
     }
     Ok(true)
+}
+
+/// Returns whether it has split any. That takes disk space, so it pauses while space is short.
+async fn split_coarse_rows<M: StateMachine>(shared: &AppliedState<M>) -> io::Result<bool> {
+    let is_due = shared
+        .checkpoint
+        .try_read()
+        .is_ok_and(|it| it.has_coarse_rows());
+    if is_due
+        && shared.has_disk_space()
+        && let Ok(mut checkpoint) = Arc::clone(&shared.checkpoint).try_write_owned()
+        && let Some(_turn) = shared.turns.checkpoint().await
+    {
+        blocking(move || checkpoint.split_coarse_rows()).await?;
+        return Ok(true);
+    }
+    Ok(false)
 }
 
 impl<M: StateMachine> RaftGroup<M> {

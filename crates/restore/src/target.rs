@@ -92,7 +92,7 @@ impl NewGroup<'_> {
         rows.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         for Row { key, value } in rows {
             if let Some(RowValue::Bytes(value)) = value {
-                self.put((key, value.into()))?;
+                self.put((key, value))?;
             }
         }
         self.write_batch()?;

@@ -19,8 +19,8 @@ pub struct Row {
 /// Where a row's value is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RowValue {
-    /// In the row itself.
-    Bytes(Vec<u8>),
+    /// In the row itself. The state may share these bytes.
+    Bytes(Bytes),
     /// The record at this position of the log, as [`StateMachine::extract`] returns it. A checkpoint copies it only once; the copy stays in the store
     /// until the row is deleted, even after the log is purged.
     Logged {
@@ -30,11 +30,11 @@ pub enum RowValue {
 }
 
 impl RowValue {
-    /// The value, unless it is in the log.
+    /// The value, unless it is in the log. Shared bytes are copied.
     #[must_use]
     pub fn bytes(self) -> Option<Vec<u8>> {
         match self {
-            Self::Bytes(bytes) => Some(bytes),
+            Self::Bytes(bytes) => Some(bytes.into()),
             Self::Logged { .. } => None,
         }
     }
@@ -42,6 +42,12 @@ impl RowValue {
 
 impl From<Vec<u8>> for RowValue {
     fn from(bytes: Vec<u8>) -> Self {
+        Self::Bytes(bytes.into())
+    }
+}
+
+impl From<Bytes> for RowValue {
+    fn from(bytes: Bytes) -> Self {
         Self::Bytes(bytes)
     }
 }
@@ -147,6 +153,12 @@ pub trait StateMachine: Default + Send + Sync + 'static {
     /// # Errors
     /// A row that this version cannot read.
     fn load(&mut self, row: Row) -> Result<(), crate::DecodeError>;
+
+    /// Lets the row that was just loaded share its memory with an equal one of `old`, the state that
+    /// this one is going to replace.
+    fn share_row(&mut self, key: &[u8], old: &Self) {
+        let _ = (key, old);
+    }
 
     /// Returns a fresh state into which `fill` has [loaded](Self::load) rows. Its indexes are built
     /// once, at the end, so `fill` must do nothing else with it.

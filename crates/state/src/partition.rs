@@ -498,6 +498,12 @@ impl StateMachine for PartitionState {
         self.load_row(row)
     }
 
+    fn share_row(&mut self, key: &[u8], old: &Self) {
+        if let Some((&table::RETAINED, topic)) = key.split_first() {
+            self.retained.share(topic, &old.retained);
+        }
+    }
+
     fn load_with<E>(fill: impl FnOnce(&mut Self) -> Result<(), E>) -> Result<Self, E> {
         let mut state = Self::default();
         state.topic_memberships.defer_index();

@@ -15,13 +15,15 @@ use magpie_storage::Batch;
 
 use super::rows::prefixed;
 use super::{
-    BATCH_BYTES, Change, Checkpoint, META, PART_BYTES, PendingBatch, ReadBack, decode_meta,
-    encode_meta, value_of,
+    BATCH_BYTES, Change, Checkpoint, META, PendingBatch, ReadBack, decode_meta, encode_meta,
+    value_of,
 };
 use crate::entry::SnapshotMeta;
 
 const REDO: u8 = b'd';
 const REDO_END: u8 = b'e';
+/// Pieces of any length are read.
+const PIECE_BYTES: usize = Batch::VALUE_BYTES_ADVISED;
 
 impl Checkpoint {
     /// Writes the redo record and its commit marker, both durably.
@@ -37,7 +39,7 @@ impl Checkpoint {
         let mut emit = |piece: Bytes, batch: &mut Batch| {
             batch.put(numbered(REDO, pieces), piece);
             pieces += 1;
-            if batch.len() >= BATCH_BYTES / PART_BYTES {
+            if batch.len() >= BATCH_BYTES / PIECE_BYTES {
                 return self.apply(std::mem::take(batch));
             }
             Ok(())
@@ -50,8 +52,8 @@ impl Checkpoint {
                     encode_change(&row.key, value.as_deref(), &mut buffer);
                 }
             }
-            while buffer.len() >= PART_BYTES {
-                emit(buffer.split_to(PART_BYTES).freeze(), &mut batch)?;
+            while buffer.len() >= PIECE_BYTES {
+                emit(buffer.split_to(PIECE_BYTES).freeze(), &mut batch)?;
             }
         }
         emit(buffer.freeze(), &mut batch)?;
@@ -110,19 +112,14 @@ impl Checkpoint {
     }
 
     fn remove_pieces(&self) -> io::Result<()> {
-        let mut keys = Vec::new();
+        let mut batch = Batch::default();
         self.tree
             .scan_prefix(&[REDO], &[REDO], &mut |key, _| {
-                keys.push(key.to_vec());
+                batch.delete(key.to_vec());
                 true
             })
             .map_err(io::Error::other)?;
-        for chunk in keys.chunks(Batch::KEYS_MAX) {
-            let mut batch = Batch::default();
-            chunk.iter().for_each(|key| batch.delete(key.clone()));
-            self.apply(batch)?;
-        }
-        Ok(())
+        self.apply_all(batch)
     }
 }
 

@@ -5,9 +5,9 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use magpie_storage::Tree;
+use magpie_storage::{Batch, Tree};
 
-use super::{OWN_ROWS, PART, PART_BYTES, ROW, long_keys};
+use super::{OWN_ROWS, PART, ROW, long_keys};
 use crate::row::StoredRow;
 
 /// Reads rows without the checkpoint's lock. Two rows may therefore come from different checkpoints, and so may the parts of a long row
@@ -46,15 +46,23 @@ impl Rows {
             if is_all && key.get(1) == Some(&OWN_ROWS) {
                 return false;
             }
-            let parts = part_count(value).map_or(0, |parts| parts as usize * PART_BYTES);
-            bytes += key.len() + value.len() + parts;
+            let parts = part_count(value).unwrap_or(0) as usize;
+            bytes += key.len() + value.len() + parts * Batch::VALUE_BYTES_ADVISED;
             rows.push((key[1..].to_vec(), Bytes::copy_from_slice(value)));
             bytes < bytes_max
         });
         visited.map_err(io::Error::other)?;
-        rows.into_iter()
-            .map(|(key, value)| self.read(key, value))
-            .collect()
+        // Parts can be longer than was assumed above.
+        let (mut read, mut bytes) = (Vec::with_capacity(rows.len()), 0);
+        for (key, value) in rows {
+            let (key, value) = self.read(key, value)?;
+            bytes += key.len() + value.len();
+            read.push((key, value));
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        Ok(read)
     }
 
     /// Iterates over the rows whose key begins with `prefix`, reading about `bytes_max` bytes at a time. Stop at the first error.
@@ -78,7 +86,7 @@ impl Rows {
     }
 
     /// The key under which a row is stored. A long key is shortened, unless its row was written before data format 5.
-    fn stored_key<'a>(&self, key: &'a [u8]) -> io::Result<Cow<'a, [u8]>> {
+    pub(super) fn stored_key<'a>(&self, key: &'a [u8]) -> io::Result<Cow<'a, [u8]>> {
         Ok(match long_keys::is_long(key) && self.get(key)?.is_none() {
             true => long_keys::shortened_key(key).into(),
             false => key.into(),
@@ -124,7 +132,7 @@ pub(super) fn part_key(key: &[u8], part: u32) -> Vec<u8> {
     part_key
 }
 
-fn part_count(value: &[u8]) -> Option<u32> {
+pub(super) fn part_count(value: &[u8]) -> Option<u32> {
     let (&1, count) = value.split_first()? else {
         return None;
     };

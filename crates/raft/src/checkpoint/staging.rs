@@ -19,7 +19,7 @@ impl Staging {
         self.0.exclusively(|staged| {
             let row = |(key, value): StoredRow| Row {
                 key,
-                value: Some(value.to_vec().into()),
+                value: Some(value.into()),
             };
             let (mut rows, read_back) = (rows.into_iter().map(row).collect(), &mut |_| Ok(None));
             let mut update = staged.take_records(&mut rows, read_back)?;

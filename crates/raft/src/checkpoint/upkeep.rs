@@ -44,7 +44,7 @@ impl Checkpoint {
         };
         let row = |(position, record): (Position, Bytes)| Row {
             key: table.key(position),
-            value: Some(record.to_vec().into()),
+            value: Some(record.into()),
         };
         let rows = records.into_iter().map(row).collect();
         self.write(

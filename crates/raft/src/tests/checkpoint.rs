@@ -96,7 +96,7 @@ pub(super) fn meta(index: u64) -> SnapshotMeta {
 fn rows(content: &Content) -> Vec<Row> {
     let row = |(key, value): (&Vec<u8>, &Vec<u8>)| Row {
         key: key.clone(),
-        value: Some(RowValue::Bytes(value.clone())),
+        value: Some(RowValue::from(value.clone())),
     };
     content.iter().map(row).collect()
 }
@@ -307,7 +307,7 @@ fn changes_and_deletions_add_up() {
         gone(&3u32.to_be_bytes()),
         Row {
             key: b"new".to_vec(),
-            value: Some(RowValue::Bytes(Vec::new())),
+            value: Some(RowValue::from(Vec::new())),
         },
     ];
     checkpoint
@@ -396,7 +396,7 @@ fn long_keys_of_an_earlier_format_are_shortened_by_the_next_checkpoint() {
         all.remove(&key(n));
         all.insert(key(n + 2), vec![2; 5]);
         let changes = [key(n), key(n + 2)].map(|key| Row {
-            value: all.get(&key).cloned().map(RowValue::Bytes),
+            value: all.get(&key).cloned().map(RowValue::from),
             key,
         });
         checkpoint
@@ -424,4 +424,81 @@ fn the_checkpoint_that_shortens_keys_is_atomic() {
         write(checkpoint, &many(2), 20)
     };
     check_atomic(upgrade, &many(2));
+}
+
+/// The keys and values in the store, apart from the checkpoint's metadata.
+fn stored(store: &MemoryStore) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut all = Vec::new();
+    let mut collect = |key: &[u8], value: &[u8]| {
+        all.push((key.to_vec(), value.to_vec()));
+        true
+    };
+    let tree = store.tree("raft-5-0").unwrap();
+    tree.scan_prefix(&[], &[], &mut collect).unwrap();
+    all.retain(|(key, _)| key != b"m");
+    all
+}
+
+/// Whatever a row's history is, the store has what a single write of its last value would leave.
+#[test]
+fn long_values_are_stored_in_short_parts_and_leave_none_behind() {
+    const LENGTHS: [usize; 7] = [0, 4096, 4097, 8192, 8193, 70_000, 2_500_000];
+    let content_of = |bytes: usize| {
+        let value = (0..=250).cycle().take(bytes).collect();
+        Content::from([(b"row".to_vec(), value)])
+    };
+    for after in LENGTHS.map(content_of) {
+        let fresh = MemoryStore::default();
+        write(&mut open(fresh.clone()).unwrap(), &after, 1).unwrap();
+        let expected = stored(&fresh);
+        assert!(expected.iter().all(|(_, it)| it.len() <= 4097));
+        for before in LENGTHS.map(content_of) {
+            let store = MemoryStore::default();
+            let mut checkpoint = open(store.clone()).unwrap();
+            write(&mut checkpoint, &before, 1).unwrap();
+            write(&mut checkpoint, &after, 2).unwrap();
+            assert!(content(&checkpoint) == after && stored(&store) == expected);
+        }
+    }
+}
+
+#[test]
+fn the_long_parts_of_an_earlier_release_are_read_and_split() {
+    let (store, fresh) = (MemoryStore::default(), MemoryStore::default());
+    let mut all = Content::new();
+    let mut batch = Batch::default();
+    for (key, bytes) in (0..).zip([10, 50_000, 200_000, 3_000_000, 9000, 9000]) {
+        let value = vec![key; bytes];
+        let parts = value.chunks(60 << 10);
+        if parts.len() == 1 {
+            batch.put(vec![b'r', key], [&[0], &value[..]].concat());
+        } else {
+            batch.put(vec![b'r', key], vec![1, parts.len() as u8, 0, 0, 0]);
+            for (number, part) in (0..).zip(parts) {
+                batch.put(vec![b'p', key, 0, 0, 0, number], part.to_vec());
+            }
+        }
+        all.insert(vec![key], value);
+    }
+    store.tree("raft-5-0").unwrap().apply(batch).unwrap();
+    let mut checkpoint = open(store.clone()).unwrap();
+    assert!(content(&checkpoint) == all);
+
+    // Rows that change after the start must not return to their old values.
+    all.remove(&[4][..]);
+    all.insert(vec![5], vec![9; 20]);
+    let changes = [vec![4], vec![5]].map(|key| Row {
+        value: all.get(&key).cloned().map(RowValue::from),
+        key,
+    });
+    let unchanged = ShardChanges::default();
+    let written = checkpoint.write(changes.into(), unchanged, meta(2), &mut |_| Ok(None));
+    written.unwrap();
+    while checkpoint.has_coarse_rows() {
+        checkpoint.split_coarse_rows().unwrap();
+    }
+    write(&mut open(fresh.clone()).unwrap(), &all, 2).unwrap();
+    assert!(stored(&store) == stored(&fresh));
+    let checkpoint = open(store).unwrap();
+    assert!(!checkpoint.has_coarse_rows() && *checkpoint.meta() == meta(2));
 }

@@ -166,7 +166,9 @@ fn a_snapshot_of_a_later_term_is_not_sent() {
     let _streams = peer::start(node);
     let refused = node.block_on(async {
         let rows = &super::in_memory(magpie_storage::MemoryStore::default());
-        let mut driver = Driver::<Tally>::open(rows, GROUP, other_log(node), Arc::new(())).unwrap();
+        let mut driver =
+            Driver::<Tally>::open(rows, GROUP, other_log(node), Arc::new(()), Arc::default())
+                .unwrap();
         let later = Entry {
             log_id: log_id(2, 1),
             payload: Payload::Blank(None),

@@ -78,14 +78,14 @@ impl Tally {
     fn count_row(&self) -> Row {
         Row {
             key: b"n".to_vec(),
-            value: Some(RowValue::Bytes(self.count.to_le_bytes().to_vec())),
+            value: Some(RowValue::from(self.count.to_le_bytes().to_vec())),
         }
     }
 }
 
 fn row(key: Vec<u8>, value: Option<Vec<u8>>) -> Row {
     let key = [&b"k"[..], &key].concat();
-    let value = value.map(RowValue::Bytes);
+    let value = value.map(RowValue::from);
     Row { key, value }
 }
 

@@ -63,7 +63,7 @@ async fn nothing_is_committed_that_the_log_does_not_have() {
 async fn applied(log: &Log, indexes: RangeInclusive<u64>) -> Driver<Tally> {
     let store = LogStore::new(log.clone(), GROUP, 1 << 20);
     let rows = &super::in_memory(MemoryStore::default());
-    let mut driver = Driver::open(rows, GROUP, store, Arc::new(())).unwrap();
+    let mut driver = Driver::open(rows, GROUP, store, Arc::new(()), Arc::default()).unwrap();
     let entries = indexes.map(|index| Ok((entry(index), None)));
     driver.apply(futures::stream::iter(entries)).await.unwrap();
     driver

@@ -27,7 +27,8 @@ impl StoreBuilder<Types, LogStore, Driver<Tally>, tempfile::TempDir> for Builder
         let group = GroupId(3);
         let store = LogStore::new(log, group, 1 << 20);
         let rows = &super::in_memory(MemoryStore::default());
-        let driver = Driver::open(rows, group, store.clone(), Arc::new(())).unwrap();
+        let driver =
+            Driver::open(rows, group, store.clone(), Arc::new(()), Arc::default()).unwrap();
         Ok((dir, store, driver))
     }
 }

@@ -232,7 +232,8 @@ fn a_long_commit_is_applied_without_being_held_in_memory() {
     node.log.append(OTHER, entries.collect(), |_| {}).unwrap();
     let mut store = LogStore::new(node.log.clone(), OTHER, 1 << 20);
     let rows = &super::in_memory(MemoryStore::default());
-    let mut driver = Driver::<Tally>::open(rows, OTHER, store.clone(), Arc::new(())).unwrap();
+    let mut driver =
+        Driver::<Tally>::open(rows, OTHER, store.clone(), Arc::new(()), Arc::default()).unwrap();
     node.block_on(async {
         let entries: Vec<_> = store
             .entries_stream(0..11)

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{TopicFilter, TopicName};
@@ -50,11 +51,11 @@ pub(super) enum RetainOutcome {
 
 #[derive(Debug)]
 struct Entry {
-    position: Position,
     /// In Unix milliseconds, as in [`Publish::expires_ms`].
     expires_ms: Option<u64>,
-    /// A copy of the record's bytes, so that it does not keep the log entry's buffer alive.
-    record: Box<[u8]>,
+    /// The value of its row: the position, and a copy of the record, so that it does not keep the
+    /// log entry's buffer alive. Readers and checkpoints share it.
+    row: Arc<[u8]>,
 }
 
 impl RetainedMessages {
@@ -76,22 +77,22 @@ impl RetainedMessages {
             }
             return RetainOutcome::Done;
         }
-        let mut record = BytesMut::new();
+        let mut row = BytesMut::new();
+        row.put_u64_le(position.0);
         let head = PublishHead {
             // The table of idempotency keys stores it.
             key: None,
             condition: None,
             ..publish.head()
         };
-        encode_publish(&head, &publish.message, &mut record);
+        encode_publish(&head, &publish.message, &mut row);
         let entry = Entry {
-            position,
             expires_ms: publish.expires_ms(),
-            record: record[..].into(),
+            row: row[..].into(),
         };
-        let bytes = entry.record.len() as u64;
+        let bytes = entry.record().len() as u64;
         let known = self.by_topic.get(topic);
-        let room_before = known.map_or(0, |known| known.record.len() as u64);
+        let room_before = known.map_or(0, |known| known.record().len() as u64);
         // A record of data format 1 has no owner. The bytes that the owner adds must not prevent its replacement.
         let of_owner = publish.user().map_or(0, |user| user.len() as u64 + 3);
         let grows_too_much = bytes > room_before + of_owner
@@ -131,8 +132,8 @@ impl RetainedMessages {
             Erasure::Message(topic, position) => {
                 let known = self.by_topic.get(topic.as_str());
                 let is_that = known.is_some_and(|it| {
-                    it.position == *position
-                        || Archived::of_record(&it.record).and_then(|it| it.edits())
+                    it.position() == *position
+                        || Archived::of_record(it.record()).and_then(|it| it.edits())
                             == Some(*position)
                 });
                 Vec::from_iter(is_that.then(|| topic.clone()))
@@ -159,7 +160,7 @@ impl RetainedMessages {
         changed: &mut Changed,
     ) {
         let erased = self.by_topic.iter().filter(|(_, it)| {
-            Archived::of_record(&it.record).is_some_and(|parts| is_erased(&parts, it.position))
+            Archived::of_record(it.record()).is_some_and(|parts| is_erased(&parts, it.position()))
         });
         for topic in Vec::from_iter(erased.map(|(topic, _)| topic.clone())) {
             self.remove(topic.as_str());
@@ -188,15 +189,15 @@ impl RetainedMessages {
     fn insert(&mut self, topic: &TopicName, entry: Entry) {
         let expires_ms = entry.expires_ms;
         if let Some(known) = self.by_topic.get_mut(topic.as_str()) {
-            if known.record.len() != entry.record.len() || known.user() != entry.user() {
-                self.holdings.add(entry.user(), entry.record.len());
-                self.holdings.remove(known.user(), known.record.len());
+            if known.record().len() != entry.record().len() || known.user() != entry.user() {
+                self.holdings.add(entry.user(), entry.record().len());
+                self.holdings.remove(known.user(), known.record().len());
             }
             if let Some(at) = std::mem::replace(known, entry).expires_ms {
                 self.by_expiry.remove(&(at, topic.clone()));
             }
         } else {
-            self.holdings.add(entry.user(), entry.record.len());
+            self.holdings.add(entry.user(), entry.record().len());
             self.by_topic.insert(topic.compact(), entry);
         }
         self.by_expiry
@@ -208,7 +209,7 @@ impl RetainedMessages {
         let Some((topic, gone)) = self.by_topic.remove_entry(topic) else {
             return false;
         };
-        self.holdings.remove(gone.user(), gone.record.len());
+        self.holdings.remove(gone.user(), gone.record().len());
         if let Some(at) = gone.expires_ms {
             self.by_expiry.remove(&(at, topic));
         }
@@ -308,19 +309,27 @@ impl RetainedMessages {
         self.by_topic.keys().map(|topic| key(topic.as_str()))
     }
 
-    pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
+    pub(super) fn value(&self, key: &[u8]) -> Option<Bytes> {
         let entry = self.by_topic.get(std::str::from_utf8(key).ok()?)?;
-        let mut out = Vec::with_capacity(entry.record.len() + 8);
-        out.put_u64_le(entry.position.0);
-        out.put_slice(&entry.record);
-        Some(out)
+        Some(entry.shared_row())
     }
 
-    pub(super) fn load(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
+    /// Uses the memory of `other` for the message of a topic, if both have the same one.
+    pub(super) fn share(&mut self, topic: &[u8], other: &Self) {
+        if let Ok(topic) = std::str::from_utf8(topic)
+            && let Some(theirs) = other.by_topic.get(topic)
+            && let Some(own) = self.by_topic.get_mut(topic)
+            && own.row == theirs.row
+        {
+            own.row = Arc::clone(&theirs.row);
+        }
+    }
+
+    pub(super) fn load(&mut self, value: Bytes) -> Result<(), DecodeError> {
+        read_u64(&mut value.clone(), "position")?;
         let mut entry = Entry {
-            position: Position(read_u64(&mut value, "position")?),
             expires_ms: None,
-            record: value[..].into(),
+            row: value[..].into(),
         };
         let retained = entry
             .read()
@@ -332,20 +341,36 @@ impl RetainedMessages {
 }
 
 impl Entry {
+    fn position(&self) -> Position {
+        let position = self
+            .row
+            .first_chunk()
+            .expect("a row begins with a position");
+        Position(u64::from_le_bytes(*position))
+    }
+
+    fn record(&self) -> &[u8] {
+        &self.row[size_of::<u64>()..]
+    }
+
+    fn shared_row(&self) -> Bytes {
+        Bytes::from_owner(Arc::clone(&self.row))
+    }
+
     fn is_of(&self, owner: &str) -> bool {
         !owner.is_empty() && self.user() == owner.as_bytes()
     }
 
     /// The publisher's user name; empty if it had none.
     fn user(&self) -> &[u8] {
-        Archived::of_record(&self.record).map_or(&[], |it| it.sender)
+        Archived::of_record(self.record()).map_or(&[], |it| it.sender)
     }
 
     fn read(&self) -> Option<Retained> {
-        match Record::decode(&mut Bytes::copy_from_slice(&self.record)) {
+        match Record::decode(&mut self.shared_row().slice_ref(self.record())) {
             Ok(Record::Publish(publish)) => Some(Retained {
                 topic: publish.message.topic.clone(),
-                position: self.position,
+                position: self.position(),
                 publish,
             }),
             _ => None,

@@ -77,7 +77,7 @@ impl PartitionState {
             table::ERASURE_PAGE => self.erasure_record.page(key),
             table::SHARE_GROUP => self.share_groups.value(key),
             table::SKIPPED => self.skipped.value(key),
-            table::RETAINED => self.retained.value(key),
+            table::RETAINED => return self.retained.value(key).map(RowValue::Bytes),
             table::SCHEDULED => self.scheduled.value(key),
             table::EXPIRIES => self.expiries.value(),
             table::OUTBOX => self.outbox.value(key),
@@ -95,7 +95,7 @@ impl PartitionState {
             table::TRIMMED => self.kept.trimmed_value(),
             _ => None,
         };
-        value.map(RowValue::Bytes)
+        value.map(RowValue::from)
     }
 
     pub(super) fn load_row(&mut self, row: Row) -> Result<(), DecodeError> {

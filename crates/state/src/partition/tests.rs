@@ -255,7 +255,7 @@ impl Replica {
                 for it in splices {
                     value.splice(it.offset..it.offset + it.removed, it.inserted);
                 }
-                assert_eq!(RowValue::Bytes(value), *new);
+                assert_eq!(RowValue::from(value), *new);
             }
         }
         let shard_of = TopicMemberships::SHARDED.shard_of;

@@ -87,7 +87,7 @@ fn rows_of_untrimmed_messages_are_local_to_a_replica() {
         key.extend(Position::at(index, 0).0.to_be_bytes());
         rows_of_snapshot.push(Row {
             key,
-            value: Some(RowValue::Bytes(b"record".to_vec())),
+            value: Some(RowValue::from(b"record".to_vec())),
         });
     }
     let mut copy = PartitionState::default();

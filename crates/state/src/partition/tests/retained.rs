@@ -221,3 +221,29 @@ fn erasing_spares_the_newer_message_of_another_user() {
     );
     assert_eq!(matching(&replica, "#"), ["b", "c"]);
 }
+
+#[test]
+fn readers_checkpoints_and_the_next_state_share_a_retained_message() {
+    let payload_of = |state: &PartitionState, topic| {
+        let found = state.retained().matching(&filter(topic), None, 1);
+        found[0].publish.message.payload.clone()
+    };
+    let mut replica = Replica::configured();
+    let (same, older) = (retain("same", b"image"), retain("other", b"older"));
+    replica.send(A1, &[Record::Publish(same), Record::Publish(older)]);
+    let payload = payload_of(&replica.state, "same");
+    assert_eq!(
+        payload_of(&replica.state, "same").as_ptr(),
+        payload.as_ptr()
+    );
+    let has_payload = |row: &Row| matches!(&row.value, Some(RowValue::Bytes(it)) if it.as_ptr_range().contains(&payload.as_ptr()));
+    assert!(replica.state.rows().iter().any(has_payload));
+
+    let mut next = replica.reloaded();
+    replica.send(A1, &[Record::Publish(retain("other", b"newer"))]);
+    for row in next.rows() {
+        next.share_row(&row.key, &replica.state);
+    }
+    assert_eq!(payload_of(&next, "same").as_ptr(), payload.as_ptr());
+    assert_eq!(payload_of(&next, "other"), &b"older"[..]);
+}
