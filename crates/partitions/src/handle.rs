@@ -15,7 +15,7 @@ use crate::bulk::BulkTurn;
 use crate::groups::Groups;
 use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::leaders::Leaders;
-use crate::query::{Batches, Query, QueryContext, ReadContext, RetryPause};
+use crate::query::{Batches, LargeReads, Query, QueryContext, ReadContext, RetryPause};
 use crate::read_index::{self, ReadIndexes};
 use crate::stream::Stream;
 use crate::{Config, Error};
@@ -48,6 +48,7 @@ pub struct Partitions {
     pub stop: CancellationToken,
     pub(crate) rounds: Arc<ReadRounds>,
     batches: Batches,
+    large: Arc<LargeReads>,
     formed: Arc<OnceLock<Formed>>,
 }
 
@@ -79,6 +80,7 @@ impl Partitions {
             stop: CancellationToken::new(),
             rounds: Arc::new(rounds),
             batches: Batches::default(),
+            large: Arc::default(),
             formed: Arc::default(),
         }
     }
@@ -158,6 +160,7 @@ impl Partitions {
     pub fn reading(&self) -> ReadContext<'_> {
         ReadContext {
             asking: self.asking(),
+            large: &self.large,
             stop: &self.stop,
             deadline: self.config.publish_deadline,
         }

@@ -26,6 +26,7 @@ use magpie_state::Position;
 use magpie_state::partition::PartitionState;
 use parking_lot::Mutex;
 
+use crate::shared_records::SharedRecords;
 use cache::Cache;
 pub use erased::ErasedKept;
 use follow::Followed;
@@ -53,6 +54,10 @@ pub struct PartitionIndex {
     /// Held by whoever brings it up to date.
     following: tokio::sync::Mutex<()>,
     cache: Arc<Cache>,
+    shared: Arc<SharedRecords>,
+    /// A read with large records holds the lock that the largest selects. The other readers of that
+    /// record wait, and then share it.
+    reading: [tokio::sync::Mutex<()>; 16],
     /// The positions and lengths of needed messages of which the checkpoint has no trace.
     missing: Mutex<BTreeMap<Position, u32>>,
 }
@@ -108,6 +113,8 @@ impl PartitionIndex {
             followed: Mutex::default(),
             following: tokio::sync::Mutex::default(),
             cache: Arc::default(),
+            shared: Arc::default(),
+            reading: Default::default(),
             missing: Mutex::default(),
         }
     }

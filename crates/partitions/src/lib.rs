@@ -24,6 +24,7 @@ pub mod leaders;
 pub mod query;
 pub mod read_index;
 pub mod replica_task;
+mod shared_records;
 pub mod stream;
 
 pub use config::erasure_schedule::OldPass;

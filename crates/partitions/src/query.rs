@@ -4,6 +4,7 @@
 //! [once](QueryContext::leader), because its next round is the retry.
 
 mod batch;
+mod large;
 
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use tonic::{Request, Response, Status};
 
 use self::batch::Batched;
 pub use self::batch::{BATCH_QUERIES_MAX, Batches, combine_results};
+pub use self::large::{LARGE_BYTES_MIN, LargeReads};
 use crate::groups::Groups;
 use crate::interface::group_ids::group_of;
 use crate::leaders::{Changes, Leaders, SILENT_AFTER};
@@ -45,6 +47,8 @@ pub struct QueryContext<'a> {
 pub struct ReadContext<'a> {
     /// Sends each attempt.
     pub asking: QueryContext<'a>,
+    /// Paces and shares the large messages that come from other nodes.
+    pub large: &'a LargeReads,
     /// Ends the read when the node stops.
     pub stop: &'a CancellationToken,
     /// The timeout of all attempts together.

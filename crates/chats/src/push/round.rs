@@ -11,7 +11,7 @@ use magpie_failpoint::Size;
 use magpie_partitions::index::PartitionIndex;
 use magpie_partitions::proto::Recipient;
 use magpie_state::partition::{NewestMessage, OpenRound};
-use magpie_state::{ClientId, PartitionId, Position, Publish, Record, UserDigest};
+use magpie_state::{ClientId, PartitionId, Position, Publish, UserDigest};
 
 /// The size of one read from the topic index.
 const READ_BYTES: Size<usize> = Size::new(1 << 20, "push step", 300);
@@ -183,12 +183,12 @@ impl Round {
     ) -> Option<Position> {
         while after < upto {
             let fetched = index.fetch(filters, after, READ_BYTES.get()).await.ok()?;
-            let mut records = fetched.records.bytes;
-            let positions = fetched.records.positions.into_iter();
-            for position in positions.take_while(|it| *it <= upto) {
-                if let Record::Publish(publish) = Record::decode(&mut records).ok()?
-                    && !self.has_from_history(position, &publish.message.topic)
-                {
+            for message in fetched.records.publishes() {
+                let (position, publish) = message.ok()?;
+                if position > upto {
+                    break;
+                }
+                if !self.has_from_history(position, &publish.message.topic) {
                     self.add(position, &publish, now_ms);
                 }
                 if self.is_full() && position >= self.history_upto {

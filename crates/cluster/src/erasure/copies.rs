@@ -204,11 +204,10 @@ async fn serve(
     for page in 0.. {
         let fetched = index.fetch(&filters, after, QUEUED_BYTES_MAX).await;
         let fetched = fetched.map_err(unavailable)?;
-        let mut queued = fetched.records;
+        let queued = fetched.records;
         let is_last = queued.positions.is_empty();
-        for at in queued.positions {
-            let message = (at, Publish::decode(&mut queued.bytes).map_err(unavailable)?);
-            all.extend(Some(message).filter(is_copy));
+        for message in queued.publishes() {
+            all.extend(Some(message.map_err(unavailable)?).filter(is_copy));
         }
         if is_last || !all.is_empty() {
             magpie_failpoint::case!(

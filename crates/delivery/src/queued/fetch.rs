@@ -4,19 +4,19 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_codec::TopicFilter;
 use magpie_control::{ControlGroup, Members};
 use magpie_failpoint::Size;
 use magpie_partitions::groups::Groups;
-use magpie_partitions::index::{self, PartitionIndex, Records};
+use magpie_partitions::index::{self, PartitionIndex};
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_partitions::query::{
-    ReadContext, here_or_leader, no_replica, partition_id, topic_filters, unavailable,
+    LARGE_BYTES_MIN, ReadContext, here_or_leader, no_replica, partition_id, topic_filters,
+    unavailable,
 };
 use magpie_partitions::{Error, proto};
-use magpie_state::{LogMessage, NodeId, PartitionId, Position, Record};
+use magpie_state::{LogMessage, NodeId, PartitionId, Position, Publish};
 use tonic::Status;
 
 const LOG: &str = "magpie_cluster::queued::fetch";
@@ -74,7 +74,7 @@ impl Selection<'_> {
         }
     }
 
-    fn request(self, partition: PartitionId) -> proto::FetchRequest {
+    fn request(self, partition: PartitionId, defers_large: bool) -> proto::FetchRequest {
         let partition = u32::from(partition.0);
         match self {
             Self::Matching(fetch) => proto::FetchRequest {
@@ -87,10 +87,12 @@ impl Selection<'_> {
                 after: fetch.after.0,
                 bytes_max: u32::try_from(fetch.bytes_max).unwrap_or(u32::MAX),
                 positions: Vec::new(),
+                defers_large,
             },
             Self::At(positions) => proto::FetchRequest {
                 partition,
                 positions: positions.iter().map(|position| position.0).collect(),
+                defers_large,
                 ..Default::default()
             },
         }
@@ -156,16 +158,38 @@ impl<'a> Reader<'a> {
         nodes.retain(|node| Some(*node) != leader);
         self.members.put_slow_last(&mut nodes);
         for node in leader.into_iter().chain(nodes) {
-            let reply = tokio::select! {
+            let fetched = tokio::select! {
                 biased;
                 () = self.until_unreachable(node) => None,
-                reply = asking.node(node, wanted.request(partition), self.context.deadline) => reply,
+                fetched = self.on_node(node, wanted) => fetched,
             };
-            if let Some(reply) = reply {
-                return Some(Fetched::of_reply(partition, reply));
+            if fetched.is_some() {
+                return fetched;
             }
         }
         None
+    }
+
+    async fn on_node(self, node: NodeId, wanted: Selection<'_>) -> Option<Fetched> {
+        let (partition, context) = (self.partition, self.context);
+        let ask = |defers_large| {
+            let request = wanted.request(partition, defers_large);
+            context.asking.node(node, request, context.deadline)
+        };
+        let (mut reply, mut _turn) = (ask(true).await?, None);
+        if reply.large_bytes > 0 {
+            _turn = Some(context.large.turn(reply.large_bytes).await);
+            reply = ask(false).await?;
+        }
+        let messages = context
+            .large
+            .decode(partition, &reply.positions, &reply.records)?;
+        Some(Fetched {
+            items: items(partition, messages),
+            upto: Position(reply.upto),
+            lost: reply.lost,
+            is_whole: reply.is_whole,
+        })
     }
 
     async fn until_unreachable(self, node: NodeId) {
@@ -197,9 +221,16 @@ async fn serve(groups: &Groups, request: proto::FetchRequest) -> Result<proto::F
         index.fetch_at(&positions).await
     };
     let fetched = fetched.map_err(unavailable)?;
+    if request.defers_large && fetched.records.largest_bytes() >= LARGE_BYTES_MIN.get() {
+        return Ok(proto::FetchReply {
+            large_bytes: u32::try_from(fetched.records.bytes()).unwrap_or(u32::MAX),
+            ..Default::default()
+        });
+    }
     Ok(proto::FetchReply {
         positions: fetched.records.positions.iter().map(|p| p.0).collect(),
-        records: fetched.records.bytes,
+        records: fetched.records.concat(),
+        large_bytes: 0,
         upto: fetched.upto.0,
         lost: fetched.lost,
         is_whole: fetched.is_whole,
@@ -207,22 +238,11 @@ async fn serve(groups: &Groups, request: proto::FetchRequest) -> Result<proto::F
 }
 
 impl Fetched {
-    fn of_reply(partition: PartitionId, reply: proto::FetchReply) -> Self {
-        let records = Records {
-            positions: reply.positions.into_iter().map(Position).collect(),
-            bytes: reply.records,
-        };
-        Self {
-            items: items(partition, &records),
-            upto: Position(reply.upto),
-            lost: reply.lost,
-            is_whole: reply.is_whole,
-        }
-    }
-
     pub(crate) fn new(partition: PartitionId, fetched: &index::Fetched) -> Self {
+        // The writer validated the records. After an undecodable one, the start of the next is unknown.
+        let messages = fetched.records.publishes().map_while(Result::ok);
         Self {
-            items: items(partition, &fetched.records),
+            items: items(partition, messages),
             upto: fetched.upto,
             lost: fetched.lost,
             is_whole: fetched.is_whole,
@@ -230,15 +250,10 @@ impl Fetched {
     }
 }
 
-fn items(partition: PartitionId, records: &Records) -> Vec<LogMessage> {
-    let mut rest: Bytes = records.bytes.clone();
-    let mut items = Vec::with_capacity(records.positions.len());
-    for position in &records.positions {
-        // The writer validated the record. After an undecodable one, the start of the next is unknown.
-        let Ok(Record::Publish(publish)) = Record::decode(&mut rest) else {
-            break;
-        };
-        items.push(LogMessage::new(partition, *position, publish));
-    }
-    items
+fn items(
+    partition: PartitionId,
+    messages: impl IntoIterator<Item = (Position, Publish)>,
+) -> Vec<LogMessage> {
+    let item = |(position, publish)| LogMessage::new(partition, position, publish);
+    messages.into_iter().map(item).collect()
 }

@@ -9,10 +9,12 @@ use bytes::BytesMut;
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_failpoint::Size;
 use magpie_partitions::groups::Groups;
-use magpie_partitions::query::{ReadContext, here_or_leader, partition_id};
+use magpie_partitions::query::{
+    LARGE_BYTES_MIN, LargeReads, ReadContext, here_or_leader, partition_id,
+};
 use magpie_partitions::{Error, proto};
 use magpie_state::partition::{PartitionState, Retained};
-use magpie_state::{LogMessage, PartitionId, Position, Publish, Record};
+use magpie_state::{LogMessage, PartitionId, Position, Publish};
 use tonic::Status;
 
 /// Maximum number of messages in a page.
@@ -61,14 +63,23 @@ pub(crate) async fn read_page(
             LOCAL_WITHIN,
         )
     };
-    let leader = || async {
+    let ask = |defers_large| {
         let question = proto::RetainedRequest {
             partition: u32::from(partition.0),
             filter: filter.as_str().to_owned(),
             at_least,
             after: after.map(|topic| topic.as_str().to_owned()),
+            defers_large,
         };
-        Page::from_reply(asking.leader(partition, question, APPLIED_WITHIN).await?)
+        asking.leader(partition, question, APPLIED_WITHIN)
+    };
+    let leader = || async {
+        let (mut reply, mut _turn) = (ask(true).await?, None);
+        if reply.large_bytes > 0 {
+            _turn = Some(context.large.turn(reply.large_bytes).await);
+            reply = ask(false).await?;
+        }
+        Page::from_reply(partition, reply, context.large)
     };
     let late = Error::NotProposed("reading a partition's retained messages timed out");
     let page = here_or_leader(context, here, leader, late).await?;
@@ -97,7 +108,7 @@ async fn serve(
         APPLIED_WITHIN,
     )
     .await
-    .map(Page::into_reply)
+    .map(|page| page.into_reply(request.defers_large))
     .ok_or_else(|| Status::unavailable("the local replica is missing or lags"))
 }
 
@@ -168,7 +179,14 @@ impl Page {
         }
     }
 
-    fn into_reply(self) -> proto::RetainedReply {
+    fn into_reply(self, defers_large: bool) -> proto::RetainedReply {
+        let sizes = || self.messages.iter().map(|(_, it)| it.message.bytes());
+        if defers_large && sizes().any(|it| it >= LARGE_BYTES_MIN.get()) {
+            return proto::RetainedReply {
+                large_bytes: u32::try_from(sizes().sum::<usize>()).unwrap_or(u32::MAX),
+                ..Default::default()
+            };
+        }
         let mut records = BytesMut::new();
         let positions = self.messages.iter().map(|(position, publish)| {
             publish.encode(&mut records);
@@ -177,20 +195,18 @@ impl Page {
         proto::RetainedReply {
             positions: positions.collect(),
             records: records.freeze(),
+            large_bytes: 0,
             next: self.next.map(|topic| topic.as_str().to_owned()),
         }
     }
 
-    fn from_reply(reply: proto::RetainedReply) -> Option<Self> {
-        let mut records = reply.records;
-        let messages = reply.positions.into_iter().map(|position| {
-            match Record::decode(&mut records).ok()? {
-                Record::Publish(publish) => Some((Position(position), publish)),
-                _ => None,
-            }
-        });
+    fn from_reply(
+        partition: PartitionId,
+        reply: proto::RetainedReply,
+        large: &LargeReads,
+    ) -> Option<Self> {
         Some(Self {
-            messages: messages.collect::<Option<_>>()?,
+            messages: large.decode(partition, &reply.positions, &reply.records)?,
             next: match reply.next {
                 None => None,
                 Some(topic) => Some(TopicName::try_from(topic).ok()?),
@@ -263,13 +279,23 @@ mod tests {
     }
 
     #[test]
+    fn a_large_page_is_deferred_only_if_the_caller_understands_that() {
+        let page = || Page::cut(vec![retained(1, 1, None), retained(2, 300_000, None)]);
+        let deferred = page().into_reply(true);
+        assert!(deferred.large_bytes > 300_000 && deferred.records.is_empty());
+        let whole = page().into_reply(false);
+        assert_eq!((whole.large_bytes, whole.positions.len()), (0, 2));
+    }
+
+    #[test]
     fn a_page_survives_the_way_between_nodes_and_leaves_out_what_has_expired() {
         let found = vec![
             retained(1, 1, None),
             retained(2, 1, Some(1)),
             retained(3, 1, Some(u32::MAX)),
         ];
-        let page = Page::from_reply(Page::cut(found).into_reply()).unwrap();
+        let reply = Page::cut(found).into_reply(true);
+        let page = Page::from_reply(PartitionId(0), reply, &LargeReads::default()).unwrap();
         let page = page.into_items(PartitionId(0), magpie_failpoint::wall_ms());
         let items = page.items.iter().map(|it| &it.item);
         let topics: Vec<_> = items.map(|item| item.message.topic.as_str()).collect();

@@ -37,6 +37,10 @@ impl Cache {
     }
 
     pub(super) fn put(&self, index: u64, command: &Bytes) {
+        // Such a command has a large record, which its readers share.
+        if command.len() > CACHE_BYTES.get() / 4 {
+            return;
+        }
         let mut inner = self.inner.lock();
         if inner.bytes + command.len() > CACHE_BYTES.get() || inner.commands.contains_key(&index) {
             return;

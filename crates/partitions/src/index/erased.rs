@@ -51,10 +51,10 @@ impl PartitionIndex {
                 suspects.push(it.position);
             }
         }
-        let (mut records, found, ()) = self.read(|it| (it.index.at(&suspects), ())).await?;
+        let (records, found, ()) = self.read(|it| (it.index.at(&suspects), ())).await?;
         let mut remains = Vec::new();
-        for position in records.positions {
-            let publish = Publish::decode(&mut records.bytes).map_err(io::Error::other)?;
+        for message in records.publishes() {
+            let (position, publish) = message.map_err(io::Error::other)?;
             if found.binary_search(&position).is_ok() {
                 remains.push((position, publish));
             }

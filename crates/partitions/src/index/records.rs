@@ -6,12 +6,13 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use magpie_failpoint::Size;
 use magpie_raft::Stored;
-use magpie_state::{Erasures, Position, RecordFate, StateMachine as _};
+use magpie_state::{DecodeError, Erasures, Position, Publish, RecordFate, StateMachine as _};
 
 use super::PartitionIndex;
 use super::cache::Cache;
 use super::follow::Followed;
 use super::topic_index::Found;
+use crate::shared_records::{SHARED_BYTES_MIN, SharedRecords};
 
 /// Bytes read from the log at once.
 const READ_BYTES: Size<usize> = Size::new(1 << 20, "log read", 300);
@@ -21,8 +22,72 @@ const READ_BYTES: Size<usize> = Size::new(1 << 20, "log read", 300);
 pub struct Records {
     /// One for each record, in ascending order.
     pub positions: Vec<Position>,
-    /// The records as the log encodes them.
-    pub bytes: Bytes,
+    /// The records as the log encodes them. A piece is a run of small records, or one large record
+    /// that other readers may share.
+    pieces: Vec<Bytes>,
+    largest_bytes: usize,
+}
+
+impl Records {
+    /// Decodes the messages, in order. Stop at the first error.
+    pub fn publishes(&self) -> impl Iterator<Item = Result<(Position, Publish), DecodeError>> {
+        let (mut pieces, mut rest) = (self.pieces.iter().cloned(), Bytes::new());
+        self.positions.iter().map(move |position| {
+            if rest.is_empty() {
+                rest = pieces.next().unwrap_or_default();
+            }
+            Publish::decode(&mut rest).map(|publish| (*position, publish))
+        })
+    }
+
+    /// The length of all records.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.pieces.iter().map(Bytes::len).sum()
+    }
+
+    /// All records in one buffer.
+    #[must_use]
+    pub fn concat(&self) -> Bytes {
+        match &self.pieces[..] {
+            [only] => only.clone(),
+            pieces => pieces.concat().into(),
+        }
+    }
+
+    /// The length of the longest record that may be shared; 0 if all are small.
+    #[must_use]
+    pub const fn largest_bytes(&self) -> usize {
+        self.largest_bytes
+    }
+}
+
+/// Builds [`Records`].
+struct Collected {
+    records: Records,
+    small: BytesMut,
+}
+
+impl Collected {
+    fn push(&mut self, position: Position, record: Bytes) {
+        self.records.positions.push(position);
+        if record.len() < SHARED_BYTES_MIN.get() {
+            return self.small.extend_from_slice(&record);
+        }
+        self.end_run();
+        self.records.largest_bytes = self.records.largest_bytes.max(record.len());
+        self.records.pieces.push(record);
+    }
+
+    fn end_run(&mut self) {
+        if !self.small.is_empty() {
+            self.records.pieces.push(self.small.split().freeze());
+        }
+    }
+}
+
+fn is_large(found: &Found) -> bool {
+    found.bytes as usize >= SHARED_BYTES_MIN.get()
 }
 
 impl PartitionIndex {
@@ -41,12 +106,21 @@ impl PartitionIndex {
             return Ok((Records::default(), Vec::new(), result));
         };
         let installs = self.group.installs();
+        let largest = found
+            .iter()
+            .filter(|it| is_large(it))
+            .max_by_key(|it| it.bytes);
+        let _reading = match largest.map(|it| it.position.index() as usize % self.reading.len()) {
+            Some(lock) => Some(self.reading[lock].lock().await),
+            None => None,
+        };
         let mut stored = self.group.stored(self.access);
         let first = first.position.index();
         let is_row = first < stored.range().start;
         let cache = Arc::clone(&self.cache);
+        let shared = Arc::clone(&self.shared);
         let is_in_memory = !is_row && !stored.needs_disk(first);
-        let mut read = move || collect(&mut stored, &cache, &found, &erasures);
+        let mut read = move || collect(&mut stored, &cache, &shared, &found, &erasures);
         let (records, erased, absent) = match is_in_memory {
             true => read()?,
             false => magpie_task::spawn_blocking(read)
@@ -73,17 +147,21 @@ impl PartitionIndex {
     }
 }
 
-/// Reads each entry once, and copies the records out of it: what is handed on holds no more memory than it needs. Also returns the
-/// erased messages, and the absent ones.
+/// Reads each entry once, and copies the records out of it: what is handed on holds no more memory than it needs. A large record
+/// is copied once for all its readers. Also returns the erased messages, and the absent ones.
 fn collect(
     stored: &mut Stored,
     cache: &Cache,
+    shared: &SharedRecords,
     found: &[Found],
     erasures: &Erasures,
 ) -> io::Result<(Records, Vec<Position>, Vec<Found>)> {
-    let bytes = found.iter().map(|found| found.bytes as usize).sum();
-    let mut bytes = BytesMut::with_capacity(bytes);
-    let mut positions = Vec::with_capacity(found.len());
+    let small = found.iter().filter(|it| !is_large(it));
+    let mut collected = Collected {
+        records: Records::default(),
+        small: BytesMut::with_capacity(small.map(|it| it.bytes as usize).sum()),
+    };
+    collected.records.positions.reserve(found.len());
     let (mut erased, mut absent) = (Vec::new(), Vec::new());
     let mut ahead: Vec<(u64, Bytes)> = Vec::new();
     let mut rest = found;
@@ -91,12 +169,18 @@ fn collect(
         let index = first.position.index();
         let of_entry = rest.partition_point(|found| found.position.index() == index);
         let (entry, others) = rest.split_at(of_entry);
-        let command = match ahead.iter().find(|(at, _)| *at == index) {
-            Some((_, command)) => Some(command.clone()),
-            None => command(stored, cache, index, others, &mut ahead)?,
-        };
+        let mut read = None;
         for found in entry {
-            let record = match &command {
+            let held = is_large(found).then(|| shared.get(found.position));
+            let held = held.flatten();
+            if held.is_none() && read.is_none() {
+                read = Some(match ahead.iter().find(|(at, _)| *at == index) {
+                    Some((_, command)) => Some(command.clone()),
+                    None => command(stored, cache, index, others, &mut ahead)?,
+                });
+            }
+            let record = match read.as_ref().and_then(Option::as_ref) {
+                _ if held.is_some() => held.clone(),
                 Some(command) => {
                     let start = found.offset as usize;
                     let record = command.get(start..start + found.bytes as usize);
@@ -111,19 +195,22 @@ fn collect(
                 absent.push(*found);
                 continue;
             };
+            if held.is_none() && is_large(found) {
+                record = shared.share(found.position, &record);
+            }
+            magpie_failpoint::case!("readers share a queued message", held.is_some());
             let fate = erasures.fate(&record, found.position);
             if fate != RecordFate::Intact {
                 erased.push(found.position);
             }
             if fate.apply(&mut record) {
-                bytes.extend_from_slice(&record);
-                positions.push(found.position);
+                collected.push(found.position, record);
             }
         }
         rest = others;
     }
-    let bytes = bytes.freeze();
-    Ok((Records { positions, bytes }, erased, absent))
+    collected.end_run();
+    Ok((collected.records, erased, absent))
 }
 
 /// The command at `index`, if the log has it. Those behind it that are needed next, without a gap, are read along with it.

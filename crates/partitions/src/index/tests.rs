@@ -4,7 +4,9 @@
 use bytes::Bytes;
 use magpie_codec::{QoS, TopicFilter};
 use magpie_state::partition::{AppendAnswer, PartitionCommand, PartitionState};
-use magpie_state::{Epoch, Incarnation, NodeId, NodeIncarnation, Position, Publish, Record};
+use magpie_state::{
+    Epoch, Erasure, Incarnation, NodeId, NodeIncarnation, Position, Publish, Record,
+};
 
 use crate::kit::replicas::{Replica, Replicas, client, publish, publishes};
 
@@ -305,4 +307,36 @@ fn a_snapshot_brings_the_messages_that_wait() {
             .with_state(|state| state.kept().iter().collect::<Vec<_>>())
     };
     assert_eq!(of(1), of(2));
+}
+
+#[test]
+fn readers_share_a_large_message_until_it_is_erased() {
+    let mut replicas = Replicas::formed();
+    let sent = [10, 500_000, 20].map(|bytes| {
+        publish(
+            "backend",
+            "firmware",
+            QoS::AtLeastOnce,
+            vec![7; bytes].into(),
+        )
+    });
+    let (index, _) = replicas.append(&sent.clone().map(Record::Publish));
+    let position = Position::at(index, 1);
+    let filters = [TopicFilter::from_static("firmware")];
+    let first = replicas.first();
+    let reads = (0..8).map(|_| first.index.fetch(&filters, Position::START, 1 << 20));
+    let reads = first.block_on(futures::future::join_all(reads));
+    let held = Vec::from_iter(reads.into_iter().map(|it| publishes(&it.unwrap().records)));
+    let payload = &held[0][1].1.message.payload;
+    for messages in &held {
+        assert!(messages.iter().map(|(_, it)| it).eq(&sent));
+        assert_eq!(messages[1].1.message.payload.as_ptr(), payload.as_ptr());
+    }
+
+    let erasure = Erasure::Message(sent[1].message.topic.clone(), position);
+    replicas.append(&[Record::Erase { erasure, at_ms: 7 }]);
+    let left = replicas
+        .first()
+        .fetch_all(&filters, Position::START, 1 << 20);
+    assert!(left.iter().map(|(_, it)| it).eq([&sent[0], &sent[2]]));
 }

@@ -94,16 +94,7 @@ impl Replica {
 }
 
 pub(crate) fn publishes(records: &magpie_partitions::index::Records) -> Vec<(Position, Publish)> {
-    let mut rest = records.bytes.clone();
-    let decoded = records.positions.iter().map(|position| {
-        let Record::Publish(publish) = Record::decode(&mut rest).unwrap() else {
-            panic!("no publish");
-        };
-        (*position, publish)
-    });
-    let decoded = decoded.collect();
-    assert!(rest.is_empty());
-    decoded
+    records.publishes().map(Result::unwrap).collect()
 }
 
 /// Some replicas, with what lasts of them.
