@@ -134,6 +134,16 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A partition has used {{ $value | humanizePercentage }} of its share of cluster.{{ $labels.setting }}. Raise that limit with magpie ctl settings set"
+      - alert: MagpieMemoryCeiling
+        expr: max by (job) (magpie_replica_memory_used_ratio) >= 0.8
+        labels: {severity: warning}
+        annotations:
+          summary: "A partition of {{ $labels.job }} has used {{ $value | humanizePercentage }} of its share of memory. Run magpie ctl alarms to see what takes it"
+      - alert: MagpieMemoryRefusals
+        expr: sum by (job) (increase(magpie_memory_refusals_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} refuses to store more for lack of memory. Remove data, raise memory_max, or add nodes"
       - alert: MagpieHistoryNotRepaired
         expr: max by (job, instance) (magpie_history_repair_stalled_seconds) > 120
         labels: {severity: warning}

@@ -45,6 +45,13 @@ impl Tables {
         self.now.revision
     }
 
+    /// The numbers of users, rules and bans.
+    #[must_use]
+    pub fn counts(&self) -> (usize, usize, usize) {
+        let now = &self.now;
+        (now.user_count(), now.rules.len(), now.ban_count())
+    }
+
     /// Takes a snapshot of the current tables.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {

@@ -12,6 +12,7 @@ use magpie_state::ClientId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+mod ceiling;
 mod counters;
 mod history;
 mod kind;
@@ -146,6 +147,7 @@ pub(crate) fn of_node(
     alarms.extend(nodes::of_relays(status));
     alarms.extend(nodes::of_broken_links(status));
     alarms.extend(limits::of_limits(&status.groups));
+    alarms.extend(ceiling::of_ceilings(&status.groups));
     let mut raise = |kind, severity, text: &str| {
         alarms.push(Alarm::about_node(&status.node_name, kind, severity, text));
     };
@@ -234,7 +236,7 @@ pub(crate) fn of_node(
         0_u64 => {}
         count => {
             let what = format!(
-                "{count} messages were not retained, because retained_max or retained_bytes_max is reached: raise the limit, or delete retained messages"
+                "{count} messages were not retained, because retained_max, retained_bytes_max or memory_max is reached: raise the limit, or delete retained messages"
             );
             raise(Kind::MessagesNotRetained, Severity::Warning, &what);
         }
@@ -699,6 +701,7 @@ mod tests {
                 outbox_bytes: 0,
                 outbox: 0,
                 limits_used: Vec::new(),
+                memory: Default::default(),
             });
             status
         };

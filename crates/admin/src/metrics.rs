@@ -4,6 +4,7 @@ use magpie_cluster::{Cluster, Readiness};
 use metrics::{counter, describe_counter, describe_gauge};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
+mod ceiling;
 mod history;
 pub(crate) mod memory;
 mod process;
@@ -83,6 +84,7 @@ fn describe() {
     publish_check::describe();
     history::describe();
     memory::describe();
+    ceiling::describe();
     count(
         "magpie_logging_lost_total",
         "Log lines that were dropped because standard error was too slow or could not be written.",
@@ -207,7 +209,7 @@ fn describe_memberships() {
     );
     count(
         "magpie_memberships_refused_total",
-        "Group memberships refused because of cluster.memberships_max or cluster.user_memberships_max.",
+        "Group memberships refused because of cluster.memberships_max, cluster.user_memberships_max or memory_max.",
     );
     count(
         "magpie_membership_requests_unconfirmed_total",
@@ -292,7 +294,7 @@ fn describe_push() {
 fn describe_messages() {
     describe_counter!(
         "magpie_publishes_refused_total",
-        "Publishes refused because the disk is nearly full (disk_full), or because of a limit on retained messages or idempotency keys (retained), pending deletes (deletes), scheduled messages (delayed) or a user's history (history_quota)."
+        "Publishes refused because the disk is nearly full (disk_full), or because of a limit on retained messages or idempotency keys (retained), pending deletes (deletes), scheduled messages (delayed), a user's history (history_quota) or replicated state (memory)."
     );
     describe_gauge!(
         "magpie_delayed_messages",

@@ -257,6 +257,7 @@ impl Subscribing {
                     step: step @ Step::Waiting,
                 } => {
                     *step = Step::Watching;
+                    batch.subscribed = context.subscribers.count_of(handle);
                     batch.rounds.push((number, subscriptions.len()));
                     batch.filters.extend(subscriptions.iter().map(wanted));
                     batch.wants_retained |= subscriptions.iter().any(context::wants_retained);
@@ -443,7 +444,7 @@ impl Subscribing {
         &mut self,
         context: SubscribeContext<'_>,
         inbox: &mut Inbox,
-        settled: Settled,
+        mut settled: Settled,
     ) -> Option<Next> {
         let pending = self.pop()?;
         if let (Pending::Note, Ok(true) | Err(_)) = (&pending, &settled.committed) {
@@ -454,7 +455,8 @@ impl Subscribing {
             return Some(Next::Noted);
         }
         let is_kept = match settled.committed {
-            Ok(true) => true,
+            // A partition that is full has stored all but the new filters.
+            Ok(true) | Err(Error::Full(_)) => true,
             Ok(false) => return Some(Next::TakenOver),
             Err(Error::Unknown(_)) => return Some(Next::Unknown),
             Err(_) => false,
@@ -469,6 +471,16 @@ impl Subscribing {
                 else {
                     return None;
                 };
+                if matches!(settled.committed, Err(Error::Full(_))) {
+                    for filter in &new {
+                        context.remove(filter, false, inbox);
+                    }
+                    // Replays are stored only after all subscriptions.
+                    let replays = settled.replays.drain(..).map(|it| it.filter);
+                    let refused: HashSet<_> = replays.chain(new.iter().cloned()).collect();
+                    settled.retained.cancel(&refused);
+                    round.refuse(&refused, &mut reasons);
+                }
                 if !is_kept && has_changed {
                     // The options changed on this node only. A new connection loads the stored ones.
                     return Some(Next::Unknown);

@@ -62,6 +62,8 @@ pub enum MembershipOutcome {
     UserLimit,
     /// Refused by `memberships_max`.
     ClusterLimit,
+    /// Refused by the ceiling of memory.
+    MemoryFull,
 }
 
 /// Topic memberships, which subscribe all sessions of a user to a Topic Filter and permit them to read it, and their markers.
@@ -220,7 +222,7 @@ impl TopicMemberships {
     /// Commits a [`TopicMembershipRecord::Synchronize`]. Returns false if its memberships are out of date, and must be read again.
     ///
     /// # Errors
-    /// As `commit`; [`Error::Unknown`] if the client has a newer connection.
+    /// As `commit`; [`Error::Unknown`] if the client has a newer connection; [`Error::Full`] if a new session does not fit.
     pub fn synchronize<'a>(
         &'a self,
         client: &'a ClientId,
@@ -233,6 +235,7 @@ impl TopicMemberships {
                 Done::Taken { committed, .. } => match committed.place(0) {
                     Ok(_) => Ok(true),
                     Err(Exception::Conflicting) => Ok(false),
+                    Err(Exception::Rejected(_)) => Err(Error::Full("memory_max")),
                     Err(_) => Err(Error::Unknown("a newer connection of the client took over")),
                 },
                 Done::NotProposed => {
@@ -394,9 +397,8 @@ impl TopicMemberships {
                 let outcome = match exception.ok().map(|it| committed.exceptions[it].1) {
                     None => MembershipOutcome::Changed,
                     Some(Exception::Repeated(_)) => MembershipOutcome::Unchanged,
-                    Some(Exception::Refused | Exception::Rejected(_)) => {
-                        MembershipOutcome::UserLimit
-                    }
+                    Some(Exception::Refused) => MembershipOutcome::UserLimit,
+                    Some(Exception::Rejected(_)) => MembershipOutcome::MemoryFull,
                     Some(Exception::Full) => MembershipOutcome::ClusterLimit,
                     Some(Exception::Conflicting) => {
                         open.push(at);

@@ -273,7 +273,7 @@ impl Cluster {
     /// not block. Commits are reported from another task, in submission order per partition; an immediate refusal is reported from this
     /// call.
     ///
-    /// Waits while the queue is full (bounded in bytes). If the future is dropped before it resolves, nothing was queued.
+    /// Waits while the queue is full (bounded in bytes), and briefly after a refusal for lack of memory. If the future is dropped before it resolves, nothing was queued.
     ///
     /// # Errors
     /// [`Error::Stopping`]; `done` is then not called.
@@ -298,11 +298,14 @@ impl Cluster {
             done(Submitted::NoRoom);
             return Ok(());
         }
+        let stream = self.partitions.stream(partition);
+        if let Some(until) = stream.paused_until(&client) {
+            Box::pin(tokio::time::sleep_until(until)).await;
+        }
         let records = Records::new(records, Some(client));
         // Submissions that wait for capacity may get it in any order. Let earlier retained messages enter the stream first, or one of them
         // could replace a newer one.
         self.retained.has_room(partition).await;
-        let stream = self.partitions.stream(partition);
         Ok(stream.submit(records, answer_with(done)).await?)
     }
 

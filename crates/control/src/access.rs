@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use magpie_access::{Change, Changed, Policy};
+use magpie_access::{Change, Changed, Effect, Policy, Rule};
 use magpie_partitions::Error;
 use magpie_state::control::{ControlAnswer, ControlCommand};
 use magpie_task::OpaqueArc;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::budget::Budget;
 use crate::group::ControlGroup;
 use crate::group::currency::Currency;
 use crate::members::Members;
@@ -26,6 +27,7 @@ pub struct Access {
     pub(crate) node: OpaqueArc<ThisNode>,
     pub(crate) control: ControlGroup,
     pub(crate) members: Members,
+    pub(crate) budget: Budget,
     /// The policy compiled from the locally applied tables.
     pub(crate) policy: watch::Sender<Arc<Policy>>,
     pub(crate) currency: Currency,
@@ -77,6 +79,11 @@ impl Access {
     /// [`Error::Refused`] with the reason; [`Error::TooNew`], [`Error::NotProposed`], [`Error::Unknown`] (safe to retry), [`Error::Stopping`].
     pub fn change(&self, change: Change) -> BoxFuture<'_, Result<Changed, Error>> {
         Box::pin(async move {
+            if self.budget.is_control_full() && self.adds_rows(&change) {
+                self.budget.note_refusal();
+                let why = "the nodes have no memory for further users or ACL rules: remove data, or raise memory_max";
+                return Err(Error::Refused(why.to_owned()));
+            }
             let (index, answer) = self.control.propose(ControlCommand::Access(change)).await?;
             // The change is committed, so a slow local apply is not an error.
             let within = self.node.config.publish_deadline;
@@ -87,6 +94,19 @@ impl Access {
                 answer => Err(Error::Refused(format!("{answer:?}"))),
             }
         })
+    }
+
+    /// Whether the ceiling of memory applies to a change. Bans, and rules that deny, must always work.
+    fn adds_rows(&self, change: &Change) -> bool {
+        let allows = |rule: &Rule| rule.effect == Effect::Allow;
+        match change {
+            Change::SetUser { name, .. } => self
+                .control
+                .state(|it| it.access().snapshot().user(name).is_none()),
+            Change::AddRule { rule } => allows(rule),
+            Change::AddRules { rules } => rules.iter().any(allows),
+            _ => false,
+        }
     }
 
     /// Recompiles the policy if the tables have changed. This runs on a blocking thread, so only callers that wait for the change are

@@ -9,6 +9,7 @@
 //! | `group` | [`ControlGroup`] | the applied state, proposals and read indexes |
 //! | `members` | [`Members`], [`Loads`] | addresses, ping replies, secrets, zones, restarts, broken links and relays |
 //! | `time` | [`Timekeeper`] | cluster time |
+//! | `budget` | [`Budget`] | the memory for replicated state |
 //! | `access`, `disk`, `formats` | [`Access`], [`Disk`], [`Formats`] | the access policy; this node's disk; upgrades of the data format |
 //! | `placement` | [`Removal`] | local replicas, the leaders' periodic tasks, failover and consistency checks |
 //! | `follow` | | passes each change of the state on to the parts above |
@@ -31,6 +32,7 @@
 
 mod access;
 mod archives;
+mod budget;
 mod disk;
 mod follow;
 mod fork;
@@ -54,6 +56,7 @@ mod time;
 
 pub use access::Access;
 pub use archives::{Archives, history_dir};
+pub use budget::Budget;
 pub use disk::Disk;
 pub use formats::Formats;
 pub use group::ControlGroup;

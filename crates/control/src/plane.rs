@@ -15,6 +15,7 @@ use tonic::service::interceptor::InterceptedService;
 
 use crate::access::Access;
 use crate::archives::Archives;
+use crate::budget::Budget;
 use crate::disk::Disk;
 use crate::follow::Follower;
 use crate::fork::stop_at_fork;
@@ -80,6 +81,8 @@ pub struct ControlPlane {
     pub members: Members,
     /// Users, ACL rules and bans.
     pub access: Access,
+    /// The memory for replicated state.
+    pub budget: Budget,
     /// Readiness and draining.
     pub health: Health,
     /// Upgrades of the data format.
@@ -129,7 +132,9 @@ impl ControlPlane {
             members: members.clone(),
             routes: Arc::default(),
         };
+        let budget = Budget::new(&node, &control);
         let access = Access {
+            budget: budget.clone(),
             node: node.clone(),
             control: control.clone(),
             members: members.clone(),
@@ -256,6 +261,7 @@ impl ControlPlane {
             members: members.clone(),
             checker: checker.clone(),
             partitions: partitions.clone(),
+            budget: budget.clone(),
             refused: Arc::default(),
             handed: Arc::default(),
         };
@@ -321,6 +327,11 @@ impl ControlPlane {
         );
         spawn(failover.run_failover());
         spawn(formats.clone().keep_format());
+        spawn(
+            node.stop
+                .clone()
+                .run_until_cancelled_owned(budget.clone().run()),
+        );
         spawn(disk.clone().compare_with_disk());
 
         let for_members = MembershipServer::new(membership_service)
@@ -338,6 +349,7 @@ impl ControlPlane {
             control,
             members,
             access,
+            budget,
             health,
             formats,
             loads,

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use magpie_partitions::interface::group_ids::group_of;
+use magpie_partitions::replica_task::Partition;
 use magpie_partitions::{
     GroupStatus, LogStatus, MemberStatus, PartitionContents, Readiness, Status,
 };
@@ -89,9 +90,7 @@ impl ControlPlane {
         let mut partitions = self.node.groups.partitions();
         partitions.sort_by_key(|(partition, _)| *partition);
         let partitions = partitions.iter().map(|(partition, group)| GroupStatus {
-            holds: Some(group.with_state(|state| {
-                PartitionContents::of(state, &self.node.config.settings.get(), count)
-            })),
+            holds: Some(self.contents_of(*partition, group, count)),
             compared: self
                 .checker
                 .compared
@@ -118,6 +117,20 @@ impl ControlPlane {
             zones: self.members.zone_status(&zones),
             log: LogStatus::of(&self.disk.log),
         }
+    }
+
+    fn contents_of(
+        &self,
+        partition: PartitionId,
+        group: &Partition,
+        count: u16,
+    ) -> PartitionContents {
+        let settings = self.node.config.settings.get();
+        let mut contents = group.with_state(|state| PartitionContents::of(state, &settings, count));
+        let memory = &mut contents.memory;
+        memory.index = self.budget.index_bytes(partition).unwrap_or(0);
+        memory.share = memory.share.or_else(|| self.budget.own_share());
+        contents
     }
 
     /// The partitions with fewer voting replicas than the replication factor and the members allow, by their leaders' last reports. A

@@ -214,19 +214,22 @@ impl Sessions {
     /// newer connection; this connection must then close.
     ///
     /// # Errors
-    /// [`Error::NotProposed`]; [`Error::Unknown`], after which the connection must close; [`Error::Stopping`].
+    /// [`Error::NotProposed`]; [`Error::Unknown`], after which the connection must close; [`Error::Stopping`]; [`Error::Full`] if the
+    /// partition has no memory for the new filters, and has replaced only the subscriptions that the session had.
     pub fn commit<'a>(
         &'a self,
         client: &'a ClientId,
         record: Record,
     ) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move {
-            for (at, part) in parts_of(record).into_iter().enumerate() {
+            let parts = parts_of(record);
+            let is_split = parts.len() > 1;
+            let partly = Error::Unknown("only some of the subscriptions are stored");
+            for (at, part) in parts.into_iter().enumerate() {
                 match self.commit_part(client, part).await {
                     Ok(true) => {}
-                    Err(Error::NotProposed(_)) if at > 0 => {
-                        return Err(Error::Unknown("only some of the subscriptions are stored"));
-                    }
+                    Err(Error::NotProposed(_)) if at > 0 => return Err(partly),
+                    Err(Error::Full(_)) if is_split => return Err(partly),
                     other => return other,
                 }
             }
@@ -236,14 +239,12 @@ impl Sessions {
 
     async fn commit_part(&self, client: &ClientId, record: Record) -> Result<bool, Error> {
         let stream = self.partitions.stream(self.partitions.of_client(client));
-        stream
-            .commit(&[record])
-            .await?
-            .or(
-                "the client's partition has no leader",
-                "the client's partition did not answer",
-            )
-            .map(|it| it.is_whole())
+        let committed = stream.commit(&[record]).await?.or(
+            "the client's partition has no leader",
+            "the client's partition did not answer",
+        )?;
+        committed.check_memory()?;
+        Ok(committed.is_whole())
     }
 
     /// Queues a step of a session's QoS 2 deliveries ([`Record::Bind`], [`Record::Received`]) for its partition. Like

@@ -71,7 +71,7 @@ impl Shares {
     /// that the cluster writes data format 3.
     ///
     /// # Errors
-    /// [`Error::NotProposed`] or [`Error::Stopping`]. The join may still have been committed, so the caller must leave the group.
+    /// [`Error::NotProposed`], [`Error::Full`] or [`Error::Stopping`]. The join may still have been committed, so the caller must leave the group.
     pub fn join<'a>(
         &'a self,
         filter: &'a TopicFilter,
@@ -93,7 +93,7 @@ impl Shares {
                 partitions.map(|partition| self.partitions.stream(partition).commit(&record));
             for done in futures::future::join_all(joined).await {
                 match done? {
-                    Done::Taken { .. } => {}
+                    Done::Taken { committed, .. } => committed.check_memory()?,
                     Done::NotProposed | Done::Unknown => {
                         return Err(Error::NotProposed(
                             "a partition has no leader with a quorum",

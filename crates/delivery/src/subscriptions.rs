@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use magpie_codec::TopicFilter;
-use magpie_control::ControlPlane;
+use magpie_control::{Budget, ControlPlane};
 use magpie_partitions::{Error, Partitions, Watch, proto};
 use magpie_state::{PartitionId, Position, partitions_of};
 use parking_lot::Mutex;
@@ -30,6 +30,7 @@ struct Tails {
 pub struct Subscriptions {
     partitions: Partitions,
     routes: Routes,
+    budget: Budget,
     feeds: Feeds,
     tails: Arc<OnceLock<Tails>>,
 }
@@ -40,6 +41,7 @@ impl Subscriptions {
         Self {
             partitions: partitions.clone(),
             routes: Routes::start(partitions, plane),
+            budget: plane.budget.clone(),
             feeds,
             tails: Arc::default(),
         }
@@ -138,6 +140,17 @@ impl Subscriptions {
     #[must_use]
     pub fn is_refused(&self, filter: &TopicFilter) -> bool {
         self.routes.is_refused(filter)
+    }
+
+    /// Whether a filter must be refused, because it needs a new route and the control group has no
+    /// memory left. The refusal is counted.
+    #[must_use]
+    pub fn lacks_memory_for(&self, filter: &TopicFilter) -> bool {
+        let is_refused = self.budget.is_control_full() && !self.routes.has(filter);
+        if is_refused {
+            self.budget.note_refusal();
+        }
+        is_refused
     }
 
     /// Undoes one [`watch`](Self::watch). The route of a non-shared filter is removed some seconds after its last `unwatch`, in a batch

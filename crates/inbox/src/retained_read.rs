@@ -28,7 +28,7 @@ pub struct RetainedRead {
     pub(crate) deliveries: Vec<Delivery>,
     /// The deliveries of the direct class that were published at about the time of the SUBSCRIBE, and so may also have arrived live.
     uncertain: Vec<Token>,
-    /// The filter of each QoS 1 or 2 message in `deliveries`.
+    /// The filter of each message in `deliveries`, until the inbox takes them.
     found_by: Vec<TopicFilter>,
     /// See [`mark_pending`](Self::mark_pending).
     pub(crate) pending: Vec<TopicFilter>,
@@ -147,9 +147,7 @@ impl RetainedRead {
             }
             self.bytes += item.message.bytes();
             let qos = item.qos.min(grant.qos);
-            if qos > QoS::AtMostOnce {
-                self.found_by.push(scan.filter.clone());
-            }
+            self.found_by.push(scan.filter.clone());
             let copy = grant.clone().delivery(&item, qos, origin, now);
             self.deliveries.push(copy);
         }
@@ -185,7 +183,11 @@ impl RetainedRead {
         still_pending: &HashSet<TopicFilter>,
     ) {
         let unread = self.scans.iter().map(|scan| &scan.filter);
-        let open: HashSet<_> = unread.chain(&self.found_by).collect();
+        let found = self.found_by.iter().zip(&self.deliveries);
+        let unacknowledged = found.filter(|(_, it)| it.qos > QoS::AtMostOnce);
+        let open: HashSet<_> = unread
+            .chain(unacknowledged.map(|(filter, _)| filter))
+            .collect();
         for StoredSubscription {
             filter, options, ..
         } in subscriptions
@@ -198,6 +200,16 @@ impl RetainedRead {
                 self.pending.push(filter.clone());
             }
         }
+    }
+
+    /// Drops all that was read, or is still to be read, for subscriptions that are refused.
+    pub fn cancel(&mut self, filters: &HashSet<TopicFilter>) {
+        let mut found_by = self.found_by.iter();
+        self.deliveries
+            .retain(|_| found_by.next().is_some_and(|it| !filters.contains(it)));
+        self.found_by.retain(|it| !filters.contains(it));
+        self.pending.retain(|it| !filters.contains(it));
+        self.scans.retain(|it| !filters.contains(&it.filter));
     }
 
     pub(crate) const fn may_repeat(&self) -> bool {

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use magpie_clock::Clock;
+use magpie_failpoint::Size;
 use magpie_rpc::{NodeTls, TlsError, TlsFiles};
 use magpie_state::control::{Settings, Zones};
 use magpie_state::partition::PartitionLimits;
@@ -21,6 +22,10 @@ use settings::{ClusterSettings, WILL_WAIT};
 
 /// Bounds the work of a retention round, which evaluates every rule.
 const RETENTION_RULES_MAX: usize = 64;
+/// The memory that a node needs besides its replicated state: caches, buffers and the log's index.
+const BASE_MEMORY_BYTES: u64 = 256 << 20;
+/// Lets the simulation reach the ceiling with a few messages.
+const FIXED_BUDGET: Size<Option<u64>> = Size::new(None, "memory budget", Some(256 << 10));
 
 /// The cluster settings of a node. The default durations suit a local network; tests shorten them.
 #[derive(Debug, Clone)]
@@ -174,7 +179,15 @@ impl Config {
         bytes.min(BUFFER_BYTES_MIN.max(part as usize))
     }
 
-    /// The limits of one partition in a cluster with `partitions` partitions.
+    /// The memory that this node offers for replicated state, in bytes. It depends only on the limit,
+    /// because a ceiling that followed the present use would flap. The rest is for the reserves,
+    /// connections, snapshots and restarts.
+    pub fn memory_budget(&self) -> Option<u64> {
+        let budget = |limit: u64| (limit.saturating_sub(BASE_MEMORY_BYTES) / 4 * 3).max(limit / 4);
+        FIXED_BUDGET.get().or_else(|| self.memory_max.map(budget))
+    }
+
+    /// The limits of one partition in a cluster with `partitions` partitions, without its share of memory.
     pub fn limits(&self, partitions: u16) -> PartitionLimits {
         let settings = self.settings.get();
         let share = |limit: u64| limit.div_ceil(u64::from(partitions.max(1)));
@@ -184,6 +197,7 @@ impl Config {
             retained_max: share(settings.retained_max),
             retained_bytes_max: share(settings.retained_bytes_max.as_u64()),
             keys_max: share(settings.keys_max),
+            memory: None,
         }
     }
 

@@ -3,7 +3,9 @@
 //! There is one index per replica. It is built by reading the log in the background, the same way after a start and while the node runs, and
 //! brought up to what is applied when somebody fetches: applying costs nothing for it. What was trimmed and kept stays in it.
 
+mod admission;
 mod cache;
+mod ceiling;
 mod changed_chats;
 mod columns;
 mod erased;
@@ -16,6 +18,7 @@ mod topic_index;
 mod topics;
 
 use std::collections::BTreeMap;
+use std::hash::BuildHasher as _;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +26,12 @@ use std::time::Duration;
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_raft::{RaftGroup, RawAccess};
 use magpie_state::Position;
-use magpie_state::partition::PartitionState;
+use magpie_state::partition::{PartitionState, Sender};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::shared_records::SharedRecords;
+use admission::Admission;
 use cache::Cache;
 pub use erased::ErasedKept;
 use follow::Followed;
@@ -36,6 +41,7 @@ pub use repair::LocalCopy;
 pub use spans::Span;
 pub use topic_index::KeptTopics;
 pub use topic_index::{Waiting, WaitingFor};
+use topics::Publisher;
 
 /// Records of one answer to a question for positions, in bytes.
 const AT_BYTES: usize = 1 << 20;
@@ -60,6 +66,12 @@ pub struct PartitionIndex {
     reading: [tokio::sync::Mutex<()>; 16],
     /// The positions and lengths of needed messages of which the checkpoint has no trace.
     missing: Mutex<BTreeMap<Position, u32>>,
+    /// Present while the index [is tight](Self::is_tight). It is locked before `followed`.
+    admission: Mutex<Option<Admission>>,
+    tight: watch::Sender<bool>,
+    measured: Mutex<Option<u64>>,
+    /// It has a random key, so that no user can choose a name that counts as another's.
+    names: foldhash::fast::RandomState,
 }
 
 /// Messages that were asked for.
@@ -116,7 +128,15 @@ impl PartitionIndex {
             shared: Arc::default(),
             reading: Default::default(),
             missing: Mutex::default(),
+            admission: Mutex::default(),
+            tight: watch::Sender::default(),
+            measured: Mutex::default(),
+            names: foldhash::fast::RandomState::default(),
         }
+    }
+
+    fn publisher_of(&self, sender: &Sender) -> Publisher {
+        Publisher(self.names.hash_one(sender))
     }
 
     /// The waiting messages above `after` that any of the filters matches, in order: about `bytes_max` bytes of them, at least one if there

@@ -41,8 +41,8 @@ pub use interface::publish::{
 };
 pub use interface::status::{
     BrokenLink, ConsistencyCheck, Fatal, ForeignSeed, GroupStatus, LogStatus, MemberStatus,
-    PartitionContents, SecretMatch, SecretRefusals, StartError, Status, Upgrade, UpgradeBlocker,
-    ZoneStatus,
+    PartitionContents, ReplicaMemory, SecretMatch, SecretRefusals, StartError, Status, Upgrade,
+    UpgradeBlocker, ZoneStatus,
 };
 pub use interface::subscribe::{ShareMember, Watch};
 pub use magpie_clock::Clock;

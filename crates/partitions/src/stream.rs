@@ -9,6 +9,7 @@ mod append;
 mod batch;
 mod held;
 mod overdue;
+mod refusals;
 mod sender;
 
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::{Committed, Error, Exception, Partitions, Submitted};
 use held::Held;
 use overdue::Overdue;
+use refusals::MemoryRefusals;
 
 pub use append::{Appended, PendingWill, check, propose_append};
 
@@ -114,6 +116,7 @@ pub struct Stream {
     format: ClusterFormat,
     overdue: Arc<Overdue>,
     held: Arc<Held>,
+    refusals: Arc<MemoryRefusals>,
     batches: watch::Receiver<Batches>,
 }
 
@@ -147,17 +150,16 @@ impl Stream {
         let (progress, batches) = watch::channel(Batches::default());
         let config = &partitions.config;
         let bytes_max = config.buffer_bytes(config.queue_bytes, config.partitions);
-        magpie_task::spawn(
-            sender::Sender::new(
-                partition,
-                partitions,
-                fatal,
-                queued,
-                Arc::clone(&overdue),
-                progress,
-            )
-            .run(),
+        let sender = sender::Sender::new(
+            partition,
+            partitions,
+            fatal,
+            queued,
+            Arc::clone(&overdue),
+            progress,
         );
+        let refusals = Arc::clone(&sender.refusals);
+        magpie_task::spawn(sender.run());
         Self {
             queue,
             bytes: Arc::new(Semaphore::new(bytes_max)),
@@ -165,6 +167,7 @@ impl Stream {
             format,
             overdue,
             held: Arc::default(),
+            refusals,
             batches,
         }
     }
@@ -210,6 +213,11 @@ impl Stream {
         for item in self.held.take_late(client, deadline) {
             (item.done)(Done::NotProposed);
         }
+    }
+
+    /// The time until which `client` must submit nothing, because the partition has just refused it for lack of memory.
+    pub fn paused_until(&self, client: &ClientId) -> Option<Instant> {
+        self.refusals.paused_until(client)
     }
 
     /// Whether a submission of `client` ended as [`Done::Unknown`] and may still commit.
@@ -308,6 +316,9 @@ pub fn answer_with(done: Box<dyn FnOnce(Submitted) + Send>) -> OnDone {
                         Exception::Full => "retained",
                         Exception::Rejected(Rejection::ErasuresFull) => "deletes",
                         Exception::Rejected(Rejection::HistoryQuota) => "history_quota",
+                        Exception::Rejected(Rejection::MemoryFull | Rejection::IndexFull) => {
+                            "memory"
+                        }
                         Exception::Rejected(
                             Rejection::ScheduleFull | Rejection::UserScheduleFull,
                         ) => "delayed",

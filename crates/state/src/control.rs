@@ -1,5 +1,6 @@
 //! The state machine of the control group: members, replica placement, cluster settings, routes of the direct class, and access control.
 
+mod budgets;
 mod command;
 mod last_backup;
 mod member;
@@ -35,7 +36,7 @@ use crate::{
 };
 
 /// The limits of the route table. They must be the same on every node, because each replica applies them itself. At about 150 bytes per filter they
-/// allow some 10 GB, so a node runs out of memory first.
+/// allow some 10 GB, so the [ceiling](ControlState::memory_ceiling) is usually reached first.
 pub const ROUTE_LIMITS: Limits = Limits {
     filters_max: 1 << 26,
     levels_max: 128,
@@ -57,6 +58,8 @@ pub struct ControlState {
     /// Members that were removed or replaced. Their ids can never join again.
     former: BTreeSet<NodeId>,
     zones: Zones,
+    /// The memory that each member offers for replicated state, in bytes.
+    budgets: BTreeMap<NodeId, u64>,
     /// The members whose current incarnation has ever left service.
     services: BTreeMap<NodeId, Service>,
     /// Replicas of each partition, the preferred leader first.
@@ -64,6 +67,8 @@ pub struct ControlState {
     /// The initial replicas of each partition that is not known to have had a leader. Only they may bootstrap its Raft group.
     founders: BTreeMap<PartitionId, Vec<NodeId>>,
     routes: RouteTable<NodeId>,
+    /// The estimated memory of `routes`.
+    route_bytes: u64,
     access: Tables,
     history: HistoryRules,
     sinks: Sinks,
@@ -86,10 +91,12 @@ impl Default for ControlState {
             members: BTreeMap::new(),
             former: BTreeSet::new(),
             zones: Zones::default(),
+            budgets: BTreeMap::new(),
             services: BTreeMap::new(),
             placement: BTreeMap::new(),
             founders: BTreeMap::new(),
             routes: RouteTable::with_limits(ROUTE_LIMITS),
+            route_bytes: 0,
             access: Tables::default(),
             history: HistoryRules::default(),
             sinks: Sinks::default(),
@@ -258,6 +265,7 @@ impl StateMachine for ControlState {
             }) => self.set_service(node, incarnation, service),
             Ok(ControlCommand::Remove { node }) => self.remove(node),
             Ok(ControlCommand::SetZone { node, zone }) => self.set_zone(node, zone),
+            Ok(ControlCommand::SetBudget { node, bytes }) => self.set_budget(node, bytes),
             Ok(ControlCommand::SetReplicas {
                 partition,
                 replicas,
@@ -455,6 +463,9 @@ impl ControlState {
         self.former.insert(node);
         if self.zones.0.remove(&node).is_some() {
             self.changed.insert(rows::zone_key(node));
+        }
+        if self.budgets.remove(&node).is_some() {
+            self.changed.insert(rows::budget_key(node));
         }
         self.changed.insert(rows::member_key(node));
         self.changed.insert(rows::former_key(node));

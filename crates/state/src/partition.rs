@@ -28,10 +28,12 @@ mod heavy_users;
 mod history;
 mod history_quota;
 mod holdings;
+mod index_refusal;
 mod kept;
 mod keys;
 mod known_erasures;
 mod limits;
+mod memory;
 mod outbox;
 mod outbox_numbers;
 mod outbox_space;
@@ -74,12 +76,14 @@ pub use erasures::{ERASURE_BYTES_MAX, ErasureProgress, PendingErasure, PendingEr
 pub use history::{
     DISORDER_MS_MAX, HistoryCommand, HistoryExtent, HistoryFloor, HistoryGap, HistoryState,
 };
+pub use index_refusal::IndexRequest;
 pub use kept::Kept;
 pub use known_erasures::{DigestFilter, KnownErasures};
 pub use limits::PartitionLimits;
+pub use memory::{MemoryShare, StateMemory};
 pub use outbox::{Outbox, OutboxBatch};
 pub use outbox_numbers::OutboxNumbers;
-pub use queueable::{LogMessages, Queueable, queueable};
+pub use queueable::{LogMessages, Queueable, Sender, queueable};
 pub use received::retry_digest;
 pub use restore::Restore;
 pub use retained::{Retained, RetainedMessages};

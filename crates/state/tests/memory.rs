@@ -143,6 +143,12 @@ fn bytes_each(name: &str, filter_of: impl Fn(u32) -> String) -> usize {
     let phones = Phones::sleep_all(filter_of);
     let each = (ALLOCATED.load(Ordering::Relaxed) - before) / SESSIONS as usize;
     println!("{name}: {each} bytes for each of {SESSIONS} sessions");
+    // The ceiling of memory relies on this estimate.
+    let estimate = phones.state.memory().total() as usize / SESSIONS as usize;
+    assert!(
+        (each..each * 3 / 2).contains(&estimate),
+        "{each} are estimated as {estimate}"
+    );
     assert_eq!(phones.state.sessions().count(), SESSIONS as usize);
     let topic = TopicName::try_from("chat/u/0000000007/inbox").unwrap();
     assert_eq!(

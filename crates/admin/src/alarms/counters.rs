@@ -183,6 +183,13 @@ pub(super) const RISING: &[Rising] = &[
         "clients could not start a session: sessions_max is reached, or a partition has no leader",
     ),
     rising(
+        Kind::MemoryRefusals,
+        Warning,
+        "magpie_memory_refusals_total",
+        "",
+        "requests were refused because the nodes have no memory to store more: remove data, raise memory_max, or add nodes",
+    ),
+    rising(
         Kind::RoutesRefused,
         Warning,
         "magpie_routes_refused_total",

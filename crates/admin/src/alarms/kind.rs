@@ -38,6 +38,7 @@ pub(crate) enum Kind {
     LinkRelayed,
     MailboxFull,
     MemoryLow,
+    MemoryRefusals,
     MemoryShortage,
     MessagesDamaged,
     MessagesLost,

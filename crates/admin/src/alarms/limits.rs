@@ -8,7 +8,7 @@ use magpie_cluster::GroupStatus;
 use super::{Alarm, Kind, Severity};
 
 /// A limit raises an alarm when this part of a partition's share is used.
-const USED_MAX: f64 = 0.8;
+pub(super) const USED_MAX: f64 = 0.8;
 
 /// The text names no partition and no figure, so that the alarms of all leaders are equal and shown once.
 pub(super) fn of_limits(groups: &[GroupStatus]) -> impl Iterator<Item = Alarm> {

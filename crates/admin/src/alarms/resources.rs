@@ -12,6 +12,15 @@ pub(crate) fn resource_of(alarm: &Alarm) -> Option<SharedResource> {
         Kind::MessagesNotRetained => Some(Counted(SharedLimit::RetainedBytes)),
         Kind::SessionsRefused => Some(Counted(SharedLimit::Sessions)),
         Kind::LimitNearlyReached => limit_of(alarm.subject.as_deref()?).map(Counted),
+        Kind::MemoryLow => match alarm.subject.as_deref()? {
+            "sessions" => Some(Counted(SharedLimit::Sessions)),
+            "memberships" => Some(Counted(SharedLimit::Memberships)),
+            "retained" => Some(Counted(SharedLimit::RetainedBytes)),
+            "scheduled" => Some(Counted(SharedLimit::ScheduledBytes)),
+            "keys" => Some(Counted(SharedLimit::Keys)),
+            "queued" => Some(QueuedBytes),
+            _ => None,
+        },
         _ => None,
     }
 }

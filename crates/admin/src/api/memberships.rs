@@ -313,6 +313,11 @@ async fn apply(
                     "the user has too many memberships: remove one, or raise cluster.user_memberships_max",
                 );
             }
+            MembershipOutcome::MemoryFull => {
+                refuse(
+                    "the nodes have no memory for further memberships: remove data, raise memory_max, or add nodes",
+                );
+            }
             MembershipOutcome::ClusterLimit => {
                 refuse(
                     "the cluster has too many memberships: remove some, or raise cluster.memberships_max",

@@ -357,7 +357,7 @@ const fn why(reason: ReasonCode) -> &'static str {
             "the client has no permission for this filter, or it is that of a membership: magpie ctl explain says why"
         }
         ReasonCode::QuotaExceeded => {
-            "session.max_subscriptions_per_client is reached, or the cluster's routing table is full"
+            "session.max_subscriptions_per_client is reached, the cluster's routing table is full, or the nodes have no memory left (memory_max)"
         }
         ReasonCode::TopicFilterInvalid => "the filter has more levels than session.topic_levels",
         _ => "a partition does not answer: repeat the request",

@@ -103,11 +103,8 @@ impl std::fmt::Display for MemoryUse {
 
 fn replicated_bytes(cluster: &magpie_cluster::Cluster) -> u64 {
     let groups = cluster.status().groups.into_iter();
-    let of_replica = |it: magpie_cluster::PartitionContents| {
-        let sessions = (it.sessions_attached + it.sessions_detached) as u64;
-        it.retained_bytes + it.outbox_bytes + sessions * 900
-    };
-    groups.filter_map(|it| it.holds).map(of_replica).sum()
+    let replicas = groups.filter_map(|it| Some(it.holds?.memory));
+    replicas.map(|it| it.state.total() + it.index).sum()
 }
 
 pub(super) fn describe() {

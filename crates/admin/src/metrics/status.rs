@@ -202,6 +202,14 @@ fn report(status: &Status) {
             for (setting, used) in &holds.limits_used {
                 gauge!("magpie_limit_used_ratio", "group" => Arc::clone(&name), "setting" => *setting).set(if group.leading { *used } else { 0.0 });
             }
+            for (part, bytes) in holds.memory.parts() {
+                gauge!("magpie_replica_memory_bytes", "group" => Arc::clone(&name), "part" => part)
+                    .set(bytes as f64);
+            }
+            if let Some((share, used)) = holds.memory.share.zip(holds.memory.used()) {
+                set("magpie_replica_memory_share_bytes", share);
+                gauge!("magpie_replica_memory_used_ratio", "group" => Arc::clone(&name)).set(used);
+            }
             counter!("magpie_session_entries_cut_total", "group" => Arc::clone(&name))
                 .absolute(holds.entries_cut);
             gauge!("magpie_retained_messages", "group" => Arc::clone(&name))
@@ -470,7 +478,7 @@ fn describe_groups() {
     );
     describe_counter!(
         "magpie_retained_not_kept_total",
-        "Messages that this node's replica of a partition did not retain because of retained_max or retained_bytes_max."
+        "Messages that this node's replica of a partition did not retain because of retained_max, retained_bytes_max or memory_max."
     );
     describe_gauge!(
         "magpie_message_keys",

@@ -124,12 +124,12 @@ pub(crate) async fn away(
         subscriptions,
         ended,
     };
-    Ok(
-        match sessions.cluster.sessions.commit(client, record).await? {
-            true => Away::Settled(Ok(true)),
-            false => Away::Moved,
-        },
-    )
+    match sessions.cluster.sessions.commit(client, record).await {
+        Ok(true) => Ok(Away::Settled(Ok(true))),
+        Ok(false) => Ok(Away::Moved),
+        Err(Error::Full(_)) => Ok(Away::Settled(Err(ReasonCode::QuotaExceeded))),
+        Err(error) => Err(error),
+    }
 }
 
 /// Builds the subscription to store, without its start positions; `None` if it already exists as requested.

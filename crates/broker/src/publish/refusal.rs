@@ -82,6 +82,8 @@ Rejection::ErasuresFull => Cause::Full.because("too many deleted messages are wa
 Rejection::ScheduleFull => Cause::Full.because("too many messages are scheduled (cluster.delayed_max, cluster.delayed_bytes_max)"),
 Rejection::UserScheduleFull => Cause::Full.because("the user has too many scheduled messages (cluster.user_delayed_max, cluster.user_delayed_bytes_max)"),
 Rejection::HistoryQuota => Cause::Quota.because("the message exceeds the user's daily history quota (user_bytes_per_day): it is renewed within a day"),
+Rejection::MemoryFull => Cause::Full.because("the nodes have no memory to store more: remove data, raise memory_max, or add nodes"),
+Rejection::IndexFull => Cause::Full.because("the nodes have no memory to queue more messages: let subscribers catch up, delete abandoned sessions, or raise memory_max"),
 }
     }
 }

@@ -6,8 +6,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use magpie_cluster::{Cluster, Submission, Submitted};
+use magpie_cluster::{Cluster, Exception, Submission, Submitted};
 use magpie_state::PartitionId;
+use magpie_state::partition::Rejection;
 use tokio::sync::oneshot;
 
 /// The refusals on one connection.
@@ -17,7 +18,7 @@ pub(crate) struct StrictOrder {
     is_denied: AtomicBool,
     /// A message was refused when its turn came. Those that are queued behind it are refused too.
     is_held_back: AtomicBool,
-    /// A submission was not committed.
+    /// A submission was not committed, or met the ceiling of memory.
     has_failed: AtomicBool,
 }
 
@@ -58,7 +59,7 @@ impl StrictOrder {
             }
             let (this, (ending, ended)) = (Arc::clone(&self), oneshot::channel());
             submission.done = Box::new(move |submitted| {
-                if !matches!(submitted, Submitted::Committed(_)) {
+                if will_be_retried(&submitted) {
                     this.has_failed.store(true, Ordering::Relaxed);
                 }
                 done(submitted);
@@ -74,4 +75,17 @@ impl StrictOrder {
             let _ = ended.await;
         }
     }
+}
+
+fn will_be_retried(submitted: &Submitted) -> bool {
+    let Submitted::Committed(committed) = submitted else {
+        return true;
+    };
+    let mut exceptions = committed.exceptions.iter();
+    exceptions.any(|(_, it)| {
+        matches!(
+            it,
+            Exception::Rejected(Rejection::MemoryFull | Rejection::IndexFull)
+        )
+    })
 }

@@ -1,7 +1,9 @@
 //! Joins consecutive SUBSCRIBE packets into a round, which is processed like one packet with all
 //! their filters, and splits its result into the answers to the packets.
 
-use magpie_codec::ReasonCode;
+use std::collections::HashSet;
+
+use magpie_codec::{ReasonCode, TopicFilter};
 use magpie_session::{Answer, Subscription, Ticket};
 
 /// SUBSCRIBE packets that share one write to the table, one read of retained messages and one
@@ -50,6 +52,15 @@ impl Round {
         self.packets.append(&mut next.packets);
         self.subscriptions.append(&mut next.subscriptions);
         true
+    }
+
+    /// Gives the subscriptions of these filters the code Quota Exceeded, unless they have failed already.
+    pub(super) fn refuse(&self, filters: &HashSet<TopicFilter>, reasons: &mut [ReasonCode]) {
+        for (subscription, reason) in self.subscriptions.iter().zip(reasons) {
+            if !reason.is_error() && filters.contains(&subscription.filter) {
+                *reason = ReasonCode::QuotaExceeded;
+            }
+        }
     }
 
     /// The answer to each packet, given the reason code of each subscription.

@@ -18,6 +18,10 @@ use crate::mailbox::{MailboxEvent, Watched};
 
 /// The most share groups that are joined concurrently.
 const JOINS_MAX: usize = 64;
+/// A connection gets this many subscriptions even if the control group has no memory left, provided
+/// that their filters are no longer than this. Their routes take about as much as the connection.
+const LIGHT_FILTERS: usize = 16;
+const LIGHT_FILTER_BYTES: usize = 256;
 
 /// The longest that an UNSUBSCRIBE waits for the tails to offer earlier messages.
 const PASSED_WITHIN: Duration = Duration::from_secs(1);
@@ -36,6 +40,8 @@ pub(super) struct WatchBatch {
     pub(super) rounds: Vec<(u32, usize)>,
     pub(super) filters: Vec<FilterToWatch>,
     pub(super) wants_retained: bool,
+    /// The number of subscriptions that the connection has already.
+    pub(super) subscribed: usize,
 }
 
 /// Watches the filters of a batch, and posts the results of each round. If one wants retained messages, it also waits for those in transit to
@@ -51,10 +57,7 @@ pub(super) async fn watch_all(
             cluster.retained.arrived().await;
         }
     };
-    let (watched, ()) = tokio::join!(
-        watch_some(&cluster, &shares, &handle, &batch.filters),
-        arrived
-    );
+    let (watched, ()) = tokio::join!(watch_admitted(&cluster, &shares, &handle, &batch), arrived);
     let (mut watched, mut rest) = (watched.into_iter(), &batch.filters[..]);
     for (number, count) in batch.rounds {
         let (filters, watched) = (&rest[..count], watched.by_ref().take(count).collect());
@@ -68,8 +71,35 @@ pub(super) async fn watch_all(
     }
 }
 
+/// Refuses the filters for whose routes there is no memory, and watches the others.
+async fn watch_admitted(
+    cluster: &Cluster,
+    shares: &ShareGroups,
+    handle: &Arc<Handle>,
+    batch: &WatchBatch,
+) -> Vec<Watched> {
+    let mut admitted = Vec::with_capacity(batch.filters.len());
+    let mut are_admitted = Vec::with_capacity(batch.filters.len());
+    for wanted @ (filter, _) in &batch.filters {
+        let is_light = batch.subscribed + admitted.len() < LIGHT_FILTERS
+            && filter.as_str().len() <= LIGHT_FILTER_BYTES;
+        let is_admitted = is_light || !cluster.subscriptions.lacks_memory_for(filter);
+        are_admitted.push(is_admitted);
+        admitted.extend(is_admitted.then(|| wanted.clone()));
+    }
+    let mut watched = watch_some(cluster, shares, handle, &admitted)
+        .await
+        .into_iter();
+    let results = are_admitted
+        .into_iter()
+        .map(|it| it.then(|| watched.next()).flatten());
+    results
+        .map(|it| it.unwrap_or(Err(ReasonCode::QuotaExceeded)))
+        .collect()
+}
+
 /// Watches all filters together, so that each partition is queried only once.
-pub(super) async fn watch_some(
+async fn watch_some(
     cluster: &Cluster,
     shares: &ShareGroups,
     handle: &Arc<Handle>,

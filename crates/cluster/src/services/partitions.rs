@@ -198,6 +198,7 @@ impl PartitionService {
             let _ = answers.send(Err(not_here(partition))).await;
             return;
         };
+        let index = self.groups.any_index(partition);
         loop {
             let batch = tokio::select! {
                 () = self.stop.cancelled() => return,
@@ -217,7 +218,7 @@ impl PartitionService {
                 return;
             }
             let (seq, answers) = (batch.seq, answers.clone());
-            propose_append(&group, stream, batch, move |outcome| {
+            propose_append(&group, index.as_deref(), stream, batch, move |outcome| {
                 let answer = match outcome {
                     Ok(Appended {
                         index,

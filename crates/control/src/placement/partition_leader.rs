@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::consistency_check::{self, ConsistencyChecker};
 use super::probation::Probation;
+use crate::budget::Budget;
 use crate::group::ControlGroup;
 use crate::members::Members;
 use crate::this_node::ThisNode;
@@ -53,6 +54,7 @@ pub(crate) struct PartitionLeader {
     pub(crate) members: Members,
     pub(crate) checker: ConsistencyChecker,
     pub(crate) partitions: Partitions,
+    pub(crate) budget: Budget,
     /// Incarnations that every partition is known to refuse.
     pub(crate) refused: Arc<Mutex<BTreeSet<NodeIncarnation>>>,
     /// The incarnation to which this node last handed each partition, and when it may again.
@@ -111,15 +113,16 @@ impl PartitionLeader {
         let _ = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.encode())).await;
     }
 
-    /// Proposes the configured limits if the state has different ones.
+    /// Proposes the configured limits and the share of memory if the state has different ones.
     async fn limit(&self, group: &Partition) {
-        let Some((_, partitions)) = group.with_state(PartitionState::configured) else {
+        let Some((partition, partitions)) = group.with_state(PartitionState::configured) else {
             return;
         };
         let mut limits = self.node.config.limits(partitions);
         if !self.control.allows(Version::IDEMPOTENCY_KEYS) {
             limits.keys_max = u64::MAX;
         }
+        limits.memory = self.budget.share_of(partition, group);
         if group.with_state(PartitionState::limits) != limits {
             let command = PartitionCommand::SetLimits(limits).encode();
             // The next round retries on failure.

@@ -159,6 +159,12 @@ impl Routes {
         );
     }
 
+    /// Whether a subscriber of `filter` would use a route that this node has.
+    pub(crate) fn has(&self, filter: &TopicFilter) -> bool {
+        let table = self.inner.table.lock();
+        table.filters.contains_key(table.route_of(filter))
+    }
+
     /// Whether the route of `filter` was refused because the cluster's route table is full.
     pub(crate) fn is_refused(&self, filter: &TopicFilter) -> bool {
         let table = self.inner.table.lock();

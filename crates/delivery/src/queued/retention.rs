@@ -42,6 +42,11 @@ const ROUNDS_PER_RETENTION: u32 = 8;
 /// Bounds on the interval between rounds.
 const ROUND_MIN: Duration = Duration::from_millis(100);
 const ROUND_MAX: Duration = Duration::from_secs(10);
+/// The log's messages are in the index whether they are needed or not. So while that is
+/// [tight](PartitionIndex::is_tight), rounds follow each other at this interval ...
+const TIGHT_ROUND: Duration = Duration::from_millis(500);
+/// ... and trim all that is older than this. Connected clients have reported their progress by then.
+const TIGHT_RETAIN: Duration = Duration::from_secs(2);
 /// The most messages and topics in one batch.
 const MESSAGES_MAX: Size<usize> = Size::new(32_768, "trim", 10);
 const TOPICS_MAX: usize = 8192;
@@ -155,8 +160,17 @@ impl Retention {
             // A later round, or the next leader, completes unfinished work.
             let _ = self.run_round(partition, &group, &mut round).await;
             let _ = self.forget_skipped(partition, &group).await;
-            tokio::time::sleep(self.round_every()).await;
+            let _ = tokio::time::timeout(self.round_every(), self.tight_round(partition)).await;
         }
+    }
+
+    /// Resolves when a round is due because of the index's memory.
+    async fn tight_round(&self, partition: PartitionId) {
+        let Some(index) = self.partitions.groups.any_index(partition) else {
+            return std::future::pending().await;
+        };
+        index.until_tight().await;
+        tokio::time::sleep(TIGHT_ROUND).await;
     }
 
     /// Discards old positions of skipped records, to bound their memory. A tail that is still that far behind gets a gap.
@@ -183,15 +197,18 @@ impl Retention {
             awaits_reports: false,
             sessionless: Some(&round.sessionless),
         };
-        let settled = group.settled(
-            self.partitions
-                .config
-                .settings
-                .get()
-                .log_retain_bytes
-                .as_u64(),
-            self.partitions.config.settings.get().log_retain,
-        );
+        let settled = {
+            let settings = self.partitions.config.settings.get();
+            let age_max = if index.is_tight() {
+                TIGHT_RETAIN
+            } else {
+                Duration::MAX
+            };
+            group.settled(
+                settings.log_retain_bytes.as_u64(),
+                settings.log_retain.min(age_max),
+            )
+        };
         let settled = settled.unwrap_or(0).min(group.applied());
         let mut batches = 0;
         let trimmed = trim(

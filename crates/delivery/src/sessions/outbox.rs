@@ -243,7 +243,7 @@ impl Outbox {
         let mut answers = Vec::with_capacity(batches.len());
         for batch in batches {
             let (answer, answered) = tokio::sync::oneshot::channel();
-            let proposing = propose_append(&group, stream, batch.clone(), move |outcome| {
+            let proposing = propose_append(&group, None, stream, batch.clone(), move |outcome| {
                 // The receiver is gone if an earlier batch failed.
                 let _ = answer.send(outcome);
             });

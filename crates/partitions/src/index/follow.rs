@@ -8,12 +8,13 @@ use bytes::Bytes;
 use magpie_codec::{Text, TopicName};
 use magpie_failpoint::Size;
 use magpie_raft::Stored;
-use magpie_state::partition::{PartitionCommand, Skip, queueable};
+use magpie_state::partition::{PartitionCommand, Sender, Skip, queueable};
 use magpie_state::{Position, published_ms};
 use magpie_task::Backoff;
 
 use super::PartitionIndex;
 use super::topic_index::{Found, TopicIndex};
+use super::topics::Publisher;
 
 const LOG: &str = "magpie_cluster::partitions::index::follow";
 
@@ -37,7 +38,7 @@ pub(super) struct Followed {
 /// What an entry of the log means to the index.
 enum Step {
     /// With when the newest of them was published, milliseconds since 1970.
-    Add(Vec<(TopicName, Found)>, u64),
+    Add(Vec<(TopicName, Found, Publisher)>, u64),
     Trim {
         upto: u64,
         keep: Vec<Position>,
@@ -60,9 +61,10 @@ impl PartitionIndex {
                 }
                 tracing::warn!(target: LOG, group = %self.group.group(), %error, "the index of waiting messages is not up to date");
             }
+            let linger = LINGER.max(self.measure());
             let more = async {
                 let changed = applied.changed().await;
-                magpie_task::tick(LINGER).await;
+                magpie_task::tick(linger).await;
                 changed
             };
             tokio::select! {
@@ -119,7 +121,9 @@ impl PartitionIndex {
             });
             let commands = range.commands.into_iter().zip(skipped);
             let steps: Vec<Step> = commands
-                .filter_map(|((index, command), skipped)| step(index, &command, &skipped?))
+                .filter_map(|((index, command), skipped)| {
+                    step(index, &command, &skipped?, |it| self.publisher_of(it))
+                })
                 .collect();
             let mut followed = self.followed.lock();
             // What was applied before a snapshot came is still so.
@@ -178,11 +182,11 @@ impl Followed {
         for step in steps {
             match step {
                 Step::Add(messages, published_ms) => {
-                    if let Some((_, last)) = messages.last() {
+                    if let Some((_, last, _)) = messages.last() {
                         self.index.note_time(last.position, published_ms);
                     }
-                    for (topic, found) in messages {
-                        self.add(&topic, found);
+                    for (topic, found, publisher) in messages {
+                        self.add(&topic, found, publisher);
                     }
                 }
                 Step::Trim { upto, keep } => self.index.trim(upto, &keep),
@@ -193,10 +197,11 @@ impl Followed {
         }
     }
 
-    fn add(&mut self, topic: &TopicName, found: Found) {
+    fn add(&mut self, topic: &TopicName, found: Found, publisher: Publisher) {
         let is_young = found.position.index() > self.index.trimmed();
         if is_young || self.kept_in_log.binary_search(&found.position).is_ok() {
-            self.index.add(topic, found);
+            let number = self.index.add(topic, found);
+            self.index.credit(number, publisher);
         }
         if is_young {
             self.kept_in_log = Vec::new();
@@ -204,7 +209,12 @@ impl Followed {
     }
 }
 
-fn step(index: u64, command: &Bytes, skipped: &[u32]) -> Option<Step> {
+fn step(
+    index: u64,
+    command: &Bytes,
+    skipped: &[u32],
+    publisher_of: impl Fn(&Sender) -> Publisher,
+) -> Option<Step> {
     match PartitionCommand::decode(command).ok()? {
         PartitionCommand::Append(append) => {
             let queueable = queueable(command, &append, Skip::Records(skipped));
@@ -218,7 +228,7 @@ fn step(index: u64, command: &Bytes, skipped: &[u32]) -> Option<Step> {
                     offset: message.offset,
                     bytes: message.bytes,
                 };
-                (message.topic, found)
+                (message.topic, found, publisher_of(&message.sender))
             });
             Some(Step::Add(messages.collect(), published_ms))
         }

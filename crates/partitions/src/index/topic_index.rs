@@ -11,8 +11,9 @@ use magpie_codec::{TopicFilter, TopicName};
 use magpie_failpoint::Size;
 use magpie_state::Position;
 
+use super::admission::{Amounts, MESSAGE_BYTES};
 use super::columns::{Columns, Mark, Placed};
-use super::topics::{Age, Topics};
+use super::topics::{Age, Publisher, Topics};
 
 pub use chains::KeptTopics;
 pub(super) use queue_size::SubscribedTopics;
@@ -122,8 +123,8 @@ impl TopicIndex {
         self.young.len()
     }
 
-    /// Adds a message behind all others.
-    pub(super) fn add(&mut self, topic: &TopicName, found: Found) {
+    /// Adds a message behind all others, and returns the number of its topic.
+    pub(super) fn add(&mut self, topic: &TopicName, found: Found) -> u32 {
         let topic = self.topics.number(topic);
         let age = if found.position.index() > self.trimmed {
             Age::Young
@@ -131,6 +132,27 @@ impl TopicIndex {
             Age::Kept
         };
         self.push(topic, found, age);
+        topic
+    }
+
+    /// Records the publisher of the message that was just added to a topic.
+    pub(super) fn credit(&mut self, topic: u32, publisher: Publisher) {
+        self.topics.vote(topic, publisher);
+    }
+
+    /// The memory that counts against the ceiling. A young message counts as much as the kept one that it may become.
+    pub(super) fn charged_bytes(&self) -> u64 {
+        let messages = u64::from(self.kept_count()) + u64::from(self.young_count());
+        messages * MESSAGE_BYTES + self.topics.charged_bytes()
+    }
+
+    /// The part of that memory that each publisher is known to have caused. It visits every topic.
+    pub(super) fn amounts(&self) -> Amounts {
+        self.topics.amounts()
+    }
+
+    pub(super) fn has_topic(&self, topic: &TopicName) -> bool {
+        self.topics.find(topic).is_some()
     }
 
     /// Everything up to `upto` is trimmed, but for the messages at `keep` (ascending). As the state does it: nothing if it was already.

@@ -5,6 +5,12 @@ use std::ops::Bound;
 
 use magpie_codec::{TopicFilter, TopicName};
 
+use super::admission::{Amounts, MESSAGE_BYTES, TOPIC_BYTES};
+
+/// The hash of a [`Sender`](magpie_state::partition::Sender).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub(super) struct Publisher(pub(super) u64);
+
 /// Topics in order of their names, so that a filter's literal beginning leads to the few that it can match.
 #[derive(Debug, Default)]
 pub(super) struct Topics {
@@ -24,6 +30,10 @@ struct Topic {
     name: Option<TopicName>,
     kept: Chain,
     young: Chain,
+    /// The publisher of most messages, by the majority vote of Boyer and Moore.
+    publisher: Publisher,
+    /// That publisher has sent at least this many.
+    votes: u32,
 }
 
 /// The first and the last of a topic's messages; what is in between is linked.
@@ -94,6 +104,8 @@ impl Topics {
             name: Some(name.clone()),
             kept: Chain::default(),
             young: Chain::default(),
+            publisher: Publisher::default(),
+            votes: 0,
         };
         let number = match self.free.pop() {
             Some(number) => {
@@ -183,6 +195,37 @@ impl Topics {
         found.sort_unstable();
         found.dedup();
         Some(found)
+    }
+
+    pub(super) fn vote(&mut self, topic: u32, publisher: Publisher) {
+        let topic = &mut self.topics[topic as usize];
+        if topic.votes == 0 {
+            topic.publisher = publisher;
+        }
+        if topic.publisher == publisher {
+            topic.votes = topic.votes.saturating_add(1);
+        } else {
+            topic.votes -= 1;
+        }
+    }
+
+    /// The memory of the topics that count against the ceiling. Free numbers do not, because they are used again.
+    pub(super) fn charged_bytes(&self) -> u64 {
+        self.len() as u64 * TOPIC_BYTES + self.name_bytes as u64
+    }
+
+    /// Attributes each topic, and as many of its messages as there are votes, to its main publisher.
+    pub(super) fn amounts(&self) -> Amounts {
+        let mut amounts = Amounts::default();
+        for topic in self.topics.iter().filter(|it| it.votes > 0) {
+            let Some(name) = &topic.name else {
+                continue;
+            };
+            let messages = topic.votes.min(topic.kept.count + topic.young.count);
+            *amounts.entry(topic.publisher).or_default() +=
+                u64::from(messages) * MESSAGE_BYTES + TOPIC_BYTES + name.as_str().len() as u64;
+        }
+        amounts
     }
 
     /// Bytes that the topics take, about.

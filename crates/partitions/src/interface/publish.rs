@@ -6,6 +6,8 @@ use magpie_codec::{Message, QoS, TopicFilter};
 use magpie_state::partition::Rejection;
 use magpie_state::{ClientId, EncodedRecords, NodeId, Position};
 
+use crate::Error;
+
 /// Records for one partition, to be committed together and in this order.
 pub struct Submission {
     /// The records. If one needs a newer data format than the cluster's, the submission ends as [`Submitted::NotProposed`].
@@ -51,7 +53,7 @@ pub enum Exception {
     Full,
     /// The publisher has already used the idempotency key for a different message. This one is never delivered.
     Conflicting,
-    /// An edit, a delete or a scheduled message was rejected. It is never delivered.
+    /// The record was rejected for another reason. A message is never delivered.
     Rejected(Rejection),
 }
 
@@ -77,6 +79,18 @@ impl Committed {
     pub fn is_duplicate(&self, ordinal: u32) -> bool {
         let exception = self.exceptions.iter().find(|(of, _)| *of == ordinal);
         matches!(exception, Some((_, Exception::Repeated(Some(_)))))
+    }
+
+    /// Checks the records of a session or a share group.
+    ///
+    /// # Errors
+    /// [`Error::Full`] if the ceiling of memory has refused one.
+    pub fn check_memory(&self) -> Result<(), Error> {
+        let is_full = |it: &(_, Exception)| it.1 == Exception::Rejected(Rejection::MemoryFull);
+        if self.exceptions.iter().any(is_full) {
+            return Err(Error::Full("memory_max"));
+        }
+        Ok(())
     }
 
     /// Whether the partition accepted all records, counting duplicates as accepted.

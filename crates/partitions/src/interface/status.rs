@@ -3,6 +3,9 @@
 //! The control plane fills in the reports and the HTTP API serializes them, so their field names are a public interface.
 
 pub mod fatal_switch;
+mod replica_memory;
+
+pub use replica_memory::ReplicaMemory;
 
 use magpie_state::Version;
 use serde::{Deserialize, Serialize};
@@ -304,6 +307,9 @@ pub struct PartitionContents {
     pub outbox: usize,
     /// For each cluster-wide limit, by the name of its setting: the used part of this partition's share.
     pub limits_used: Vec<(&'static str, f64)>,
+    /// The replica's estimated memory. [`of`](Self::of) leaves out the index.
+    #[serde(skip)]
+    pub memory: ReplicaMemory,
 }
 
 impl PartitionContents {
@@ -354,6 +360,11 @@ impl PartitionContents {
             limits_used: limited
                 .map(|(setting, used, limit)| (setting, part(used, limit)))
                 .into(),
+            memory: ReplicaMemory {
+                state: state.memory(),
+                index: 0,
+                share: state.limits().memory.map(|it| it.bytes),
+            },
             sessions_attached: attached,
             sessions_detached: state.sessions().count().saturating_sub(attached),
             sessions_max: Some(state.limits().sessions_max).filter(|max| *max < u64::MAX),

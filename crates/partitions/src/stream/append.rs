@@ -9,6 +9,7 @@ use magpie_state::partition::{
 };
 use magpie_state::{DecodeError, NodeIncarnation, PartitionId, Record};
 
+use crate::index::PartitionIndex;
 use crate::proto;
 
 /// The leader's response to a batch.
@@ -44,9 +45,10 @@ pub fn check(stream: NodeIncarnation, batch: &proto::AppendBatch) -> Result<(), 
     append.check()
 }
 
-/// Proposes a batch of `stream` on the leader.
+/// Proposes a batch of `stream` on the leader. The replica's `index` refuses the messages that it has no memory for.
 pub async fn propose_append(
     group: &RaftGroup<PartitionState>,
+    index: Option<&PartitionIndex>,
     stream: NodeIncarnation,
     batch: proto::AppendBatch,
     done: impl FnOnce(Result<Appended, ProposeError>) + Send + 'static,
@@ -59,13 +61,16 @@ pub async fn propose_append(
         ..
     } = batch;
     fail_point!("leader.taken", [&records]);
-    let append = Append {
+    let mut append = Append {
         stream,
         seq,
         has_control,
         count,
         records,
     };
+    if let Some(index) = index {
+        index.admit(&mut append);
+    }
     let command = PartitionCommand::Append(append.clone()).encode();
     let asked = group.clone();
     let done = move |outcome: Result<(u64, PartitionAnswer), ProposeError>| {

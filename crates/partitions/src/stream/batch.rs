@@ -103,6 +103,14 @@ impl Batch {
         members.filter_map(|member| member.client.clone()).collect()
     }
 
+    /// The publisher of the record at `ordinal`, if it is a message.
+    pub(super) fn client_of(&self, ordinal: u32) -> Option<&ClientId> {
+        let at = self
+            .members
+            .partition_point(|it| it.first + it.count <= ordinal);
+        self.members.get(at)?.client.as_ref()
+    }
+
     /// Gives each submission its part of the outcome. `index` is the batch's log index, if known.
     pub(super) fn complete(
         self,

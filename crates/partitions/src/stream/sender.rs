@@ -23,7 +23,9 @@ use tonic::Streaming;
 use super::append::{Appended, PendingWill, propose_append};
 use super::batch::{Batch, Member};
 use super::overdue::Overdue;
+use super::refusals::MemoryRefusals;
 use super::{Batches, Done, Item};
+use crate::index::PartitionIndex;
 use crate::interface::group_ids::group_of;
 use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::leaders::SILENT_AFTER;
@@ -53,12 +55,14 @@ pub(super) struct Sender {
     next_seq: u64,
     overdue: Arc<Overdue>,
     progress: watch::Sender<Batches>,
+    pub(super) refusals: Arc<MemoryRefusals>,
 }
 
 /// The connection to the leader: the local Raft group, or a gRPC stream to another node.
 enum Link {
     Local {
         group: magpie_raft::RaftGroup<magpie_state::partition::PartitionState>,
+        index: Option<Arc<PartitionIndex>>,
         answers: Answers,
         answered: mpsc::Receiver<(u64, LinkAnswer)>,
     },
@@ -108,6 +112,7 @@ impl Sender {
             next_seq: 1,
             overdue,
             progress,
+            refusals: Arc::default(),
         }
     }
 
@@ -150,6 +155,7 @@ impl Sender {
                 leader,
                 Link::Local {
                     group,
+                    index: self.partitions.groups.any_index(self.partition),
                     answers,
                     answered,
                 },
@@ -282,9 +288,14 @@ impl Sender {
         };
         match link {
             Link::Remote { batches, .. } => batches.send(message).await.is_ok(),
-            Link::Local { group, answers, .. } => {
+            Link::Local {
+                group,
+                index,
+                answers,
+                ..
+            } => {
                 let (seq, answers) = (message.seq, answers.clone());
-                propose_append(group, self.partitions.local, message, move |outcome| {
+                propose_append(group, index.as_deref(), self.partitions.local, message, move |outcome| {
                     let answer = match outcome {
                         Ok(Appended {
                             index,
@@ -352,6 +363,7 @@ impl Sender {
         if let Some(batch) = self.unanswered.pop_front() {
             self.progress.send_modify(|it| it.answered = seq);
             self.overdue.settle(&batch.given_up());
+            self.refusals.note(self.partition, &batch, &outcome);
             batch.complete(index, &outcome, &last_words);
         }
         Ok(1)

@@ -71,6 +71,13 @@ pub enum ControlCommand {
         /// `None` if it no longer has a zone.
         zone: Option<String>,
     },
+    /// Records the memory that a member offers for replicated state.
+    SetBudget {
+        /// The member's id.
+        node: NodeId,
+        /// `None` if it has no limit.
+        bytes: Option<u64>,
+    },
     /// Sets the nodes that should hold a partition's replicas.
     #[serde(rename = "Place")]
     SetReplicas {

@@ -48,11 +48,13 @@ impl ControlState {
             raise,
             members,
             zones,
+            budgets,
             services,
             former,
             placement,
             founders,
             routes,
+            route_bytes,
             history,
             sinks,
             shared_settings,
@@ -82,6 +84,7 @@ impl ControlState {
         };
         *members = [(node, member)].into();
         zones.0.clear();
+        budgets.clear();
         services.clear();
         // The values stay, so that a node without a file deletes nothing by a default limit.
         Arc::make_mut(shared_settings).files.clear();
@@ -93,5 +96,6 @@ impl ControlState {
         history.revision += 1;
         sinks.restore();
         *routes = RouteTable::with_limits(ROUTE_LIMITS);
+        *route_bytes = 0;
     }
 }

@@ -4,7 +4,9 @@
 //! its share groups. Its plain routes merely cause needless forwarding, and later commands withdraw them in batches.
 
 use magpie_codec::TopicFilter;
+use magpie_router::RouteTable;
 
+use super::budgets::ROUTE_BYTES;
 use super::{ControlAnswer, ControlState, MemberState, RouteChange, refused, rows};
 use crate::{Incarnation, NodeId, Version};
 
@@ -34,8 +36,8 @@ impl ControlState {
         }
         let mut refused = Vec::new();
         for (ordinal, RouteChange { filter, members }) in (0..).zip(changes) {
-            match self.routes.set_members(filter, node, *members) {
-                Ok(_) => drop(self.changed.insert(rows::route_key(filter))),
+            match self.set_route(filter, node, *members) {
+                Ok(()) => drop(self.changed.insert(rows::route_key(filter))),
                 // A route that does not fit must not block the others.
                 Err(_) => refused.push(ordinal),
             }
@@ -45,6 +47,23 @@ impl ControlState {
         } else {
             ControlAnswer::RoutesRefused { ordinals: refused }
         }
+    }
+
+    /// Sets the number of a node's subscribers of a filter, and keeps the estimate of memory current.
+    pub(super) fn set_route(
+        &mut self,
+        filter: &TopicFilter,
+        node: NodeId,
+        members: u32,
+    ) -> Result<(), magpie_router::Error> {
+        let memory = |routes: &RouteTable<NodeId>| {
+            let is_routed = !routes.members_of(filter).is_empty();
+            u64::from(is_routed) * (ROUTE_BYTES + filter.as_str().len() as u64)
+        };
+        let before = memory(&self.routes);
+        self.routes.set_members(filter, node, members)?;
+        self.route_bytes = self.route_bytes - before + memory(&self.routes);
+        Ok(())
     }
 
     /// Handles the end of the node's incarnation.
@@ -60,7 +79,8 @@ impl ControlState {
             gone.extend(plain.filter_map(|filter| TopicFilter::try_from(filter).ok()));
         }
         for filter in gone {
-            self.routes.remove(&filter, node);
+            // A removal always fits.
+            let _ = self.set_route(&filter, node, 0);
             self.changed.insert(rows::route_key(&filter));
         }
     }

@@ -18,6 +18,7 @@ mod table {
     pub(super) const MEMBER: u8 = b'm';
     pub(super) const FORMER: u8 = b'x';
     pub(super) const ZONE: u8 = b'z';
+    pub(super) const BUDGET: u8 = b'B';
     pub(super) const SERVICE: u8 = b'v';
     pub(super) const PLACEMENT: u8 = b'p';
     pub(super) const FOUNDERS: u8 = b'f';
@@ -82,6 +83,10 @@ pub(super) fn zone_key(node: NodeId) -> Vec<u8> {
     node_key(table::ZONE, node)
 }
 
+pub(super) fn budget_key(node: NodeId) -> Vec<u8> {
+    node_key(table::BUDGET, node)
+}
+
 pub(super) fn service_key(node: NodeId) -> Vec<u8> {
     node_key(table::SERVICE, node)
 }
@@ -135,6 +140,7 @@ impl ControlState {
             .chain(self.members.keys().map(|node| member_key(*node)))
             .chain(self.former.iter().map(|node| former_key(*node)))
             .chain(self.zones.0.keys().map(|node| zone_key(*node)))
+            .chain(self.budgets.keys().map(|node| budget_key(*node)))
             .chain(self.services.keys().map(|node| service_key(*node)))
             .chain(
                 self.placement
@@ -174,6 +180,7 @@ impl ControlState {
             table::MEMBER => self.members.get(&node()?).map(to_json),
             table::FORMER => self.former.contains(&node()?).then(Vec::new),
             table::ZONE => self.zones.0.get(&node()?).map(to_json),
+            table::BUDGET => self.budgets.get(&node()?).map(to_json),
             table::SERVICE => self.services.get(&node()?).map(to_json),
             table::PLACEMENT => self.placement.get(&partition()?).map(to_json),
             table::FOUNDERS => self.founders.get(&partition()?).map(to_json),
@@ -231,6 +238,10 @@ impl ControlState {
                 let node = NodeId(read_u64(&mut key, "zone")?);
                 self.zones.0.insert(node, from_json(&value, "zone")?);
             }
+            table::BUDGET => {
+                let node = NodeId(read_u64(&mut key, "budget")?);
+                self.budgets.insert(node, from_json(&value, "budget")?);
+            }
             table::SERVICE => {
                 let node = NodeId(read_u64(&mut key, "service")?);
                 self.services.insert(node, from_json(&value, "service")?);
@@ -254,7 +265,7 @@ impl ControlState {
                 while !value.is_empty() {
                     let node = NodeId(read_u64(&mut value, "route")?);
                     let members = read_u32(&mut value, "route members")?;
-                    let set = self.routes.set_members(&filter, node, members);
+                    let set = self.set_route(&filter, node, members);
                     set.map_err(|_| DecodeError::new("route", "the route table is full"))?;
                 }
             }

@@ -743,3 +743,62 @@ fn a_restored_cluster_has_one_member_a_new_id_and_the_old_mark() {
         refused("not a member")
     );
 }
+
+#[test]
+fn a_partition_gets_the_smallest_share_until_that_node_is_removed() {
+    let mut state = formed(4);
+    settle(&mut state);
+    let shares = |state: &ControlState| {
+        let partitions = state.placement().keys();
+        Vec::from_iter(partitions.map(|it| state.memory_share(*it)))
+    };
+    assert_eq!(shares(&state), [None; 8]);
+    for (node, bytes) in [(1, 600_000), (2, 6_000_000), (3, 6_000_000)] {
+        let (node, bytes) = (NodeId(node), Some(bytes));
+        let answer = apply(&mut state, ControlCommand::SetBudget { node, bytes });
+        assert_eq!(answer, ControlAnswer::Done);
+    }
+    let (node, incarnation) = (NodeId(1), member(1, 1).incarnation);
+    apply(&mut state, ControlCommand::MarkDown { node, incarnation });
+    // Each node has six replicas.
+    let placed = state.placement().values();
+    let expected = placed.map(|it| {
+        Some(if it.contains(&node) {
+            100_000
+        } else {
+            1_000_000
+        })
+    });
+    assert_eq!(shares(&state), Vec::from_iter(expected));
+
+    let changes = (0..100).map(|number| RouteChange {
+        filter: format!("{number:0848}").try_into().unwrap(),
+        members: 1,
+    });
+    let routes = ControlCommand::Routes {
+        node: NodeId(2),
+        incarnation: member(2, 1).incarnation,
+        changes: changes.collect(),
+    };
+    assert_eq!(apply(&mut state, routes), ControlAnswer::Done);
+    assert_eq!(state.memory(), 100_000);
+    // The routes take what exceeds a sixteenth of the budget, in steps of a sixty-fourth.
+    assert_eq!(state.share_on(node, 600_000), (600_000 - 6 * 9375) / 6);
+    assert_eq!(state.memory_ceiling(0), Some(600_000));
+    assert_eq!(state.memory_ceiling(100_000), Some(600_000 / 16));
+
+    let mut loaded = ControlState::default();
+    state
+        .rows()
+        .into_iter()
+        .for_each(|row| loaded.load(row).unwrap());
+    assert_eq!(
+        (shares(&loaded), loaded.memory()),
+        (shares(&state), 100_000)
+    );
+    assert_eq!(
+        apply(&mut state, ControlCommand::Remove { node }),
+        ControlAnswer::Done
+    );
+    assert_eq!(state.budget(node), None);
+}

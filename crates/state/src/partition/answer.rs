@@ -56,7 +56,7 @@ pub struct Outcome {
     /// Publishes that were rejected because their idempotency key belongs to another message. Other records document when they conflict.
     /// Since data format 2.
     pub conflicting: Vec<u32>,
-    /// Messages that were rejected for another reason. Since data format 5.
+    /// Records that were rejected for another reason. Since data format 5.
     pub rejected: Vec<(u32, Rejection)>,
 }
 
@@ -75,16 +75,23 @@ pub enum Rejection {
     UserScheduleFull = 5,
     /// The user has used up today's quota of a history rule. Since data format 7.
     HistoryQuota = 6,
+    /// The state has reached its [ceiling](super::MemoryShare). This also rejects an attach, a
+    /// subscription, or a join. Since data format 8.
+    MemoryFull = 7,
+    /// The index of queued messages has reached its ceiling. Since data format 8.
+    IndexFull = 8,
 }
 
 impl Rejection {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 8] = [
         Self::OriginalErased,
         Self::Outdated,
         Self::ErasuresFull,
         Self::ScheduleFull,
         Self::UserScheduleFull,
         Self::HistoryQuota,
+        Self::MemoryFull,
+        Self::IndexFull,
     ];
 }
 

@@ -6,11 +6,11 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::answer::{AppendAnswer, Attached, Outcome};
+use super::answer::{AppendAnswer, Attached, Outcome, Rejection};
 use super::history_quota::{Charge, HistoryQuota};
 use super::{PartitionState, PendingErasure};
 
-use super::sessions::{AttachError, Ending, NewConnection, Superseded};
+use super::sessions::{AttachError, Ending, NewConnection, SubscribeError, Superseded};
 use super::share_groups::{Joining, ShareMemberId, TooLarge};
 use super::streams::Sequence;
 
@@ -177,10 +177,12 @@ impl PartitionState {
     ) {
         let position = Position::at(index, ordinal);
         let reports_positions = self.reports_positions();
+        let headroom = self.headroom(stream, &record);
+        let memory_full = (ordinal, Rejection::MemoryFull);
         let changed = &mut self.changed;
         match record {
             Record::Publish(publish) => {
-                self.message_handler().apply_publish(
+                self.message_handler().within(headroom).apply_publish(
                     position,
                     stream,
                     &publish,
@@ -215,7 +217,7 @@ impl PartitionState {
                     owner: owner.as_deref(),
                     will_owner: owner.as_ref().filter(|_| reports_positions),
                 };
-                match self.sessions.attach(&new, &self.limits, changed) {
+                match self.sessions.attach(&new, &self.limits, headroom, changed) {
                     Ok(attaching) => {
                         magpie_failpoint::case!(
                             "a connect follows an unfinished takeover",
@@ -244,6 +246,7 @@ impl PartitionState {
                     }
                     // The missing entry in `attached` lets the sender distinguish a full partition from a takeover.
                     Err(AttachError::Full) => outcome.refused.push(ordinal),
+                    Err(AttachError::MemoryFull) => outcome.rejected.push(memory_full),
                     Err(AttachError::Foreign) => outcome.foreign.push(ordinal),
                 }
             }
@@ -282,10 +285,10 @@ impl PartitionState {
                 epoch,
                 subscriptions,
             } => {
-                let done = self
-                    .sessions
-                    .subscribe(&client, epoch, &subscriptions, changed);
-                outcome.refused.extend(done.err().map(|Superseded| ordinal));
+                let done =
+                    self.sessions
+                        .subscribe(&client, epoch, &subscriptions, headroom, changed);
+                outcome.note_subscribed(ordinal, done);
             }
             Record::Unsubscribe {
                 client,
@@ -305,9 +308,15 @@ impl PartitionState {
                 ended,
             } => {
                 let sessions = &mut self.sessions;
-                let done =
-                    sessions.subscribe_offline(&client, session, &subscriptions, &ended, changed);
-                outcome.refused.extend(done.err().map(|Superseded| ordinal));
+                let done = sessions.subscribe_offline(
+                    &client,
+                    session,
+                    &subscriptions,
+                    &ended,
+                    headroom,
+                    changed,
+                );
+                outcome.note_subscribed(ordinal, done);
             }
             Record::Bind {
                 client,
@@ -378,7 +387,11 @@ impl PartitionState {
                     session,
                     in_order,
                 };
-                self.share_groups.join(position, &filter, joining, changed);
+                if headroom.admits(self.share_groups.growth(&filter, &joining)) {
+                    self.share_groups.join(position, &filter, joining, changed);
+                } else {
+                    outcome.rejected.push(memory_full);
+                }
             }
             Record::LeaveShare {
                 filter,
@@ -425,7 +438,7 @@ impl PartitionState {
             }
             Record::TopicMembership(record) => {
                 self.membership_handler()
-                    .apply(position, stream, *record, outcome);
+                    .apply(position, stream, *record, headroom, outcome);
             }
             Record::Replay(record) => {
                 let is_refused = self.sessions.change_replays(*record, changed).is_err();
@@ -446,15 +459,27 @@ impl PartitionState {
                 }
                 self.message_handler().add_erasure(position, new);
             }
-            Record::Schedule(record) => {
-                self.message_handler()
-                    .apply_schedule(position, *record, record_bytes, outcome)
-            }
+            Record::Schedule(record) => self.message_handler().within(headroom).apply_schedule(
+                position,
+                *record,
+                record_bytes,
+                outcome,
+            ),
             Record::EraseRetained { topic, owner } => {
                 if !self.retained.erase(topic.as_str(), &owner, changed) {
                     outcome.refused.push(ordinal);
                 }
             }
+        }
+    }
+}
+
+impl Outcome {
+    fn note_subscribed(&mut self, ordinal: u32, result: Result<(), SubscribeError>) {
+        match result {
+            Ok(()) => {}
+            Err(SubscribeError::Superseded) => self.refused.push(ordinal),
+            Err(SubscribeError::MemoryFull) => self.rejected.push((ordinal, Rejection::MemoryFull)),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Turns the effects that a command has on other partitions into outbox batches.
 
 use super::PartitionState;
-use super::sessions::Effect;
+use super::sessions::{Effect, settle_memory};
 use crate::Record;
 
 impl PartitionState {
@@ -30,5 +30,6 @@ impl PartitionState {
             }
         }
         self.outbox.seal(&mut self.changed);
+        settle_memory(&mut self.sessions);
     }
 }

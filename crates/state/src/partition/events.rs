@@ -21,6 +21,8 @@ const MESSAGE_BYTES: usize = 32 << 10;
 const PENDING_MAX: usize = 1 << 18;
 /// The most messages of each kind that one command publishes.
 const MESSAGES_MAX: usize = 16;
+/// The memory of a pending event, with names of a usual length. All replicas must use the same value.
+const EVENT_BYTES: u64 = 192;
 
 #[derive(Debug, Default)]
 pub(super) struct Events {
@@ -87,6 +89,10 @@ impl EventKind {
 impl Events {
     pub(super) const fn is_on(&self) -> bool {
         self.is_on
+    }
+
+    pub(super) fn memory(&self) -> u64 {
+        (self.pending.len() + self.waiting.len()) as u64 * EVENT_BYTES
     }
 
     pub(super) fn set(&mut self, is_on: bool, changed: &mut Changed) {

@@ -92,6 +92,10 @@ impl Amounts {
         }
     }
 
+    pub(super) const fn total(&self) -> u64 {
+        self.total
+    }
+
     /// The usage for a user who holds `own`.
     pub(super) fn usage(&self, own: u64) -> Usage {
         Usage {

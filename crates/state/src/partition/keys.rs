@@ -9,6 +9,7 @@ use bytes::{BufMut, Bytes};
 use hashbrown::HashTable;
 
 use super::heavy_users::HeavyUsers;
+use super::memory::Weight;
 use super::reserve::Usage;
 use super::{Changed, mark, table};
 use crate::wire::{Wire, layout, read, read_u32, read_u64};
@@ -62,6 +63,9 @@ pub(super) enum KeyLookup {
 }
 
 impl Keys {
+    /// The memory of one key. All replicas must use the same value.
+    pub(super) const KEY_BYTES: u64 = 48;
+
     /// `sent` is the key as its record has it, and `stored` as it would be stored now. A key from before format 4 was stored as sent.
     pub(super) fn find(&self, sent: &PublishKey, stored: &PublishKey) -> KeyLookup {
         let found = self.generations.values().find_map(|it| it.find(sent));
@@ -86,6 +90,17 @@ impl Keys {
             heaviest: self.users().map(HeavyUsers::heaviest).sum(),
         };
         usage.admits(1, limit, version)
+    }
+
+    pub(super) fn memory(&self) -> u64 {
+        self.len() as u64 * Self::KEY_BYTES
+    }
+
+    pub(super) fn weight(&self, user: &[u8]) -> Weight {
+        Weight {
+            own: self.users().map(|it| it.of(user)).sum::<u64>() * Self::KEY_BYTES,
+            heaviest: self.users().map(HeavyUsers::heaviest).sum::<u64>() * Self::KEY_BYTES,
+        }
     }
 
     pub(super) fn users(&self) -> impl Iterator<Item = &HeavyUsers> {

@@ -1,14 +1,14 @@
 //! A partition's share of the cluster's limits.
 //!
 //! The limits are replicated, so that all replicas reject the same records, exactly at the limit: of two CONNECTs that race for the last
-//! session, only one succeeds. The leader [proposes](super::PartitionCommand::SetLimits) the values from its configuration.
+//! session, only one succeeds. The leader [proposes](super::PartitionCommand::SetLimits) the values from its configuration, and its share of memory.
 //! Light users have a [reserve](super::reserve) beyond each limit.
 
 use bytes::{BufMut, Bytes};
 
-use super::{PartitionState, table};
+use super::{MemoryShare, PartitionState, table};
 use crate::DecodeError;
-use crate::wire::{Decoded, Wire, read, read_if, read_u64};
+use crate::wire::{Decoded, Wire, layout, put_some, read, read_if, read_u64};
 
 /// The limits of one partition. `u64::MAX` means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,11 @@ pub struct PartitionLimits {
     pub outbox_bytes_max: u64,
     /// The number of stored [idempotency keys](crate::PublishKey). Since data format 2.
     pub keys_max: u64,
+    /// The memory of a replica; `None` if it is unlimited. Since data format 8.
+    pub memory: Option<MemoryShare>,
 }
+
+layout! { struct MemoryShare { bytes, index_claim } }
 
 impl Default for PartitionLimits {
     fn default() -> Self {
@@ -34,6 +38,7 @@ impl Default for PartitionLimits {
             retained_bytes_max: u64::MAX,
             outbox_bytes_max: u64::MAX,
             keys_max: u64::MAX,
+            memory: None,
         }
     }
 }
@@ -44,9 +49,10 @@ impl Wire for PartitionLimits {
         out.put_u64_le(self.retained_max);
         out.put_u64_le(self.retained_bytes_max);
         out.put_u64_le(self.outbox_bytes_max);
-        if self.keys_max < u64::MAX {
+        if self.keys_max < u64::MAX || self.memory.is_some() {
             out.put_u64_le(self.keys_max);
         }
+        put_some(out, self.memory.as_ref());
     }
 
     fn read(buf: &mut Bytes, _: &'static str) -> Decoded<Self> {
@@ -56,6 +62,7 @@ impl Wire for PartitionLimits {
             retained_bytes_max: read_u64(buf, "retained bytes limit")?,
             outbox_bytes_max: read_u64(buf, "outbox bytes limit")?,
             keys_max: read_if(!buf.is_empty(), buf, "idempotency key limit")?.unwrap_or(u64::MAX),
+            memory: read_if(!buf.is_empty(), buf, "share of memory")?,
         })
     }
 }

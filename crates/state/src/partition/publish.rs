@@ -8,6 +8,7 @@ use super::expiries::Expiries;
 use super::fences::Fences;
 use super::history_quota::{Charge, HistoryQuota};
 use super::keys::{KeyLookup, Keys};
+use super::memory::Headroom;
 use super::received::{PacketIdCheck, Received};
 use super::retained::{RetainOutcome, RetainedMessages};
 use super::{Changed, HistoryState, Outcome, PartitionLimits, PartitionState, Rejection, Schedule};
@@ -37,6 +38,8 @@ pub(super) struct MessageHandler<'a> {
     history: &'a HistoryState,
     history_quota: &'a mut HistoryQuota,
     limits: &'a PartitionLimits,
+    /// The bytes that the current record may still add.
+    headroom: Headroom,
     pub(super) version: Version,
     changed: &'a mut Changed,
 }
@@ -70,6 +73,7 @@ impl PartitionState {
             history: &self.history,
             history_quota: &mut self.history_quota,
             limits: &self.limits,
+            headroom: Headroom::UNLIMITED,
             version: self.version,
             changed: &mut self.changed,
         }
@@ -77,6 +81,11 @@ impl PartitionState {
 }
 
 impl MessageHandler<'_> {
+    /// Subjects the record to the ceiling of memory.
+    pub(super) const fn within(self, headroom: Headroom) -> Self {
+        Self { headroom, ..self }
+    }
+
     /// A message that must not be delivered is listed in `outcome`.
     pub(super) fn apply_publish(
         &mut self,
@@ -115,6 +124,7 @@ impl MessageHandler<'_> {
                             at,
                             (due_ms, permit, limits),
                             &publish,
+                            this.headroom,
                             this.version,
                             this.changed,
                         )
@@ -210,6 +220,10 @@ impl MessageHandler<'_> {
                 }
             }
         }
+        if is_awaited && !self.reserve_marks(publish) {
+            self.forget_packet_id(publish);
+            return outcome.rejected.push((ordinal, Rejection::MemoryFull));
+        }
         if let Err(dropped) = effect(self) {
             self.forget_packet_id(publish);
             return match dropped {
@@ -222,6 +236,18 @@ impl MessageHandler<'_> {
             let user = (self.version >= Version::FAIR_SHARES).then_some(user);
             self.keys.insert(key, at, user, self.changed);
         }
+    }
+
+    /// Takes the memory for a new message's idempotency key and Packet Identifier from the
+    /// headroom. Returns false if they do not fit.
+    fn reserve_marks(&mut self, publish: &Publish) -> bool {
+        let key = publish.key.map_or(0, |_| Keys::KEY_BYTES);
+        let packet_id = publish
+            .dedup
+            .map_or(0, |_| self.received.growth(&publish.client));
+        let fits = self.headroom.admits(key + packet_id);
+        self.headroom = self.headroom.after(key + packet_id);
+        fits || publish.is_delete() || self.retained.is_cleared_by(publish)
     }
 
     /// Runs `effect` if the history quota allows the message, and counts it if that succeeds.
@@ -257,6 +283,7 @@ impl MessageHandler<'_> {
     ) -> Result<(), Dropped> {
         self.note_expiry(publish, Version::EXPIRY_ERASURE);
         let erasure = match publish.condition {
+            Some(Condition::IndexFull) => return Err(Dropped::Rejected(Rejection::IndexFull)),
             None | Some(Condition::Permitted(_)) => None,
             Some(Condition::Verified(upto)) => self.check_amendment(at, upto, publish)?,
             Some(Condition::Scheduled(row)) if self.scheduled.remove(row, self.changed) => None,
@@ -278,13 +305,22 @@ impl MessageHandler<'_> {
     fn retain(&mut self, at: Position, is_awaited: bool, publish: &Publish) -> Result<(), Dropped> {
         // [MQTT-3.3.1-8], [MQTT-3.3.1-12 v3.1.1]
         if publish.retain {
-            let kept = self
-                .retained
-                .publish(at, publish, self.limits, self.version, self.changed);
+            let kept = self.retained.publish(
+                at,
+                publish,
+                self.limits,
+                self.headroom,
+                self.version,
+                self.changed,
+            );
             // If a retained message limit is reached, reject a message whose publisher waits for an acknowledgement. Any other message is
             // delivered without being retained, because there is no way to report the rejection.
-            if kept == RetainOutcome::Full && publish.qos > QoS::AtMostOnce && is_awaited {
-                return Err(Dropped::Full);
+            if publish.qos > QoS::AtMostOnce && is_awaited {
+                return match kept {
+                    RetainOutcome::Done => Ok(()),
+                    RetainOutcome::Full => Err(Dropped::Full),
+                    RetainOutcome::MemoryFull => Err(Dropped::Rejected(Rejection::MemoryFull)),
+                };
             }
         }
         Ok(())

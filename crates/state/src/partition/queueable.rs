@@ -23,6 +23,17 @@ pub struct Queueable {
     pub qos: QoS,
     /// The topic, as a slice of the command.
     pub topic: TopicName,
+    /// The party that the message counts for.
+    pub sender: Sender,
+}
+
+/// The publisher of a message, by a name that is a slice of the command.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Sender {
+    /// A user name.
+    User(Bytes),
+    /// The client id of a publisher without a user name; empty for the HTTP API.
+    Client(Bytes),
 }
 
 impl PartitionState {
@@ -74,7 +85,7 @@ pub fn queueable(command: &Bytes, append: &super::Append, skip: Skip<'_>) -> Vec
         let Ok(next) = next_queueable(&mut rest) else {
             break;
         };
-        let Some((topic, qos)) = next.filter(|_| !skipped.contains(&ordinal)) else {
+        let Some((topic, qos, sender)) = next.filter(|_| !skipped.contains(&ordinal)) else {
             continue;
         };
         let length = |bytes| u32::try_from(bytes).expect("a command is far below 4 GiB");
@@ -85,13 +96,16 @@ pub fn queueable(command: &Bytes, append: &super::Append, skip: Skip<'_>) -> Vec
             bytes: length(before - rest.len()),
             qos,
             topic,
+            sender,
         });
     }
     queueable
 }
 
-/// Consumes the next record of `rest`. Returns its topic and QoS if it is a message that sessions may queue.
-fn next_queueable(rest: &mut Bytes) -> Result<Option<(TopicName, QoS)>, DecodeError> {
+/// Consumes the next record of `rest`. Returns its topic, QoS and sender if it is a message that sessions may queue.
+pub(super) fn next_queueable(
+    rest: &mut Bytes,
+) -> Result<Option<(TopicName, QoS, Sender)>, DecodeError> {
     if let Some(skimmed) = skim(rest) {
         let record = rest.split_to(skimmed.bytes);
         if !skimmed.is_queueable {
@@ -99,15 +113,23 @@ fn next_queueable(rest: &mut Bytes) -> Result<Option<(TopicName, QoS)>, DecodeEr
         }
         let topic = Text::try_from(record.slice(skimmed.topic)).ok();
         let topic = topic.and_then(|topic| TopicName::try_from(topic).ok());
+        let sender = match skimmed.sender {
+            Some(user) => Sender::User(record.slice(user)),
+            None => Sender::Client(record.slice(skimmed.client)),
+        };
         return match topic {
-            Some(topic) => Ok(Some((topic, skimmed.qos))),
+            Some(topic) => Ok(Some((topic, skimmed.qos, sender))),
             None => Err(DecodeError::new("topic name", "not a topic name")),
         };
     }
     match Record::decode(rest)? {
         Record::Publish(publish) => {
             let is_queueable = publish.qos != QoS::AtMostOnce && !publish.retain_only;
-            Ok(is_queueable.then(|| (publish.message.topic.clone(), publish.qos)))
+            let sender = match publish.user() {
+                Some(user) => Sender::User(user.as_bytes().clone()),
+                None => Sender::Client(publish.client.0.as_bytes().clone()),
+            };
+            Ok(is_queueable.then(|| (publish.message.topic.clone(), publish.qos, sender)))
         }
         _ => Ok(None),
     }

@@ -14,9 +14,17 @@ use super::{Changed, table};
 use crate::wire::{client_of_key, read_epoch, read_u16, read_u64};
 use crate::{ClientId, DecodeError, Dedup, Epoch, Position, Publish, Version};
 
+// All replicas must use the same values.
+/// The memory of a client's row, besides its id and its identifiers.
+const CLIENT_BYTES: usize = 192;
+const IDENTIFIER_BYTES: usize = 32;
+/// The identifiers that a client may hold at the ceiling of memory: the default Receive Maximum.
+const USUAL_MAX: usize = 256;
+
 #[derive(Debug, Default)]
 pub(super) struct Received {
     by_client: HashMap<ClientId, Identifiers, foldhash::fast::FixedState>,
+    memory: usize,
 }
 
 /// The identifiers of the client's newest session that this partition has seen. That session ended all older ones.
@@ -87,7 +95,7 @@ impl Received {
                 taken: vec![new],
                 layout,
             };
-            self.by_client.insert(ClientId(client.0.compact()), known);
+            self.insert(ClientId(client.0.compact()), known);
             changed.insert(layout.key(client));
             return PacketIdCheck::New;
         };
@@ -95,6 +103,7 @@ impl Received {
             return PacketIdCheck::Ended;
         }
         if known.session < session {
+            self.memory -= known.taken.len() * IDENTIFIER_BYTES;
             (known.session, known.taken) = (session, Vec::new());
         }
         match known.find(new.number).map(|at| &mut known.taken[at]) {
@@ -106,7 +115,10 @@ impl Received {
             }
             // The standard counts this as a duplicate too, but then an acknowledged message would be lost.
             Ok(abandoned) => *abandoned = new,
-            Err(at) => known.taken.insert(at, new),
+            Err(at) => {
+                known.taken.insert(at, new);
+                self.memory += IDENTIFIER_BYTES;
+            }
         }
         changed.insert(known.layout.key(client));
         if known.layout < layout {
@@ -146,6 +158,7 @@ impl Received {
         let Some(known) = self.by_client.get_mut(client) else {
             return;
         };
+        let before = known.taken.len();
         match packet_id {
             Some(packet_id) if known.session == session => {
                 let Ok(at) = known.find(packet_id.number()) else {
@@ -157,8 +170,28 @@ impl Received {
             _ => return,
         }
         changed.insert(known.layout.key(client));
+        self.memory -= (before - known.taken.len()) * IDENTIFIER_BYTES;
         if known.taken.is_empty() {
+            self.memory -= CLIENT_BYTES + client.0.len();
             self.by_client.remove(client);
+        }
+    }
+
+    fn insert(&mut self, client: ClientId, known: Identifiers) {
+        self.memory += CLIENT_BYTES + client.0.len() + known.taken.len() * IDENTIFIER_BYTES;
+        self.by_client.insert(client, known);
+    }
+
+    pub(super) const fn memory(&self) -> u64 {
+        self.memory as u64
+    }
+
+    /// The memory with which a client's newest identifier counts against the ceiling. Only a client
+    /// that never releases its identifiers makes them grow.
+    pub(super) fn growth(&self, client: &ClientId) -> u64 {
+        match self.by_client.get(client) {
+            Some(known) if known.taken.len() > USUAL_MAX => IDENTIFIER_BYTES as u64,
+            _ => 0,
         }
     }
 
@@ -225,7 +258,7 @@ impl Received {
             taken,
             layout,
         };
-        self.by_client.insert(client, known);
+        self.insert(client, known);
         Ok(())
     }
 }

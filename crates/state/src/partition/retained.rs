@@ -8,6 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{TopicFilter, TopicName};
 
 use super::holdings::Holdings;
+use super::memory::{Headroom, MessageCost, Weight};
 use super::{Changed, PartitionLimits, table};
 use crate::wire::read_u64;
 use crate::{
@@ -16,6 +17,8 @@ use crate::{
 
 /// The most expired messages that one command removes, to keep `apply` short. All replicas must use the same value.
 const EXPIRED_AT_ONCE_MAX: usize = 4096;
+/// A message also takes its [topic](Entry::topic_bytes). All replicas must use the same value.
+const COST: MessageCost = MessageCost { overhead: 176 };
 
 /// The retained message of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,6 +39,8 @@ pub struct RetainedMessages {
     /// The topics whose message expires, by that time. Derived from `by_topic`.
     by_expiry: BTreeSet<(u64, TopicName)>,
     holdings: Holdings,
+    /// The memory of the topics in both indexes.
+    topic_bytes: u64,
     /// The number of messages that were not retained because of a limit. It is local to this replica.
     not_kept: u64,
 }
@@ -45,8 +50,10 @@ pub struct RetainedMessages {
 pub(super) enum RetainOutcome {
     /// The publish replaced or cleared the retained message of its topic.
     Done,
-    /// RetainOutcome it would exceed the limit on topics or on bytes.
+    /// It would exceed the limit on topics or on bytes.
     Full,
+    /// It would exceed the ceiling of memory.
+    MemoryFull,
 }
 
 #[derive(Debug)]
@@ -65,6 +72,7 @@ impl RetainedMessages {
         position: Position,
         publish: &Publish,
         limits: &PartitionLimits,
+        headroom: Headroom,
         version: Version,
         changed: &mut Changed,
     ) -> RetainOutcome {
@@ -110,10 +118,23 @@ impl RetainedMessages {
             self.not_kept += 1;
             return RetainOutcome::Full;
         }
+        let memory = |it: &Entry| COST.of(1, it.record().len() as u64) + it.topic_bytes(topic);
+        if !headroom.admits(memory(&entry).saturating_sub(known.map_or(0, memory))) {
+            self.not_kept += 1;
+            return RetainOutcome::MemoryFull;
+        }
         // [MQTT-3.3.1-5], [MQTT-3.3.1-5 v3.1.1], [MQTT-3.3.1-7 v3.1.1]
         self.insert(&publish.message.topic, entry);
         changed.insert(key(topic));
         RetainOutcome::Done
+    }
+
+    /// Whether a publish removes a message that is retained now.
+    pub(super) fn is_cleared_by(&self, publish: &Publish) -> bool {
+        let message = &publish.message;
+        publish.retain
+            && message.payload.is_empty()
+            && self.by_topic.contains_key(message.topic.as_str())
     }
 
     /// Removes the message of a topic if `owner` published it. Returns whether it did.
@@ -188,7 +209,9 @@ impl RetainedMessages {
 
     fn insert(&mut self, topic: &TopicName, entry: Entry) {
         let expires_ms = entry.expires_ms;
+        self.topic_bytes += entry.topic_bytes(topic.as_str());
         if let Some(known) = self.by_topic.get_mut(topic.as_str()) {
+            self.topic_bytes -= known.topic_bytes(topic.as_str());
             if known.record().len() != entry.record().len() || known.user() != entry.user() {
                 self.holdings.add(entry.user(), entry.record().len());
                 self.holdings.remove(known.user(), known.record().len());
@@ -210,6 +233,7 @@ impl RetainedMessages {
             return false;
         };
         self.holdings.remove(gone.user(), gone.record().len());
+        self.topic_bytes -= gone.topic_bytes(topic.as_str());
         if let Some(at) = gone.expires_ms {
             self.by_expiry.remove(&(at, topic));
         }
@@ -220,6 +244,14 @@ impl RetainedMessages {
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.holdings.total_bytes()
+    }
+
+    pub(super) fn memory(&self) -> u64 {
+        COST.of(self.count() as u64, self.bytes()) + self.topic_bytes
+    }
+
+    pub(super) fn weight(&self, user: &[u8]) -> Weight {
+        COST.weight(&self.holdings, user)
     }
 
     pub(super) const fn holdings(&self) -> &Holdings {
@@ -355,6 +387,16 @@ impl Entry {
 
     fn shared_row(&self) -> Bytes {
         Bytes::from_owner(Arc::clone(&self.row))
+    }
+
+    /// The memory of the copies of its topic. A message that expires is in a second index.
+    const fn topic_bytes(&self, topic: &str) -> u64 {
+        let bytes = topic.len() as u64;
+        if self.expires_ms.is_some() {
+            2 * bytes + 80
+        } else {
+            bytes
+        }
     }
 
     fn is_of(&self, owner: &str) -> bool {

@@ -7,12 +7,16 @@ use std::ops::Bound::{Excluded, Unbounded};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::holdings::Holdings;
+use super::memory::{Headroom, MessageCost, Weight};
 use super::{Changed, Rejection, table};
 use crate::wire::{read, read_position, read_u64};
 use crate::{
     Archived, DecodeError, Erasure, Permit, Position, Publish, PublishHead, ScheduleLimits,
     ScheduleSize, Version, encode_publish,
 };
+
+/// All replicas must use the same value.
+const COST: MessageCost = MessageCost { overhead: 176 };
 
 /// A message that waits for its time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,6 +75,15 @@ impl Schedule {
         }
     }
 
+    pub(super) fn memory(&self) -> u64 {
+        let size = self.size();
+        COST.of(size.messages, size.bytes)
+    }
+
+    pub(super) fn weight(&self, user: &[u8]) -> Weight {
+        COST.weight(&self.holdings, user)
+    }
+
     pub(super) const fn holdings(&self) -> &Holdings {
         &self.holdings
     }
@@ -80,6 +93,7 @@ impl Schedule {
         at: Position,
         (due_ms, permit, limits): (u64, Permit, ScheduleLimits),
         publish: &Publish,
+        headroom: Headroom,
         version: Version,
         changed: &mut Changed,
     ) -> Result<(), Rejection> {
@@ -112,6 +126,9 @@ impl Schedule {
             || !bytes.admits(more, limits.all.bytes, version)
         {
             return Err(Rejection::ScheduleFull);
+        }
+        if !headroom.admits(COST.of(1, more)) {
+            return Err(Rejection::MemoryFull);
         }
         self.insert(at, new);
         changed.insert(key(at));

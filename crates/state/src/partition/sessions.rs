@@ -18,6 +18,7 @@ mod earlier;
 pub(super) mod interest;
 mod lifecycle;
 mod losses;
+mod memory;
 mod owners;
 mod presence;
 mod progress;
@@ -50,7 +51,9 @@ use crate::{
 pub use announced::QueuedMessage;
 pub(super) use lifecycle::{AttachError, Ending, NewConnection};
 pub use losses::Loss;
+pub(super) use memory::{SessionMemory, settle_memory};
 pub use recipients::{NewestMessage, Recipient, Recipients};
+pub(super) use subscriptions::SubscribeError;
 pub use timers::TICK_MS_MAX;
 
 /// All sessions of a partition. Session numbers, and the indexes built on them, are local to this replica. No answer or row depends on
@@ -360,7 +363,7 @@ impl Sessions {
         let session = self.table.at(number);
         self.stored += usize::from(session.is_persistent);
         self.owners.link(session, number);
-        for subscription in &session.subscriptions {
+        for subscription in session.subscriptions.iter() {
             if subscription.holds_messages() {
                 self.interest.add(&subscription.topic_filter(), number);
             }
@@ -405,6 +408,7 @@ impl Sessions {
         }
         let number = self.table.insert(session);
         self.index(number);
+        settle_memory(self);
         Ok(())
     }
 

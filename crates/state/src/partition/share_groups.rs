@@ -28,7 +28,7 @@ use bytes::Bytes;
 use magpie_codec::{QoS, TopicFilter, TopicName};
 
 pub use self::derived::Assigned;
-use self::derived::Derived;
+use self::derived::{Derived, MEMBER_BYTES, group_memory, member_memory};
 use self::group::Fate;
 pub use self::group::{ShareGroup, ShareMember};
 pub(super) use self::too_large::TooLarge;
@@ -52,6 +52,18 @@ pub(super) struct Joining {
     pub(super) session: Option<ShareSession>,
     /// Whether the member asks for the messages of each topic in order.
     pub(super) in_order: bool,
+}
+
+impl Joining {
+    /// The member that this join repeats or replaces.
+    fn find_in<'a>(&self, group: &'a ShareGroup) -> Option<&'a ShareMember> {
+        let mut members = group.members.values();
+        members.find(|member| match (&self.session, &member.session) {
+            (Some(new), Some(known)) => new.client == known.client,
+            (None, None) => member.at == Some(self.at),
+            _ => false,
+        })
+    }
 }
 
 /// The share groups of one partition.
@@ -158,6 +170,33 @@ impl ShareGroups {
         self.derived.by_connection.keys().map(|at| at.stream)
     }
 
+    pub(super) fn memory(&self) -> u64 {
+        self.derived.memory()
+    }
+
+    /// The memory of a connection's members, each counted with its group.
+    pub(super) fn memory_of(&self, at: ShareMemberId) -> u64 {
+        let joins = self.derived.by_connection.get(&at).into_iter().flatten();
+        let groups = joins.filter_map(|it| self.groups.get(self.derived.by_join.get(it)?));
+        groups
+            .map(|it| MEMBER_BYTES + group_memory(&it.filter))
+            .sum()
+    }
+
+    /// The memory that a join would add.
+    pub(super) fn growth(&self, filter: &TopicFilter, joining: &Joining) -> u64 {
+        let member = member_memory(joining.session.as_ref());
+        match self
+            .derived
+            .by_filter
+            .get(filter)
+            .map(|id| &self.groups[id])
+        {
+            None => group_memory(filter) + member,
+            Some(group) => joining.find_in(group).map_or(member, |_| 0),
+        }
+    }
+
     /// Adds a connection to a group. If its session is a member already, that member moves to this connection.
     pub(super) fn join(
         &mut self,
@@ -189,15 +228,7 @@ impl ShareGroups {
         if joining.in_order {
             group.keep_order(changed);
         }
-        let known =
-            group
-                .members
-                .values()
-                .find(|member| match (&joining.session, &member.session) {
-                    (Some(new), Some(known)) => new.client == known.client,
-                    (None, None) => member.at == Some(joining.at),
-                    _ => false,
-                });
+        let known = joining.find_in(group);
         if let (Some(known), Some(new)) = (known, &joining.session)
             && let Some(old) = &known.session
         {

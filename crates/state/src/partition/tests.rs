@@ -16,6 +16,7 @@ mod keys;
 mod last_seen;
 mod lifecycle;
 mod limits;
+mod memory;
 mod model;
 mod push;
 mod received;
@@ -217,6 +218,7 @@ impl Replica {
         );
         let rows = sorted(self.state.rows());
         assert_eq!(sorted(twin.rows()), rows);
+        assert_eq!(self.reloaded().memory(), self.state.memory());
         for partition in [HERE, THERE] {
             for name in ["a", "a/b", "b", "chat/42"] {
                 let needed =

@@ -56,6 +56,9 @@ pub enum Condition {
     /// This is a will, whose client must still have the permission. `apply` cannot know that, so
     /// the leader that sends it from the outbox checks and removes this. Since data format 7.
     Permitted(Permit),
+    /// The leader has [found](crate::partition::Append::refuse_queueable) no memory to queue this
+    /// message. It is rejected, unless it repeats one that is stored. Since data format 8.
+    IndexFull,
 }
 
 /// Identifies a QoS 2 PUBLISH among those of its client, so that a redelivery is recognized.
@@ -132,6 +135,8 @@ pub(super) const VERIFIED: u8 = 0b0000_1000;
 pub(super) const SCHEDULED: u8 = 0b0001_0000;
 /// This one is followed by the [`Permit`] instead.
 pub(super) const PERMITTED: u8 = 0b0010_0000;
+/// This one is followed by nothing.
+const INDEX_FULL: u8 = 0b0100_0000;
 
 /// The flags of the properties that precede all others, so that they can be read without decoding. The last two are from data format 5.
 pub(super) const EXPIRY: u8 = 0b0000_0010;
@@ -213,6 +218,12 @@ impl Publish {
         self.message.sender.as_ref().or(self.owner.as_ref())
     }
 
+    /// Whether it is the verified delete of another message.
+    pub(crate) fn is_delete(&self) -> bool {
+        let kind = self.message.amendment().map(|it| it.kind);
+        kind == Some(AmendmentKind::Delete)
+    }
+
     /// Everything but the message.
     #[must_use]
     pub const fn head(&self) -> PublishHead<'_> {
@@ -261,7 +272,7 @@ impl Publish {
             _ => read_flags(
                 buf,
                 "more publish flags",
-                KEY | OWNER | ORIGINAL | VERIFIED | SCHEDULED | PERMITTED,
+                KEY | OWNER | ORIGINAL | VERIFIED | SCHEDULED | PERMITTED | INDEX_FULL,
             )?,
         };
         let key = match more & KEY {
@@ -272,8 +283,9 @@ impl Publish {
             0 => None,
             _ => Some(read_u64(buf, "digest of the original")?),
         };
-        let condition = match more & (VERIFIED | SCHEDULED | PERMITTED) {
+        let condition = match more & (VERIFIED | SCHEDULED | PERMITTED | INDEX_FULL) {
             0 => None,
+            INDEX_FULL => Some(Condition::IndexFull),
             PERMITTED => Some(Condition::Permitted(read(buf, "permit")?)),
             VERIFIED => Some(Condition::Verified(read_position(buf)?)),
             _ => Some(Condition::Scheduled(read_position(buf)?)),
@@ -379,7 +391,8 @@ fn put_publish(head: &PublishHead<'_>, message: &Message, out: &mut impl BufMut)
                 | flag(
                     matches!(condition, Some(Condition::Permitted(_))),
                     PERMITTED,
-                ),
+                )
+                | flag(matches!(condition, Some(Condition::IndexFull)), INDEX_FULL),
         );
     }
     if let Some(key) = key {
@@ -391,7 +404,7 @@ fn put_publish(head: &PublishHead<'_>, message: &Message, out: &mut impl BufMut)
     match condition {
         Some(Condition::Verified(at) | Condition::Scheduled(at)) => out.put_u64_le(at.0),
         Some(Condition::Permitted(permit)) => permit.put(out),
-        None => {}
+        Some(Condition::IndexFull) | None => {}
     }
     if let Some(owner) = owner {
         put_text(out, owner);
@@ -414,6 +427,8 @@ pub(crate) struct Skimmed {
     pub(crate) qos: QoS,
     /// The byte range of the topic in the record.
     pub(crate) topic: Range<usize>,
+    /// The byte range of the client id.
+    pub(crate) client: Range<usize>,
     /// The byte range of the sender.
     pub(crate) sender: Option<Range<usize>>,
     /// Length of the record.
@@ -431,7 +446,8 @@ pub(crate) fn skim(bytes: &[u8]) -> Option<Skimmed> {
         return None;
     }
     let client = PUBLISHED_MS_AT + 8;
-    let mut at = client + 2 + length_16(client)?;
+    let client = client + 2..client + 2 + length_16(client)?;
+    let mut at = client.end;
     if flags & DEDUP != 0 {
         at += 10;
     }
@@ -450,6 +466,7 @@ pub(crate) fn skim(bytes: &[u8]) -> Option<Skimmed> {
         is_queueable: qos != QoS::AtMostOnce && flags & RETAIN_ONLY == 0,
         qos,
         topic,
+        client,
         sender,
         bytes: end,
     })

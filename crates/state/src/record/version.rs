@@ -96,6 +96,7 @@ const fn of_condition(condition: Condition) -> Version {
     match condition {
         Condition::Verified(_) | Condition::Scheduled(_) => Version::CONDITIONAL_PUBLISH,
         Condition::Permitted(_) => Version::WILL_PERMITS,
+        Condition::IndexFull => Version::MEMORY_CEILING,
     }
 }
 

@@ -226,4 +226,6 @@ impl Version {
     pub const DIAL_BACK: Self = Self(8);
     /// A backup replaces a recorded time that is in the future.
     pub const BACKUP_TIME_CORRECTIONS: Self = Self(8);
+    /// Nodes offer a budget of memory, and partitions refuse growth beyond their share of it.
+    pub const MEMORY_CEILING: Self = Self(8);
 }

@@ -313,6 +313,7 @@ fn partition_commands() -> Vec<PartitionCommand> {
             retained_bytes_max: 3,
             outbox_bytes_max: u64::MAX,
             keys_max: u64::MAX,
+            memory: None,
         }),
         PartitionCommand::DropQueued {
             losses: [None, Some(EPOCH)]
@@ -569,8 +570,8 @@ proptest! {
             // A batch that is not read when it is applied ends where its command does.
             let is_read = match &command {
                 PartitionCommand::Append(append) => append.has_control,
-                // Data format 2 appends a fifth limit.
-                PartitionCommand::SetLimits(_) => more.len() != 8,
+                // Data format 2 appends a fifth limit, and format 8 a share of memory.
+                PartitionCommand::SetLimits(_) => ![8, 24].contains(&more.len()),
                 _ => true,
             };
             prop_assert_eq!(is_unreadable(&Bytes::from(bytes)), is_read);

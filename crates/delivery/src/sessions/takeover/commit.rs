@@ -121,6 +121,7 @@ impl Takeover {
                     Err(Exception::Conflicting) => Ok(Response::Conflict(
                         committed.first.map_or(0, Position::index),
                     )),
+                    Err(Exception::Rejected(_)) => Err(Error::Full("memory_max")),
                     Err(_) => {
                         metrics::counter!("magpie_sessions_refused_total").increment(1);
                         Err(Error::Full("sessions_max, or outbox_bytes_max"))

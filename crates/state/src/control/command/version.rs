@@ -49,6 +49,7 @@ impl Requirement {
     const SERVICE: Self = Self::new(Version::SERVICE_STATES, None, "taking a node out of service needs data format {}");
     const CRASH_LOOPS: Self = Self::new(Version::CRASH_LOOPS, None, "setting a node aside for its crashes needs data format {}");
     const BACKUP_TIME_CORRECTIONS: Self = Self::new(Version::BACKUP_TIME_CORRECTIONS, None, "correcting the time of a backup needs data format {}");
+    const BUDGETS: Self = Self::new(Version::MEMORY_CEILING, None, "a budget of memory needs data format {}");
     const ZONES: Self = Self::new(Version::ZONES, None, "zones need data format {}");
     const HISTORY: Self = Self::new(Version::HISTORY, None, "history needs data format {}: run `magpie ctl upgrade` once all nodes have this version");
     const EDITS: Self = Self::new(Version::EDITS, Some("edit_within_s"), "edits need data format {}: run `magpie ctl upgrade` once all nodes have this release");
@@ -103,6 +104,7 @@ impl ControlCommand {
             },
             Self::SetSharedSettings(_) => vec![Requirement::SHARED_SETTINGS],
             Self::SetZone { node: _, zone: _ } => vec![Requirement::ZONES],
+            Self::SetBudget { node: _, bytes: _ } => vec![Requirement::BUDGETS],
             Self::UseTopicMemberships => vec![Requirement::MEMBERSHIPS],
             Self::RecordBackup { started_ms: _, is_correction: false } => vec![Requirement::BACKUP_TIME],
             Self::RecordBackup { started_ms: _, is_correction: true } => vec![Requirement::BACKUP_TIME_CORRECTIONS],

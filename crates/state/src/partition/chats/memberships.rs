@@ -26,7 +26,9 @@ use self::directory::Directory;
 use self::erased_chats::ErasedChats;
 use self::page::Terms;
 use self::users::{User, Users};
-use crate::partition::answer::Outcome;
+use crate::partition::answer::{self, Outcome};
+use crate::partition::memory::{Headroom, Weight};
+use crate::partition::sessions::SessionMemory;
 use crate::partition::split::Children;
 use crate::partition::{Changed, Outbox, PartitionLimits, PartitionState, Sessions, table};
 use crate::wire::{finish, read_position};
@@ -65,6 +67,7 @@ struct Unconfirmed {
 enum Rejection {
     UserLimit,
     PartitionLimit,
+    MemoryFull,
     Retry,
 }
 
@@ -97,9 +100,11 @@ impl MembershipHandler<'_> {
         position: Position,
         stream: NodeIncarnation,
         record: TopicMembershipRecord,
+        headroom: Headroom,
         outcome: &mut Outcome,
     ) {
         let ordinal = position.ordinal();
+        let memory_full = (ordinal, answer::Rejection::MemoryFull);
         match record {
             TopicMembershipRecord::Change {
                 change,
@@ -112,12 +117,13 @@ impl MembershipHandler<'_> {
                 change,
                 start,
                 (based_on, registered),
-                limits,
+                (limits, headroom),
             ) {
                 Ok(true) => {}
                 Ok(false) => outcome.duplicates.push(ordinal),
                 Err(Rejection::UserLimit) => outcome.refused.push(ordinal),
                 Err(Rejection::PartitionLimit) => outcome.full.push(ordinal),
+                Err(Rejection::MemoryFull) => outcome.rejected.push(memory_full),
                 Err(Rejection::Retry) => outcome.conflicting.push(ordinal),
             },
             TopicMembershipRecord::Changed {
@@ -172,6 +178,12 @@ impl MembershipHandler<'_> {
                 covered,
                 since,
             } => match self.sessions.synchronizable(&client, epoch, revision) {
+                Ok(Some(number))
+                    if !headroom
+                        .admits(SessionMemory(self.sessions).growth(number, &memberships)) =>
+                {
+                    outcome.rejected.push(memory_full);
+                }
                 Ok(Some(number)) => {
                     self.sessions
                         .synchronize(number, &memberships, &covered, &since, self.changed);
@@ -190,7 +202,7 @@ impl MembershipHandler<'_> {
         change: MembershipChange,
         start: MembershipStart,
         (based_on, registered): (u64, Option<u64>),
-        limits: MembershipLimits,
+        limits: (MembershipLimits, Headroom),
     ) -> Result<bool, Rejection> {
         let table = &self.table;
         // This record may be left from a request that timed out, and must not undo a later change, confirmed or not. If its caller is still
@@ -257,7 +269,7 @@ impl MembershipHandler<'_> {
         filter: &str,
         options: MembershipOptions,
         start: &MembershipStart,
-        limits: MembershipLimits,
+        (limits, headroom): (MembershipLimits, Headroom),
     ) -> Result<bool, Rejection> {
         let users = &self.table.users;
         let known = users.get(user);
@@ -278,6 +290,9 @@ impl MembershipHandler<'_> {
             }
             None if users.count() as u64 >= limits.partition_max => {
                 return Err(Rejection::PartitionLimit);
+            }
+            None if !headroom.admits(users.growth(user, filter, start.since.len())) => {
+                return Err(Rejection::MemoryFull);
             }
             None => Terms {
                 options,
@@ -325,6 +340,14 @@ impl TopicMemberships {
     #[must_use]
     pub const fn count(&self) -> usize {
         self.users.count()
+    }
+
+    pub(in crate::partition) const fn memory(&self) -> u64 {
+        self.users.memory()
+    }
+
+    pub(in crate::partition) fn weight(&self, user: &str) -> Weight {
+        self.users.weight(user)
     }
 
     /// The rows of a user who has these memberships. A restore derives the directory from them.

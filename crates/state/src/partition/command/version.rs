@@ -14,8 +14,8 @@ impl PartitionCommand {
     pub fn version(&self) -> Version {
         match self {
             Self::RaiseVersion { to } => *to,
-            Self::SetLimits(PartitionLimits { sessions_max: _, retained_max: _, retained_bytes_max: _, outbox_bytes_max: _, keys_max }) => {
-                Version::IDEMPOTENCY_KEYS.when(*keys_max < u64::MAX)
+            Self::SetLimits(PartitionLimits { sessions_max: _, retained_max: _, retained_bytes_max: _, outbox_bytes_max: _, keys_max, memory }) => {
+                Version::IDEMPOTENCY_KEYS.when(*keys_max < u64::MAX).max(Version::MEMORY_CEILING.when(memory.is_some()))
             }
             // The records of a batch have their own formats.
             Self::Append(_)

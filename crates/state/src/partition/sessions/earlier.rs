@@ -7,11 +7,14 @@ use magpie_codec::{RetainHandling, SubscriptionOptions};
 
 use super::session::{Session, Subscription};
 use super::{Sessions, cursors};
+use crate::partition::memory::Headroom;
 use crate::{Basis, PartitionId, Position, StoredSubscription};
 
 /// The most bytes of earlier options in a session's row. Further changes also apply to queued messages. All replicas must use the same
 /// value.
 const BYTES_MAX: usize = 1 << 20;
+/// At the ceiling of memory, a session may keep this many periods for each subscription, on average.
+const PERIODS_AT_CEILING: usize = 4;
 
 /// The earlier options of one subscription, oldest first. Almost every subscription has none, so this takes a single pointer.
 #[derive(Debug, Default)]
@@ -52,6 +55,12 @@ impl Earlier {
 }
 
 impl Subscription {
+    /// The size of its earlier options.
+    pub(super) fn earlier_bytes(&self) -> usize {
+        let periods = self.earlier.iter();
+        periods.map(|it| bytes(&self.filter, &it.upto)).sum()
+    }
+
     /// Takes the earlier options for the replacement `new`, and adds the current ones if they differ. `room` is the part of [`BYTES_MAX`]
     /// that the session has left.
     pub(super) fn take_earlier(&mut self, new: &StoredSubscription, room: &mut usize) -> Earlier {
@@ -82,14 +91,14 @@ impl Subscription {
 
 impl Session {
     /// The bytes that are left for earlier options.
-    pub(super) fn room_for_earlier(&self) -> usize {
-        let of = |it: &Subscription| -> usize {
-            it.earlier
-                .iter()
-                .map(|period| bytes(&it.filter, &period.upto))
-                .sum()
-        };
-        BYTES_MAX.saturating_sub(self.subscriptions.iter().map(of).sum())
+    pub(super) fn room_for_earlier(&self, headroom: Headroom) -> usize {
+        let all = self.subscriptions.iter();
+        let mut limit = BYTES_MAX;
+        if !headroom.admits(1) {
+            let one_each: usize = all.clone().map(|it| bytes(&it.filter, &it.since)).sum();
+            limit = limit.min(PERIODS_AT_CEILING * one_each);
+        }
+        limit.saturating_sub(all.map(Subscription::earlier_bytes).sum())
     }
 
     /// All earlier options, in the form of [`StoredSession::earlier`](crate::partition::StoredSession::earlier).
@@ -111,7 +120,7 @@ impl Sessions {
     /// Forgets the earlier options that no queued message needs, by the session's own cursors.
     pub(super) fn forget_earlier(&mut self, number: u32) {
         let session = self.table.at_mut(number);
-        for subscription in &mut session.subscriptions {
+        for subscription in session.subscriptions.iter_mut() {
             let Some(mut periods) = subscription.earlier.0.take() else {
                 continue;
             };

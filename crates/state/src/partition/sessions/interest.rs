@@ -5,15 +5,35 @@ use std::collections::BTreeMap;
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_router::{FilterMap, Subscribers};
 
+/// The memory of a filter, besides its text. All replicas must use the same value.
+const FILTER_BYTES: u64 = 152;
+
 #[derive(Debug, Default)]
 pub(in super::super) struct Interest {
     by_filter: FilterMap<Subscribers<u32, ()>>,
     /// The filters that the index rejects, because they are too deep or it has too many wildcard patterns. They are matched one by one.
     unindexed: BTreeMap<TopicFilter, Vec<u32>>,
+    /// The memory of the distinct filters. Replicas may differ in which of the two maps has one.
+    memory: u64,
 }
 
 impl Interest {
+    pub(super) const fn memory(&self) -> u64 {
+        self.memory
+    }
+
+    pub(super) const fn memory_of(filter: &str) -> u64 {
+        FILTER_BYTES + filter.len() as u64
+    }
+
+    fn contains(&self, filter: &TopicFilter) -> bool {
+        self.by_filter.get(filter).is_some() || self.unindexed.contains_key(filter)
+    }
+
     pub(in super::super) fn add(&mut self, filter: &TopicFilter, number: u32) {
+        if !self.contains(filter) {
+            self.memory += Self::memory_of(filter.as_str());
+        }
         match self.by_filter.get_or_insert_with(filter, Subscribers::new) {
             Ok((_, subscribers)) => {
                 subscribers.insert(number, ());
@@ -28,8 +48,8 @@ impl Interest {
     }
 
     pub(in super::super) fn remove(&mut self, filter: &TopicFilter, number: u32) {
-        if filter.is_shared() {
-            // It was never added, and the index would confuse it with the unshared filter.
+        // A shared filter was never added, and the index would confuse it with the unshared one.
+        if filter.is_shared() || !self.contains(filter) {
             return;
         }
         if let Some(subscribers) = self.by_filter.get_mut(filter) {
@@ -44,6 +64,9 @@ impl Interest {
             if numbers.is_empty() {
                 self.unindexed.remove(filter);
             }
+        }
+        if !self.contains(filter) {
+            self.memory -= Self::memory_of(filter.as_str());
         }
     }
 

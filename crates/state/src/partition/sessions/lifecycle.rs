@@ -9,6 +9,7 @@ use super::super::{PartitionLimits, answer};
 use super::session::{Attachment, DelayedWill, Expiry, NEVER, Session, Will};
 use super::{Effect, Sessions, cursors, key, tables};
 use crate::partition::events::EventKind;
+use crate::partition::memory::Headroom;
 use crate::{
     ClientId, CloseKind, Condition, Epoch, Inflight, NodeIncarnation, Position, Publish,
     SessionProgress, StoredWill, Version,
@@ -18,12 +19,17 @@ use crate::{
 pub(super) const DUE_PER_TICK_MAX: usize = 4096;
 /// The most messages that a session has in flight.
 const INFLIGHT_MAX: usize = 65_535;
+/// The largest record of a Will Message that the ceiling of memory never refuses. It takes less
+/// than its connection does. All replicas must use the same value.
+const SMALL_WILL_BYTES: usize = 2048;
 
 /// The reason why an attach was rejected. The state is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) enum AttachError {
     /// The limit on sessions is reached, or the outbox is full.
     Full,
+    /// A new persistent session or a large Will Message exceeds the ceiling of memory.
+    MemoryFull,
     /// The session belongs to another user.
     Foreign,
 }
@@ -62,6 +68,7 @@ impl Sessions {
         &mut self,
         new: &NewConnection<'_>,
         limits: &PartitionLimits,
+        headroom: Headroom,
         changed: &mut Changed,
     ) -> Result<AttachOutcome, AttachError> {
         let known = self.table.find(&new.client.0);
@@ -90,6 +97,19 @@ impl Sessions {
             self.is_full(number) && self.needs_outbox(number, resumed.is_some())
         }) {
             return Err(AttachError::Full);
+        }
+        let will = new.will.map(|will| encode_will(new, will, self.version));
+        let will_bytes = will.as_ref().map_or(0, |it| it.record.len());
+        let mut more = 0;
+        if needs_slot && !frees_slot {
+            more += Session::memory_of_new(&new.client.0, new.owner.unwrap_or_default());
+        }
+        if will_bytes > SMALL_WILL_BYTES {
+            let held = known.map_or(0, |number| self.table.at(number).will_bytes());
+            more += will_bytes.saturating_sub(held) as u64;
+        }
+        if !headroom.admits(more) {
+            return Err(AttachError::MemoryFull);
         }
         changed.insert(key(&new.client.0));
         let previous = resumed.map(|number| self.table.at(number));
@@ -135,7 +155,7 @@ impl Sessions {
             epoch: new.epoch,
             holder: new.holder,
             is_joined: false,
-            will: new.will.map(|will| encode_will(new, will, self.version)),
+            will,
             displaced,
             previous,
             membership_revision: Position::START,
@@ -445,7 +465,7 @@ impl Sessions {
         if let Some(owner) = &session.owner {
             self.owners.count_out(owner, number);
         }
-        for subscription in &session.subscriptions {
+        for subscription in session.subscriptions.iter() {
             if subscription.holds_messages() {
                 self.interest.remove(&subscription.topic_filter(), number);
             }

@@ -119,7 +119,7 @@ impl Sessions {
         let mut own = session.cursors.to_vec();
         for (partition, upto) in &loss.upto {
             // A delivery in flight continues with its Packet Identifier. So the floor stays below it, and the subscriptions start after it.
-            for subscription in &mut session.subscriptions {
+            for subscription in session.subscriptions.iter_mut() {
                 if subscription.holds_messages() {
                     subscription.start_after(*partition, *upto);
                 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::session::Session;
 use crate::partition::holdings::Amounts;
+use crate::partition::memory::Weight;
 use crate::partition::reserve::Usage;
 
 /// Users with at least one session here.
@@ -15,15 +16,55 @@ pub(super) struct Owners {
     persistent: BTreeSet<(usize, u32)>,
     /// The numbers of persistent sessions that users have.
     amounts: Amounts,
+    /// The memory of the sessions of each user.
+    memories: Amounts,
+    /// The memory of the sessions without a user.
+    unowned_memory: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Counts {
     all: u32,
     persistent: u32,
+    /// It follows only at the end of a command, and the user stays in the table until then.
+    memory: u64,
 }
 
 impl Owners {
+    pub(super) const fn memory(&self) -> u64 {
+        self.memories.total() + self.unowned_memory
+    }
+
+    pub(super) fn weight(&self, name: &str) -> Weight {
+        let own = match name {
+            "" => self.unowned_memory,
+            _ => self.counts.get(name).map_or(0, |it| it.memory),
+        };
+        let heaviest = self.memories.usage(own).heaviest.max(self.unowned_memory);
+        Weight { own, heaviest }
+    }
+
+    /// Records that a session of this user has gone from `old` to `new` bytes of memory.
+    pub(super) fn reweigh(&mut self, name: Option<&Arc<str>>, old: u64, new: u64) {
+        if old == new {
+            return;
+        }
+        let Some(name) = name else {
+            self.unowned_memory = self.unowned_memory + new - old;
+            return;
+        };
+        let counts = self
+            .counts
+            .get_mut(name)
+            .expect("a user stays until its memory is 0");
+        let before = counts.memory;
+        counts.memory = before + new - old;
+        self.memories.replace(before, counts.memory);
+        if counts.all == 0 && counts.memory == 0 {
+            self.counts.remove(name);
+        }
+    }
+
     pub(super) fn count(&self, name: &str) -> u32 {
         self.counts.get(name).map_or(0, |it| it.all)
     }
@@ -63,7 +104,7 @@ impl Owners {
             Arc::clone(&shared),
             Counts {
                 all: 1,
-                persistent: 0,
+                ..Counts::default()
             },
         );
         shared
@@ -102,7 +143,7 @@ impl Owners {
                 counts.persistent -= 1;
             }
             counts.all -= 1;
-            if counts.all == 0 {
+            if counts.all == 0 && counts.memory == 0 {
                 self.counts.remove(name);
             }
         }

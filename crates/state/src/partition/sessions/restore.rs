@@ -97,7 +97,7 @@ impl Sessions {
                 }
                 debug_assert!(inflight.iter().all(|it| it.partition == NOWHERE));
             }
-            for subscription in subscriptions {
+            for subscription in subscriptions.iter_mut() {
                 let filter = subscription.topic_filter();
                 let Subscription {
                     since,

@@ -69,7 +69,7 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
     if let Some(owner) = &session.owner {
         put_text(&mut out, owner);
     }
-    session.subscriptions.put(&mut out);
+    put_list(&mut out, &session.subscriptions[..]);
     session.cursors.put(&mut out);
     put_list(&mut out, session.inflight());
     let previous = attachment.and_then(|attachment| attachment.previous);
@@ -130,7 +130,7 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
     if flags & OWNED != 0 {
         session.owner = Some((&*read_text(buf, "owner")?).into());
     }
-    session.subscriptions = read(buf, "subscriptions")?;
+    session.subscriptions = Vec::read(buf, "subscriptions")?.into();
     session.cursors = read(buf, "cursors")?;
     let mut inflight: Vec<_> = read(buf, "inflight")?;
     inflight.shrink_to_fit();

@@ -6,6 +6,7 @@ use magpie_codec::{SubscriptionOptions, Text, TopicFilter};
 
 use super::cursors;
 use super::earlier::Earlier;
+use super::memory::Subscriptions;
 use super::replays::is_replayed;
 use crate::record::{StoredReplays, StoredSubscription};
 use crate::{Basis, ClientId, Cursor, Epoch, Inflight, NodeIncarnation, PartitionId, Position};
@@ -30,8 +31,7 @@ pub(super) struct Session {
     pub(super) ends_at: u64,
     /// When the client was last seen, in Unix milliseconds; 0 if that is unknown. Since data format 4.
     pub(super) last_seen_ms: u64,
-    /// Ordered by filter.
-    pub(super) subscriptions: Box<[Subscription]>,
+    pub(super) subscriptions: Subscriptions,
     /// The session's own cursors, ordered by partition. While it is in a cohort, the cohort's floors apply where they are higher.
     pub(super) cursors: Box<[Cursor]>,
     pub(super) rare: Option<Box<Rare>>,
@@ -114,7 +114,7 @@ impl Session {
             attachment: None,
             ends_at: NEVER,
             last_seen_ms: 0,
-            subscriptions: Box::default(),
+            subscriptions: Subscriptions::default(),
             cursors: Box::default(),
             rare: None,
             owner: None,

@@ -5,7 +5,23 @@ use magpie_codec::TopicFilter;
 use super::super::Changed;
 use super::session::Subscription;
 use super::{Sessions, Superseded, key};
+use crate::partition::memory::Headroom;
 use crate::{ClientId, Epoch, Inflight, StoredSubscription, Version};
+
+/// The reason why not all subscriptions of a record were stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in super::super) enum SubscribeError {
+    /// The client has a newer connection. Nothing has changed.
+    Superseded,
+    /// The new filters exceed the ceiling of memory, and none of them is stored. The others are replaced.
+    MemoryFull,
+}
+
+impl From<Superseded> for SubscribeError {
+    fn from(_: Superseded) -> Self {
+        Self::Superseded
+    }
+}
 
 impl Sessions {
     pub(in super::super) fn subscribe(
@@ -13,11 +29,11 @@ impl Sessions {
         client: &ClientId,
         epoch: Epoch,
         subscriptions: &[StoredSubscription],
+        headroom: Headroom,
         changed: &mut Changed,
-    ) -> Result<(), Superseded> {
+    ) -> Result<(), SubscribeError> {
         let number = self.attached_session(client, epoch)?;
-        self.add_subscriptions(number, subscriptions, changed);
-        Ok(())
+        self.add_subscriptions(number, subscriptions, headroom, changed)
     }
 
     /// Changes the subscriptions of an offline session. Fails if a connection is attached, or the session has another incarnation.
@@ -27,16 +43,17 @@ impl Sessions {
         incarnation: Epoch,
         subscriptions: &[StoredSubscription],
         ended: &[TopicFilter],
+        headroom: Headroom,
         changed: &mut Changed,
-    ) -> Result<(), Superseded> {
+    ) -> Result<(), SubscribeError> {
         let number = self.table.find(&client.0).ok_or(Superseded)?;
         let session = self.table.at(number);
         if session.attachment.is_some() || session.incarnation != incarnation {
-            return Err(Superseded);
+            return Err(SubscribeError::Superseded);
         }
-        self.add_subscriptions(number, subscriptions, changed);
+        let added = self.add_subscriptions(number, subscriptions, headroom, changed);
         self.end_subscriptions(number, ended, changed);
-        Ok(())
+        added
     }
 
     /// Stores subscriptions of the client or the HTTP API.
@@ -44,8 +61,9 @@ impl Sessions {
         &mut self,
         number: u32,
         sent: &[StoredSubscription],
+        headroom: Headroom,
         changed: &mut Changed,
-    ) {
+    ) -> Result<(), SubscribeError> {
         let session = self.table.at(number);
         let accepted = sent.iter().filter_map(|sent| {
             Some(StoredSubscription {
@@ -53,14 +71,21 @@ impl Sessions {
                 ..sent.clone()
             })
         });
-        let accepted: Vec<_> = accepted.collect();
-        self.put_subscriptions(number, &accepted, changed);
+        let mut accepted: Vec<_> = accepted.collect();
+        let is_known = |it: &StoredSubscription| session.position_of(it.filter.as_str()).is_ok();
+        let new = accepted.iter().filter(|it| !is_known(it));
+        let more = new.map(|it| Subscription::memory_of_new(it.filter.as_str(), it.since.len()));
+        let fits = !session.is_persistent || headroom.admits(more.sum());
+        accepted.retain(|it| fits || is_known(it));
+        self.put_subscriptions(number, &accepted, headroom, changed);
+        fits.then_some(()).ok_or(SubscribeError::MemoryFull)
     }
 
     pub(super) fn put_subscriptions(
         &mut self,
         number: u32,
         subscriptions: &[StoredSubscription],
+        headroom: Headroom,
         changed: &mut Changed,
     ) {
         let session = self.table.at_mut(number);
@@ -69,7 +94,7 @@ impl Sessions {
         }
         changed.insert(key(&session.client));
         let mut room = match self.version >= Version::EARLIER_SUBSCRIPTIONS {
-            true => session.room_for_earlier(),
+            true => session.room_for_earlier(headroom),
             false => 0,
         };
         let mut all = std::mem::take(&mut session.subscriptions).into_vec();

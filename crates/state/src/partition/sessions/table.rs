@@ -1,11 +1,15 @@
 //! The sessions by client id and by number. A number is valid while its session exists, and differs between replicas.
 
 use std::hash::BuildHasher as _;
+use std::sync::Arc;
 
 use magpie_router::Index;
 
 use super::session::Session;
 use crate::partition::sorted::Sorted;
+
+/// The capacity that the list of touched slots keeps between commands.
+const TOUCHED_CAPACITY: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
@@ -17,6 +21,17 @@ pub(super) struct Table {
     /// The numbers in the order of the client ids, for pages.
     ordered: Sorted<u32>,
     hasher: foldhash::fast::FixedState,
+    /// The slots that may have changed since they were last weighed, each with its weight then.
+    touched: Vec<(u32, Charge)>,
+    /// Whether each slot is among those.
+    is_touched: Vec<bool>,
+}
+
+/// The memory of the session in a slot, and the user that it counts for.
+#[derive(Debug, Default)]
+pub(super) struct Charge {
+    pub(super) owner: Option<Arc<str>>,
+    pub(super) bytes: u64,
 }
 
 impl Table {
@@ -34,6 +49,7 @@ impl Table {
     }
 
     pub(super) fn at_mut(&mut self, number: u32) -> &mut Session {
+        self.touch(number);
         self.slots[number as usize]
             .as_deref_mut()
             .expect("a number is dropped with its row")
@@ -47,9 +63,11 @@ impl Table {
             None => {
                 self.slots.push(None);
                 self.checksums.push(0);
+                self.is_touched.push(false);
                 u32::try_from(self.slots.len() - 1).expect("fewer than 2^32 sessions")
             }
         };
+        self.touch(number);
         self.checksums[number as usize] = crc32fast::hash(&super::key(&session.client));
         self.ordered
             .insert(number, |it| at(&self.slots, it).client < session.client);
@@ -59,6 +77,7 @@ impl Table {
     }
 
     pub(super) fn remove(&mut self, number: u32) -> Box<Session> {
+        self.touch(number);
         let hash = self.hasher.hash_one(&*self.at(number).client);
         self.by_client.remove(hash, number);
         self.ordered
@@ -67,6 +86,31 @@ impl Table {
         self.slots[number as usize]
             .take()
             .expect("a number is dropped with its row")
+    }
+
+    fn touch(&mut self, number: u32) {
+        if !std::mem::replace(&mut self.is_touched[number as usize], true) {
+            let charge = self.charge(number);
+            self.touched.push((number, charge));
+        }
+    }
+
+    /// Takes a slot that may have changed, and returns its previous and its current charge.
+    pub(super) fn pop_touched(&mut self) -> Option<(Charge, Charge)> {
+        let (number, old) = self.touched.pop()?;
+        self.is_touched[number as usize] = false;
+        if self.touched.is_empty() {
+            self.touched.shrink_to(TOUCHED_CAPACITY);
+        }
+        Some((old, self.charge(number)))
+    }
+
+    fn charge(&mut self, number: u32) -> Charge {
+        let session = self.slots[number as usize].as_deref_mut();
+        session.map_or_else(Charge::default, |it| Charge {
+            bytes: it.memory(),
+            owner: it.owner.clone(),
+        })
     }
 
     /// The sessions after a client id, in the order of their client ids.
@@ -86,6 +130,7 @@ impl Table {
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Session> {
+        (0..self.slots.len() as u32).for_each(|number| self.touch(number));
         self.slots.iter_mut().filter_map(Option::as_deref_mut)
     }
 

@@ -8,6 +8,7 @@ use magpie_codec::{QoS, RetainHandling, SubscriptionOptions, Text, TopicFilter};
 use super::super::Changed;
 use super::session::{Session, Subscription};
 use super::{Sessions, Superseded, key};
+use crate::partition::memory::Headroom;
 use crate::{
     Basis, ClientId, Epoch, MembershipChange, PartitionId, Position, StoredSubscription,
     TopicMembership, any_covering, partitions_of,
@@ -55,7 +56,7 @@ impl Sessions {
                 Some(qos) if known.is_some_and(|it| it.is_active_membership(qos)) => {}
                 Some(qos) => {
                     let new = member_subscription(known, filter, qos, since.to_vec());
-                    self.put_subscriptions(number, &[new], changed);
+                    self.put_subscriptions(number, &[new], Headroom::UNLIMITED, changed);
                 }
                 None if known.is_some_and(|it| it.basis.is_membership()) => {
                     self.remove_subscriptions(number, std::slice::from_ref(filter), changed);
@@ -77,7 +78,7 @@ impl Sessions {
             let known = self.table.at(number).subscription(filter.as_str());
             if known.is_none_or(|it| !it.basis.is_membership()) {
                 let new = member_subscription(known, filter, qos, membership.start.since.to_vec());
-                self.put_subscriptions(number, &[new], changed);
+                self.put_subscriptions(number, &[new], Headroom::UNLIMITED, changed);
             }
         }
     }
@@ -113,7 +114,7 @@ impl Sessions {
         let session = self.table.at_mut(number);
         changed.insert(key(&session.client));
         let mut left = Vec::new();
-        for subscription in &mut session.subscriptions {
+        for subscription in session.subscriptions.iter_mut() {
             let filter = subscription.topic_filter();
             if memberships
                 .binary_search_by(|(it, _)| it.cmp(&filter))
@@ -143,7 +144,7 @@ impl Sessions {
             is_complete.then(|| member_subscription(known, filter, *qos, since))
         });
         let new: Vec<_> = new.collect();
-        self.put_subscriptions(number, &new, changed);
+        self.put_subscriptions(number, &new, Headroom::UNLIMITED, changed);
         self.remove_subscriptions(number, &left, changed);
         self.remove_uncovered(number, changed);
     }
@@ -166,7 +167,7 @@ impl Sessions {
                 (!is_stored).then(|| member_subscription(known, &it.filter, qos, it.since.clone()))
             });
             let missing: Vec<_> = missing.collect();
-            self.put_subscriptions(number, &missing, changed);
+            self.put_subscriptions(number, &missing, Headroom::UNLIMITED, changed);
         }
         let number = self.attached_session(client, epoch)?;
         let session = self.table.at_mut(number);

@@ -7,7 +7,12 @@ use magpie_codec::{QoS, TopicFilter, TopicName};
 
 use super::{ShareGroup, ShareMember, ShareMemberId};
 use crate::partition::sessions::interest::Interest;
-use crate::{ClientId, JoinId, NodeIncarnation, Position, ShareGroupId};
+use crate::{ClientId, JoinId, NodeIncarnation, Position, ShareGroupId, ShareSession};
+
+// The bytes that each part takes besides its names. All replicas must use the same values.
+const GROUP_BYTES: u64 = 2048;
+pub(super) const MEMBER_BYTES: u64 = 320;
+const ASSIGNMENT_BYTES: u64 = 160;
 
 /// A message of a share group that is assigned to a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,11 +46,27 @@ pub(super) struct Derived {
     by_topic: Interest,
     numbers: HashMap<u32, ShareGroupId, foldhash::fast::FixedState>,
     last_number: u32,
+    /// The memory of the groups and their members.
+    row_bytes: u64,
+}
+
+/// The memory of a group without members. Its filter is in three indexes.
+pub(super) fn group_memory(filter: &TopicFilter) -> u64 {
+    GROUP_BYTES + 3 * filter.as_str().len() as u64
+}
+
+pub(super) fn member_memory(session: Option<&ShareSession>) -> u64 {
+    MEMBER_BYTES + session.map_or(0, |it| 2 * it.client.0.len() as u64)
 }
 
 impl Derived {
+    pub(super) fn memory(&self) -> u64 {
+        self.row_bytes + self.assigned.len() as u64 * ASSIGNMENT_BYTES
+    }
+
     /// Adds a group, without its members.
     pub(super) fn add_group(&mut self, group: &mut ShareGroup) {
+        self.row_bytes += group_memory(&group.filter);
         self.by_filter.insert(group.filter.clone(), group.id);
         while self.numbers.contains_key(&self.last_number) {
             self.last_number = self.last_number.wrapping_add(1);
@@ -56,6 +77,7 @@ impl Derived {
     }
 
     pub(super) fn remove_group(&mut self, group: &ShareGroup) {
+        self.row_bytes -= group_memory(&group.filter);
         self.by_filter.remove(&group.filter);
         self.with_returned.remove(&group.id);
         self.numbers.remove(&group.number);
@@ -63,6 +85,7 @@ impl Derived {
     }
 
     pub(super) fn add_member(&mut self, group: ShareGroupId, member: &ShareMember) {
+        self.row_bytes += member_memory(member.session.as_ref());
         self.by_join.insert(member.id, group);
         self.move_member(member.id, None, member.at);
         if let Some(session) = &member.session {
@@ -73,6 +96,7 @@ impl Derived {
 
     /// Removes a member, which must have no assigned messages.
     pub(super) fn remove_member(&mut self, member: &ShareMember) {
+        self.row_bytes -= member_memory(member.session.as_ref());
         self.by_join.remove(&member.id);
         self.move_member(member.id, member.at, None);
         if let Some(session) = &member.session

@@ -149,6 +149,14 @@ impl<'a> Entry<'a> {
         str::from_utf8(self.filter).expect("it was a topic filter")
     }
 
+    /// The number of partitions in which it has a start position.
+    pub(super) fn partitions(self) -> usize {
+        // The count follows the flags and the time.
+        let rest = &mut &self.terms[1..];
+        let count = take_number(rest).and_then(|_| take_number(rest));
+        count.expect("a page is checked when it is loaded") as usize
+    }
+
     pub(super) fn terms(self) -> Terms {
         Terms::decode(self.terms, Vec::push).expect("a page is checked when it is loaded")
     }

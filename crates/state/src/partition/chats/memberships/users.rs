@@ -14,10 +14,17 @@ use smallvec::SmallVec;
 
 use super::page::{Entry, Page, Terms};
 use crate::partition::chats::record::{put_terms, read_terms};
+use crate::partition::holdings::Amounts;
+use crate::partition::memory::Weight;
 use crate::partition::sorted::Sorted;
 use crate::partition::{Changed, table};
 use crate::wire::{finish, put_text, read_filter, read_text, read_u32};
 use crate::{DecodeError, FilterHash, Row, RowEdit, RowEdits, TopicMembership};
+
+// The bytes that each part takes besides its name. All replicas must use the same values.
+const USER_BYTES: u64 = 112;
+const MEMBERSHIP_BYTES: u64 = 40;
+const POSITION_BYTES: u64 = 8;
 
 /// User numbers differ between replicas. No answer or row depends on them.
 #[derive(Debug, Default)]
@@ -33,6 +40,8 @@ pub(super) struct Users {
     unsorted: Option<Vec<Member>>,
     /// The number of memberships.
     count: usize,
+    /// The memory of each user.
+    memories: Amounts,
     /// How pages have changed since the last checkpoint.
     pub(super) edits: RowEdits,
 }
@@ -49,6 +58,8 @@ pub(super) struct User {
     /// Ordered by their filters. None is empty.
     pages: SmallVec<[Page; 1]>,
     pub(super) count: u32,
+    /// The estimated memory of the user and its memberships.
+    memory: u64,
     /// The checksum of the name. A digest selects its few users by it, and so does a shard.
     pub(super) checksum: u32,
     /// Whether its rows are its pages. Only then are these the same on all replicas.
@@ -58,6 +69,29 @@ pub(super) struct User {
 impl Users {
     pub(super) const fn count(&self) -> usize {
         self.count
+    }
+
+    pub(super) const fn memory(&self) -> u64 {
+        self.memories.total()
+    }
+
+    pub(super) fn weight(&self, name: &str) -> Weight {
+        let own = self.get(name).map_or(0, |it| it.memory);
+        let heaviest = self.memories.usage(own).heaviest;
+        Weight { own, heaviest }
+    }
+
+    /// The memory that a new membership adds, which begins in this many partitions.
+    pub(super) fn growth(&self, name: &str, filter: &str, partitions: usize) -> u64 {
+        let user = self.find(name).map_or_else(|| user_memory(name), |_| 0);
+        user + membership_memory(filter.as_bytes(), partitions)
+    }
+
+    fn reweigh(&mut self, number: u32, old: u64, new: u64) {
+        let user = &mut self.slots[number as usize];
+        let before = user.memory;
+        user.memory = before + new - old;
+        self.memories.replace(before, user.memory);
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&User> {
@@ -126,17 +160,22 @@ impl Users {
         let changes = changed.map(|changed| (changed, &mut self.edits));
         if !self.slots[number as usize].put(filter, Some(terms), changes) {
             self.count_in(number, FilterHash::of(filter));
+            // A membership keeps its start positions when it is replaced.
+            let memory = membership_memory(filter.as_bytes(), terms.start.since.len());
+            self.reweigh(number, 0, memory);
         }
     }
 
     /// Returns whether the user had the membership.
     pub(super) fn remove(&mut self, name: &str, filter: &str, changed: &mut Changed) -> bool {
-        let Some(number) = self
-            .find(name)
-            .filter(|it| self.slots[*it as usize].get(filter).is_some())
-        else {
+        let Some(number) = self.find(name) else {
             return false;
         };
+        let Some(entry) = self.slots[number as usize].get(filter) else {
+            return false;
+        };
+        let memory = membership_memory(entry.filter, entry.partitions());
+        self.reweigh(number, memory, 0);
         let (slots, hash) = (&mut self.slots, FilterHash::of(filter).0);
         self.members.remove(|it| it.cmp(slots, hash, name).is_lt());
         let user = &mut slots[number as usize];
@@ -144,6 +183,7 @@ impl Users {
         user.count -= 1;
         self.count -= 1;
         if user.count == 0 {
+            self.memories.replace(user.memory, 0);
             *user = User::default();
             self.by_name.remove(self.hasher.hash_one(name), number);
             self.free.push(number);
@@ -229,9 +269,12 @@ impl Users {
         let name = read_text(&mut key, "user name")?;
         let page = Page::load(read_u32(&mut key, "page")?, value)?;
         let number = self.find(&name).unwrap_or_else(|| self.add(&name, true));
+        let mut memory = 0;
         for entry in page.entries() {
             self.count_in(number, FilterHash::of(entry.filter));
+            memory += membership_memory(entry.filter, entry.partitions());
         }
+        self.reweigh(number, 0, memory);
         let pages = &mut self.slots[number as usize].pages;
         pages.insert(
             pages.partition_point(|it| it.first_filter() < page.first_filter()),
@@ -279,6 +322,7 @@ impl Users {
             ..User::default()
         };
         self.by_name.insert(self.hasher.hash_one(name), number);
+        self.reweigh(number, 0, user_memory(name));
         number
     }
 
@@ -439,6 +483,14 @@ impl User {
         put_text(&mut key, &self.name);
         key
     }
+}
+
+const fn user_memory(name: &str) -> u64 {
+    USER_BYTES + name.len() as u64
+}
+
+const fn membership_memory(filter: &[u8], partitions: usize) -> u64 {
+    MEMBERSHIP_BYTES + filter.len() as u64 + partitions as u64 * POSITION_BYTES
 }
 
 /// Marks a page as changed, and returns its edit. `old_bytes` is its length before this change.

@@ -1,0 +1,126 @@
+//! Offers this node's budget of memory to the cluster, and holds the control group within it.
+//!
+//! The partitions enforce their shares in `apply`. The control group cannot: a resumed session needs
+//! its routes, and only its node knows that. So a node refuses growth before it proposes it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use magpie_partitions::replica_task::Partition;
+use magpie_state::control::{ControlCommand, ControlState};
+use magpie_state::partition::{MemoryShare, PartitionState};
+use magpie_state::{PartitionId, Version};
+use magpie_task::OpaqueArc;
+
+use crate::group::ControlGroup;
+use crate::this_node::ThisNode;
+use crate::throttled_log::ThrottledLog;
+
+const LOG: &str = "magpie_cluster::control::budget";
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// The memory for replicated state. Cheap to clone.
+#[derive(Clone)]
+pub struct Budget {
+    node: OpaqueArc<ThisNode>,
+    control: ControlGroup,
+    /// The ceiling of the control group, as of the last round.
+    ceiling: Arc<AtomicU64>,
+    refusals: Arc<ThrottledLog>,
+}
+
+impl Budget {
+    pub(crate) fn new(node: &OpaqueArc<ThisNode>, control: &ControlGroup) -> Self {
+        Self {
+            node: node.clone(),
+            control: control.clone(),
+            ceiling: Arc::new(AtomicU64::new(u64::MAX)),
+            refusals: Arc::default(),
+        }
+    }
+
+    /// Whether the control group has no memory for further routes, users and ACL rules.
+    #[must_use]
+    pub fn is_control_full(&self) -> bool {
+        self.control.state(ControlState::memory) >= self.ceiling.load(Ordering::Relaxed)
+    }
+
+    /// Counts and logs a request that was refused because the [control group is full](Self::is_control_full).
+    pub fn note_refusal(&self) {
+        metrics::counter!("magpie_memory_refusals_total", "ceiling" => "control").increment(1);
+        self.refusals.warn("the control group has used its share of memory_max, and refuses new topic filters, users and ACL rules: remove some, or raise memory_max");
+    }
+
+    /// The share that the leader of a partition has to commit now.
+    pub(crate) fn share_of(
+        &self,
+        partition: PartitionId,
+        group: &Partition,
+    ) -> Option<MemoryShare> {
+        let bytes = self.control.state(|it| it.memory_share(partition))?;
+        let (committed, state_bytes) =
+            group.with_state(|it| (it.limits().memory, it.memory().total()));
+        let share = MemoryShare {
+            bytes,
+            index_claim: committed.map_or(0, |it| it.index_claim),
+        };
+        // An index that is still being built keeps its claim.
+        let index_bytes = self.index_bytes(partition);
+        Some(index_bytes.map_or(share, |it| share.with_claim(state_bytes, it)))
+    }
+
+    /// The share that this node would offer each replica, also before data format 8.
+    pub(crate) fn own_share(&self) -> Option<u64> {
+        let budget = self.node.config.memory_budget()?;
+        Some(self.control.state(|it| it.share_on(self.node.id(), budget)))
+    }
+
+    pub(crate) fn index_bytes(&self, partition: PartitionId) -> Option<u64> {
+        self.node.groups.any_index(partition)?.charged_bytes()
+    }
+
+    /// Runs until it is dropped.
+    pub(crate) async fn run(self) {
+        loop {
+            self.update_ceiling();
+            self.offer().await;
+            magpie_task::tick(LOOK_EVERY).await;
+        }
+    }
+
+    fn update_ceiling(&self) {
+        let replicas = self.node.groups.partitions();
+        let sizes = replicas.iter().map(|(partition, group)| {
+            group.with_state(PartitionState::memory).total()
+                + self.index_bytes(*partition).unwrap_or(0)
+        });
+        let average = sizes.sum::<u64>() / replicas.len().max(1) as u64;
+        let (used, ceiling) = self
+            .control
+            .state(|it| (it.memory(), it.memory_ceiling(average)));
+        self.ceiling
+            .store(ceiling.unwrap_or(u64::MAX), Ordering::Relaxed);
+        metrics::gauge!("magpie_control_memory_bytes").set(used as f64);
+    }
+
+    async fn offer(&self) {
+        let node = self.node.id();
+        let bytes = self.node.config.memory_budget();
+        let is_due = self.control.state(|state| {
+            let member = state.members().get(&node);
+            // A node that is fenced, or still replays its log, has nothing to say.
+            member.is_some_and(|it| it.node_incarnation() == self.node.local())
+                && state.budget(node) != bytes
+        });
+        if is_due && self.control.allows(Version::MEMORY_CEILING) {
+            tracing::info!(target: LOG, ?bytes, "offering memory for replicated state");
+            // The next round retries on failure.
+            let _ = self
+                .control
+                .execute(ControlCommand::SetBudget { node, bytes })
+                .await;
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Holds a replica's index below its [ceiling](magpie_state::partition::MemoryShare), without evicting anything.
+
+use std::time::Duration;
+
+use magpie_state::partition::{Append, IndexRequest};
+
+use super::PartitionIndex;
+use super::admission::{Admission, Amounts, MESSAGE_BYTES, TOPIC_BYTES};
+
+/// A measurement visits every topic. The pause after it is this long for each, which is about 50
+/// times as long as the visit.
+const PAUSE_PER_TOPIC: Duration = Duration::from_micros(1);
+
+impl PartitionIndex {
+    /// The memory that counted against the ceiling when the index last caught up; `None` until it is built.
+    pub fn charged_bytes(&self) -> Option<u64> {
+        *self.measured.lock()
+    }
+
+    /// Whether the index has used more than half of its ceiling.
+    pub fn is_tight(&self) -> bool {
+        *self.tight.borrow()
+    }
+
+    /// Resolves when the index [is tight](Self::is_tight).
+    pub async fn until_tight(&self) {
+        // The sender lives in `self`.
+        let _ = self.tight.subscribe().wait_for(|it| *it).await;
+    }
+
+    /// Marks the messages of a batch that do not fit, so that the partition rejects them.
+    pub(crate) fn admit(&self, append: &mut Append) {
+        let mut admission = self.admission.lock();
+        let Some(admission) = &mut *admission else {
+            return;
+        };
+        let followed = self.followed.lock();
+        let refused = append.refuse_queueable(|request: IndexRequest<'_>| {
+            let mut bytes = MESSAGE_BYTES;
+            if !followed.index.has_topic(request.topic) {
+                bytes += TOPIC_BYTES + request.topic.as_str().len() as u64;
+            }
+            if request.is_clearing {
+                admission.admit_clearing(bytes)
+            } else {
+                admission.admit(self.publisher_of(request.sender), bytes)
+            }
+        });
+        magpie_failpoint::case!("a full index refuses a message", refused > 0);
+    }
+
+    /// Compares the index with its ceiling. Returns the least pause before the next call.
+    pub(super) fn measure(&self) -> Duration {
+        let limits = self.group.with_state(|state| {
+            let share = state.limits().memory?;
+            Some((share.index_ceiling(state.memory().total()), share.reserve()))
+        });
+        let used = self.followed.lock().index.charged_bytes();
+        *self.measured.lock() = Some(used);
+        let limits = limits.filter(|(ceiling, _)| used > ceiling / 2);
+        self.tight
+            .send_if_modified(|it| std::mem::replace(it, limits.is_some()) != *it);
+        let Some((ceiling, reserve)) = limits else {
+            *self.admission.lock() = None;
+            return Duration::ZERO;
+        };
+        // A follower measures too, so that it is ready when it is elected.
+        let mut amounts = Amounts::default();
+        let mut topics = 0;
+        if self.group.is_leader() {
+            let index = &self.followed.lock().index;
+            amounts = index.amounts();
+            topics = index.topic_count() as u32;
+        }
+        let mut admission = self.admission.lock();
+        *admission = Some(Admission::new(
+            used,
+            ceiling,
+            reserve,
+            amounts,
+            admission.as_ref(),
+        ));
+        PAUSE_PER_TOPIC * topics
+    }
+}

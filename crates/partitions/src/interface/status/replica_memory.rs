@@ -1,0 +1,41 @@
+//! The memory of a partition's replica, as operators see it.
+
+use magpie_state::partition::{MemoryShare, StateMemory};
+
+/// The estimated memory of a replica, in bytes.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ReplicaMemory {
+    /// The replicated state.
+    pub state: StateMemory,
+    /// The index of queued messages.
+    pub index: u64,
+    /// The partition's share, or this node's until the leader has committed one; `None` if it is unlimited.
+    pub share: Option<u64>,
+}
+
+impl ReplicaMemory {
+    /// Each part by its name in the metrics.
+    #[must_use]
+    pub const fn parts(&self) -> [(&'static str, u64); 7] {
+        [
+            ("sessions", self.state.sessions),
+            ("memberships", self.state.memberships),
+            ("retained", self.state.retained),
+            ("scheduled", self.state.scheduled),
+            ("keys", self.state.keys),
+            ("pending", self.state.pending),
+            ("queued", self.index),
+        ]
+    }
+
+    /// The used part of the share. Growth is refused at about 1.
+    #[must_use]
+    pub fn used(&self) -> Option<f64> {
+        let share = MemoryShare {
+            bytes: self.share?,
+            index_claim: 0,
+        };
+        let used = self.state.total() + self.index.saturating_sub(share.guarantee());
+        Some(used as f64 / share.bytes.max(1) as f64)
+    }
+}

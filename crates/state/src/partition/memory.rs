@@ -1,0 +1,254 @@
+//! The memory that a partition's state takes, and its ceiling. Since data format 8; see ADR 68.
+//!
+//! `apply` cannot measure memory, because replicas must agree. So each table estimates its size
+//! from its rows. A replica that has loaded the rows must get the same figure as one that has
+//! applied the commands, and a change of an estimate needs a new data format.
+
+use super::holdings::Holdings;
+use super::sessions::{SessionMemory, settle_memory};
+use super::{PartitionState, ShareMemberId};
+use crate::{Condition, NodeIncarnation, Record, ScheduleRecord, TopicMembershipRecord};
+
+/// The partition's share divided by this is the reserve for light users.
+const RESERVE_DIVISOR: u64 = 20;
+/// The share divided by this is the least that the state and the index of queued messages each get.
+const GUARANTEE_DIVISOR: u64 = 16;
+/// The share divided by this is the step in which the index's claim changes.
+const STEP_DIVISOR: u64 = 64;
+/// With this much free below the ceiling, it makes no difference whether a user is light.
+const AMPLE_BYTES: u64 = 4 << 20;
+
+/// The estimated memory of a partition's state, in bytes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StateMemory {
+    /// Sessions with their subscriptions, wills and deliveries, and share groups.
+    pub sessions: u64,
+    /// Topic memberships.
+    pub memberships: u64,
+    /// Retained messages.
+    pub retained: u64,
+    /// Scheduled messages.
+    pub scheduled: u64,
+    /// Idempotency keys, and the Packet Identifiers of inbound QoS 2 messages.
+    pub keys: u64,
+    /// The outbox, and pending events and erasures.
+    pub pending: u64,
+}
+
+impl StateMemory {
+    /// The sum of all parts.
+    #[must_use]
+    pub const fn total(&self) -> u64 {
+        self.sessions + self.memberships + self.retained + self.scheduled + self.keys + self.pending
+    }
+}
+
+/// The memory that each replica of a partition may use, in bytes.
+///
+/// The state and the index of queued messages can each fill it, so whichever grows first gets it.
+/// The index also has a part of its own beyond it, so that messages flow when the state is full.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MemoryShare {
+    /// The smallest share that one of the partition's nodes offers.
+    pub bytes: u64,
+    /// The part of it that the index has taken. `apply` cannot see the index, so the leader reports this.
+    pub index_claim: u64,
+}
+
+impl MemoryShare {
+    /// The size from which the state refuses growth.
+    #[must_use]
+    pub const fn state_ceiling(self) -> u64 {
+        self.bytes.saturating_sub(self.index_claim)
+    }
+
+    /// The size from which the index refuses growth, beside a state of this size.
+    #[must_use]
+    pub fn index_ceiling(self, state_bytes: u64) -> u64 {
+        self.guarantee() + self.claimable(state_bytes)
+    }
+
+    /// The bytes that light users get beyond either ceiling.
+    #[must_use]
+    pub const fn reserve(self) -> u64 {
+        self.bytes / RESERVE_DIVISOR
+    }
+
+    /// This share with the claim of an index of this size. The claim follows in steps, so that it
+    /// is rarely committed.
+    #[must_use]
+    pub fn with_claim(self, state_bytes: u64, index_bytes: u64) -> Self {
+        let wanted = index_bytes
+            .saturating_sub(self.guarantee())
+            .min(self.claimable(state_bytes));
+        if wanted > 0 && wanted.abs_diff(self.index_claim) < self.bytes / STEP_DIVISOR {
+            return self;
+        }
+        Self {
+            index_claim: wanted,
+            ..self
+        }
+    }
+
+    /// The most that the index can claim. Neither side loses what it has to the other, because the
+    /// reserve of one would then use up that of the other.
+    fn claimable(self, state_bytes: u64) -> u64 {
+        let free = self.bytes.saturating_sub(state_bytes);
+        free.max(self.index_claim)
+            .min(self.bytes - self.guarantee())
+    }
+
+    /// The part that the index has beyond the share, and the least that it leaves to the state.
+    #[must_use]
+    pub const fn guarantee(self) -> u64 {
+        self.bytes / GUARANTEE_DIVISOR
+    }
+}
+
+/// The bytes that one record may add to the state.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Headroom(u64);
+
+impl Headroom {
+    pub(super) const UNLIMITED: Self = Self(u64::MAX);
+
+    pub(super) const fn admits(self, more: u64) -> bool {
+        more <= self.0
+    }
+
+    /// The headroom that is left after `bytes` were added.
+    pub(super) const fn after(self, bytes: u64) -> Self {
+        Self(self.0.saturating_sub(bytes))
+    }
+}
+
+/// The memory of one user in a table, and that of the table's heaviest user. Both may be too low.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Weight {
+    pub(super) own: u64,
+    pub(super) heaviest: u64,
+}
+
+/// The memory of messages that the state holds whole.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct MessageCost {
+    /// The bytes that a message takes besides its record.
+    pub(super) overhead: u64,
+}
+
+impl MessageCost {
+    /// The memory of `count` records with these `bytes` in all. The allocator and the store add 30 %.
+    pub(super) const fn of(self, count: u64, bytes: u64) -> u64 {
+        count * self.overhead + bytes * 13 / 10
+    }
+
+    pub(super) fn weight(self, holdings: &Holdings, user: &[u8]) -> Weight {
+        let count = holdings.count(user);
+        let bytes = holdings.bytes(user);
+        Weight {
+            own: self.of(count.own, bytes.own),
+            heaviest: self.of(count.heaviest, 0).max(self.of(0, bytes.heaviest)),
+        }
+    }
+}
+
+/// The party to which a record's growth is attributed.
+enum Payer<'a> {
+    /// The empty name stands for all clients without a user name.
+    User(&'a str),
+    /// A record that joins a share group names no user.
+    Connection(ShareMemberId),
+}
+
+impl PartitionState {
+    /// The estimated memory of the state. It is the same on all replicas.
+    #[must_use]
+    pub fn memory(&self) -> StateMemory {
+        StateMemory {
+            sessions: SessionMemory(&self.sessions).total() + self.share_groups.memory(),
+            memberships: self.topic_memberships.memory(),
+            retained: self.retained.memory(),
+            scheduled: self.scheduled.memory(),
+            keys: self.keys.memory() + self.received.memory(),
+            pending: self.outbox.bytes() + self.events.memory() + self.erasures.bytes() as u64,
+        }
+    }
+
+    /// The bytes that a record may add. Its rule decides which of its effects count as growth.
+    pub(super) fn headroom(&mut self, stream: NodeIncarnation, record: &Record) -> Headroom {
+        let Some(share) = self.limits.memory else {
+            return Headroom::UNLIMITED;
+        };
+        settle_memory(&mut self.sessions);
+        let Some(payer) = self.payer_of(stream, record) else {
+            return Headroom::UNLIMITED;
+        };
+        let total = self.memory().total();
+        let free = share.state_ceiling().saturating_sub(total);
+        if free >= AMPLE_BYTES {
+            return Headroom(free);
+        }
+        let weight = self.weight_of(&payer);
+        let while_light = (weight.heaviest.max(share.index_claim) / 2).saturating_sub(weight.own);
+        let limit = share.state_ceiling().saturating_add(share.reserve());
+        Headroom(free.max(limit.saturating_sub(total).min(while_light)))
+    }
+
+    /// Returns `None` for a record that the ceiling never refuses.
+    fn payer_of<'a>(&'a self, stream: NodeIncarnation, record: &'a Record) -> Option<Payer<'a>> {
+        let user = match record {
+            Record::Publish(publish) => {
+                let is_stored = publish.retain || publish.key.is_some() || publish.dedup.is_some();
+                // A message that is due was acknowledged, and only moves to another table.
+                if !is_stored || matches!(publish.condition, Some(Condition::Scheduled(_))) {
+                    return None;
+                }
+                publish.user().map(|it| it.as_str())
+            }
+            Record::Schedule(record) => match &**record {
+                ScheduleRecord::Add { publish, .. } => publish.user().map(|it| it.as_str()),
+                _ => return None,
+            },
+            Record::Attach { owner, .. } => owner.as_deref(),
+            Record::Subscribe { client, .. } | Record::SubscribeOffline { client, .. } => {
+                SessionMemory(&self.sessions).owner_of(client)
+            }
+            Record::TopicMembership(record) => match &**record {
+                TopicMembershipRecord::Change { change, .. } => Some(change.user.as_str()),
+                TopicMembershipRecord::Synchronize { client, .. } => {
+                    SessionMemory(&self.sessions).owner_of(client)
+                }
+                _ => return None,
+            },
+            Record::JoinShare { member, .. } => {
+                let member = *member;
+                return Some(Payer::Connection(ShareMemberId { stream, member }));
+            }
+            _ => return None,
+        };
+        Some(Payer::User(user.unwrap_or_default()))
+    }
+
+    fn weight_of(&self, payer: &Payer<'_>) -> Weight {
+        let user = match payer {
+            Payer::User(user) => *user,
+            Payer::Connection(_) => "",
+        };
+        let weights = [
+            SessionMemory(&self.sessions).weight(user),
+            self.topic_memberships.weight(user),
+            self.retained.weight(user.as_bytes()),
+            self.scheduled.weight(user.as_bytes()),
+            self.keys.weight(user.as_bytes()),
+        ];
+        // A table that names no users counts as one of its own.
+        let unattributed = self.share_groups.memory().max(self.received.memory());
+        Weight {
+            own: match payer {
+                Payer::User(_) => weights.iter().map(|it| it.own).sum(),
+                Payer::Connection(at) => self.share_groups.memory_of(*at),
+            },
+            heaviest: (weights.iter().map(|it| it.heaviest)).fold(unattributed, u64::max),
+        }
+    }
+}
