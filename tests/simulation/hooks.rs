@@ -25,6 +25,9 @@ pub(crate) const SIZES: [&str; 14] = [
     "trim",
 ];
 
+/// This size is tiny only in the plan of [`Fault::Ceiling`](crate::plan::Fault::Ceiling).
+pub(crate) const MEMORY_BUDGET: &str = "memory budget";
+
 /// The fail points of a node.
 pub(crate) const POINTS: [&str; 23] = [
     "answer.attached",
@@ -65,7 +68,10 @@ pub(crate) fn install(tiny: Vec<String>) {
 
 impl Simulation for Hooks {
     fn is_tiny(&self, group: &str) -> bool {
-        assert!(SIZES.contains(&group), "add {group:?} to `SIZES`");
+        assert!(
+            SIZES.contains(&group) || group == MEMORY_BUDGET,
+            "add {group:?} to `SIZES`"
+        );
         self.tiny.iter().any(|it| it == group)
     }
 

@@ -5,6 +5,7 @@ pub(crate) mod backend;
 pub(crate) mod backups;
 mod cache;
 pub(crate) mod cached_device;
+mod ceiling;
 pub(crate) mod changes;
 mod chats;
 mod clean_start;

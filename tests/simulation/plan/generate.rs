@@ -195,6 +195,7 @@ impl Plan {
         it.maybe_begin_with_import();
         it.maybe_add_wrong_clocks();
         it.drop_unsuitable_faults();
+        it.maybe_fill_memory_instead();
         it.plan
     }
 }

@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
 use super::{
-    clean_start, clocks, costs, deletions, greed, hoarder, membership_files, operator, outcast,
-    partial_partition, permissions, rebalance, refill, rollback, slips, slowness,
+    ceiling, clean_start, clocks, costs, deletions, greed, hoarder, membership_files, operator,
+    outcast, partial_partition, permissions, rebalance, refill, rollback, slips, slowness,
 };
 use crate::hooks::ARMED;
 use crate::machine::Machine;
@@ -58,6 +58,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::LoseNewNode(_)
         | Fault::Revocations
         | Fault::Greed
+        | Fault::Ceiling
         | Fault::ObservedRebalance
         | Fault::CleanStart
         | Fault::MembershipFiles(_)
@@ -193,6 +194,7 @@ pub(super) async fn apply(
             Box::pin(membership_files::observe(world, point)).await?
         }
         Fault::Greed => Box::pin(greed::observe(world)).await?,
+        Fault::Ceiling => Box::pin(ceiling::observe(world)).await?,
         Fault::Revocations => Box::pin(permissions::observe(world, time)).await?,
         Fault::Filter(filter) => filters::apply(filter, time).await,
         Fault::CrashLoop { node, every_ms } => {

@@ -196,6 +196,22 @@ impl Generator {
         }
     }
 
+    /// Devices would be refused at the ceiling of memory, so one seed in fifty runs the stored plan
+    /// without them, with its own tiny sizes.
+    pub(super) fn maybe_fill_memory_instead(&mut self) {
+        if self.plan.seed % 50 == 49 {
+            let stored = include_str!("../../regressions/full-index-loses-a-message.json");
+            let mut tiny = std::mem::take(&mut self.plan.tiny);
+            tiny.push(crate::hooks::MEMORY_BUDGET.into());
+            self.plan = crate::plan::Plan {
+                reaches: Default::default(),
+                seed: self.plan.seed,
+                tiny,
+                ..serde_json::from_str(stored).expect("a plan")
+            };
+        }
+    }
+
     /// An import goes through later backups, restores and splits like any other history.
     pub(super) fn maybe_begin_with_import(&mut self) {
         let mut steps = self.plan.steps.iter();
