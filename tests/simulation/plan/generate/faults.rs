@@ -202,6 +202,8 @@ impl Generator {
         if self.plan.seed % 50 == 49 {
             let stored = include_str!("../../regressions/full-index-loses-a-message.json");
             let mut tiny = std::mem::take(&mut self.plan.tiny);
+            // The command that withdraws the routes is larger than a tiny segment.
+            tiny.retain(|it| it != "log segment");
             tiny.push(crate::hooks::MEMORY_BUDGET.into());
             self.plan = crate::plan::Plan {
                 reaches: Default::default(),
