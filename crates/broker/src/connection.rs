@@ -298,7 +298,8 @@ impl Driver {
             }
             self.active_at = now;
         }
-        memory::report(self, self.node.memory.pressure());
+        let pressure = self.node.memory.pressure();
+        memory::report(self, pressure);
         cx.waker().wake_by_ref();
         Poll::Pending
     }

@@ -15,6 +15,8 @@ use crate::memory::{Action, Level, Pressure};
 const HEAVY_READ_BYTES: usize = 4 << 10;
 /// An incomplete CONNECT of this size is always allowed.
 const CONNECT_BYTES_MIN: u64 = 4 << 10;
+/// The memory of an ACL rule that came with a client's credentials.
+const RULE_BYTES: usize = 160;
 /// The size to which the receive buffer of a socket is reduced.
 const RECEIVE_BUFFER_BYTES: usize = 64 << 10;
 /// Nothing wakes a connection when memory becomes free, so it looks again after this time.
@@ -122,9 +124,12 @@ pub(super) fn retry_at(driver: &Driver, pressure: Pressure, now: Instant) -> Opt
     })
 }
 
-/// Publishes what the task holds, for the governor.
+/// Publishes what the task holds, for the governor. Call it before the task sleeps.
 #[inline]
-pub(super) fn report(driver: &Driver, pressure: Pressure) {
+pub(super) fn report(driver: &mut Driver, pressure: Pressure) {
+    if pressure.level >= Level::Low {
+        drop_caches(driver);
+    }
     let footprint = driver.session.footprint();
     let publisher = driver.publisher.as_ref();
     let submitting = publisher.filter(|_| driver.submitting.is_some());
@@ -139,8 +144,22 @@ pub(super) fn report(driver: &Driver, pressure: Pressure) {
     if pressure.limits_sockets {
         backlog += limit_socket(&driver.socket);
     }
-    let lasting = footprint.own + footprint.memberships;
+    let identity = driver.permissions.as_ref().map(|it| it.identity());
+    let rules = identity.and_then(|it| it.subject.own_rules.as_ref());
+    let rule_bytes = rules.map_or(0, |it| it.rules.len() * RULE_BYTES);
+    let lasting = footprint.own + footprint.memberships + rule_bytes;
     driver.handle.set_footprint(backlog, lasting);
+}
+
+/// The caches of a publisher's topics can take 200 KiB, which small messages fill without a pause.
+#[cold]
+fn drop_caches(driver: &mut Driver) {
+    if let Some(publisher) = &mut driver.publisher {
+        publisher.deliverer.shrink();
+    }
+    if let Some(permissions) = &mut driver.permissions {
+        permissions.shrink();
+    }
 }
 
 /// Returns the unread bytes in the kernel. If they are many, it stops the socket's buffer from
