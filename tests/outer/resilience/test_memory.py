@@ -1,13 +1,14 @@
 """Three nodes of 512 MiB, whose clients and backends fill each kind of memory in turn, and then all at once.
 
 No node may be killed, a light client must keep publishing and receiving, and the memory must come back. The suite needs root and cgroups.
-The default tier has the stalled subscribers and the loads all at once.
+The last test adds replicated state at its ceiling. The default tier has the stalled subscribers and the loads all at once.
 """
 
 import contextlib
 import itertools
 import resource
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -26,7 +27,9 @@ from .memory_loads import Load
 pytestmark = pytest.mark.default
 
 LIMIT = 512 << 20
+PARTITIONS = 8
 PATIENCE_S = 120
+CHECKPOINT_EVERY_S = 30
 OPEN_FILES = 16_000
 ACTIONS = ("defer", "drop", "refuse_connection", "refuse_subscription", "refuse_request", "close", "pause")
 
@@ -48,13 +51,13 @@ class Rig:
     @contextlib.contextmanager
     def loaded(self, *expected: str) -> Iterator[Load]:
         """Runs a light client beside a load. The node must take the `expected` actions, and give its memory back afterwards."""
-        before = self.actions()
+        before, used_before = self.actions(), self.groups[0].used_bytes()
         for group in self.groups:
             group.peak_bytes = 0
         with contextlib.closing(Load(self.node, self.cluster.nodes[1])) as load, light_client(self.node):
             yield load
             wait_until(f"the node takes the actions {expected}", PATIENCE_S, lambda: all(self.actions()[it] > before[it] for it in expected), every=0.5)
-        wait_until("the memory comes back", PATIENCE_S, lambda: self.groups[0].used_bytes() < LIMIT / 2)
+        wait_until("the memory comes back", PATIENCE_S, lambda: self.groups[0].used_bytes() < used_before + LIMIT / 4)
         cgroups.check_within_limits(self.groups)
         taken = {action: int(count - before[action]) for action, count in self.actions().items() if count > before[action]}
         print(f"peaks of {[it.peak_bytes >> 20 for it in self.groups]} MiB, with {taken}")
@@ -101,7 +104,9 @@ def rig(magpie: Path) -> Iterator[Rig]:
         pytest.skip(f"it needs {OPEN_FILES} open files")
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, OPEN_FILES), hard))
     # The default number of partitions, and time for a debug build to commit the large messages.
-    cluster = Cluster(magpie, defaults=CALM, settings={"partitions": 8, "session.publish_deadline": "60s"})
+    settings: dict[str, object] = {"partitions": PARTITIONS, "session.publish_deadline": "60s"}
+    # An absent node soon needs snapshots.
+    cluster = Cluster(magpie, defaults=CALM, settings=settings | {"cluster.log_hold": "0s", "cluster.log_retain": "5s"})
     with cgroups.limited(cluster, LIMIT) as groups:
         yield Rig(cluster, groups)
 
@@ -166,3 +171,45 @@ def test_all_at_once(rig: Rig, long: bool) -> None:
         for it in running:
             it.result()
     assert ("memory_low", "messages") not in alarms(rig.node)
+
+
+def retain_pictures(node: Node, numbers: Iterator[int], fill: bytes) -> int:
+    """Retains pictures of 50 kB until all partitions refuse them, or the numbers end. Returns how many were accepted."""
+    accepted = refused = 0
+    with contextlib.closing(Client(node.mqtt, "camera", keep_alive_s=0)) as client:
+        while refused < 200 and (batch := list(itertools.islice(numbers, 20))):
+            client.send(b"".join(packets.publish(f"camera/{it}", fill * 50_000, 1, at, retain=True) for at, it in enumerate(batch, 1)), PATIENCE_S)
+            for code in [client.receive(packets.PUBACK, PATIENCE_S).code for _ in batch]:
+                assert code in (0, 0x97)
+                accepted, refused = (accepted, refused + 1) if code else (accepted + 1, 0)
+    return accepted
+
+
+def retained_count(node: Node) -> int:
+    return sum(group["holds"]["retained"] for group in node.status()["groups"] if group["holds"])
+
+
+@pytest.mark.long
+def test_at_the_ceiling(rig: Rig) -> None:
+    """Retained pictures fill the state, transient loads follow, and a killed node catches up from snapshots. It leaves the cluster full."""
+    first, second, last = rig.cluster.nodes
+    with light_client(first):
+        stored = retain_pictures(second, itertools.count(), b"a")
+    assert stored * 50_000 > LIMIT / 5
+    assert first.status()["memory"]["state_bytes"] > stored * 50_000
+    with rig.loaded("drop", "close") as load:
+        load.stalled_subscribers()
+        load.incomplete_packets()
+
+    last.kill()
+    assert retain_pictures(second, iter(range(200)), b"b") == 200
+    # The checkpoints that follow let the others purge what the node has missed.
+    wait_until("the node is declared down", PATIENCE_S, lambda: "down" in [it["state"] for it in first.status()["members"]], every=1)
+    time.sleep(CHECKPOINT_EVERY_S)
+    with light_client(first):
+        last.start()
+        wait_until("the node catches up", PATIENCE_S, lambda: last.is_ready() and last.is_synced(), every=0.5)
+    assert last.log.read_text().count("snapshot installed") >= PARTITIONS
+    assert retained_count(last) == stored
+    cgroups.check_within_limits(rig.groups)
+    print(f"{stored} pictures, and peaks of {[it.peak_bytes >> 20 for it in rig.groups]} MiB")
