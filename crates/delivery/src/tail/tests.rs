@@ -109,7 +109,8 @@ async fn a_silent_leader_is_given_up_as_source_when_another_is_elected() {
         Default::default(),
     );
     partitions.leaders = leader.leaders.clone();
-    let ((feeds, passed), interest) = (Default::default(), Interest::new(partition.0 + 1));
+    let feeds = super::feed::Feeds::new(&partitions.config);
+    let (passed, interest) = (Default::default(), Interest::new(partition.0 + 1));
     let mut tail = Tail::new(partition, partitions, feeds, interest, passed);
     leader.replace_during(tail.find_source()).await;
     assert!(matches!(tail.source, Source::None));
