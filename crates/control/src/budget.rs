@@ -1,8 +1,10 @@
-//! Offers this node's budget of memory to the cluster, and holds the control group within it.
+//! Offers this node's budget of memory to the cluster, reports what its partitions use, and holds
+//! the control group within the budget.
 //!
 //! The partitions enforce their shares in `apply`. The control group cannot: a resumed session needs
 //! its routes, and only its node knows that. So a node refuses growth before it proposes it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -59,22 +61,29 @@ impl Budget {
         partition: PartitionId,
         group: &Partition,
     ) -> Option<MemoryShare> {
-        let bytes = self.control.state(|it| it.memory_share(partition))?;
+        let offered = self.control.state(|it| it.memory_share(partition))?;
         let (committed, state_bytes) =
             group.with_state(|it| (it.limits().memory, it.memory().total()));
-        let share = MemoryShare {
-            bytes,
-            index_claim: committed.map_or(0, |it| it.index_claim),
+        // An index that is still being built keeps what it had.
+        let Some(index_bytes) = self.index_bytes(partition) else {
+            return committed;
         };
-        // An index that is still being built keeps its claim.
-        let index_bytes = self.index_bytes(partition);
-        Some(index_bytes.map_or(share, |it| share.with_claim(state_bytes, it)))
+        // After an upgrade, a busy partition first borrows, or it would refuse for a moment.
+        if committed.is_none() && self.due_report(partition, group).is_some() {
+            return None;
+        }
+        Some(offered.after(committed, state_bytes, index_bytes))
     }
 
-    /// The share that this node would offer each replica, also before data format 8.
-    pub(crate) fn own_share(&self) -> Option<u64> {
+    /// The share that this node would offer its replica of a partition, also before data format 8.
+    pub(crate) fn own_share(&self, partition: PartitionId) -> Option<MemoryShare> {
         let budget = self.node.config.memory_budget()?;
-        Some(self.control.state(|it| it.share_on(self.node.id(), budget)))
+        let uses = self.replica_bytes();
+        let division = self
+            .control
+            .state(|it| it.divide(budget, uses.values().copied()));
+        let used = *uses.get(&partition)?;
+        Some(division.share(used).after(None, used, 0))
     }
 
     pub(crate) fn index_bytes(&self, partition: PartitionId) -> Option<u64> {
@@ -86,23 +95,58 @@ impl Budget {
         loop {
             self.update_ceiling();
             self.offer().await;
+            self.report().await;
             magpie_task::tick(LOOK_EVERY).await;
         }
     }
 
-    fn update_ceiling(&self) {
-        let replicas = self.node.groups.partitions();
-        let sizes = replicas.iter().map(|(partition, group)| {
-            group.with_state(PartitionState::memory).total()
-                + self.index_bytes(*partition).unwrap_or(0)
+    /// The memory of each local replica, with its index.
+    fn replica_bytes(&self) -> BTreeMap<PartitionId, u64> {
+        let replicas = self.node.groups.partitions().into_iter();
+        let sizes = replicas.map(|(partition, group)| {
+            let state_bytes = group.with_state(PartitionState::memory).total();
+            (
+                partition,
+                state_bytes + self.index_bytes(partition).unwrap_or(0),
+            )
         });
-        let average = sizes.sum::<u64>() / replicas.len().max(1) as u64;
+        sizes.collect()
+    }
+
+    fn update_ceiling(&self) {
+        let sizes = self.replica_bytes();
+        let average = sizes.values().sum::<u64>() / sizes.len().max(1) as u64;
         let (used, ceiling) = self
             .control
             .state(|it| (it.memory(), it.memory_ceiling(average)));
         self.ceiling
             .store(ceiling.unwrap_or(u64::MAX), Ordering::Relaxed);
         metrics::gauge!("magpie_control_memory_bytes").set(used as f64);
+    }
+
+    /// The use of a partition, if the control group needs it to divide the budgets.
+    fn due_report(&self, partition: PartitionId, group: &Partition) -> Option<u64> {
+        let state_bytes = group.with_state(PartitionState::memory).total();
+        let index_bytes = self.index_bytes(partition)?;
+        self.control.state(|it| {
+            let used = it.memory_share(partition)?.used(state_bytes, index_bytes);
+            it.needs_memory_report(partition, used).then_some(used)
+        })
+    }
+
+    /// Reports the uses of the partitions that this node leads.
+    async fn report(&self) {
+        let replicas = self.node.groups.partitions();
+        let led = replicas.iter().filter(|(_, group)| group.is_leader());
+        let due = led.filter_map(|(id, group)| Some((*id, self.due_report(*id, group)?)));
+        let uses = Vec::from_iter(due);
+        if !uses.is_empty() {
+            // The next round retries on failure.
+            let _ = self
+                .control
+                .execute(ControlCommand::ReportMemory { uses })
+                .await;
+        }
     }
 
     async fn offer(&self) {

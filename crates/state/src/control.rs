@@ -21,6 +21,7 @@ use magpie_access::{Change, Tables};
 use magpie_codec::TopicFilter;
 use magpie_router::{Limits, NODES_MAX, RouteTable};
 
+pub use budgets::Division;
 pub use command::{ControlAnswer, ControlCommand, Requirement, RouteChange};
 pub use member::{Member, MemberState, Settings};
 pub use placement::{Moves, plan};
@@ -60,6 +61,8 @@ pub struct ControlState {
     zones: Zones,
     /// The memory that each member offers for replicated state, in bytes.
     budgets: BTreeMap<NodeId, u64>,
+    /// The memory that each partition used at its leader's last report, in bytes.
+    memory_uses: BTreeMap<PartitionId, u64>,
     /// The members whose current incarnation has ever left service.
     services: BTreeMap<NodeId, Service>,
     /// Replicas of each partition, the preferred leader first.
@@ -92,6 +95,7 @@ impl Default for ControlState {
             former: BTreeSet::new(),
             zones: Zones::default(),
             budgets: BTreeMap::new(),
+            memory_uses: BTreeMap::new(),
             services: BTreeMap::new(),
             placement: BTreeMap::new(),
             founders: BTreeMap::new(),
@@ -266,6 +270,7 @@ impl StateMachine for ControlState {
             Ok(ControlCommand::Remove { node }) => self.remove(node),
             Ok(ControlCommand::SetZone { node, zone }) => self.set_zone(node, zone),
             Ok(ControlCommand::SetBudget { node, bytes }) => self.set_budget(node, bytes),
+            Ok(ControlCommand::ReportMemory { uses }) => self.report_memory(uses),
             Ok(ControlCommand::SetReplicas {
                 partition,
                 replicas,

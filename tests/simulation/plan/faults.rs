@@ -71,8 +71,9 @@ pub(crate) enum Fault {
     Revocations,
     /// One user fills the [`SMALL_LIMITS`](super::SMALL_LIMITS) and a history quota. It occurs only once in a plan.
     Greed,
-    /// One user fills the memory for replicated state. It needs three nodes, one partition, the tiny
-    /// size `memory budget`, and a plan without devices or other steps.
+    /// One user fills the memory for replicated state. It needs three nodes, the tiny size
+    /// `memory budget`, and a plan without devices or other steps. With several partitions, one
+    /// borrows from the others.
     Ceiling,
     /// A whole rebalance, in a plan without devices.
     ObservedRebalance,

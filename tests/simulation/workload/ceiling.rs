@@ -3,6 +3,7 @@
 //! Only its growth may be refused. A light user is served throughout, a node restarts at each
 //! ceiling, exactly the acknowledged messages exist, and the refusals end when data is removed.
 
+mod lending;
 mod publisher;
 
 use std::collections::BTreeSet;
@@ -23,7 +24,7 @@ use crate::record::Violation;
 use crate::story::count;
 use crate::world::World;
 
-/// The nodes' budget in a plan with the tiny size `memory budget`. The only partition has all of it.
+/// The nodes' budget in a plan with the tiny size `memory budget`. A single partition has all of it.
 const BUDGET_BYTES: usize = 256 << 10;
 const HEAVY: &str = "heavy";
 const LIGHT: &str = "light";
@@ -39,6 +40,9 @@ const RECOVERED_WITHIN_S: u32 = 30;
 pub(super) async fn observe(world: &World) -> Result<(), Violation> {
     operator::await_redundancy(world).await;
     let guarantee = violates("at the ceiling of memory, only growth is refused");
+    if world.partitions.get() > 1 {
+        return Box::pin(lending::observe(world)).await.map_err(&guarantee);
+    }
     // The routes come first, because they get only the memory that the partition has left.
     Box::pin(fill_routes()).await.map_err(&guarantee)?;
     Box::pin(fill_state(world)).await.map_err(&guarantee)?;

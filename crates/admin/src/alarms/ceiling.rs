@@ -11,7 +11,7 @@ use super::{Alarm, Kind, Severity};
 pub(super) fn of_ceilings(groups: &[GroupStatus]) -> impl Iterator<Item = Alarm> {
     let led = groups.iter().filter(|it| it.leading);
     let memories = led.filter_map(|it| Some(it.holds.as_ref()?.memory));
-    let full = memories.filter(|it| it.used() >= Some(USED_MAX));
+    let full = memories.filter(|it| it.used() >= Some(USED_MAX) && !it.is_small());
     let largest = full.filter_map(|it| it.parts().into_iter().max_by_key(|(_, bytes)| *bytes));
     BTreeSet::from_iter(largest.map(|(part, _)| part)).into_iter().map(|part| {
         let what = match part {

@@ -6,6 +6,7 @@ use magpie_state::partition::{Append, IndexRequest};
 
 use super::PartitionIndex;
 use super::admission::{Admission, Amounts, MESSAGE_BYTES, TOPIC_BYTES};
+use super::topics::Publisher;
 
 /// A measurement visits every topic. The pause after it is this long for each, which is about 50
 /// times as long as the visit.
@@ -53,14 +54,14 @@ impl PartitionIndex {
     pub(super) fn measure(&self) -> Duration {
         let limits = self.group.with_state(|state| {
             let share = state.limits().memory?;
-            Some((share.index_ceiling(state.memory().total()), share.reserve()))
+            Some((share.index_ceiling(state.memory().total()), share))
         });
         let used = self.followed.lock().index.charged_bytes();
         *self.measured.lock() = Some(used);
         let limits = limits.filter(|(ceiling, _)| used > ceiling / 2);
         self.tight
             .send_if_modified(|it| std::mem::replace(it, limits.is_some()) != *it);
-        let Some((ceiling, reserve)) = limits else {
+        let Some((ceiling, share)) = limits else {
             *self.admission.lock() = None;
             return Duration::ZERO;
         };
@@ -72,11 +73,13 @@ impl PartitionIndex {
             amounts = index.amounts();
             topics = index.topic_count() as u32;
         }
+        // The partitions that have borrowed from this one count as one publisher.
+        amounts.insert(Publisher::default(), share.lent());
         let mut admission = self.admission.lock();
         *admission = Some(Admission::new(
             used,
             ceiling,
-            reserve,
+            share.reserve(),
             amounts,
             admission.as_ref(),
         ));

@@ -363,7 +363,7 @@ impl PartitionContents {
             memory: ReplicaMemory {
                 state: state.memory(),
                 index: 0,
-                share: state.limits().memory.map(|it| it.bytes),
+                share: state.limits().memory,
             },
             sessions_attached: attached,
             sessions_detached: state.sessions().count().saturating_sub(attached),

@@ -3,7 +3,12 @@
 //! A budget is stored until its member is removed. A node that is down must be able to return with
 //! all its replicas.
 
+mod division;
+
+pub use division::Division;
+
 use super::{ControlAnswer, ControlState, refused, rows};
+use crate::partition::MemoryShare;
 use crate::{NodeId, PartitionId};
 
 /// A budget divided by this is the memory that the control group has beyond it.
@@ -34,19 +39,40 @@ impl ControlState {
 
     /// The smallest share that a node of the partition offers; `None` if none has a budget.
     #[must_use]
-    pub fn memory_share(&self, partition: PartitionId) -> Option<u64> {
-        let nodes = self.placement.get(&partition)?.iter();
-        let shares = nodes.filter_map(|node| Some(self.share_on(*node, self.budget(*node)?)));
-        shares.min()
+    pub fn memory_share(&self, partition: PartitionId) -> Option<MemoryShare> {
+        let offer = |node: &NodeId| {
+            let uses = self.replicas_on(*node).map(|it| self.memory_use(it));
+            let division = self.divide(self.budget(*node)?, uses);
+            Some(division.share(self.memory_use(partition)))
+        };
+        let offers = self.placement.get(&partition)?.iter().filter_map(offer);
+        offers.reduce(|one, other| MemoryShare {
+            bytes: one.bytes.min(other.bytes),
+            equal: one.equal.min(other.equal),
+            state_max: one.state_max.min(other.state_max),
+            index_claim: 0,
+        })
     }
 
-    /// The memory for each replica on a node that has this budget.
+    /// Divides what the control group leaves of a budget among replicas that use these amounts.
     #[must_use]
-    pub fn share_on(&self, node: NodeId, budget: u64) -> u64 {
+    pub fn divide(&self, budget: u64, uses: impl Iterator<Item = u64> + Clone) -> Division {
         let step = (budget / STEP_DIVISOR).max(1);
         let beyond_guarantee = self.memory().saturating_sub(budget / GUARANTEE_DIVISOR);
         let taken = (beyond_guarantee / step * step).min(claim_max(budget));
-        (budget - taken) / self.replicas_on(node).max(1)
+        Division::new(budget - taken, uses)
+    }
+
+    /// Whether the leader of a partition must report that it uses this much. While all partitions
+    /// are far below their equal shares, their uses change no share, and none is reported.
+    #[must_use]
+    pub fn needs_memory_report(&self, partition: PartitionId, bytes: u64) -> bool {
+        self.memory_share(partition).is_some_and(|share| {
+            let largest = self.memory_uses.values().copied().fold(bytes, u64::max);
+            // Another node may have a smaller equal share, on which a partition already borrows.
+            let matters = share.bytes != share.equal || Division::borrows(share.equal, largest);
+            matters && share.is_a_step(self.memory_use(partition), bytes)
+        })
     }
 
     /// The size from which the control group's [memory](Self::memory) must not grow, if the average
@@ -54,15 +80,30 @@ impl ControlState {
     #[must_use]
     pub fn memory_ceiling(&self, replica_bytes: u64) -> Option<u64> {
         let ceiling = |(node, budget): (&NodeId, &u64)| {
-            let free = budget.saturating_sub(replica_bytes * self.replicas_on(*node));
+            let replicas = self.replicas_on(*node).count() as u64;
+            let free = budget.saturating_sub(replica_bytes * replicas);
             budget / GUARANTEE_DIVISOR + free.min(claim_max(*budget))
         };
         self.budgets.iter().map(ceiling).min()
     }
 
-    fn replicas_on(&self, node: NodeId) -> u64 {
-        let placed = self.placement.values();
-        placed.filter(|nodes| nodes.contains(&node)).count() as u64
+    fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = PartitionId> + Clone {
+        let placed = self.placement.iter();
+        placed.filter_map(move |(partition, nodes)| nodes.contains(&node).then_some(*partition))
+    }
+
+    fn memory_use(&self, partition: PartitionId) -> u64 {
+        self.memory_uses.get(&partition).copied().unwrap_or(0)
+    }
+
+    pub(super) fn report_memory(&mut self, uses: Vec<(PartitionId, u64)>) -> ControlAnswer {
+        for (partition, bytes) in uses {
+            if self.placement.contains_key(&partition) {
+                self.memory_uses.insert(partition, bytes);
+                self.changed.insert(rows::memory_use_key(partition));
+            }
+        }
+        ControlAnswer::Done
     }
 
     pub(super) fn set_budget(&mut self, node: NodeId, bytes: Option<u64>) -> ControlAnswer {

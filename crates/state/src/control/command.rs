@@ -78,6 +78,11 @@ pub enum ControlCommand {
         /// `None` if it has no limit.
         bytes: Option<u64>,
     },
+    /// Records the memory that partitions use, so that they can lend each other what is free.
+    ReportMemory {
+        /// The bytes of each partition.
+        uses: Vec<(PartitionId, u64)>,
+    },
     /// Sets the nodes that should hold a partition's replicas.
     #[serde(rename = "Place")]
     SetReplicas {

@@ -49,6 +49,7 @@ impl ControlState {
             members,
             zones,
             budgets,
+            memory_uses,
             services,
             former,
             placement,
@@ -85,6 +86,7 @@ impl ControlState {
         *members = [(node, member)].into();
         zones.0.clear();
         budgets.clear();
+        memory_uses.clear();
         services.clear();
         // The values stay, so that a node without a file deletes nothing by a default limit.
         Arc::make_mut(shared_settings).files.clear();

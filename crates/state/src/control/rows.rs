@@ -19,6 +19,7 @@ mod table {
     pub(super) const FORMER: u8 = b'x';
     pub(super) const ZONE: u8 = b'z';
     pub(super) const BUDGET: u8 = b'B';
+    pub(super) const MEMORY_USE: u8 = b'U';
     pub(super) const SERVICE: u8 = b'v';
     pub(super) const PLACEMENT: u8 = b'p';
     pub(super) const FOUNDERS: u8 = b'f';
@@ -87,6 +88,10 @@ pub(super) fn budget_key(node: NodeId) -> Vec<u8> {
     node_key(table::BUDGET, node)
 }
 
+pub(super) fn memory_use_key(partition: PartitionId) -> Vec<u8> {
+    partition_key(table::MEMORY_USE, partition)
+}
+
 pub(super) fn service_key(node: NodeId) -> Vec<u8> {
     node_key(table::SERVICE, node)
 }
@@ -141,6 +146,7 @@ impl ControlState {
             .chain(self.former.iter().map(|node| former_key(*node)))
             .chain(self.zones.0.keys().map(|node| zone_key(*node)))
             .chain(self.budgets.keys().map(|node| budget_key(*node)))
+            .chain(self.memory_uses.keys().map(|it| memory_use_key(*it)))
             .chain(self.services.keys().map(|node| service_key(*node)))
             .chain(
                 self.placement
@@ -181,6 +187,7 @@ impl ControlState {
             table::FORMER => self.former.contains(&node()?).then(Vec::new),
             table::ZONE => self.zones.0.get(&node()?).map(to_json),
             table::BUDGET => self.budgets.get(&node()?).map(to_json),
+            table::MEMORY_USE => self.memory_uses.get(&partition()?).map(to_json),
             table::SERVICE => self.services.get(&node()?).map(to_json),
             table::PLACEMENT => self.placement.get(&partition()?).map(to_json),
             table::FOUNDERS => self.founders.get(&partition()?).map(to_json),
@@ -241,6 +248,11 @@ impl ControlState {
             table::BUDGET => {
                 let node = NodeId(read_u64(&mut key, "budget")?);
                 self.budgets.insert(node, from_json(&value, "budget")?);
+            }
+            table::MEMORY_USE => {
+                let partition = PartitionId(read_u16(&mut key, "partition")?);
+                self.memory_uses
+                    .insert(partition, from_json(&value, "memory use")?);
             }
             table::SERVICE => {
                 let node = NodeId(read_u64(&mut key, "service")?);

@@ -750,7 +750,7 @@ fn a_partition_gets_the_smallest_share_until_that_node_is_removed() {
     settle(&mut state);
     let shares = |state: &ControlState| {
         let partitions = state.placement().keys();
-        Vec::from_iter(partitions.map(|it| state.memory_share(*it)))
+        Vec::from_iter(partitions.map(|it| Some(state.memory_share(*it)?.bytes)))
     };
     assert_eq!(shares(&state), [None; 8]);
     for (node, bytes) in [(1, 600_000), (2, 6_000_000), (3, 6_000_000)] {
@@ -783,9 +783,21 @@ fn a_partition_gets_the_smallest_share_until_that_node_is_removed() {
     assert_eq!(apply(&mut state, routes), ControlAnswer::Done);
     assert_eq!(state.memory(), 100_000);
     // The routes take what exceeds a sixteenth of the budget, in steps of a sixty-fourth.
-    assert_eq!(state.share_on(node, 600_000), (600_000 - 6 * 9375) / 6);
+    let share = state.divide(600_000, [0; 6].into_iter()).share(0);
+    assert_eq!(share.bytes, (600_000 - 6 * 9375) / 6);
     assert_eq!(state.memory_ceiling(0), Some(600_000));
     assert_eq!(state.memory_ceiling(100_000), Some(600_000 / 16));
+
+    // Only a large use is reported, and makes the other uses matter.
+    let (busy, idle) = (PartitionId(0), PartitionId(1));
+    assert!(!state.needs_memory_report(idle, 20_000));
+    assert!(state.needs_memory_report(busy, 500_000));
+    let before = shares(&state);
+    let uses = vec![(busy, 500_000)];
+    apply(&mut state, ControlCommand::ReportMemory { uses });
+    assert!(shares(&state)[0] > before[0] && shares(&state)[1] < before[1]);
+    assert!(state.needs_memory_report(idle, 20_000));
+    assert!(!state.needs_memory_report(busy, 500_001));
 
     let mut loaded = ControlState::default();
     state

@@ -28,7 +28,7 @@ pub struct PartitionLimits {
     pub memory: Option<MemoryShare>,
 }
 
-layout! { struct MemoryShare { bytes, index_claim } }
+layout! { struct MemoryShare { bytes, equal, state_max, index_claim } }
 
 impl Default for PartitionLimits {
     fn default() -> Self {

@@ -9,12 +9,6 @@ use super::sessions::{SessionMemory, settle_memory};
 use super::{PartitionState, ShareMemberId};
 use crate::{Condition, NodeIncarnation, Record, ScheduleRecord, TopicMembershipRecord};
 
-/// The partition's share divided by this is the reserve for light users.
-const RESERVE_DIVISOR: u64 = 20;
-/// The share divided by this is the least that the state and the index of queued messages each get.
-const GUARANTEE_DIVISOR: u64 = 16;
-/// The share divided by this is the step in which the index's claim changes.
-const STEP_DIVISOR: u64 = 64;
 /// With this much free below the ceiling, it makes no difference whether a user is light.
 const AMPLE_BYTES: u64 = 4 << 20;
 
@@ -40,68 +34,6 @@ impl StateMemory {
     #[must_use]
     pub const fn total(&self) -> u64 {
         self.sessions + self.memberships + self.retained + self.scheduled + self.keys + self.pending
-    }
-}
-
-/// The memory that each replica of a partition may use, in bytes.
-///
-/// The state and the index of queued messages can each fill it, so whichever grows first gets it.
-/// The index also has a part of its own beyond it, so that messages flow when the state is full.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MemoryShare {
-    /// The smallest share that one of the partition's nodes offers.
-    pub bytes: u64,
-    /// The part of it that the index has taken. `apply` cannot see the index, so the leader reports this.
-    pub index_claim: u64,
-}
-
-impl MemoryShare {
-    /// The size from which the state refuses growth.
-    #[must_use]
-    pub const fn state_ceiling(self) -> u64 {
-        self.bytes.saturating_sub(self.index_claim)
-    }
-
-    /// The size from which the index refuses growth, beside a state of this size.
-    #[must_use]
-    pub fn index_ceiling(self, state_bytes: u64) -> u64 {
-        self.guarantee() + self.claimable(state_bytes)
-    }
-
-    /// The bytes that light users get beyond either ceiling.
-    #[must_use]
-    pub const fn reserve(self) -> u64 {
-        self.bytes / RESERVE_DIVISOR
-    }
-
-    /// This share with the claim of an index of this size. The claim follows in steps, so that it
-    /// is rarely committed.
-    #[must_use]
-    pub fn with_claim(self, state_bytes: u64, index_bytes: u64) -> Self {
-        let wanted = index_bytes
-            .saturating_sub(self.guarantee())
-            .min(self.claimable(state_bytes));
-        if wanted > 0 && wanted.abs_diff(self.index_claim) < self.bytes / STEP_DIVISOR {
-            return self;
-        }
-        Self {
-            index_claim: wanted,
-            ..self
-        }
-    }
-
-    /// The most that the index can claim. Neither side loses what it has to the other, because the
-    /// reserve of one would then use up that of the other.
-    fn claimable(self, state_bytes: u64) -> u64 {
-        let free = self.bytes.saturating_sub(state_bytes);
-        free.max(self.index_claim)
-            .min(self.bytes - self.guarantee())
-    }
-
-    /// The part that the index has beyond the share, and the least that it leaves to the state.
-    #[must_use]
-    pub const fn guarantee(self) -> u64 {
-        self.bytes / GUARANTEE_DIVISOR
     }
 }
 
@@ -189,7 +121,9 @@ impl PartitionState {
             return Headroom(free);
         }
         let weight = self.weight_of(&payer);
-        let while_light = (weight.heaviest.max(share.index_claim) / 2).saturating_sub(weight.own);
+        // The index and the partitions that have borrowed each count as one user.
+        let heaviest = weight.heaviest.max(share.index_claim).max(share.lent());
+        let while_light = (heaviest / 2).saturating_sub(weight.own);
         let limit = share.state_ceiling().saturating_add(share.reserve());
         Headroom(free.max(limit.saturating_sub(total).min(while_light)))
     }

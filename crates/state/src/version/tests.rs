@@ -571,7 +571,7 @@ proptest! {
             let is_read = match &command {
                 PartitionCommand::Append(append) => append.has_control,
                 // Data format 2 appends a fifth limit, and format 8 a share of memory.
-                PartitionCommand::SetLimits(_) => ![8, 24].contains(&more.len()),
+                PartitionCommand::SetLimits(_) => ![8, 40].contains(&more.len()),
                 _ => true,
             };
             prop_assert_eq!(is_unreadable(&Bytes::from(bytes)), is_read);

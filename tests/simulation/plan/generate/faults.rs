@@ -196,11 +196,15 @@ impl Generator {
         }
     }
 
-    /// Devices would be refused at the ceiling of memory, so one seed in fifty runs the stored plan
+    /// Devices would be refused at the ceiling of memory, so one seed in fifty runs a stored plan
     /// without them, with its own tiny sizes.
     pub(super) fn maybe_fill_memory_instead(&mut self) {
         if self.plan.seed % 50 == 49 {
-            let stored = include_str!("../../regressions/full-index-loses-a-message.json");
+            let stored = if self.plan.seed % 100 == 49 {
+                include_str!("../../regressions/full-index-loses-a-message.json")
+            } else {
+                include_str!("../../regressions/partition-cannot-borrow.json")
+            };
             let mut tiny = std::mem::take(&mut self.plan.tiny);
             // The command that withdraws the routes is larger than a tiny segment.
             tiny.retain(|it| it != "log segment");

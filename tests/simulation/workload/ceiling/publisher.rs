@@ -1,4 +1,4 @@
-//! A client that publishes to ever new topics, and notes which messages are acknowledged.
+//! A client that fills one kind of memory, and notes which messages are acknowledged.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use crate::workload::slowness::canary::{Canary, topic};
 
 /// A fill sends this many messages at once, for more rounds than the budget allows.
 const BURST: u16 = 20;
+const BACKLOG_BURST: u16 = 200;
 const ROUNDS_MAX: u16 = 40;
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 /// For this long, the messages that no session needs take a part of the index.
@@ -25,6 +26,8 @@ pub(super) enum Kind {
     Scheduled,
     /// With a long topic, which takes the memory of the index.
     Queued,
+    /// To a single topic, which takes the memory of one partition's index.
+    Backlog,
 }
 
 impl Kind {
@@ -34,6 +37,7 @@ impl Kind {
             Self::Retained(_) => "$ceiling/retained".into(),
             Self::Scheduled => format!("$delayed/1/{}", topic("ceiling")),
             Self::Queued => "$ceiling/queued".into(),
+            Self::Backlog => "$ceiling/backlog".into(),
         }
     }
 }
@@ -59,9 +63,14 @@ impl Publisher {
     pub(super) async fn fill(&mut self, kind: Kind) -> anyhow::Result<Vec<String>> {
         let mut all = Vec::new();
         let mut has_paused = false;
+        let burst = if kind == Kind::Backlog {
+            BACKLOG_BURST
+        } else {
+            BURST
+        };
         for _ in 0..ROUNDS_MAX {
-            let accepted = self.send(kind, BURST).await?;
-            let is_full = accepted.len() < BURST.into();
+            let accepted = self.send(kind, burst).await?;
+            let is_full = accepted.len() < burst.into();
             all.extend(accepted);
             if is_full && has_paused {
                 return Ok(all);
@@ -79,7 +88,10 @@ impl Publisher {
         let mut topics = Vec::new();
         for _ in 0..count {
             let width = if kind == Kind::Queued { 1000 } else { 4 };
-            let topic = format!("{}/{}/{:0width$}", kind.prefix(), self.user, self.sent);
+            let topic = match kind {
+                Kind::Backlog => kind.prefix(),
+                _ => format!("{}/{}/{:0width$}", kind.prefix(), self.user, self.sent),
+            };
             let payload = match kind {
                 Kind::Retained(bytes) => "x".repeat(bytes),
                 _ => "x".into(),

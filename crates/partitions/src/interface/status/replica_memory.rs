@@ -10,7 +10,7 @@ pub struct ReplicaMemory {
     /// The index of queued messages.
     pub index: u64,
     /// The partition's share, or this node's until the leader has committed one; `None` if it is unlimited.
-    pub share: Option<u64>,
+    pub share: Option<MemoryShare>,
 }
 
 impl ReplicaMemory {
@@ -31,11 +31,16 @@ impl ReplicaMemory {
     /// The used part of the share. Growth is refused at about 1.
     #[must_use]
     pub fn used(&self) -> Option<f64> {
-        let share = MemoryShare {
-            bytes: self.share?,
-            index_claim: 0,
-        };
-        let used = self.state.total() + self.index.saturating_sub(share.guarantee());
-        Some(used as f64 / share.bytes.max(1) as f64)
+        let share = self.share?;
+        let state = self.state.total();
+        let of_share = share.used(state, self.index) as f64 / share.bytes.max(1) as f64;
+        Some(of_share.max(state as f64 / share.state_max.max(1) as f64))
+    }
+
+    /// Whether the replica is small, so that only other partitions can have filled its share.
+    #[must_use]
+    pub fn is_small(&self) -> bool {
+        let share = self.share;
+        share.is_some_and(|it| it.used(self.state.total(), self.index) < it.equal / 2)
     }
 }

@@ -1,7 +1,5 @@
 //! The ceiling of memory. Every test of this crate also compares the estimate with that of a reloaded replica.
 
-use proptest::prelude::*;
-
 use super::*;
 use crate::{
     Condition, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart, Permit,
@@ -15,10 +13,7 @@ const LIGHT: &str = "light";
 
 fn set_share(replica: &mut Replica, bytes: u64) {
     replica.apply(&PartitionCommand::SetLimits(PartitionLimits {
-        memory: Some(MemoryShare {
-            bytes,
-            index_claim: 0,
-        }),
+        memory: Some(MemoryShare::equal(bytes)),
         ..PartitionLimits::default()
     }));
 }
@@ -356,26 +351,4 @@ fn a_full_index_rejects_only_new_messages() {
         accepts(&mut replica, keyed(HEAVY, "new")),
         "its key is not used up"
     );
-}
-
-proptest! {
-    /// The state and the index grow and shrink in any order, each up to its ceiling.
-    #[test]
-    fn the_state_and_the_index_divide_the_share(
-        steps in prop::collection::vec((any::<bool>(), 0..100_000_u64), 1..60),
-    ) {
-        let mut share = MemoryShare { bytes: 64_000, index_claim: 0 };
-        let (mut state, mut index) = (0, 0);
-        for (is_state, wanted) in steps {
-            if is_state {
-                state = wanted.min(share.state_ceiling().max(state));
-            } else {
-                index = wanted.min(share.index_ceiling(state).max(index));
-            }
-            share = share.with_claim(state, index);
-            prop_assert!(share.state_ceiling() >= state.max(share.guarantee()));
-            prop_assert!(share.index_ceiling(state) >= share.guarantee());
-            prop_assert!(state + index <= share.bytes + share.guarantee() + 1000);
-        }
-    }
 }
