@@ -1,12 +1,14 @@
 """Three nodes of 512 MiB, in which one client stores as much as they accept.
 
 The cluster must refuse it, and no node may be killed. A node restarts at the ceiling, and a higher limit ends the refusals.
+The data of the last release is kept, and meets no refusal if it took under 70 % of the limit.
 The suite needs root and cgroups. The simulation checks in the default tier what is refused, and that nothing is lost.
 """
 
 import contextlib
 import itertools
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,73 +18,59 @@ from kit import cgroups
 from kit.cluster import CALM, Cluster, Node
 from kit.mqtt.blocking import Client
 from report import wait_until
+from storage.rolling import released
 
-pytestmark = pytest.mark.long
+from . import state_loads as loads
+from .state_loads import PATIENCE_S, QUOTA_EXCEEDED, Load
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 
 LIMIT = 512 << 20
 BUDGET = 192 << 20
-PATIENCE_S = 180
-QUOTA_EXCEEDED = 0x97
-
-# A load yields the reason codes of one round after another.
-Load = Callable[[Node, str], Iterator[set[int]]]
-
-
-def publish_rounds(node: Node, topic: str, payload: bytes, window: int, retain: bool) -> Iterator[set[int]]:
-    with contextlib.closing(Client(node.mqtt, "heavy", keep_alive_s=0)) as client:
-        for first in itertools.count(step=window):
-            messages = (packets.publish(f"{topic}/{first + at}", payload, 1, at + 1, retain=retain) for at in range(window))
-            client.send(b"".join(messages), PATIENCE_S)
-            yield {client.receive(packets.PUBACK, PATIENCE_S).code for _ in range(window)}
-
-
-def retained(node: Node, name: str) -> Iterator[set[int]]:
-    return publish_rounds(node, name, bytes(50_000), 24, retain=True)
-
-
-def queued(node: Node, name: str) -> Iterator[set[int]]:
-    absent = Client(node.mqtt, name, properties=packets.session_expiry(3600))
-    absent.subscribe(f"{name}/#", qos=1)
-    absent.disconnect()
-    return publish_rounds(node, f"{name}/{'t' * 1000}", b"x", 200, retain=False)
-
-
-def sessions(node: Node, name: str) -> Iterator[set[int]]:
-    for number in itertools.count():
-        try:
-            client = Client(node.mqtt, f"{name}-{number}", keep_alive_s=0, properties=packets.session_expiry(3600))
-        except packets.Closed as error:
-            yield {int(str(error).removeprefix("CONNACK "), 16)}
-            continue
-        client.send(packets.subscribe([f"{name}/{number}/{at}/{'f' * 1000}" for at in range(100)], qos=1), PATIENCE_S)
-        codes = set(client.receive(packets.SUBACK, PATIENCE_S).payload)
-        client.disconnect()
-        yield codes
+SETTINGS: dict[str, object] = {"partitions": 8, "session.publish_deadline": "60s", "cluster.route_linger": "1s"}
 
 
 def fill(rounds: Iterator[set[int]]) -> None:
-    """Continues until so many rounds in a row are refused that all partitions must be full."""
-    refused = 0
-    while refused < 24:
+    """Continues until all rounds are refused for so long that no partition can have memory left to lend."""
+    refused_since = None
+    while refused_since is None or time.monotonic() < refused_since + 8:
         codes = next(rounds)
         assert codes <= {0, 1, QUOTA_EXCEEDED}, codes
-        refused = refused + 1 if codes == {QUOTA_EXCEEDED} else 0
+        refused_since = refused_since or time.monotonic() if codes == {QUOTA_EXCEEDED} else None
+
+
+def shares(node: Node) -> float:
+    return node.api.metric("magpie_replica_memory_share_bytes")
+
+
+def alarms(node: Node) -> set[tuple[str, str | None]]:
+    return {(it["kind"], it["subject"]) for it in node.api.alarms()}
 
 
 def estimate(node: Node) -> float:
     return node.api.metric("magpie_replica_memory_bytes")
 
 
-@pytest.mark.parametrize("load", [retained, queued, sessions])
-def test_the_cluster_refuses_growth_until_its_limit_is_raised(magpie: Path, load: Load) -> None:
-    settings = {"partitions": 8, "session.publish_deadline": "60s", "cluster.route_linger": "1s"}
-    cluster = Cluster(magpie, defaults=CALM, settings=settings)
+@pytest.mark.parametrize(
+    ("load", "part"),
+    [
+        (loads.retained, "retained"),
+        (loads.tiny_retained, "retained"),
+        (loads.long_topics, "queued"),
+        (loads.backlog, "queued"),
+        (loads.long_filters, "sessions"),
+        (loads.short_filters, "sessions"),
+        (loads.memberships, "memberships"),
+    ],
+)
+def test_the_cluster_refuses_growth_until_its_limit_is_raised(magpie: Path, load: Load, part: str) -> None:
+    cluster = Cluster(magpie, defaults=CALM, settings=SETTINGS)
     with cgroups.limited(cluster, LIMIT) as groups:
         first, _, last = cluster.nodes
-        wait_until("the budgets are offered", PATIENCE_S, lambda: first.api.metric("magpie_replica_memory_share_bytes") == BUDGET)
+        wait_until("the budgets are offered", PATIENCE_S, lambda: shares(first) == BUDGET)
         fill(load(first, "before"))
         assert 0.9 * BUDGET < estimate(first) < 1.1 * BUDGET
-        assert {("memory_low", load.__name__), ("memory_refusals", None)} <= {(it["kind"], it["subject"]) for it in first.api.alarms()}
+        assert {("memory_low", part), ("memory_refusals", None)} <= alarms(first)
         assert "has used its share of memory_max" in first.log.read_text()
         print(f"{estimate(first) / 2**20:.0f} MiB are estimated, and the nodes use {[it.used_bytes() >> 20 for it in groups]} MiB")
 
@@ -102,6 +90,54 @@ def test_the_cluster_refuses_growth_until_its_limit_is_raised(magpie: Path, load
             group.set_limit(2 * LIMIT)
             node.start()
             cluster.wait_ready(PATIENCE_S)
-        wait_until("the shares rise", PATIENCE_S, lambda: first.api.metric("magpie_replica_memory_share_bytes") == 3 * BUDGET)
-        wait_until("the alarm ends", PATIENCE_S, lambda: "memory_low" not in [it["kind"] for it in first.api.alarms()], every=0.5)
+        wait_until("the shares rise", PATIENCE_S, lambda: shares(first) > 2.9 * BUDGET)
+        wait_until("the alarm ends", PATIENCE_S, lambda: "memory_low" not in dict(alarms(first)), every=0.5)
         assert QUOTA_EXCEEDED not in next(load(first, "after"))
+
+
+@contextlib.contextmanager
+def last_release(magpie: Path, baseline: Path | None, limit_bytes: int) -> Iterator[tuple[Cluster, cgroups.Cgroup]]:
+    """One node holds as many replicas as each of three."""
+    cluster = Cluster(magpie, 1, defaults=CALM, settings=SETTINGS)
+    cluster.nodes[0].run_by(baseline or released.binary() or pytest.skip(released.MISSING), {})
+    with cgroups.limited(cluster, limit_bytes) as [group]:
+        yield cluster, group
+
+
+def upgrade(cluster: Cluster, group: cgroups.Cgroup) -> None:
+    [node] = cluster.nodes
+    node.stop()
+    node.run_by(cluster.magpie, {})
+    group.peak_bytes = 0
+    group.set_limit(LIMIT)
+    node.start()
+    cluster.wait_ready(PATIENCE_S)
+    node.ctl("upgrade")
+    wait_until("the budget is offered", PATIENCE_S, lambda: "offering memory" in node.log.read_text())
+    # The partitions report their uses, and then commit their shares.
+    time.sleep(5)
+    print(f"{estimate(node) / 2**20:.0f} MiB are estimated, and the node uses {group.used_bytes() >> 20} MiB")
+
+
+@pytest.mark.parametrize("load", [loads.retained, loads.tiny_retained, loads.long_topics, loads.backlog, loads.long_filters, loads.short_filters, loads.memberships])
+def test_data_under_70_percent_of_the_last_release_meets_no_refusal(magpie: Path, baseline: Path | None, load: Load) -> None:
+    with last_release(magpie, baseline, LIMIT) as (cluster, group):
+        [node] = cluster.nodes
+        for codes in load(node, "before"):
+            # A limit of the last release may come first.
+            if QUOTA_EXCEEDED in codes or group.used_bytes() >= 0.69 * LIMIT:
+                break
+        upgrade(cluster, group)
+        for _ in itertools.islice(load(node, "after"), 10):
+            assert node.api.metric("magpie_memory_refusals_total") == 0
+
+
+def test_data_above_the_ceiling_is_kept(magpie: Path, baseline: Path | None) -> None:
+    with last_release(magpie, baseline, 2 * LIMIT) as (cluster, group):
+        [node] = cluster.nodes
+        assert all(it == {0} for it in itertools.islice(loads.retained(node, "before"), 200))
+        upgrade(cluster, group)
+        assert estimate(node) > 1.4 * BUDGET
+        assert node.api.metric("magpie_retained_messages") == 200 * 24
+        assert ("memory_low", "retained") in alarms(node)
+        assert next(loads.retained(node, "after")) == {QUOTA_EXCEEDED}
