@@ -164,6 +164,14 @@ impl PasswordHash {
         is_equal().unwrap_or(false)
     }
 
+    /// The memory that a verification takes; 0 unless the hash is argon2id.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        let mut fields = self.0.split(['$', ',']);
+        let kib = fields.find_map(|it| it.strip_prefix("m=")?.parse::<u32>().ok());
+        u64::from(kib.unwrap_or(0)) << 10
+    }
+
     /// The PHC text. A secret: it goes into the replicated state and nowhere else.
     #[must_use]
     pub fn as_str(&self) -> &str {

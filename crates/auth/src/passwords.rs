@@ -51,6 +51,7 @@ impl Passwords {
             *known = Arc::downgrade(&spare);
             spare
         };
+        let bytes = hash.map_or(0, PasswordHash::memory_bytes);
         let (cache, hash, password) = (Arc::clone(&self.cache), hash.cloned(), password.clone());
         let check = move || {
             // Another client of this user may have been ahead in the queue.
@@ -69,7 +70,7 @@ impl Passwords {
             }
             is_right
         };
-        self.pool.run(check).await
+        self.pool.run_with_memory(bytes, check).await
     }
 
     /// See [`Authenticator::renewed`](crate::Authenticator::renewed).
@@ -113,6 +114,7 @@ mod tests {
     async fn a_password_is_right_or_wrong_and_remembered_when_right() {
         let passwords = Passwords::new(&AuthConfig::default());
         let hash = hash(b"secret");
+        assert_eq!(hash.memory_bytes(), 19 << 20);
         let secret = Bytes::from_static(b"secret");
         let wrong = Bytes::from_static(b"wrong");
         let verify = async |password| passwords.verify("ann", Some(&hash), password).await;

@@ -8,10 +8,15 @@ use tokio::sync::Semaphore;
 use crate::turn::Turns;
 use crate::{AuthConfig, Refusal};
 
+/// Work takes the place of one thread for each such amount of memory, so that costly imported
+/// hashes do not run side by side.
+const BYTES_PER_THREAD: u64 = 64 << 20;
+
 /// Bounded by [`AuthConfig::password_threads`] and [`AuthConfig::password_queue`].
 #[derive(Debug)]
 pub(crate) struct Pool {
     threads: Arc<Semaphore>,
+    threads_max: u64,
     turns: Turns,
 }
 
@@ -24,6 +29,7 @@ impl Pool {
         };
         Self {
             threads: Arc::new(Semaphore::new(threads)),
+            threads_max: threads as u64,
             turns: Turns::new(config.password_queue),
         }
     }
@@ -36,8 +42,20 @@ impl Pool {
         &self,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, Refusal> {
+        self.run_with_memory(0, work).await
+    }
+
+    /// As [`run`](Self::run), for work that takes this much memory.
+    pub(crate) async fn run_with_memory<R: Send + 'static>(
+        &self,
+        bytes: u64,
+        work: impl FnOnce() -> R + Send + 'static,
+    ) -> Result<R, Refusal> {
         let _turn = self.turns.take()?;
-        let permit = Arc::clone(&self.threads).acquire_owned().await;
+        let places = bytes.div_ceil(BYTES_PER_THREAD).clamp(1, self.threads_max);
+        let permit = Arc::clone(&self.threads)
+            .acquire_many_owned(places as u32)
+            .await;
         let done = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             work()
@@ -49,5 +67,23 @@ impl Pool {
     #[cfg(test)]
     pub(crate) fn all_turns(&self) -> Vec<crate::turn::Turn<'_>> {
         std::iter::from_fn(|| self.turns.take().ok()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn costly_work_takes_the_place_of_several_threads() {
+        let pool = Pool::new(&AuthConfig {
+            password_threads: 3,
+            ..AuthConfig::default()
+        });
+        for (mib, left) in [(0, 2), (19, 2), (128, 1), (256, 0)] {
+            let threads = Arc::clone(&pool.threads);
+            let free = pool.run_with_memory(mib << 20, move || threads.available_permits());
+            assert_eq!(free.await, Ok(left));
+        }
     }
 }

@@ -221,6 +221,9 @@ impl Leader<'_> {
             self.push.config.settings.get().chats,
             self.push.member_filters().to_vec(),
         );
+        // All rounds together get a sixteenth of the node's memory, as four kinds of buffers would.
+        let config = &self.push.config;
+        round.bytes_max = 4 * config.buffer_bytes(round::ROUND_BYTES_MAX / 4, config.partitions);
         round.keeps_mentions = self.push.control.allows(Version::MENTIONS);
         let Some(upto) = self.read(&mut round, &index, after, upto).await else {
             // The age of the messages is unknown, but at least this.

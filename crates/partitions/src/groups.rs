@@ -229,8 +229,9 @@ impl Groups {
         group: Partition,
         access: RawAccess,
         extension: Extension,
+        config: &crate::Config,
     ) {
-        let index = PartitionIndex::start(group.clone(), access);
+        let index = PartitionIndex::start(group.clone(), access, config);
         let replica = Replica {
             group,
             index,

@@ -30,6 +30,7 @@ use magpie_state::partition::{PartitionState, Sender};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::Config;
 use crate::shared_records::SharedRecords;
 use admission::Admission;
 use cache::Cache;
@@ -106,8 +107,12 @@ pub struct IndexSize {
 
 impl PartitionIndex {
     /// The index of a replica, which is built in the background until the replica stops.
-    pub fn start(group: RaftGroup<PartitionState>, access: RawAccess) -> Arc<Self> {
-        let index = Arc::new(Self::new(group, access));
+    pub fn start(
+        group: RaftGroup<PartitionState>,
+        access: RawAccess,
+        config: &Config,
+    ) -> Arc<Self> {
+        let index = Arc::new(Self::new(group, access, config));
         magpie_task::spawn(Arc::clone(&index).follow_on());
         index
     }
@@ -118,13 +123,13 @@ impl PartitionIndex {
         self.access
     }
 
-    fn new(group: RaftGroup<PartitionState>, access: RawAccess) -> Self {
+    fn new(group: RaftGroup<PartitionState>, access: RawAccess, config: &Config) -> Self {
         Self {
             group,
             access,
             followed: Mutex::default(),
             following: tokio::sync::Mutex::default(),
-            cache: Arc::default(),
+            cache: Arc::new(Cache::new(config)),
             shared: Arc::default(),
             reading: Default::default(),
             missing: Mutex::default(),

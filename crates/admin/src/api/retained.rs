@@ -111,17 +111,15 @@ async fn list(
         .map_err(|_| ApiError::bad_request(&"not a topic filter").field("filter"))?;
     let after = page.after.as_deref().map(topic_name).transpose();
     let after = after.map_err(|error| error.field("after"))?;
-    let (items, has_more) = cluster
-        .retained
-        .list(&filter, after.as_ref(), limit)
-        .await?;
-    let next = has_more
-        .then(|| items.last().map(|item| item.message.topic.to_string()))
-        .flatten();
-    Ok(Json(RetainedList {
-        messages: items.iter().map(RetainedMessage::from).collect(),
-        next,
-    }))
+    let listed = cluster.retained.list(&filter, after.as_ref(), limit, |it| {
+        RetainedMessage::from(it)
+    });
+    let (messages, has_more) = listed.await?;
+    let next = messages
+        .last()
+        .filter(|_| has_more)
+        .map(|it| it.topic.clone());
+    Ok(Json(RetainedList { messages, next }))
 }
 
 async fn show(
@@ -130,7 +128,10 @@ async fn show(
 ) -> Result<Json<RetainedDetails>, ApiError> {
     let cluster = state.formed_cluster()?;
     let filter = exact(&topic)?;
-    let (items, _) = cluster.retained.list(&filter, None, 1).await?;
+    let (items, _) = cluster
+        .retained
+        .list(&filter, None, 1, Clone::clone)
+        .await?;
     let item = items.first().ok_or_else(|| absent(&topic))?;
     let payload = &item.message.payload;
     let shown = &payload[..payload.len().min(PREVIEW_BYTES)];
@@ -148,7 +149,10 @@ async fn clear(
 ) -> Result<StatusCode, ApiError> {
     let cluster = state.formed_cluster()?;
     let (filter, name) = (exact(&topic)?, topic_name(&topic)?);
-    let (items, _) = cluster.retained.list(&filter, None, 1).await?;
+    let (items, _) = cluster
+        .retained
+        .list(&filter, None, 1, Clone::clone)
+        .await?;
     if items.is_empty() {
         let partition = cluster.partition_of(&name);
         let page = cluster.retained.page(partition, &filter, 0, None).await?;

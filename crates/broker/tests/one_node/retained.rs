@@ -27,7 +27,12 @@ pub(crate) fn retained(topic: &str, qos: QoS, payload: &str) -> Publish {
 pub(crate) async fn kept(node: &TestNode, topic: &str, payload: Option<&str>) {
     let filter = TopicFilter::try_from(topic.to_owned()).unwrap();
     for _ in 0..6000 {
-        let (list, _) = node.cluster.retained.list(&filter, None, 1).await.unwrap();
+        let (list, _) = node
+            .cluster
+            .retained
+            .list(&filter, None, 1, Clone::clone)
+            .await
+            .unwrap();
         let found = list.first().map(|item| &item.message.payload[..]);
         if found == payload.map(str::as_bytes) {
             return;

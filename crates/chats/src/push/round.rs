@@ -16,7 +16,7 @@ use magpie_state::{ClientId, PartitionId, Position, Publish, UserDigest};
 /// The size of one read from the topic index.
 const READ_BYTES: Size<usize> = Size::new(1 << 20, "push step", 300);
 /// A round ends early when its summaries take this much memory. The next round continues from there.
-const ROUND_BYTES_MAX: usize = 32 << 20;
+pub(super) const ROUND_BYTES_MAX: usize = 32 << 20;
 /// The most users that one sender can mention in one chat and round. A round cannot tell members from
 /// invented names, which would otherwise fill it and delay other chats. A limit for the whole chat
 /// would let one member suppress the mentions of the others.
@@ -88,6 +88,8 @@ impl Summary {
 }
 
 pub(super) struct Round {
+    /// [`ROUND_BYTES_MAX`], or less on a node with little memory.
+    pub(super) bytes_max: usize,
     /// Whether quiet messages cause no events.
     pub(super) skips_quiet: bool,
     /// Whether the data format has mentions.
@@ -109,6 +111,7 @@ pub(super) struct Round {
 impl Round {
     pub(super) const fn new(preview_bytes: usize, is_resumed: bool) -> Self {
         Self {
+            bytes_max: ROUND_BYTES_MAX,
             skips_quiet: false,
             keeps_mentions: false,
             member_filters: Vec::new(),
@@ -321,7 +324,7 @@ impl Round {
     }
 
     pub(super) const fn is_full(&self) -> bool {
-        !self.is_resumed && self.memory >= ROUND_BYTES_MAX
+        !self.is_resumed && self.memory >= self.bytes_max
     }
 
     pub(super) fn is_empty(&self) -> bool {

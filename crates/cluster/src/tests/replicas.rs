@@ -76,7 +76,7 @@ async fn make_blank(node: &Node, partition: PartitionId) -> tempfile::TempDir {
     inner
         .partitions
         .groups
-        .insert(partition, blank, access, archive);
+        .insert(partition, blank, access, archive, &crate::Config::default());
     replaced.stop().await;
     disk
 }

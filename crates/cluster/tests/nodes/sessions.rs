@@ -107,7 +107,7 @@ async fn sessions_and_retained_messages_are_read_from_nodes_without_a_replica() 
         let (list, more) = node
             .cluster
             .retained
-            .list(&filter, Some(&cleared), 10)
+            .list(&filter, Some(&cleared), 10, Clone::clone)
             .await
             .unwrap();
         assert_eq!((list.len(), more), (10, true));

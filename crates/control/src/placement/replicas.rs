@@ -121,7 +121,7 @@ impl Replicas {
         let archive = self.node.archives.start(group.clone(), access, history);
         self.node
             .groups
-            .insert(partition, group.clone(), access, archive);
+            .insert(partition, group.clone(), access, archive, &self.node.config);
         let duty = self.clone().watch_replica(partition, group.clone());
         magpie_task::spawn(until_stopped(self.node.stop.clone(), group, duty));
         tracing::debug!(target: LOG, %partition, "replica started");

@@ -17,48 +17,53 @@ impl Retained {
     /// Lists up to `limit` (at most 1000) retained messages whose topics match `filter` and sort after `after`, ordered by topic, and
     /// returns whether there may be more. The result includes messages published before this call, at any QoS.
     ///
+    /// Only what `keep` returns stays in memory. On a node without replicas, the payloads could fill it.
+    ///
     /// # Errors
     /// As [`page`](Self::page).
-    pub fn list<'a>(
+    pub fn list<'a, T: Send + 'a>(
         &'a self,
         filter: &'a TopicFilter,
         after: Option<&'a TopicName>,
         limit: usize,
-    ) -> BoxFuture<'a, Result<(Vec<LogMessage>, bool), Error>> {
+        keep: fn(&LogMessage) -> T,
+    ) -> BoxFuture<'a, Result<(Vec<T>, bool), Error>> {
         Box::pin(async move {
             let limit = limit.clamp(1, ROWS_MAX);
             let settled = self.settle(std::slice::from_ref(filter)).await;
-            let asked = settled
-                .into_iter()
-                .map(|(partition, index)| self.retained_of(partition, index, filter, after, limit));
+            let asked = settled.into_iter().map(|(partition, index)| {
+                self.retained_of(partition, index, filter, after, limit, keep)
+            });
             let mut all = Vec::new();
             let mut more = false;
             for (items, has_more) in futures::future::try_join_all(asked).await? {
                 all.extend(items);
                 more |= has_more;
             }
-            all.sort_unstable_by(|a, b| a.message.topic.cmp(&b.message.topic));
+            all.sort_unstable_by(|a, b| a.0.cmp(&b.0));
             more |= all.len() > limit;
-            all.truncate(limit);
-            Ok((all, more))
+            let first = all.into_iter().take(limit);
+            Ok((first.map(|(_, it)| it).collect(), more))
         })
     }
 
-    async fn retained_of(
+    async fn retained_of<T>(
         &self,
         partition: PartitionId,
         at_least: u64,
         filter: &TopicFilter,
         after: Option<&TopicName>,
         limit: usize,
-    ) -> Result<(Vec<LogMessage>, bool), Error> {
+        keep: fn(&LogMessage) -> T,
+    ) -> Result<(Vec<(TopicName, T)>, bool), Error> {
         let (mut items, mut after) = (Vec::new(), after.cloned());
         let at_least = self.partitions.index_now(partition).await.max(at_least);
         loop {
             let page = self
                 .page(partition, filter, at_least, after.as_ref())
                 .await?;
-            items.extend(page.items.into_iter().map(|it| it.item));
+            let messages = page.items.iter().map(|it| &it.item);
+            items.extend(messages.map(|it| (it.message.topic.compact(), keep(it))));
             after = page.next;
             if after.is_none() || items.len() >= limit {
                 return Ok((items, after.is_some()));

@@ -9,14 +9,16 @@ use hashbrown::HashMap;
 use magpie_failpoint::Size;
 use parking_lot::Mutex;
 
-/// Commands kept, in bytes.
+use crate::Config;
+
+/// Commands kept, in bytes, unless the node has little memory.
 const CACHE_BYTES: Size<usize> = Size::new(8 << 20, "cache", 1000);
 /// A command expires when it has not been used for this long.
 const CACHED_FOR: Duration = Duration::from_secs(2);
 
 /// Commands by log index.
-#[derive(Default)]
 pub(super) struct Cache {
+    bytes_max: usize,
     inner: Mutex<CachedCommands>,
 }
 
@@ -29,6 +31,13 @@ struct CachedCommands {
 }
 
 impl Cache {
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            bytes_max: config.buffer_bytes(CACHE_BYTES.get(), config.partitions),
+            inner: Mutex::default(),
+        }
+    }
+
     pub(super) fn get(&self, index: u64) -> Option<Bytes> {
         let mut inner = self.inner.lock();
         let (command, used) = inner.commands.get_mut(&index)?;
@@ -38,11 +47,11 @@ impl Cache {
 
     pub(super) fn put(&self, index: u64, command: &Bytes) {
         // Such a command has a large record, which its readers share.
-        if command.len() > CACHE_BYTES.get() / 4 {
+        if command.len() > self.bytes_max / 4 {
             return;
         }
         let mut inner = self.inner.lock();
-        if inner.bytes + command.len() > CACHE_BYTES.get() || inner.commands.contains_key(&index) {
+        if inner.bytes + command.len() > self.bytes_max || inner.commands.contains_key(&index) {
             return;
         }
         inner.bytes += command.len();

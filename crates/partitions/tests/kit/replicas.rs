@@ -159,7 +159,11 @@ impl Replicas {
                 std::future::pending(),
             ));
             let (group, access) = RaftGroup::start(parts).await.unwrap();
-            (group.clone(), access, PartitionIndex::start(group, access))
+            (
+                group.clone(),
+                access,
+                PartitionIndex::start(group, access, &magpie_partitions::Config::default()),
+            )
         });
         let replica = Replica {
             group,

@@ -127,7 +127,10 @@ async fn risk(
 /// The sign that an application uses a prefix as ordinary topics, if there is one.
 async fn use_of(cluster: &Cluster, prefix: &str) -> Result<Option<String>, ApiError> {
     let filter = TopicFilter::try_from(format!("{prefix}#")).expect("a fixed filter");
-    let (retained, _) = cluster.retained.list(&filter, None, 1).await?;
+    let (retained, _) = cluster
+        .retained
+        .list(&filter, None, 1, Clone::clone)
+        .await?;
     let sign = if !retained.is_empty() {
         "has retained messages"
     } else if has_subscribers(cluster, prefix).await {
