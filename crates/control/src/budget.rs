@@ -4,17 +4,20 @@
 //! The partitions enforce their shares in `apply`. The control group cannot: a resumed session needs
 //! its routes, and only its node knows that. So a node refuses growth before it proposes it.
 
+mod offer;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use magpie_partitions::replica_task::Partition;
-use magpie_state::control::{ControlCommand, ControlState};
+use magpie_state::control::{ControlCommand, ControlState, MemoryOffer};
 use magpie_state::partition::{MemoryShare, PartitionState};
 use magpie_state::{PartitionId, Version};
 use magpie_task::OpaqueArc;
 
+use self::offer::Held;
 use crate::group::ControlGroup;
 use crate::this_node::ThisNode;
 use crate::throttled_log::ThrottledLog;
@@ -77,7 +80,7 @@ impl Budget {
 
     /// The share that this node would offer its replica of a partition, also before data format 8.
     pub(crate) fn own_share(&self, partition: PartitionId) -> Option<MemoryShare> {
-        let budget = self.node.config.memory_budget()?;
+        let budget = self.next_offer()?.bytes;
         let uses = self.replica_bytes();
         let division = self
             .control
@@ -149,21 +152,62 @@ impl Budget {
         }
     }
 
+    /// The memory of all replicated state on this node; `None` until its replicas are loaded.
+    fn held(&self) -> Option<Held> {
+        let mut held = Held::default();
+        let placed = self.control.state(|it| {
+            held.bytes = it.memory();
+            Vec::from_iter(it.replicas_on(self.node.id()))
+        });
+        let replicas = BTreeMap::from_iter(self.node.groups.partitions());
+        for partition in placed {
+            let state = replicas.get(&partition)?.with_state(PartitionState::memory);
+            held.bytes += state.total() + self.index_bytes(partition)?;
+            held.retained_bytes += state.retained;
+        }
+        Some(held)
+    }
+
+    /// The offer that this node should have now; `None` without a limit, or before the first is known.
+    fn next_offer(&self) -> Option<MemoryOffer> {
+        let usual = MemoryOffer {
+            bytes: self.node.config.memory_budget()?,
+            limit_bytes: self.node.config.memory_max.unwrap_or(0),
+        };
+        let stored = self.control.state(|it| it.budget(self.node.id()));
+        // A lower limit applies at once, because the node may not get far with the old budget.
+        let unknown = || {
+            stored.map(|it| {
+                if it.limit_bytes > usual.limit_bytes {
+                    usual
+                } else {
+                    it
+                }
+            })
+        };
+        self.held()
+            .map_or_else(unknown, |held| Some(offer::next(usual, stored, held)))
+    }
+
     async fn offer(&self) {
+        if !self.control.allows(Version::MEMORY_CEILING) {
+            return;
+        }
         let node = self.node.id();
-        let bytes = self.node.config.memory_budget();
+        let offer = self.next_offer();
         let is_due = self.control.state(|state| {
             let member = state.members().get(&node);
             // A node that is fenced, or still replays its log, has nothing to say.
             member.is_some_and(|it| it.node_incarnation() == self.node.local())
-                && state.budget(node) != bytes
+                && state.budget(node) != offer
         });
-        if is_due && self.control.allows(Version::MEMORY_CEILING) {
-            tracing::info!(target: LOG, ?bytes, "offering memory for replicated state");
+        if is_due {
+            let bytes = offer.map(|it| it.bytes);
+            tracing::info!(target: LOG, bytes, "offering memory for replicated state");
             // The next round retries on failure.
             let _ = self
                 .control
-                .execute(ControlCommand::SetBudget { node, bytes })
+                .execute(ControlCommand::SetBudget { node, offer })
                 .await;
         }
     }

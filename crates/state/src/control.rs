@@ -21,7 +21,7 @@ use magpie_access::{Change, Tables};
 use magpie_codec::TopicFilter;
 use magpie_router::{Limits, NODES_MAX, RouteTable};
 
-pub use budgets::Division;
+pub use budgets::{Division, MemoryOffer};
 pub use command::{ControlAnswer, ControlCommand, Requirement, RouteChange};
 pub use member::{Member, MemberState, Settings};
 pub use placement::{Moves, plan};
@@ -59,8 +59,8 @@ pub struct ControlState {
     /// Members that were removed or replaced. Their ids can never join again.
     former: BTreeSet<NodeId>,
     zones: Zones,
-    /// The memory that each member offers for replicated state, in bytes.
-    budgets: BTreeMap<NodeId, u64>,
+    /// The memory that each member offers for replicated state.
+    budgets: BTreeMap<NodeId, MemoryOffer>,
     /// The memory that each partition used at its leader's last report, in bytes.
     memory_uses: BTreeMap<PartitionId, u64>,
     /// The members whose current incarnation has ever left service.
@@ -269,7 +269,7 @@ impl StateMachine for ControlState {
             }) => self.set_service(node, incarnation, service),
             Ok(ControlCommand::Remove { node }) => self.remove(node),
             Ok(ControlCommand::SetZone { node, zone }) => self.set_zone(node, zone),
-            Ok(ControlCommand::SetBudget { node, bytes }) => self.set_budget(node, bytes),
+            Ok(ControlCommand::SetBudget { node, offer }) => self.set_budget(node, offer),
             Ok(ControlCommand::ReportMemory { uses }) => self.report_memory(uses),
             Ok(ControlCommand::SetReplicas {
                 partition,

@@ -92,7 +92,8 @@ def test_the_cluster_refuses_growth_until_its_limit_is_raised(magpie: Path, load
             cluster.wait_ready(PATIENCE_S)
         wait_until("the shares rise", PATIENCE_S, lambda: shares(first) > 2.9 * BUDGET)
         wait_until("the alarm ends", PATIENCE_S, lambda: "memory_low" not in dict(alarms(first)), every=0.5)
-        assert QUOTA_EXCEEDED not in next(load(first, "after"))
+        rounds = load(first, "after")
+        wait_until("the refusals end", 10, lambda: QUOTA_EXCEEDED not in next(rounds))
 
 
 @contextlib.contextmanager

@@ -7,6 +7,8 @@ mod division;
 
 pub use division::Division;
 
+use serde::{Deserialize, Serialize};
+
 use super::{ControlAnswer, ControlState, refused, rows};
 use crate::partition::MemoryShare;
 use crate::{NodeId, PartitionId};
@@ -22,10 +24,19 @@ const USER_BYTES: u64 = 400;
 const RULE_BYTES: u64 = 512;
 const BAN_BYTES: u64 = 256;
 
+/// The memory that a member offers for replicated state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryOffer {
+    /// The budget.
+    pub bytes: u64,
+    /// The member's memory limit when it made the offer.
+    pub limit_bytes: u64,
+}
+
 impl ControlState {
-    /// The bytes that a member offers; `None` if it has no limit, or has offered nothing yet.
+    /// The offer of a member; `None` if it has no limit, or has offered nothing yet.
     #[must_use]
-    pub fn budget(&self, node: NodeId) -> Option<u64> {
+    pub fn budget(&self, node: NodeId) -> Option<MemoryOffer> {
         self.budgets.get(&node).copied()
     }
 
@@ -42,7 +53,7 @@ impl ControlState {
     pub fn memory_share(&self, partition: PartitionId) -> Option<MemoryShare> {
         let offer = |node: &NodeId| {
             let uses = self.replicas_on(*node).map(|it| self.memory_use(it));
-            let division = self.divide(self.budget(*node)?, uses);
+            let division = self.divide(self.budget(*node)?.bytes, uses);
             Some(division.share(self.memory_use(partition)))
         };
         let offers = self.placement.get(&partition)?.iter().filter_map(offer);
@@ -79,15 +90,17 @@ impl ControlState {
     /// replica takes `replica_bytes`. `None` if no member has a budget.
     #[must_use]
     pub fn memory_ceiling(&self, replica_bytes: u64) -> Option<u64> {
-        let ceiling = |(node, budget): (&NodeId, &u64)| {
+        let ceiling = |(node, offer): (&NodeId, &MemoryOffer)| {
+            let budget = offer.bytes;
             let replicas = self.replicas_on(*node).count() as u64;
             let free = budget.saturating_sub(replica_bytes * replicas);
-            budget / GUARANTEE_DIVISOR + free.min(claim_max(*budget))
+            budget / GUARANTEE_DIVISOR + free.min(claim_max(budget))
         };
         self.budgets.iter().map(ceiling).min()
     }
 
-    fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = PartitionId> + Clone {
+    /// The partitions that are placed on a node.
+    pub fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = PartitionId> + Clone {
         let placed = self.placement.iter();
         placed.filter_map(move |(partition, nodes)| nodes.contains(&node).then_some(*partition))
     }
@@ -106,12 +119,12 @@ impl ControlState {
         ControlAnswer::Done
     }
 
-    pub(super) fn set_budget(&mut self, node: NodeId, bytes: Option<u64>) -> ControlAnswer {
+    pub(super) fn set_budget(&mut self, node: NodeId, offer: Option<MemoryOffer>) -> ControlAnswer {
         if !self.members.contains_key(&node) {
             return refused("not a member");
         }
-        match bytes {
-            Some(bytes) => self.budgets.insert(node, bytes),
+        match offer {
+            Some(offer) => self.budgets.insert(node, offer),
             None => self.budgets.remove(&node),
         };
         self.changed.insert(rows::budget_key(node));

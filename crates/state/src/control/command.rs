@@ -76,7 +76,7 @@ pub enum ControlCommand {
         /// The member's id.
         node: NodeId,
         /// `None` if it has no limit.
-        bytes: Option<u64>,
+        offer: Option<super::MemoryOffer>,
     },
     /// Records the memory that partitions use, so that they can lend each other what is free.
     ReportMemory {

@@ -754,8 +754,12 @@ fn a_partition_gets_the_smallest_share_until_that_node_is_removed() {
     };
     assert_eq!(shares(&state), [None; 8]);
     for (node, bytes) in [(1, 600_000), (2, 6_000_000), (3, 6_000_000)] {
-        let (node, bytes) = (NodeId(node), Some(bytes));
-        let answer = apply(&mut state, ControlCommand::SetBudget { node, bytes });
+        let node = NodeId(node);
+        let offer = Some(MemoryOffer {
+            bytes,
+            limit_bytes: 2 * bytes,
+        });
+        let answer = apply(&mut state, ControlCommand::SetBudget { node, offer });
         assert_eq!(answer, ControlAnswer::Done);
     }
     let (node, incarnation) = (NodeId(1), member(1, 1).incarnation);

@@ -104,7 +104,7 @@ impl ControlCommand {
             },
             Self::SetSharedSettings(_) => vec![Requirement::SHARED_SETTINGS],
             Self::SetZone { node: _, zone: _ } => vec![Requirement::ZONES],
-            Self::SetBudget { node: _, bytes: _ } | Self::ReportMemory { uses: _ } => vec![Requirement::BUDGETS],
+            Self::SetBudget { node: _, offer: _ } | Self::ReportMemory { uses: _ } => vec![Requirement::BUDGETS],
             Self::UseTopicMemberships => vec![Requirement::MEMBERSHIPS],
             Self::RecordBackup { started_ms: _, is_correction: false } => vec![Requirement::BACKUP_TIME],
             Self::RecordBackup { started_ms: _, is_correction: true } => vec![Requirement::BACKUP_TIME_CORRECTIONS],
