@@ -50,6 +50,7 @@ struct SinkTasks {
     groups: Groups,
     control: ControlGroup,
     outlets: watch::Receiver<Arc<Outlets>>,
+    memory_max: Option<u64>,
 }
 
 impl SinkTasks {
@@ -61,6 +62,7 @@ impl SinkTasks {
             groups: groups.clone(),
             control: sinks.control.clone(),
             outlets,
+            memory_max: sinks.partitions.config.memory_max,
         };
         groups.lead(stop, this, Self::lead);
         tokio::select! {

@@ -19,6 +19,7 @@ use std::{fmt, io, thread};
 use magpie_codec::Text;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
+use tracing::warn;
 
 pub use actions::Action;
 use actions::Actions;
@@ -31,9 +32,11 @@ const SAMPLE_EVERY: Duration = Duration::from_millis(20);
 /// Far from the limit, the interval is the time in which the free memory could fill, at most this.
 const SAMPLE_EVERY_MAX: Duration = Duration::from_secs(1);
 const FILLED_BYTES_PER_MS: u64 = 16 << 20;
+const WARN_EVERY: Duration = Duration::from_secs(60);
 
-/// The limit has this much for each read from the partitions that runs at a time.
+/// This much is free for each read from the partitions that runs at a time.
 const BYTES_PER_READ: u64 = 16 << 20;
+const READS_MIN: u64 = 2;
 /// A slower read gives up its turn, because it probably waits for another node.
 const READ_TURN_MAX: Duration = Duration::from_millis(250);
 
@@ -86,8 +89,8 @@ struct Budget {
     allowance: AtomicI64,
     reserved_bytes: AtomicU64,
     read_turns: Semaphore,
-    /// Held by the only read that runs at [`Level::Critical`].
-    critical_read: tokio::sync::Mutex<()>,
+    /// Held by the only read that runs while reads are paused.
+    paced_read: tokio::sync::Mutex<()>,
     actions: Actions,
 }
 
@@ -108,7 +111,6 @@ impl Memory {
         limit_bytes: u64,
         meter: impl Fn() -> Option<Sample> + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let reads = (limit_bytes / BYTES_PER_READ).clamp(4, 1 << 20);
         let budget = Arc::new(Budget {
             limit_bytes,
             meter: Box::new(meter),
@@ -119,8 +121,8 @@ impl Memory {
             unsampled_bytes: AtomicU64::new(0),
             allowance: AtomicI64::new(0),
             reserved_bytes: AtomicU64::new(0),
-            read_turns: Semaphore::new(reads as usize),
-            critical_read: tokio::sync::Mutex::default(),
+            read_turns: Semaphore::new(read_turns(limit_bytes) as usize),
+            paced_read: tokio::sync::Mutex::default(),
             actions: Actions::register(),
         });
         budget.sample();
@@ -187,14 +189,27 @@ impl Memory {
         read: impl Future<Output = T>,
         bytes_of: impl FnOnce(&T) -> usize,
     ) -> T {
+        self.read_paced(Level::Critical, read, bytes_of).await
+    }
+
+    /// As [`read`](Self::read). From the level `paced_from`, it waits for the rate of paused work.
+    pub(crate) async fn read_paced<T>(
+        &self,
+        paced_from: Level,
+        read: impl Future<Output = T>,
+        bytes_of: impl FnOnce(&T) -> usize,
+    ) -> T {
         let Some(budget) = &self.0 else {
             return read.await;
         };
         let mut read = pin!(read);
         let in_turn = {
             // The semaphore is never closed.
-            let _turn = budget.read_turns.acquire().await;
-            let _alone = self.await_allowance(budget).await;
+            let _turn = budget
+                .read_turns
+                .acquire_many(budget.turns_per_read())
+                .await;
+            let _alone = self.await_allowance(budget, paced_from).await;
             tokio::time::timeout(READ_TURN_MAX, &mut read).await
         };
         let result = match in_turn {
@@ -208,12 +223,13 @@ impl Memory {
     async fn await_allowance<'a>(
         &self,
         budget: &'a Budget,
+        paced_from: Level,
     ) -> Option<tokio::sync::MutexGuard<'a, ()>> {
-        if budget.pressure().level < Level::Critical {
+        if budget.pressure().level < paced_from {
             return None;
         }
-        let alone = budget.critical_read.lock().await;
-        while budget.pressure().level == Level::Critical && !self.has_allowance() {
+        let alone = budget.paced_read.lock().await;
+        while budget.pressure().level >= paced_from && !self.has_allowance() {
             tokio::time::sleep(SAMPLE_EVERY).await;
         }
         Some(alone)
@@ -286,6 +302,12 @@ impl Budget {
         Level::Full.begins_at(self.limit_bytes).saturating_sub(used)
     }
 
+    /// The less memory is free, the more of the turns one read takes.
+    fn turns_per_read(&self) -> u32 {
+        let reads = (self.free_bytes() / BYTES_PER_READ).max(READS_MIN);
+        (read_turns(self.limit_bytes) / reads).max(1) as u32
+    }
+
     fn reservable_bytes(&self) -> u64 {
         self.free_bytes().max(self.limit_bytes / 64)
     }
@@ -310,9 +332,23 @@ impl Budget {
     }
 }
 
+fn read_turns(limit_bytes: u64) -> u64 {
+    (limit_bytes / BYTES_PER_READ).clamp(4, 1 << 20)
+}
+
+/// It also warns, because the governor does not run yet while a node loads its state.
 fn sample_on(budget: &Weak<Budget>) {
+    let mut warn_at = Instant::now();
     while let Some(budget) = budget.upgrade() {
         let used = budget.sample().used_bytes;
+        if budget.pressure().level >= Level::Low && Instant::now() >= warn_at {
+            warn_at = Instant::now() + WARN_EVERY;
+            warn!(
+                used_mib = used >> 20,
+                limit_mib = budget.limit_bytes >> 20,
+                "the node is near its memory limit; if its data alone needs more, raise the limit, or the system kills the node"
+            );
+        }
         let tight = Level::Tight.begins_at(budget.limit_bytes);
         drop(budget);
         let fills_in = Duration::from_millis(tight.saturating_sub(used) / FILLED_BYTES_PER_MS);

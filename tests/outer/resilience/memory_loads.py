@@ -18,6 +18,7 @@ from kit.mqtt.blocking import Client
 # A load gives up on the connections that the node has not read for this long.
 BLOCKED_S = 3
 PICTURE = bytes(1_000_000)
+SINKS = 16
 
 
 @dataclass
@@ -129,6 +130,26 @@ class Load:
         for client in self.clients("pictures", 1):
             client.publish_all([("pictures", b"\xff" * len(PICTURE))] * 2, window=1)
         send_all({self.open(self.node.http): [self.head("GET", "/messages/pictures")] for _ in range(240)})
+
+    def replays(self) -> None:
+        """Clients replay a history of large messages, and read none of them."""
+        self._fill_history("replayed")
+        for client in list(self.clients("replays", 400)):
+            client.send(packets.subscribe(["$from/all/replayed/#"], qos=1))
+
+    def hanging_sinks(self) -> None:
+        """As many sinks as a cluster may have send large messages to a receiver that never answers."""
+        self._fill_history("sunk")
+        receiver = socket.create_server(("127.0.0.1", 0), backlog=500)
+        self.sockets.append(receiver)
+        url = f"http://127.0.0.1:{receiver.getsockname()[1]}/"
+        for number in range(SINKS):
+            self.node.ctl("sink", "add", f"hanging-{number}", "--filter", "sunk/#", "--url", url, "--batch", "500", "--from", "all", "--no-probe")
+
+    def _fill_history(self, name: str) -> None:
+        self.node.api.keep_history(f"{name}/#", bytes_max=4 << 30)
+        for client in self.clients(name, 1):
+            client.publish_all(((f"{name}/{number}", PICTURE) for number in range(64)), window=4)
 
 
 def paced(messages: Iterable[list[bytes]], pause_s: float) -> Iterator[bytes]:

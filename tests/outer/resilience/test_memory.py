@@ -154,6 +154,7 @@ def test_stalled_subscribers_lose_only_qos_0(rig: Rig) -> None:
         (Load.subscriptions, ["refuse_subscription"]),
         (Load.http_bodies, ["refuse_request"]),
         (Load.http_responses, ["refuse_request"]),
+        (Load.replays, ["close"]),
     ],
 )
 def test_one_kind(rig: Rig, kind: Callable[[Load], None], actions: list[str]) -> None:

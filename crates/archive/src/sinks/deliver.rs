@@ -145,7 +145,8 @@ impl<'a> Delivery<'a> {
 
     async fn deliver_page(&mut self, link: &mut Link, batch_max: usize, upto: u64) -> Option<Next> {
         let outlet = self.outlet;
-        let _permit = outlet.senders.acquire().await.ok()?;
+        let permits = (self.sinks.outlets.borrow()).permits_per_sender(self.sinks.memory_max);
+        let _permit = outlet.senders.acquire_many(permits).await.ok()?;
         let page = match self
             .read(self.cursor.clone(), self.window_end, upto, batch_max)
             .await

@@ -18,6 +18,10 @@ use super::rejections::Rejections;
 
 /// The most partitions of a node that send to one sink at the same time. It bounds the connections, and the pages in memory.
 const SENDERS_MAX: usize = 16;
+/// The memory of one sender's page and request.
+const SENDER_BYTES: u64 = 4 << 20;
+/// The node's memory limit divided by this is the memory for the senders of all sinks.
+const MEMORY_DIVISOR: u64 = 16;
 /// The least interval between looks at the control group, which routes change all the time.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 
@@ -27,6 +31,16 @@ pub(super) struct Outlets {
     pub(super) rules: SinkRules,
     /// The sinks that are not paused.
     pub(super) running: Vec<Arc<Outlet>>,
+}
+
+impl Outlets {
+    /// The permits of [`Outlet::senders`] that one sender takes. A sink always has one sender, and
+    /// one that hangs takes nothing from the others.
+    pub(super) fn permits_per_sender(&self, memory_max: Option<u64>) -> u32 {
+        let all = memory_max.map_or(u64::MAX, |it| it / MEMORY_DIVISOR / SENDER_BYTES);
+        let each = (all / self.running.len().max(1) as u64).max(1);
+        (SENDERS_MAX as u64).div_ceil(each) as u32
+    }
 }
 
 /// One sink on this node, until it is changed, paused or removed.

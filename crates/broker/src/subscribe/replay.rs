@@ -25,6 +25,7 @@ use crate::auth::permissions::Permissions;
 use crate::delivery::history::parse_time_ms;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
+use crate::memory::Level;
 use page::{read_one, selection};
 
 pub(crate) use page::{PageReader, gap_notice};
@@ -227,11 +228,7 @@ pub(crate) async fn read_step(
     wants_live: bool,
 ) {
     reader.metrics.replay_reads.increment(1);
-    let reading = async {
-        read_parts(&reader, &handle, &mut read, wants_live).await;
-        read.bytes()
-    };
-    reader.memory.read(Box::pin(reading), |bytes| *bytes).await;
+    read_parts(&reader, &handle, &mut read, wants_live).await;
     reader.metrics.replay_reads.decrement(1);
     if handle.mailbox.is_closed() {
         return;
@@ -324,7 +321,17 @@ async fn read_parts(reader: &PageReader, handle: &Handle, read: &mut ReplayRead,
                 kept,
                 ..ReplayPage::default()
             }),
-            false => page::read(reader, part, limit, wants_live).await,
+            false => {
+                // History can wait, so a replay is paced before any connection is closed. The slot
+                // comes first, or the reads that wait for one would have passed while memory was free.
+                let reading = Box::pin(page::read(reader, part, limit, wants_live));
+                let bytes_of =
+                    |page: &Result<ReplayPage, _>| page.as_ref().map_or(0, ReplayPage::bytes);
+                reader
+                    .memory
+                    .read_paced(Level::Low, reading, bytes_of)
+                    .await
+            }
         };
         drop(permit);
         match page {

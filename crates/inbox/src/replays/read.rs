@@ -84,6 +84,14 @@ pub struct Kept {
     pub gaps: Vec<(Position, Position)>,
 }
 
+impl ReplayPage {
+    /// The size of its messages.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.items.iter().map(|it| it.message.bytes()).sum()
+    }
+}
+
 impl Kept {
     /// Whether the rule has a message of its topics, and still does at `now_ms`.
     pub(super) fn reaches(&self, position: Position, published_ms: u64, now_ms: u64) -> bool {
@@ -95,12 +103,6 @@ impl Kept {
 }
 
 impl ReplayRead {
-    /// The size of the pages that were read.
-    #[must_use]
-    pub const fn bytes(&self) -> usize {
-        self.bytes
-    }
-
     pub(super) const fn new(
         purpose: Purpose,
         parity: bool,
@@ -144,11 +146,7 @@ impl ReplayRead {
         let most = MESSAGES_MAX.get();
         let open = self.limit(at).unwrap_or(most);
         self.messages += u32::try_from(page.items.len()).unwrap_or(most);
-        self.bytes += page
-            .items
-            .iter()
-            .map(|it| it.message.bytes())
-            .sum::<usize>();
+        self.bytes += page.bytes();
         let part = &mut self.parts[at];
         part.cursor.open = open;
         if part.cursor.upto.is_none() {
