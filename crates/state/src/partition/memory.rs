@@ -125,7 +125,20 @@ impl PartitionState {
         let heaviest = weight.heaviest.max(share.index_claim).max(share.lent());
         let while_light = (heaviest / 2).saturating_sub(weight.own);
         let limit = share.state_ceiling().saturating_add(share.reserve());
-        Headroom(free.max(limit.saturating_sub(total).min(while_light)))
+        let as_light = limit.saturating_sub(total).min(while_light);
+        Headroom(free.max(as_light).max(self.credit_for(record)))
+    }
+
+    fn credit_for(&self, record: &Record) -> u64 {
+        let client = match record {
+            Record::Subscribe { client, .. } => client,
+            Record::TopicMembership(record) => match &**record {
+                TopicMembershipRecord::Synchronize { client, .. } => client,
+                _ => return 0,
+            },
+            _ => return 0,
+        };
+        SessionMemory(&self.sessions).credit_of(client)
     }
 
     /// Returns `None` for a record that the ceiling never refuses.

@@ -111,6 +111,9 @@ impl Sessions {
         if !headroom.admits(more) {
             return Err(AttachError::MemoryFull);
         }
+        let replaced = known.filter(|_| needs_slot && frees_slot && limits.memory.is_some());
+        let credit_bytes =
+            replaced.map_or(0, |number| self.table.at(number).credit_for_successor());
         changed.insert(key(&new.client.0));
         let previous = resumed.map(|number| self.table.at(number));
         let previous = Expiry {
@@ -159,6 +162,7 @@ impl Sessions {
             displaced,
             previous,
             membership_revision: Position::START,
+            credit_bytes: u32::try_from(credit_bytes).unwrap_or(u32::MAX),
         }));
         self.cohorts
             .attach(new.holder, (session.incarnation, number));

@@ -53,6 +53,15 @@ impl<'a> SessionMemory<'a> {
         table.at(table.find(&client.0)?).owner.as_deref()
     }
 
+    /// The bytes that a client's session may add in any case, because it has replaced a larger one.
+    pub(in crate::partition) fn credit_of(self, client: &ClientId) -> u64 {
+        let session = self.0.table.find(&client.0).map(|it| self.0.table.at(it));
+        let credited = session.filter(|it| it.credit_bytes() > 0);
+        credited.map_or(0, |it| {
+            it.credit_bytes().saturating_sub(it.charged_subscriptions())
+        })
+    }
+
     /// The memory with which a session's first connection counts against the ceiling for the
     /// subscriptions of these memberships. A session that is resumed always gets them.
     pub(in crate::partition) fn growth(
@@ -92,6 +101,24 @@ impl Session {
     /// The memory of an attached session that has nothing else yet.
     pub(super) const fn memory_of_new(client: &str, owner: &str) -> u64 {
         (SESSION_BYTES + ATTACHMENT_BYTES + client.len() + owner_memory(owner)) as u64
+    }
+
+    /// A client that connects with Clean Start subscribes again, which must not count as growth.
+    pub(super) fn credit_for_successor(&self) -> u64 {
+        self.charged_subscriptions().max(self.credit_bytes())
+    }
+
+    fn credit_bytes(&self) -> u64 {
+        self.attachment
+            .as_ref()
+            .map_or(0, |it| it.credit_bytes.into())
+    }
+
+    /// The headroom that its subscriptions would need if they were new.
+    fn charged_subscriptions(&self) -> u64 {
+        let all = self.subscriptions.iter();
+        all.map(|it| Subscription::memory_of_new(&it.filter, it.since.len()))
+            .sum()
     }
 
     /// The size of the Will Messages that it holds.

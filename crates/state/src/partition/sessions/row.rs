@@ -25,6 +25,8 @@ const ANNOUNCED: u8 = 1;
 const PREVIOUS_EXPIRY: u8 = 2;
 const EARLIER_OPTIONS: u8 = 4;
 const REPLAYS: u8 = 8;
+/// Since data format 8. Its field is the last.
+const CREDIT: u8 = 16;
 const MEMBERSHIP_REVISION: u8 = 32;
 /// Since data format 4. The time is the first field after the flags.
 const LAST_SEEN: u8 = 64;
@@ -75,7 +77,9 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
     let previous = attachment.and_then(|attachment| attachment.previous);
     let earlier = session.earlier_subscriptions();
     let revision = attachment.map_or(Position::START, |it| it.membership_revision);
-    let more = flag(session.is_announced, ANNOUNCED)
+    let credit_bytes = attachment.map_or(0, |it| it.credit_bytes);
+    let more = flag(credit_bytes > 0, CREDIT)
+        | flag(session.is_announced, ANNOUNCED)
         | flag(session.is_restored, RESTORED)
         | flag(session.last_seen_ms > 0, LAST_SEEN)
         | flag(previous.is_some(), PREVIOUS_EXPIRY)
@@ -97,6 +101,9 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
     }
     if let Some(replays) = session.replays() {
         replays.put(&mut out);
+    }
+    if credit_bytes > 0 {
+        out.put_u32_le(credit_bytes);
     }
     out
 }
@@ -123,6 +130,7 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
             displaced: read_delayed(buf, flags & DISPLACED_WILL != 0)?,
             previous: None,
             membership_revision: Position::START,
+            credit_bytes: 0,
         }));
     }
     let delayed = read_delayed(buf, flags & DELAYED_WILL != 0)?;
@@ -151,6 +159,7 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
 /// Reads the fields that were added after data format 1.
 fn decode_more(session: &mut Session, buf: &mut Bytes) -> Result<(), DecodeError> {
     let known = ANNOUNCED
+        | CREDIT
         | RESTORED
         | LAST_SEEN
         | MEMBERSHIP_REVISION
@@ -183,6 +192,11 @@ fn decode_more(session: &mut Session, buf: &mut Bytes) -> Result<(), DecodeError
     }
     if flags & REPLAYS != 0 {
         session.rare.get_or_insert_default().replays = read(buf, "stored replays")?;
+    }
+    if flags & CREDIT != 0 {
+        let attachment = session.attachment.as_mut();
+        let attachment = attachment.ok_or(DecodeError::new("credit", "no attachment"))?;
+        attachment.credit_bytes = read_u32(buf, "credit")?;
     }
     finish(buf, "session")
 }

@@ -53,6 +53,9 @@ pub(super) struct Attachment {
     pub(super) previous: Option<Expiry>,
     /// The revision of the newest change of a topic membership that arrived during this attachment. Since data format 4.
     pub(super) membership_revision: Position,
+    /// The memory of the subscriptions of the session that this one has replaced. The ceiling allows
+    /// this connection as much. Since data format 8.
+    pub(super) credit_bytes: u32,
 }
 
 /// The expiry of a session.

@@ -285,6 +285,35 @@ fn only_a_new_session_is_refused_for_its_memberships() {
 }
 
 #[test]
+fn a_session_that_replaces_another_gets_as_many_subscriptions() {
+    let mut replica = overfull();
+    let synchronize = |replica: &Replica| {
+        let (epoch, _) = replica.state.sessions().attachment(&client(HEAVY)).unwrap();
+        Record::TopicMembership(Box::new(TopicMembershipRecord::Synchronize {
+            client: client(HEAVY),
+            epoch,
+            revision: Position::START,
+            memberships: vec![(filter("chat/1"), QoS::AtLeastOnce)],
+            covered: Vec::new(),
+            since: vec![(HERE, Position::START), (THERE, Position::START)],
+        }))
+    };
+    for is_full in [false, true, true] {
+        let mut clean_start = attach(HEAVY, HEAVY, 60, 0);
+        if let Record::Attach { clean_start, .. } = &mut clean_start {
+            *clean_start = true;
+        }
+        assert!(accepts(&mut replica, clean_start));
+        for record in [synchronize(&replica), growth(&replica, 5, HEAVY, 0)] {
+            assert!(accepts(&mut replica, record), "{is_full}");
+        }
+        set_share(&mut replica, SHARE_BYTES);
+        let further = growth(&replica, 5, HEAVY, 1);
+        assert!(!accepts(&mut replica, further));
+    }
+}
+
+#[test]
 fn a_client_that_releases_no_packet_ids_is_refused() {
     let mut replica = overfull();
     set_share(&mut replica, SHARE_BYTES);
