@@ -27,6 +27,7 @@ mod slow;
 mod time;
 mod zones;
 
+pub(crate) use ceiling::of_unfit_replicas;
 pub(crate) use counters::Counts;
 use counters::{CERTIFICATE, CLUSTER_CERTIFICATE, RISING};
 pub(crate) use history::of_history;
@@ -147,7 +148,7 @@ pub(crate) fn of_node(
     alarms.extend(nodes::of_relays(status));
     alarms.extend(nodes::of_broken_links(status));
     alarms.extend(limits::of_limits(&status.groups));
-    alarms.extend(ceiling::of_ceilings(&status.groups));
+    alarms.extend(ceiling::of_ceilings(status));
     let mut raise = |kind, severity, text: &str| {
         alarms.push(Alarm::about_node(&status.node_name, kind, severity, text));
     };
@@ -236,7 +237,7 @@ pub(crate) fn of_node(
         0_u64 => {}
         count => {
             let what = format!(
-                "{count} messages were not retained, because retained_max, retained_bytes_max or memory_max is reached: raise the limit, or delete retained messages"
+                "{count} messages were not retained, because retained_max or retained_bytes_max is reached, or memory is short: raise the limit, or delete retained messages"
             );
             raise(Kind::MessagesNotRetained, Severity::Warning, &what);
         }

@@ -52,6 +52,8 @@ pub struct Cluster(pub(crate) OpaqueArc<Features>);
 pub struct Features {
     /// Users, ACL rules and bans.
     pub access: Access,
+    /// The memory for replicated state.
+    pub budget: magpie_control::Budget,
     /// Backups of the running cluster.
     pub backups: Backups,
     /// Cluster time.

@@ -182,6 +182,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
     );
     let cluster = Cluster(OpaqueArc::new(Features {
         access: plane.access.clone(),
+        budget: plane.budget.clone(),
         backups: Backups::new(&partitions, &plane, &sessions, erasures.clone()),
         clock,
         direct,

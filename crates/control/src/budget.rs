@@ -25,6 +25,8 @@ use crate::throttled_log::ThrottledLog;
 const LOG: &str = "magpie_cluster::control::budget";
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// A node copies replicas up to this part of its budget, which includes all that is never refused.
+const COPIED_PERCENT: u64 = 120;
 
 /// The memory for replicated state. Cheap to clone.
 #[derive(Clone)]
@@ -56,6 +58,33 @@ impl Budget {
     pub fn note_refusal(&self) {
         metrics::counter!("magpie_memory_refusals_total", "ceiling" => "control").increment(1);
         self.refusals.warn("the control group has used its share of memory_max, and refuses new topic filters, users and ACL rules: remove some, or raise memory_max");
+    }
+
+    /// The number of partitions that are placed on this node, and that it has no memory for.
+    #[must_use]
+    pub fn unfit_replicas(&self) -> usize {
+        let placed = self
+            .control
+            .state(|it| Vec::from_iter(it.replicas_on(self.node.id())));
+        let is_unfit =
+            |it: &PartitionId| self.node.groups.partition(*it).is_none() && !self.fits(*it);
+        placed.into_iter().filter(is_unfit).count()
+    }
+
+    /// Whether this node has the memory to start a replica beside those that it has.
+    pub(crate) fn fits(&self, partition: PartitionId) -> bool {
+        let Some(usual) = self.node.config.memory_budget() else {
+            return true;
+        };
+        let replicas = self.node.groups.partitions();
+        self.control.state(|state| {
+            let offered = state.budget(self.node.id()).map_or(0, |it| it.bytes);
+            let uses = replicas.iter().map(|(it, _)| state.memory_use(*it));
+            let needed = state.memory_use(partition);
+            needed == 0
+                || uses.fold(needed, u64::saturating_add)
+                    <= usual.max(offered) / 100 * COPIED_PERCENT
+        })
     }
 
     /// The share that the leader of a partition has to commit now.
@@ -161,7 +190,11 @@ impl Budget {
         });
         let replicas = BTreeMap::from_iter(self.node.groups.partitions());
         for partition in placed {
-            let state = replicas.get(&partition)?.with_state(PartitionState::memory);
+            let state = match replicas.get(&partition) {
+                Some(group) => group.with_state(PartitionState::memory),
+                None if self.fits(partition) => return None,
+                None => continue,
+            };
             held.bytes += state.total() + self.index_bytes(partition)?;
             held.retained_bytes += state.retained;
         }

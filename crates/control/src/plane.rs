@@ -173,6 +173,7 @@ impl ControlPlane {
             has_unsaved_files: Arc::default(),
         };
         let replicas = Replicas {
+            budget: budget.clone(),
             node: node.clone(),
             control: control.clone(),
             members: members.clone(),

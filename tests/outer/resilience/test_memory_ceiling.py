@@ -7,6 +7,7 @@ The suite needs root and cgroups. The simulation checks in the default tier what
 
 import contextlib
 import itertools
+import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,6 +21,7 @@ from kit.mqtt.blocking import Client
 from report import wait_until
 from storage.rolling import released
 
+from . import memory_loads
 from . import state_loads as loads
 from .state_loads import PATIENCE_S, QUOTA_EXCEEDED, Load
 
@@ -94,6 +96,48 @@ def test_the_cluster_refuses_growth_until_its_limit_is_raised(magpie: Path, load
         wait_until("the alarm ends", PATIENCE_S, lambda: "memory_low" not in dict(alarms(first)), every=0.5)
         rounds = load(first, "after")
         wait_until("the refusals end", 10, lambda: QUOTA_EXCEEDED not in next(rounds))
+
+
+def test_hanging_sinks_fit_beside_a_full_state(magpie: Path) -> None:
+    cluster = Cluster(magpie, 1, defaults=CALM, settings=SETTINGS)
+    with cgroups.limited(cluster, LIMIT), contextlib.closing(memory_loads.Load(node := cluster.nodes[0], node)) as load:
+        wait_until("the budget is offered", PATIENCE_S, lambda: "offering memory" in node.log.read_text())
+        fill(loads.retained(node, "pictures"))
+        load.hanging_sinks()
+        node.kill()
+        node.start()
+        cluster.wait_ready(PATIENCE_S)
+        failures = [f'magpie_sink_failures_total{{sink="hanging-{it}"}}' for it in range(memory_loads.SINKS)]
+        wait_until("a request of each sink times out", PATIENCE_S, lambda: all(map(node.api.metrics().get, failures)), every=1)
+
+
+def test_a_small_replacement_copies_only_what_fits(magpie: Path) -> None:
+    cluster = Cluster(magpie, defaults=CALM, settings=SETTINGS)
+    with cgroups.limited(cluster, 4 * LIMIT) as groups:
+        first, _, last = cluster.nodes
+        assert all(it == {0} for it in itertools.islice(loads.retained(first, "pictures"), 400))
+        last.stop()
+        shutil.rmtree(last.directory)
+        groups[2].set_limit(LIMIT)
+        groups[2].peak_bytes = 0
+        last.start()
+        wait_until("an alarm names the missing replicas", PATIENCE_S, lambda: ("memory_low", "replicas") in alarms(first), every=1)
+        wait_until("the others are copied", PATIENCE_S, lambda: estimate(last) > BUDGET / 2 and last.is_synced(), every=1)
+        assert any(f"{last.name}, which has the least" in it["text"] for it in first.api.alarms())
+        cgroups.check_within_limits(groups)
+
+        last.stop()
+        groups[2].set_limit(4 * LIMIT)
+        last.start()
+        wait_until("it has all data", PATIENCE_S, lambda: last.is_ready() and estimate(last) > 0.95 * estimate(first), every=1)
+
+
+def test_the_limit_of_the_cgroup_overrides_a_higher_setting(magpie: Path) -> None:
+    cluster = Cluster(magpie, 1, settings={"memory_max": "4GiB", "partitions": 130})
+    with cgroups.limited(cluster, LIMIT):
+        [node] = cluster.nodes
+        assert node.api.metric("magpie_memory_limit_bytes") == LIMIT
+        assert "too low for a replica of each partition" in node.log.read_text()
 
 
 @contextlib.contextmanager

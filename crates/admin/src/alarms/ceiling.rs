@@ -2,18 +2,27 @@
 
 use std::collections::BTreeSet;
 
-use magpie_cluster::GroupStatus;
+use magpie_cluster::Status;
 
 use super::limits::USED_MAX;
 use super::{Alarm, Kind, Severity};
 
 /// The text names no partition and no figure, so that the alarms of all leaders are equal and shown once.
-pub(super) fn of_ceilings(groups: &[GroupStatus]) -> impl Iterator<Item = Alarm> {
-    let led = groups.iter().filter(|it| it.leading);
+pub(super) fn of_ceilings(status: &Status) -> impl Iterator<Item = Alarm> {
+    let smallest = status
+        .groups
+        .iter()
+        .find_map(|it| it.holds.as_ref()?.memory.smallest);
+    let smallest = smallest.and_then(|id| status.members.iter().find(|it| it.id == id.to_string()));
+    let nodes = smallest.map_or_else(
+        || "the nodes".to_owned(),
+        |it| format!("{}, which has the least", it.name),
+    );
+    let led = status.groups.iter().filter(|it| it.leading);
     let memories = led.filter_map(|it| Some(it.holds.as_ref()?.memory));
     let full = memories.filter(|it| it.used() >= Some(USED_MAX) && !it.is_small());
     let largest = full.filter_map(|it| it.parts().into_iter().max_by_key(|(_, bytes)| *bytes));
-    BTreeSet::from_iter(largest.map(|(part, _)| part)).into_iter().map(|part| {
+    BTreeSet::from_iter(largest.map(|(part, _)| part)).into_iter().map(move |part| {
         let what = match part {
             "sessions" => "sessions and subscriptions",
             "retained" => "retained messages",
@@ -23,7 +32,17 @@ pub(super) fn of_ceilings(groups: &[GroupStatus]) -> impl Iterator<Item = Alarm>
             "queued" => "queued messages",
             other => other,
         };
-        let text = format!("A partition has used 80 % or more of its share of memory, most of it for {what}, and refuses growth at 100 %: remove data, raise memory_max on the node that has the least, or add nodes");
+        let text = format!("The stored data takes 80 % or more of the memory that is available for it, most of it for {what}. Growth is refused at 100 %: remove data, add nodes, or raise the memory limit of {nodes}");
         Alarm::about_cluster(Kind::MemoryLow, Severity::Warning, text).with_subject(part)
+    })
+}
+
+/// The alarm for replicas that a node has not started, because they do not fit into its memory.
+pub(crate) fn of_unfit_replicas(node: &str, count: usize) -> Option<Alarm> {
+    let text = format!(
+        "has no memory for {count} of its replicas, so those partitions lack a copy: raise its memory limit to that of the other nodes, and restart it"
+    );
+    (count > 0).then(|| {
+        Alarm::about_node(node, Kind::MemoryLow, Severity::Critical, text).with_subject("replicas")
     })
 }

@@ -207,7 +207,8 @@ fn report(status: &Status) {
                     .set(bytes as f64);
             }
             if let Some((share, used)) = holds.memory.share.zip(holds.memory.used()) {
-                set("magpie_replica_memory_share_bytes", share.bytes);
+                gauge!("magpie_replica_memory_share_bytes", "group" => Arc::clone(&name))
+                    .set(share.bytes as f64);
                 gauge!("magpie_replica_memory_used_ratio", "group" => Arc::clone(&name)).set(used);
             }
             counter!("magpie_session_entries_cut_total", "group" => Arc::clone(&name))

@@ -6,6 +6,9 @@ use magpie_node::{Error, Memory, MemorySample};
 use magpie_platform::memory;
 use tracing::warn;
 
+/// The smallest supported limit, and what each replica needs of it for its buffers.
+const SUPPORTED_BYTES_MIN: u64 = 512 << 20;
+const BYTES_PER_REPLICA: u64 = 4 << 20;
 /// A password check takes 19 MiB, and the limit must have this much for each that runs at a time.
 const BYTES_PER_PASSWORD_CHECK: u64 = 256 << 20;
 
@@ -17,12 +20,24 @@ pub(super) fn apply(config: &mut NodeConfig, nodes: u16) {
     match (config.memory_max, available) {
         (MemoryMax::Auto, None) => warn!("cannot find the memory limit; set memory_max"),
         (MemoryMax::Auto, Some(_)) => config.cluster.memory_max = auto(machine, cgroup, nodes),
-        (MemoryMax::Bytes(bytes), Some(available)) if bytes > available => warn!(
-            memory_max = %ByteSize(bytes),
-            available = %ByteSize(available),
-            "memory_max is more than the process can get, so the node can be killed for lack of memory"
-        ),
+        (MemoryMax::Bytes(bytes), Some(available)) if bytes > available => {
+            warn!(
+                memory_max = %ByteSize(bytes),
+                available = %ByteSize(available),
+                "memory_max is more than the process can get, so the node uses the lower limit"
+            );
+            config.cluster.memory_max = Some(available);
+        }
         (MemoryMax::Bytes(_) | MemoryMax::Off, _) => {}
+    }
+    let needed = SUPPORTED_BYTES_MIN.max(u64::from(config.cluster.partitions) * BYTES_PER_REPLICA);
+    if let Some(limit) = config.cluster.memory_max.filter(|it| *it < needed) {
+        warn!(
+            limit = %ByteSize(limit),
+            needed = %ByteSize(needed),
+            partitions = config.cluster.partitions,
+            "the memory limit is too low for a replica of each partition, so the node can be killed under load; see docs/guides/sizing.md"
+        );
     }
 }
 

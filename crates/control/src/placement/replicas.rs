@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use super::consistency_check::ConsistencyChecker;
 use crate::archives::{check_only_copy, history_dir};
+use crate::budget::Budget;
 use crate::disk::Disk;
 use crate::group::ControlGroup;
 use crate::members::Members;
@@ -61,6 +62,7 @@ pub(crate) struct Replicas {
     pub(crate) members: Members,
     pub(crate) checker: ConsistencyChecker,
     pub(crate) disk: Disk,
+    pub(crate) budget: Budget,
     pub(crate) registry: Registry,
     pub(crate) feed_of: FeedOf,
     pub(crate) history_cache: magpie_history::Cache,
@@ -162,7 +164,7 @@ impl Replicas {
             if self.node.stop.is_cancelled() {
                 return Ok(());
             }
-            if self.node.groups.partition(*partition).is_none() {
+            if self.node.groups.partition(*partition).is_none() && self.budget.fits(*partition) {
                 retired.remove(partition);
                 self.start_replica(*partition).await?;
             }

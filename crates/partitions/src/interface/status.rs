@@ -364,6 +364,7 @@ impl PartitionContents {
                 state: state.memory(),
                 index: 0,
                 share: state.limits().memory,
+                smallest: None,
             },
             sessions_attached: attached,
             sessions_detached: state.sessions().count().saturating_sub(attached),

@@ -74,16 +74,22 @@ impl ControlState {
         Division::new(budget - taken, uses)
     }
 
-    /// Whether the leader of a partition must report that it uses this much. While all partitions
-    /// are far below their equal shares, their uses change no share, and none is reported.
+    /// Whether the leader of a partition must report that it uses this much.
     #[must_use]
     pub fn needs_memory_report(&self, partition: PartitionId, bytes: u64) -> bool {
-        self.memory_share(partition).is_some_and(|share| {
-            let largest = self.memory_uses.values().copied().fold(bytes, u64::max);
-            // Another node may have a smaller equal share, on which a partition already borrows.
-            let matters = share.bytes != share.equal || Division::borrows(share.equal, largest);
-            matters && share.is_a_step(self.memory_use(partition), bytes)
-        })
+        let share = self.memory_share(partition);
+        share.is_some_and(|it| it.is_a_step(self.memory_use(partition), bytes))
+    }
+
+    /// The member that has a smaller budget than all others, if there is one.
+    #[must_use]
+    pub fn smallest_budget(&self) -> Option<NodeId> {
+        let (node, smallest) = self.budgets.iter().min_by_key(|(_, it)| it.bytes)?;
+        let equal = self
+            .budgets
+            .values()
+            .filter(|it| it.bytes == smallest.bytes);
+        (equal.count() == 1 && self.members.len() > 1).then_some(*node)
     }
 
     /// The size from which the control group's [memory](Self::memory) must not grow, if the average
@@ -105,7 +111,9 @@ impl ControlState {
         placed.filter_map(move |(partition, nodes)| nodes.contains(&node).then_some(*partition))
     }
 
-    fn memory_use(&self, partition: PartitionId) -> u64 {
+    /// The memory that a partition used at its leader's last report.
+    #[must_use]
+    pub fn memory_use(&self, partition: PartitionId) -> u64 {
         self.memory_uses.get(&partition).copied().unwrap_or(0)
     }
 

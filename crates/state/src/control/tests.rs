@@ -792,15 +792,15 @@ fn a_partition_gets_the_smallest_share_until_that_node_is_removed() {
     assert_eq!(state.memory_ceiling(0), Some(600_000));
     assert_eq!(state.memory_ceiling(100_000), Some(600_000 / 16));
 
-    // Only a large use is reported, and makes the other uses matter.
+    assert_eq!(state.smallest_budget(), Some(node));
+
     let (busy, idle) = (PartitionId(0), PartitionId(1));
-    assert!(!state.needs_memory_report(idle, 20_000));
+    assert!(!state.needs_memory_report(idle, 1000));
     assert!(state.needs_memory_report(busy, 500_000));
     let before = shares(&state);
     let uses = vec![(busy, 500_000)];
     apply(&mut state, ControlCommand::ReportMemory { uses });
     assert!(shares(&state)[0] > before[0] && shares(&state)[1] < before[1]);
-    assert!(state.needs_memory_report(idle, 20_000));
     assert!(!state.needs_memory_report(busy, 500_001));
 
     let mut loaded = ControlState::default();

@@ -1,5 +1,6 @@
 //! The memory of a partition's replica, as operators see it.
 
+use magpie_state::NodeId;
 use magpie_state::partition::{MemoryShare, StateMemory};
 
 /// The estimated memory of a replica, in bytes.
@@ -11,6 +12,8 @@ pub struct ReplicaMemory {
     pub index: u64,
     /// The partition's share, or this node's until the leader has committed one; `None` if it is unlimited.
     pub share: Option<MemoryShare>,
+    /// The member that has less memory than all others, if there is one.
+    pub smallest: Option<NodeId>,
 }
 
 impl ReplicaMemory {

@@ -44,11 +44,6 @@ impl Division {
             ..MemoryShare::equal(self.equal)
         }
     }
-
-    /// Whether a replica that uses this much demands more than its equal share.
-    pub(super) fn borrows(equal: u64, used: u64) -> bool {
-        demand(equal, used) > equal.saturating_sub(used)
-    }
 }
 
 fn demand(equal: u64, used: u64) -> u64 {
@@ -141,7 +136,6 @@ mod tests {
         fn small_uses_leave_the_shares_equal(uses in prop::collection::vec(0..=BUDGET / 24, 8)) {
             let division = Division::new(BUDGET, uses.iter().copied());
             for used in uses {
-                prop_assert!(!Division::borrows(BUDGET / 8, used));
                 prop_assert_eq!(division.share(used).bytes, BUDGET / 8);
             }
         }
