@@ -9,7 +9,7 @@ x-node: &node
   depends_on:
     keys: {condition: service_completed_successfully}
   volumes:
-    # It has the limits of docs/guides/public-sign-up.md.
+    # It has the limits of docs/guides/rate-limits.md#public-sign-up.
     - ../../docs/examples/messenger/magpie.toml:/etc/magpie/messenger.toml:ro
     - messenger-keys:/keys:ro
   # The paths of the keys in the configuration file are relative.

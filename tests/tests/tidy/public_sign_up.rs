@@ -34,10 +34,13 @@ fn compose_uses_the_files_of_the_example_and_overrides_no_limit() {
     }
 }
 
-/// A TOML block of the guide, counted from 0.
+/// A TOML block of the guide's section on public sign-up, counted from 0.
 fn guide_block(index: usize) -> String {
-    let guide = read("docs/guides/public-sign-up.md");
-    let mut blocks = guide
+    let guide = read("docs/guides/rate-limits.md");
+    let (_, section) = guide
+        .split_once("\n## Public sign-up\n")
+        .expect("the guide has that section");
+    let mut blocks = section
         .split("```")
         .filter_map(|it| it.strip_prefix("toml\n"));
     blocks

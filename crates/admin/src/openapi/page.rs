@@ -15,7 +15,7 @@ Every node serves the API at `http://HOST:9883/api/v1`, and answers for the whol
 curl -H "Authorization: Bearer $MAGPIE_API_TOKEN" 'http://127.0.0.1:9883/api/v1/clients?nodes=all&limit=10'
 ```
 
-- **Authentication.** Send an [API key or the API token](../guides/api-keys.md) as a bearer token, or as the password of basic authentication. A key must
+- **Authentication.** Send an [API key or the API token](../guides/authentication.md#api-keys-and-the-api-token) as a bearer token, or as the password of basic authentication. A key must
   have one of the route's scopes; the token is `admin`. The [health checks](../guides/load-balancer.md#health-checks) and [`/metrics`](metrics.md) are outside `/api/v1` and need neither.
 - **Requests.** Bodies are JSON, with `Content-Type: application/json`. Percent-encode path parameters (`chat%2F42`). Unknown parameters and fields are rejected.
 - **Paging.** A list returns at most `limit` entries. Pass its `next` as `after` to get the next page; `next` is null on the last one.

@@ -26,7 +26,7 @@ variables and flags.
 | Mark | A change takes effect |
 |---|---|
 | ◆ | In the whole cluster, [without a restart](../guides/settings.md) |
-| ↻ | On one node, at a [reload](../guides/reload.md) |
+| ↻ | On one node, at a [reload](../guides/settings.md#reload-a-node) |
 | ≡ | At the next start. It must be equal on all nodes, or `magpie ctl alarms` names it. Of `publish_check.url`, only whether it is set is compared |
 | none | At the next start |
 
