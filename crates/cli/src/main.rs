@@ -10,6 +10,7 @@ mod ctl;
 mod dev;
 mod health;
 mod import;
+mod init;
 mod inspect;
 mod progress_bar;
 mod reference;
@@ -56,6 +57,12 @@ enum Command {
     Start(start::StartArgs),
     /// Run a local cluster for development and testing.
     Dev(dev::DevArgs),
+    /// Write the configuration files, secrets and certificates of a secure cluster.
+    ///
+    /// Each node gets a directory with its files and a script that installs them. Beside these are
+    /// the private CA, and files for HAProxy, Prometheus and `magpie ctl`. Nothing is overwritten:
+    /// to add a node or to renew certificates, read the directory with --from and write a new one.
+    Init(Box<init::InitArgs>),
     /// Publish messages.
     Pub(Box<PubArgs>),
     /// Subscribe to topics and print what arrives.
@@ -101,6 +108,7 @@ fn main() -> ExitCode {
         Command::Bench(args) => args.run(),
         Command::Start(args) => args.run(),
         Command::Dev(args) => args.run(),
+        Command::Init(args) => args.run(),
         Command::Ctl(args) => args.run(),
         Command::Restore(args) => args.run(),
         Command::Import(args) => args.run(),

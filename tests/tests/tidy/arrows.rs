@@ -259,6 +259,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "state",
             "task",
             "terminal",
+            "tls",
         ],
     ),
     ("tests", &["client", "codec"]),

@@ -15,6 +15,7 @@ mod dump;
 mod endless_input;
 mod escaping;
 mod imports;
+mod init;
 mod logging;
 mod reference;
 mod restore;
