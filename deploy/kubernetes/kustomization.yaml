@@ -1,4 +1,4 @@
-# A cluster of three nodes: kubectl apply -k deploy/kubernetes. See docs/guides/install.md for prerequisites and customization.
+# A cluster of three nodes: kubectl apply -k deploy/kubernetes. See docs/guides/kubernetes.md for prerequisites and customization.
 # Change deploy/helm/magpie along with these files: tests/outer/deployment/helm checks that its defaults equal them.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

@@ -6,7 +6,7 @@ metadata:
     app.kubernetes.io/name: magpie
 spec:
   serviceName: magpie-nodes
-  # Additional nodes join automatically. To scale down, see docs/guides/install.md.
+  # Additional nodes join automatically. To scale down, see docs/guides/kubernetes.md.
   replicas: 3
   # A cluster forms, and regains a lost quorum, only if pods start without waiting for each other.
   podManagementPolicy: Parallel

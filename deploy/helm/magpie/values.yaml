@@ -1,4 +1,4 @@
-# See docs/guides/install.md#helm and docs/guides/kubernetes.md. An unknown key is an error.
+# See docs/guides/kubernetes.md#helm. An unknown key is an error.
 
 # Set it if the chart is a dependency: its objects are then named RELEASE-ALIAS. If false, the chart renders nothing.
 # enabled: true

@@ -29,7 +29,7 @@ def value_sets():
 
 
 def manual():
-    return "".join((ROOT / "docs" / "guides" / page).read_text() for page in ("install.md", "kubernetes.md"))
+    return (ROOT / "docs" / "guides" / "kubernetes.md").read_text()
 
 
 def example(title):

@@ -25,8 +25,8 @@ SECRET = "the same for all"
 
 
 def test_kubernetes_knows_every_field_of_the_manifests():
-    """Alone, and below the overlay that docs/guides/install.md shows."""
-    shown = re.search(r"```yaml\n(# kustomization.yaml\n.*?)```", (ROOT / "docs" / "guides" / "install.md").read_text(), re.DOTALL)[1]
+    """Alone, and below the overlay that docs/guides/kubernetes.md shows."""
+    shown = re.search(r"```yaml\n(# kustomization.yaml\n.*?)```", (ROOT / "docs" / "guides" / "kubernetes.md").read_text(), re.DOTALL)[1]
     changed = list(overlaid(shown).values())
     version = output([ROOT / "deploy/release/version"]).strip()
     for change in (f"registry.example/magpiemq:{version}", "LoadBalancer", "100Gi", "--incremental"):
