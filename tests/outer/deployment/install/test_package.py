@@ -1,75 +1,26 @@
 """The Debian package on a machine with systemd: installed, used, upgraded, removed, purged."""
 
-import os
 import tempfile
 from pathlib import Path
 
 import pytest
 
 from clients import Paho
+from deployment.machines import Machine, build_image, build_package
 from doors import make_certificate
-from kit import ROOT
-from kit.programs import output, run
-from report import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.interfaces]
-
-# Debian's images leave manual pages out, and start no services.
-MACHINE = """
-FROM debian:bookworm-slim
-RUN rm -f /etc/dpkg/dpkg.cfg.d/docker /usr/sbin/policy-rc.d \\
-    && apt-get update && apt-get install --yes --no-install-recommends systemd systemd-sysv procps && rm -rf /var/lib/apt/lists/*
-STOPSIGNAL SIGRTMIN+3
-CMD ["/sbin/init"]
-"""
-# What systemd needs in a container.
-POWERS = ["--cap-add", "SYS_ADMIN", "--security-opt", "seccomp=unconfined", "--security-opt", "apparmor=unconfined",
-          "--cgroupns", "host", "--volume", "/sys/fs/cgroup:/sys/fs/cgroup", "--tmpfs", "/run", "--tmpfs", "/run/lock", "--tmpfs", "/tmp:exec"]
-
-
-class Machine:
-    """A container that has booted, and sees one directory of this machine."""
-
-    def __init__(self, directory):
-        with tempfile.TemporaryDirectory(prefix="magpie-outer-") as context:
-            (Path(context) / "Dockerfile").write_text(MACHINE)
-            output(["docker", "build", "--tag", "magpie-outer-machine", context], 120)
-        name = f"magpie-outer-package-{os.getpid()}"
-        self.id = output(["docker", "run", "--detach", "--rm", "--name", name, *POWERS, "--env", "container=docker",
-                          "--volume", f"{directory}:/shared:ro", "magpie-outer-machine"], 60).strip()
-
-    def __enter__(self):
-        try:
-            self.address = output(["docker", "inspect", "--format", "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", self.id], 30).strip()
-            wait_until("the machine has booted", 30, lambda: self.succeeds("systemctl is-active --quiet multi-user.target"))
-        except BaseException:
-            self.__exit__()
-            raise
-        return self
-
-    def __exit__(self, *_):
-        output(["docker", "rm", "--force", self.id], 60)
-
-    def run(self, command, user="root"):
-        return output(["docker", "exec", "--user", user, self.id, "bash", "-c", command], 120)
-
-    def succeeds(self, command):
-        return run(["docker", "exec", self.id, "bash", "-c", command], code=None).returncode == 0
-
-    def service(self, name):
-        """A property of the service."""
-        return self.run(f"systemctl show --value --property {name} magpie").strip()
 
 
 def test_the_package_is_installed_used_upgraded_removed_and_purged(magpie):
     with tempfile.TemporaryDirectory(prefix="magpie-outer-") as directory:
         shared = Path(directory)
         shared.chmod(0o755)
-        first = build(magpie, shared)
+        first = build_package(magpie, shared)
         # The next release.
-        second = build(magpie, shared, VERSION="999")
+        second = build_package(magpie, shared, VERSION="999")
         make_certificate(shared)
-        with Machine(shared) as machine:
+        with Machine(build_image("machine"), "package", shared) as machine:
             said = machine.run(f"apt-get install --yes /shared/{first}")
             assert "systemctl enable --now magpie" in said, f"the user is not told how to start it:\n{said}"
             assert machine.service("ActiveState") == "inactive", "the node was started before it was set up"
@@ -102,12 +53,6 @@ def test_the_package_is_installed_used_upgraded_removed_and_purged(magpie):
             assert machine.succeeds("rm /var/backups/magpie/* && rmdir /var/backups/magpie"), "the backups went with the package"
             left = machine.run("find /etc /var /usr -name '*magpie*' -not -path '/var/lib/dpkg/*'")
             assert not left, f"left after the purge:\n{left}"
-
-
-def build(magpie, directory, **variables):
-    """The name of the package's file. It is packed in a hurry."""
-    hurry = {"DPKG_DEB_COMPRESSOR_TYPE": "gzip", "DPKG_DEB_COMPRESSOR_LEVEL": "1"}
-    return Path(output([ROOT / "deploy/debian/build", magpie, directory], 120, variables=hurry | variables).strip()).name
 
 
 def settings(machine):
