@@ -3,19 +3,31 @@
 # Settings go into .env (see .env.example), and ./cluster grows, shrinks, restarts and upgrades the cluster.
 # Anonymous access is enabled. For authentication and TLS, see secure.yml.
 
+x-after-permissions: &after-permissions
+  depends_on:
+    permissions: {condition: service_completed_successfully}
+
 services:
   node1:
+    <<: *after-permissions
     extends: {file: services.yml, service: node1}
   node2:
+    <<: *after-permissions
     extends: {file: services.yml, service: node2}
   node3:
+    <<: *after-permissions
     extends: {file: services.yml, service: node3}
   node4:
+    <<: *after-permissions
     extends: {file: services.yml, service: node4}
   node5:
+    <<: *after-permissions
     extends: {file: services.yml, service: node5}
   balancer:
+    <<: *after-permissions
     extends: {file: services.yml, service: balancer}
+  permissions:
+    extends: {file: services.yml, service: permissions}
 
 # Each client takes one source port between the load balancer and its node. Every network adds a source address with its own ports.
 networks:

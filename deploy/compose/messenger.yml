@@ -8,6 +8,7 @@ x-node: &node
   image: &image ${NODE_IMAGE:-magpiemq:messenger}
   depends_on:
     keys: {condition: service_completed_successfully}
+    permissions: {condition: service_completed_successfully}
   volumes:
     # It has the limits of docs/guides/rate-limits.md#public-sign-up.
     - ../../docs/examples/messenger/magpie.toml:/etc/magpie/messenger.toml:ro
@@ -65,6 +66,14 @@ services:
 
   balancer:
     extends: {file: services.yml, service: balancer}
+    depends_on:
+      permissions: {condition: service_completed_successfully}
+
+  permissions:
+    extends: {file: services.yml, service: permissions}
+    volumes:
+      - ../../docs/examples/messenger/magpie.toml:/mounted/magpie.toml
+      - ../../docs/examples/messenger/cluster.toml:/mounted/cluster.toml
 
   # It uses the API token, which the backend never sees.
   configure:

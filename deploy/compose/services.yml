@@ -114,7 +114,9 @@ services:
       dockerfile: haproxy.Dockerfile
     restart: unless-stopped
     networks: [default, link2, link3, link4]
-    # HAProxy keeps looking up the nodes that do not run. Docker would forward these queries to the host's DNS server.
+    # HAProxy keeps looking up the nodes that do not run. Docker would forward these queries and log each failure, but with `ndots` it
+    # answers names without a dot itself. Any other query stays inside the container.
+    dns_opt: ["ndots:1"]
     dns: [127.0.0.1]
     sysctls:
       # 64,000 source ports instead of 28,000.
@@ -127,3 +129,16 @@ services:
       - "${MQTT_PORT:-1883}:1883"
       - "${WS_PORT:-8083}:8083"
       - "127.0.0.1:${HTTP_PORT:-9883}:9883"
+
+  # The containers run as other users than the owner of this clone. Under a umask such as 027, they could not read the files that they
+  # mount from it. These files are in git and hold no secrets.
+  permissions:
+    image: magpiemq-haproxy:local
+    pull_policy: never
+    user: root
+    network_mode: none
+    # A read-only clone may be readable already.
+    entrypoint: [sh, -c, "find /mounted -type f ! -perm -o=r -exec chmod a+rX {} + || true"]
+    volumes:
+      - ./haproxy.cfg:/mounted/haproxy.cfg
+      - ./node:/mounted/node

@@ -50,10 +50,12 @@ RUN useradd --system --uid 10001 --user-group --no-create-home --home-dir /var/l
     && install -d -o magpie -g magpie -m 0700 /var/lib/magpie
 COPY --from=build /magpie /usr/local/bin/magpie
 COPY deploy/docker/compose-entrypoint /usr/local/bin/
-USER magpie
-VOLUME /var/lib/magpie
 # The configuration file and environment variables override these defaults.
 COPY deploy/docker/defaults.toml /etc/magpie/defaults.toml
+# COPY keeps the modes of the clone, which depend on its umask.
+RUN chmod a+rX /usr/local/bin/compose-entrypoint /etc/magpie /etc/magpie/defaults.toml
+USER magpie
+VOLUME /var/lib/magpie
 ENV MAGPIE_DEFAULTS=/etc/magpie/defaults.toml
 EXPOSE 1883 8883 8083 8084 7883 9883
 # Checks liveness only: a node that is draining or has lost the quorum must not be restarted. Load balancers use /readyz.

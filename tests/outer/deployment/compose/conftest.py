@@ -9,5 +9,5 @@ from kit.programs import run
 
 @pytest.fixture(scope="package", autouse=True)
 def image(magpie):
-    run([ROOT / "deploy/release/image", magpie, IMAGE], 600)
+    run(["sh", "-c", 'umask 027 && exec "$@"', "sh", ROOT / "deploy/release/image", magpie, IMAGE], 600)
     return IMAGE

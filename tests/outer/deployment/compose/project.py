@@ -61,11 +61,13 @@ class Compose:
         shutil.rmtree(self.home)
 
     def check_out(self, path):
-        """Copies the files that a clone would have."""
+        """Copies the files that a clone would have, with the modes that the umask 027 gives them."""
         for name in output(["git", "ls-files", "--cached", "--others", "--exclude-standard", path], 60, cwd=ROOT).splitlines():
             if (ROOT / name).exists():
                 (self.home / name).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(ROOT / name, self.home / name)
+                (self.home / name).chmod((ROOT / name).stat().st_mode & 0o750)
+                (self.home / name).parent.chmod(0o750)
 
     def set(self, **settings):
         self.settings |= settings

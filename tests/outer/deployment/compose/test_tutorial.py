@@ -3,6 +3,7 @@
 import contextlib
 import re
 import subprocess
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -124,6 +125,15 @@ def test_one_command_starts_the_messenger(tutorial, compose):
     assert re.fullmatch("[0-9a-f]{64}", tutorial.token), f"the token is {tutorial.token}"
     refused(compose.mqtt)
     compose.refuses(f"NODE_IMAGE={IMAGE} docker compose run --rm node1 check-config", "anonymous clients would be accepted")
+
+
+def test_docker_answers_the_lookups_of_absent_nodes_itself(compose):
+    """A query that Docker forwards fails with SERVFAIL, and leaves a line in the daemon's log."""
+    query = bytes.fromhex("0001 0100 0001 0000 0000 0000") + b"\x07node4-2\x00" + bytes.fromhex("0001 0001")
+    script = f"import socket; s = socket.socket(type=socket.SOCK_DGRAM); s.sendto({query!r}, ('127.0.0.11', 53)); print(s.recv(512)[3] & 15)"
+    balancer = compose.inspect("balancer")["State"]["Pid"]
+    code = output(["nsenter", "--net", "--target", str(balancer), sys.executable, "-c", script], 30).strip()
+    assert code in ("0", "3"), f"the response code is {code}, and neither NOERROR nor NXDOMAIN"
 
 
 def test_two_people_chat_through_the_load_balancer(tutorial):
