@@ -2,7 +2,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender};
@@ -68,11 +68,7 @@ impl AuditFile {
             if signals.is_moved.swap(false, Ordering::AcqRel) {
                 self.reopen();
             }
-            if self
-                .file
-                .metadata()
-                .is_ok_and(|it| it.is_file() && it.nlink() == 0)
-            {
+            if magpie_platform::is_deleted(&self.file) {
                 self.save_deleted();
             }
             match message {

@@ -18,7 +18,7 @@ mod writer;
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -148,8 +148,8 @@ impl Run {
     }
 
     pub(crate) fn is_deleted_but_open(&self) -> bool {
-        let metadata = self.file.peek().and_then(|it| it.file.metadata().ok());
-        metadata.is_some_and(|it| it.nlink() == 0)
+        let open = self.file.peek();
+        open.is_some_and(|it| magpie_platform::is_deleted(&it.file))
     }
 
     /// Marks the run as damaged.

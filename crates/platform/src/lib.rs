@@ -6,6 +6,7 @@
 //! Syncs of the data directory need nothing from here. On macOS, `File::sync_all` and
 //! `File::sync_data` use `F_FULLFSYNC`, also for a directory, and sled calls `File::sync_all`.
 
+mod deleted;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(target_os = "macos")]
@@ -14,6 +15,7 @@ pub mod open_files;
 
 use std::time::Duration;
 
+pub use deleted::is_deleted;
 #[cfg(target_os = "linux")]
 pub use linux::{disk, memory, net, process, usage};
 #[cfg(target_os = "macos")]

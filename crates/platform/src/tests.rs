@@ -74,3 +74,24 @@ fn memory_is_measured() {
     assert!(possible.contains(&usage::own().unwrap().1));
     assert!(possible.contains(&usage::of(std::process::id()).unwrap().resident_bytes));
 }
+
+#[test]
+fn a_file_that_its_file_system_hides_counts_as_deleted() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut path = directory.path().join("LOCK");
+    let file = std::fs::File::create(&path).unwrap();
+    for (name, is_deleted) in [
+        ("LOCK.1", false),
+        (".nfs000000000a1b2c3d00000001", true),
+        (".nfs.20051025.1f3a", true),
+        (".fuse_hidden0000000200000001", true),
+        (".nfs-notes", false),
+    ] {
+        let renamed = directory.path().join(name);
+        std::fs::rename(&path, &renamed).unwrap();
+        assert_eq!(crate::is_deleted(&file), is_deleted, "{name}");
+        path = renamed;
+    }
+    std::fs::remove_file(path).unwrap();
+    assert!(crate::is_deleted(&file));
+}

@@ -9,7 +9,7 @@ use super::tree::{fail_on, root};
 const ARROWS: &[(&str, &[&str])] = &[
     ("platform", &[]),
     ("failpoint", &[]),
-    ("audit", &["failpoint"]),
+    ("audit", &["failpoint", "platform"]),
     ("clock", &["failpoint"]),
     ("codec", &[]),
     ("config", &[]),

@@ -2,7 +2,8 @@
 
 use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::os::fd::AsRawFd as _;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statfs};
 use rustix::io::Errno;
@@ -56,4 +57,9 @@ pub fn sync_on_any_volume(file: &File) -> io::Result<()> {
 /// Drops a file from the page cache, where that is possible.
 pub fn evict(file: &File) {
     let _ = fadvise(file, 0, None, Advice::DontNeed);
+}
+
+/// The path that an open file has now, after any renames.
+pub(crate) fn current_path(file: &File) -> io::Result<PathBuf> {
+    std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }

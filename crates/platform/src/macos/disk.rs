@@ -1,10 +1,12 @@
 //! Disk space, syncs and the page cache.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
 
-use rustix::fs::{FallocateFlags, fallocate, fsync, statfs};
+use rustix::fs::{FallocateFlags, fallocate, fsync, getpath, statfs};
 use rustix::io::Errno;
 
 /// The errors of `fcntl` for a command that the file system lacks. Unlike on Linux, the first two
@@ -54,3 +56,8 @@ pub fn sync_on_any_volume(file: &File) -> io::Result<()> {
 
 /// Does nothing, because macOS has no `posix_fadvise`.
 pub const fn evict(_file: &File) {}
+
+/// Uses `F_GETPATH`.
+pub(crate) fn current_path(file: &File) -> io::Result<PathBuf> {
+    Ok(OsString::from_vec(getpath(file)?.into_bytes()).into())
+}

@@ -2,7 +2,7 @@
 //! replaced them.
 
 use std::fs::DirBuilder;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use super::{DataDir, FORMAT_FILE, LOCK_FILE, lock};
@@ -27,7 +27,7 @@ impl DataDir {
             return Ok(());
         }
         // A moved directory is complete, whereas a copy would lack the files that are not open.
-        let is_moved = held.metadata().is_ok_and(|it| it.nlink() > 0);
+        let is_moved = !magpie_platform::is_deleted(&held);
         let path = self.path.clone();
         if is_moved && !path.join(FORMAT_FILE).exists() {
             return Err(Error::Moved { path });
