@@ -19,8 +19,9 @@ use crate::api::receivers::{ConnectedReceiversQuery, OfflineReceiversQuery};
 use crate::api::reload::ReloadCommand;
 use crate::api::resources::ResourcesQuery;
 use crate::api::settings::InstalledQuery;
+use crate::api::settings::lockout::CensusQuery;
 use crate::api::status::StatusQuery;
-use crate::api::subscriptions::SubscriptionsQuery;
+use crate::api::subscriptions::{SubscriptionCountsQuery, SubscriptionsQuery};
 use crate::api::top::TopQuery;
 use crate::api::topics::FiltersQuery;
 use crate::api::trace::TraceQuery;
@@ -44,6 +45,7 @@ pub(crate) fn handler(state: &SharedState) -> QueryHandler {
 async fn answer(state: &State, kind: &str, query: &[u8]) -> Result<Vec<u8>, QueryError> {
     match kind {
         AlarmsQuery::KIND => run::<AlarmsQuery>(state, query).await,
+        CensusQuery::KIND => run::<CensusQuery>(state, query).await,
         ChangeSubscriptionQuery::KIND => run::<ChangeSubscriptionQuery>(state, query).await,
         ClientsQuery::KIND => run::<ClientsQuery>(state, query).await,
         ConnectedReceiversQuery::KIND => run::<ConnectedReceiversQuery>(state, query).await,
@@ -67,6 +69,7 @@ async fn answer(state: &State, kind: &str, query: &[u8]) -> Result<Vec<u8>, Quer
         ResourcesQuery::KIND => run::<ResourcesQuery>(state, query).await,
         SettingsQuery::KIND => run::<SettingsQuery>(state, query).await,
         StatusQuery::KIND => run::<StatusQuery>(state, query).await,
+        SubscriptionCountsQuery::KIND => run::<SubscriptionCountsQuery>(state, query).await,
         SubscriptionsQuery::KIND => run::<SubscriptionsQuery>(state, query).await,
         TopQuery::KIND => run::<TopQuery>(state, query).await,
         TraceQuery::KIND => run::<TraceQuery>(state, query).await,

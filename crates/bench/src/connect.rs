@@ -229,7 +229,7 @@ async fn connect_one(
 
 /// Keeps connections open, until it is interrupted; how many the server closed.
 async fn hold(connections: Vec<Established>, time: Duration, interrupt: &Interrupt) -> usize {
-    let end = tokio::time::Instant::now() + time;
+    let end = magpie_task::deadline(tokio::time::Instant::now(), time);
     let mut tasks = JoinSet::new();
     for mut established in connections {
         let interrupt = interrupt.clone();

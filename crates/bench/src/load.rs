@@ -234,7 +234,7 @@ impl Run {
 
     /// Lets the load run until it is interrupted or fails, and says on a terminal how it goes.
     async fn watch(&mut self, time: Duration, what: &str, interrupt: &Interrupt) {
-        let end = Instant::now() + time;
+        let end = magpie_task::deadline(Instant::now(), time);
         let mut delivered = self.board.delivered.load(Ordering::Relaxed);
         while let left = end.saturating_duration_since(Instant::now())
             && !left.is_zero()

@@ -263,7 +263,7 @@ impl OfflineArgs {
         interrupt: &Interrupt,
         failure: &mut Option<anyhow::Error>,
     ) -> Vec<Back> {
-        let end = tokio::time::Instant::now() + self.patience;
+        let end = magpie_task::deadline(tokio::time::Instant::now(), self.patience);
         let messages = u64::from(self.messages);
         let mut tasks = JoinSet::new();
         let mut backs = Vec::new();

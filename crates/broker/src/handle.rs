@@ -58,6 +58,7 @@ pub(crate) struct ConnectInfo {
     pub(crate) session_expiry_s: u32,
     pub(crate) packet_bytes_max: Option<NonZeroU32>,
     pub(crate) has_prompt_will: bool,
+    pub(crate) has_assigned_id: bool,
 }
 
 /// Counts one connection's Application Messages. Only its task writes.
@@ -227,6 +228,11 @@ impl Handle {
         self.connect.get().is_some_and(|it| it.has_prompt_will)
     }
 
+    /// Whether the node chose its client id.
+    pub(crate) fn has_assigned_id(&self) -> bool {
+        self.connect.get().is_some_and(|it| it.has_assigned_id)
+    }
+
     /// The Maximum Packet Size of its CONNECT.
     pub(crate) fn packet_bytes_max(&self) -> Option<NonZeroU32> {
         self.connect.get()?.packet_bytes_max
@@ -314,6 +320,7 @@ impl Handle {
             session_expiry_s,
             packet_bytes_max: None,
             has_prompt_will: false,
+            has_assigned_id: false,
         });
         Arc::new(handle)
     }

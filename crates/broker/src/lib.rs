@@ -50,6 +50,7 @@ pub use memory::{
 };
 pub use node::{Error, Node};
 pub use operator::acl_preview::{Foresight, Loser, Loss};
+pub use operator::census::Census;
 pub use operator::clients::{ClientPage, ClientPlace, ClientQuery};
 pub use operator::filters::{FilterPage, FilterQuery};
 pub use operator::gauges::Totals;

@@ -197,7 +197,8 @@ async fn open_in_time(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened>
         // Plain TCP has no handshake to time out; the session enforces the CONNECT timeout.
         return open_mqtt(acceptor, incoming).await;
     }
-    let deadline = incoming.opened_at + acceptor.config.session.connect_timeout;
+    let deadline =
+        magpie_task::deadline(incoming.opened_at, acceptor.config.session.connect_timeout);
     let opening = timeout_at(deadline.into(), open_mqtt(acceptor, incoming));
     opening.await.unwrap_or_else(|_| {
         let gate = &acceptor.gate;
@@ -311,7 +312,7 @@ async fn wait_for_turn(
     admission: &Arc<Admission>,
     opened_at: Instant,
 ) -> Result<Option<Turn>, NoTurn> {
-    let deadline = opened_at + acceptor.config.session.connect_timeout;
+    let deadline = magpie_task::deadline(opened_at, acceptor.config.session.connect_timeout);
     let begun = magpie_transport::begun(socket, kind, &acceptor.config.websocket);
     if kind.transport != Transport::Tcp {
         begun.await.map_err(|error| {

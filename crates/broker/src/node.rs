@@ -44,6 +44,7 @@ use crate::mailbox::Outcome;
 use crate::memory::{Memory, governor};
 use crate::metrics::Metrics;
 use crate::operator::acl_preview::{self, Foresight};
+use crate::operator::census::{self, Census};
 use crate::operator::gauges::{self, Totals};
 use crate::operator::shedding::Shedding;
 use crate::operator::subscription_change::{self, Away};
@@ -152,7 +153,11 @@ impl Node {
         *self.0.stop_listening.lock() = Some(stop);
         self.warn_if_no_client_can_connect();
         info!(
-            mqtt = ?listening.mqtt, plain = ?listening.plain, mqtts = ?listening.mqtts, ws = ?listening.ws, wss = ?listening.wss,
+            mqtt = listening.mqtt.map(tracing::field::display),
+            plain = listening.plain.map(tracing::field::display),
+            mqtts = listening.mqtts.map(tracing::field::display),
+            ws = listening.ws.map(tracing::field::display),
+            wss = listening.wss.map(tracing::field::display),
             "listening"
         );
         Ok(listening)
@@ -308,6 +313,11 @@ impl Node {
     /// A page of the attached clients.
     pub async fn find_clients(&self, query: ClientQuery) -> ClientPage {
         self.scan(move |all| clients::find(all, &query)).await
+    }
+
+    /// Counts the attached clients by what the settings require of them.
+    pub async fn census(&self) -> Census {
+        self.scan(|all| census::take(&all.registry)).await
     }
 
     /// A client, if it is attached here.

@@ -4,6 +4,7 @@
 //! this is on the path of a client's message.
 
 pub(crate) mod acl_preview;
+pub(crate) mod census;
 pub(crate) mod clients;
 pub(crate) mod filters;
 pub(crate) mod gauges;

@@ -16,6 +16,7 @@ mod erasure;
 pub(crate) mod erasure_export;
 mod explain;
 mod give_up_files;
+pub(crate) mod groups;
 mod history;
 mod import;
 mod kick;
@@ -87,7 +88,8 @@ enum Command {
     /// Spread the clients over the nodes, after a restart or a new node
     ///
     /// Shows the effect first, and asks for confirmation on a terminal. The fuller nodes disconnect
-    /// their excess, and take no new clients until all nodes are within a tenth of the mean.
+    /// their excess, and take no new clients until all nodes are within a tenth of the mean. A few
+    /// clients move first, and the command stops if they do not arrive.
     Rebalance(rebalance::RebalanceArgs),
     /// Reload the node's settings, certificates and secrets, and report what failed
     ///

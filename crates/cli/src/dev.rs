@@ -1,5 +1,6 @@
 //! `magpie dev`: a local cluster for development and testing. Each node is a child process that runs `magpie start`.
 
+mod access;
 mod child;
 mod colours;
 mod data_root;
@@ -123,7 +124,9 @@ async fn watch(
         tokio::select! {
             () = &mut readiness, if !is_ready => {
                 is_ready = true;
-                print_line(&messages::ready(plan, victim, started.elapsed(), colours));
+                let took = started.elapsed();
+                let needs_login = access::refuses_anonymous(plan).await;
+                print_line(&messages::ready(plan, victim, took, needs_login, colours));
             }
             () = &mut slow_start, if !is_ready && is_quiet => {
                 is_quiet = false;

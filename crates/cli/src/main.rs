@@ -5,6 +5,7 @@ extern crate magpie_terminal;
 
 mod backups;
 mod check_config;
+mod command_line;
 mod completions;
 mod ctl;
 mod dev;
@@ -101,7 +102,7 @@ enum Command {
 /// Each `run` returns the command's exit code. An error is printed as one sentence, with exit code 1.
 fn main() -> ExitCode {
     let words = mark_values(std::env::args_os());
-    let result = match Cli::parse_from(words).command {
+    let result = match command_line::parse::<Cli>(&words).command {
         Command::Pub(args) => args.run(),
         Command::Sub(args) => args.run(),
         Command::Rr(args) => args.run(),

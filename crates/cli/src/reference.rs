@@ -8,6 +8,8 @@ use std::fmt::Write as _;
 use clap::{Arg, ArgAction, Command};
 use magpie_node::config::top_keys;
 
+use crate::ctl::groups::GROUPS;
+
 const INTRODUCTION: &str = "\
 # Commands
 
@@ -61,7 +63,12 @@ pub(crate) fn commands(root: &Command) -> String {
 
 /// Adds all visible commands below `parent`, depth first.
 fn collect<'a>(prefix: &str, parent: &'a Command, entries: &mut Vec<Entry<'a>>) {
-    for command in parent.get_subcommands().filter(|it| !it.is_hide_set()) {
+    let mut commands = Vec::from_iter(parent.get_subcommands().filter(|it| !it.is_hide_set()));
+    if prefix == "ctl " {
+        let order = GROUPS.map(|it| it.1).concat();
+        commands.sort_by_key(|command| order.iter().position(|it| *it == command.get_name()));
+    }
+    for command in commands {
         let path = format!("{prefix}{}", command.get_name());
         let is_setting = |arg: &Arg| {
             WITH_SETTINGS.contains(&path.as_str()) && top_keys().any(|key| arg.get_id() == key)
@@ -129,6 +136,9 @@ impl Entry<'_> {
         page.push('\n');
         let is_own = |row: &&String| !groups.iter().any(|group| group.rows.contains(row));
         write_table(&self.rows.iter().filter(is_own).collect::<Vec<_>>(), page);
+        if path == "ctl" {
+            write_groups(page);
+        }
     }
 }
 
@@ -147,6 +157,20 @@ impl Shared<'_> {
     fn link(&self) -> String {
         let title = self.title().to_lowercase();
         format!("[{title}](#{})", title.replace(',', "").replace(' ', "-"))
+    }
+}
+
+fn write_groups(page: &mut String) {
+    page.push_str("\n| group | commands |\n|---|---|\n");
+    for (task, names) in GROUPS {
+        let links = names
+            .iter()
+            .map(|name| format!("[`{name}`](#magpie-ctl-{name})"));
+        let _ = writeln!(
+            page,
+            "| {task} commands | {} |",
+            Vec::from_iter(links).join(", ")
+        );
     }
 }
 

@@ -82,7 +82,9 @@ impl SubArgs {
         let stop = Stop {
             // Enough for a clean disconnect, unless standard output is blocked.
             interrupt: Interrupt::listen(Some(Duration::from_secs(3)))?,
-            at: self.timeout.map(|timeout| Instant::now() + timeout),
+            at: self
+                .timeout
+                .map(|timeout| magpie_task::deadline(Instant::now(), timeout)),
         };
         let properties = Properties::parse(&self.connect.properties)?;
         let has_topics = !(self.filters.is_empty() && self.unsubscribe.is_empty());

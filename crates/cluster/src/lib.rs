@@ -74,6 +74,7 @@ pub use operator::scan::OfflineSubscription;
 pub use scheduled::Scheduler;
 pub use scheduled::list::{ScheduledAt, ScheduledPage, ScheduledQuery};
 pub use settings::{SettingsStore, SettingsView};
+pub use start::prepare_data_dir;
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]

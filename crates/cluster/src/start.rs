@@ -239,6 +239,19 @@ struct OnDisk {
     identity: Arc<Identity>,
 }
 
+/// Makes the data directory of a new node, which may already hold the `expected` entries. Blocks.
+///
+/// # Errors
+/// The directory has other entries, or cannot be written.
+pub fn prepare_data_dir(
+    config: &Config,
+    expected: &[std::ffi::OsString],
+) -> Result<(), StartError> {
+    check_required_cluster(config)?;
+    let prepared = DataDir::prepare(&config.data_dir, expected);
+    prepared.map_err(|error| StartError::from_storage(&config.data_dir, &error))
+}
+
 async fn open_disk(config: &Arc<Config>) -> Result<OnDisk, StartError> {
     let config = Arc::clone(config);
     let opened = magpie_task::spawn_blocking(move || {

@@ -4,12 +4,14 @@
 //! knows no individual setting.
 
 pub mod confusable;
+mod duration;
 mod list;
 mod problem;
 mod secret;
 mod sharing;
 mod text_file;
 
+pub use duration::format_duration;
 pub use list::list;
 pub use problem::Problem;
 pub use secret::{padded_secret, read_second_secret, read_secret, short_secret, trim_blank_lines};

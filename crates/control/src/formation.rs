@@ -164,7 +164,7 @@ impl Formation {
         }
         if !silent.is_empty() {
             return Next::Wait(format!(
-                "waiting for seeds to answer: {}",
+                "waiting for seeds to answer: {}. A new cluster forms when all its seeds run; if they do, check their cluster_listen and the firewall",
                 silent.join(", ")
             ));
         }

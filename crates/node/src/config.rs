@@ -3,6 +3,7 @@
 //! The struct `Settings` and its sections declare everything that can be set. Flags, environment variables, `--help` and the configuration reference
 //! are derived from them. `magpie start` and `magpie check-config` both call [`NodeConfig::load`], which reports all problems at once.
 
+mod bounds;
 pub(crate) mod cluster_wide;
 mod comparison;
 mod effective;

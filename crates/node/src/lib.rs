@@ -26,6 +26,7 @@ pub mod config;
 mod error;
 mod handle;
 mod lifecycle;
+mod own_files;
 mod reload;
 mod settings;
 

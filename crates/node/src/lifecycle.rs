@@ -65,6 +65,7 @@ impl Node {
     /// # Errors
     /// [`Error::Start`] if the audit log cannot be opened, or an HTTP or MQTT address cannot be bound.
     pub async fn bind(config: NodeConfig, metrics: Metrics) -> Result<(Self, Handle), Error> {
+        crate::own_files::prepare(&config)?;
         let audit = Audit::start(&config.cluster.node_name, config.audit_log.as_deref());
         let audit = audit.map_err(Error::start)?;
         let https = Https::load(&config.broker.listener)
@@ -209,7 +210,8 @@ impl Node {
             memory_max = config.memory_max,
             "magpie starts"
         );
-        for (key, what) in &self.config.secret_warnings {
+        let warnings = self.config.secret_warnings.iter();
+        for (key, what) in warnings.chain(&self.config.seed_warnings) {
             warn!("{key}: {what}");
         }
         if config.seeds.len() == 2 {

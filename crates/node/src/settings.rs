@@ -150,7 +150,10 @@ impl SettingsFollower {
         let mut cluster = ClusterSettings::clone(&self.at_start);
         let mut broker = self.file.borrow().broker.clone();
         let health = &self.cluster.health;
-        if let Err(error) = cluster_wide::apply(&values, &mut cluster, &mut broker) {
+        let applied = self.check_each(&values, installed.as_ref()).and_then(|()| {
+            cluster_wide::apply(&values, &mut cluster, &mut broker).map_err(|it| it.to_string())
+        });
+        if let Err(error) = applied {
             let why = format!("this release cannot use a setting of the cluster: {error}");
             return health.object_to_settings(Some(why));
         }
@@ -173,6 +176,23 @@ impl SettingsFollower {
             }
         }
         *installed = Some(values);
+    }
+
+    /// Checks the values that are new to this node. They may come from a backup or another release.
+    fn check_each(
+        &self,
+        values: &SettingValues,
+        known: Option<&SettingValues>,
+    ) -> Result<(), String> {
+        for SettingDefinition { name, default, .. } in &self.definitions {
+            let value = &values[name];
+            if value != known.map_or(default, |it| &it[name]) {
+                cluster_wide::check_alone(name, value).map_err(|why| {
+                    format!("{name}: {why}; correct it with magpie ctl settings set")
+                })?;
+            }
+        }
+        Ok(())
     }
 
     /// The settings of this node's file that are not in effect, each with the reason.
@@ -220,7 +240,10 @@ impl SettingsCatalog for SettingsFollower {
 
     fn values(&self, stored: &SharedSettings) -> SettingValues {
         let set = stored.effective(&self.votes());
-        let value = |it: &SettingDefinition| set.get(&it.name).unwrap_or(&it.default).clone();
+        let value = |it: &SettingDefinition| match set.get(&it.name) {
+            Some(value) => cluster_wide::safe(&it.name, value),
+            None => it.default.clone(),
+        };
         self.definitions
             .iter()
             .map(|it| (it.name.clone(), value(it)))

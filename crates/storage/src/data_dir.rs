@@ -19,6 +19,7 @@ mod offline;
 mod saved_time;
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::FileExt as _;
@@ -71,7 +72,7 @@ impl DataDir {
     pub fn open(path: impl AsRef<Path>, newest: u32) -> Result<Self, Error> {
         let path = path.as_ref().to_owned();
         std::fs::create_dir_all(&path).map_err(Error::io("create", &path))?;
-        refuse_foreign(&path)?;
+        refuse_foreign(&path, &[])?;
         let dir = Self::new(&path, lock(&path)?);
         if dir.free_bytes() < u64::from(RESERVE_BYTES) {
             dir.give_reserve();
@@ -91,6 +92,24 @@ impl DataDir {
         }
         dir.sync()?;
         Ok(dir)
+    }
+
+    /// Makes a new data directory, which may already hold the `expected` entries. An existing one is left as it is.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub fn prepare(path: &Path, expected: &[OsString]) -> Result<(), Error> {
+        if path.join(FORMAT_FILE).exists() {
+            return Ok(());
+        }
+        std::fs::create_dir_all(path).map_err(Error::io("create", path))?;
+        refuse_foreign(path, expected)?;
+        let dir = Self::new(path, lock(path)?);
+        // Another process may have come first.
+        if dir.read_file(FORMAT_FILE)?.is_none() {
+            dir.set_format(FORMAT_FIRST)?;
+        }
+        Ok(())
     }
 
     fn new(path: &Path, lock: File) -> Self {
@@ -288,24 +307,25 @@ impl DataDir {
 }
 
 /// Refuses a directory that holds something else, before a file is put into it.
-fn refuse_foreign(path: &Path) -> Result<(), Error> {
-    let mut is_empty = true;
+fn refuse_foreign(path: &Path, expected: &[OsString]) -> Result<(), Error> {
+    let mut foreign = Vec::new();
     for file in std::fs::read_dir(path).map_err(Error::io("list", path))? {
         let name = file.map_err(Error::io("list", path))?.file_name();
         match name.to_str() {
             Some(FORMAT_FILE) => return Ok(()),
             // What a first start may have left, and what a fresh volume has.
             Some(LOCK_FILE | "FORMAT.new" | LOST_AND_FOUND) => {}
-            _ => is_empty = false,
+            _ if expected.contains(&name) => {}
+            _ => foreign.push(name),
         }
     }
-    if is_empty {
+    let Some(example) = foreign.into_iter().min() else {
         return Ok(());
-    }
+    };
     let path = path.to_owned();
     Err(match path.join(RESTORING_DIR).exists() {
         true => Error::UnfinishedRestore { path },
-        false => Error::NotADataDirectory { path },
+        false => Error::NotADataDirectory { path, example },
     })
 }
 

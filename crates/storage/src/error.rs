@@ -106,8 +106,10 @@ pub enum Error {
         known: u32,
     },
     /// The directory has files in it, but none that says it is a data directory.
-    #[error("{}: not empty, and not a data directory of this broker, since it has no file FORMAT: choose an empty directory, or put that file back", path.display())]
+    #[error("{}: not a data directory, because it holds {example:?} but no file FORMAT: for a new node, choose an empty directory; otherwise put FORMAT back", path.display())]
     NotADataDirectory {
+        /// One of its entries.
+        example: std::ffi::OsString,
         /// The directory that was to be opened.
         path: PathBuf,
     },

@@ -5,6 +5,7 @@
 
 mod background;
 mod backoff;
+mod deadline;
 mod live;
 mod long_work;
 mod opaque_arc;
@@ -13,6 +14,7 @@ mod ticks;
 
 pub use background::spawn_background;
 pub use backoff::Backoff;
+pub use deadline::deadline;
 pub use live::Live;
 pub use long_work::{WAKES_PER_STEP, give_way, off_worker};
 pub use opaque_arc::OpaqueArc;

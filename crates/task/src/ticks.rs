@@ -7,7 +7,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep};
 
 /// Sleeps until the next multiple of `period` that is at least half a period away.
 pub fn tick(period: Duration) -> Sleep {
-    tick_after(Instant::now() + period / 2, period)
+    tick_after(crate::deadline(Instant::now(), period / 2), period)
 }
 
 /// Sleeps until the first multiple of `period` after `earliest`.
@@ -26,7 +26,10 @@ pub fn ticks(period: Duration) -> Interval {
 fn next_multiple(earliest: Instant, period: Duration) -> Instant {
     static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
     let past = (earliest - *ORIGIN).as_nanos() % period.as_nanos().max(1);
-    earliest + period.saturating_sub(Duration::from_nanos(past as u64))
+    crate::deadline(
+        earliest,
+        period.saturating_sub(Duration::from_nanos(past as u64)),
+    )
 }
 
 #[cfg(test)]

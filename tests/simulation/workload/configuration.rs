@@ -24,7 +24,8 @@ pub(super) async fn apply_generations(world: &World) {
     let mut is_certain = true;
     for generation in 0..GENERATIONS {
         let file = file(others, generation);
-        let apply = Request::new("POST", "configuration?prune=true").with(file.clone());
+        let apply =
+            Request::new("POST", "configuration?prune=true&confirm=true").with(file.clone());
         tokio::join!(
             apply.insist_noting(world, || is_certain = false),
             watch_rules(world)

@@ -94,6 +94,12 @@ pub fn export_digest(settings: &BTreeMap<String, String>) {
 }
 
 fn shortened(value: &str) -> String {
+    // Nodes exchange durations in the notation of earlier releases, which has months and years.
+    if value.starts_with('"')
+        && let Ok(duration) = humantime::parse_duration(value.trim_matches('"'))
+    {
+        return format!("\"{}\"", magpie_config::format_duration(duration));
+    }
     match value.len() > VALUE_BYTES_MAX {
         true => format!(
             "{}...",

@@ -38,7 +38,7 @@ pub(crate) fn of_time(node: &str, standing: Standing, hold: Duration) -> Vec<Ala
 fn describe(ms: i64, positive: &str, negative: &str) -> String {
     let seconds = Duration::from_secs((ms.unsigned_abs() + 500) / 1000);
     let direction = if ms > 0 { positive } else { negative };
-    format!("{} {direction}", humantime::format_duration(seconds))
+    format!("{} {direction}", magpie_config::format_duration(seconds))
 }
 
 #[cfg(test)]
@@ -65,7 +65,7 @@ mod tests {
     fn a_wrong_clock_a_hold_and_a_missing_agreement_raise_alarms() {
         check(true, -1000, 0, &[]);
         check(true, -59_990, 0, &[(Kind::WrongClock, "1m behind")]);
-        check(true, 0, 86_400_000, &[(Kind::ClockHold, "1day forward")]);
+        check(true, 0, 86_400_000, &[(Kind::ClockHold, "1d forward")]);
         check(false, 0, 0, &[(Kind::ClockHold, "no majority")]);
         let both = [(Kind::WrongClock, "7s ahead"), (Kind::ClockHold, "7s back")];
         check(true, 7000, -7000, &both);

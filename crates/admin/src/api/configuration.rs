@@ -7,6 +7,7 @@
 mod acl;
 mod api_keys;
 mod document;
+mod forbidden;
 mod history;
 mod plan;
 mod settings;
@@ -230,7 +231,7 @@ async fn compare<'a>(
         settings::compare(&mut plan, section).await?;
     }
     if let Some(rules) = &wanted.acl {
-        acl::compare(&mut plan, rules)?;
+        acl::compare(&mut plan, rules).await?;
     }
     if let Some(section) = &wanted.history {
         history::compare(&mut plan, section).await?;

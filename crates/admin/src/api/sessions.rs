@@ -11,7 +11,7 @@ use magpie_state::{ClientId, Epoch, NodeIncarnation, PartitionId, Position, Stag
 use serde::{Deserialize, Serialize};
 
 use super::page::Page;
-use super::subscriptions::Subscription;
+use super::subscriptions::{self, Subscription};
 use crate::error::ApiError;
 use crate::extract::{Path, Query};
 use crate::route::Route;
@@ -71,7 +71,7 @@ pub struct Session {
     pub expiry_s: u32,
     /// When the client was last seen, as Unix time in milliseconds; null if that is unknown. For a connected client, it is up to 10 s ago.
     pub last_seen_ms: Option<u64>,
-    /// The number of subscriptions.
+    /// The number of subscriptions. For a session that ends with its connection, it is 0 while the client's node does not respond.
     pub subscriptions: usize,
 }
 
@@ -91,7 +91,7 @@ pub struct SessionDetails {
     pub expiry_s: u32,
     /// When the client was last seen, as Unix time in milliseconds; null if that is unknown. It is about now for a connected client.
     pub last_seen_ms: Option<u64>,
-    /// The stored subscriptions.
+    /// The subscriptions. For a session that ends with its connection, there are none while the client's node does not respond.
     pub subscriptions: Vec<Subscription>,
     /// The delivery progress in each partition that the session has read from.
     pub cursors: Vec<Cursor>,
@@ -154,9 +154,14 @@ async fn list(
         next = (!following.is_empty()).then(|| last.client.to_string());
     }
     let members = cluster.status().members;
-    let rows = sessions
-        .iter()
-        .map(|session| Session::of(session, &members));
+    let unstored = subscriptions::count_unstored(cluster, &sessions).await;
+    let rows = sessions.iter().map(|session| {
+        let mut row = Session::of(session, &members);
+        row.subscriptions = unstored
+            .get(&row.client)
+            .map_or(row.subscriptions, |it| *it);
+        row
+    });
     Ok(Json(SessionList {
         sessions: rows.collect(),
         next,
@@ -171,7 +176,9 @@ async fn show(
     let client = client_id(&id)?;
     let session = cluster.inspector.session(&client).await?;
     let session = session.ok_or_else(|| absent(&id))?;
-    SessionDetails::of(cluster, id, &session).await.map(Json)
+    SessionDetails::of(cluster, &client, &session)
+        .await
+        .map(Json)
 }
 
 async fn end(
@@ -207,12 +214,17 @@ impl Session {
 impl SessionDetails {
     async fn of(
         cluster: &Cluster,
-        client: String,
+        client: &ClientId,
         session: &StoredSession,
     ) -> Result<Self, ApiError> {
         let waiting = cluster.inspector.waiting(session).await?;
         let (epoch, node) = attached(session.attached, &cluster.status().members);
-        let subscriptions = session.subscriptions.iter().map(Subscription::from);
+        // The rest is of use also while the client's node does not respond.
+        let subscriptions = subscriptions::of_session(cluster, client, session).await;
+        let mut subscriptions = subscriptions.ok().flatten().unwrap_or_default();
+        if session.session_expiry_s == 0 {
+            subscriptions.sort_unstable_by(|one, other| one.filter.cmp(&other.filter));
+        }
         let id = |partition: PartitionId, position: Position| {
             let is_logged = partition.0 < cluster.partitions() && position.index() > 0;
             is_logged.then(|| MessageId::new(partition.0, position.0, cluster.mark()).to_string())
@@ -237,13 +249,13 @@ impl SessionDetails {
             .to_owned(),
         });
         Ok(Self {
-            client,
+            client: client.to_string(),
             node,
             epoch,
             incarnation: session.session.0,
             expiry_s: session.session_expiry_s,
             last_seen_ms: session.last_seen_ms,
-            subscriptions: subscriptions.collect(),
+            subscriptions,
             cursors: cursors.collect(),
             inflight: inflight.collect(),
             waiting_messages: waiting.messages,

@@ -1,5 +1,6 @@
 //! `/settings`: lists and changes the cluster-wide settings.
 
+pub(crate) mod lockout;
 mod plan;
 
 use std::collections::BTreeMap;
@@ -121,7 +122,7 @@ pub struct SettingsChange {
 pub struct SettingsChanged {
     /// The settings whose value or source changes.
     pub changes: Vec<Changed>,
-    /// The files whose values are hidden, and the nodes that have not confirmed the change.
+    /// The clients that are locked out, the files whose values are hidden, and the nodes that have not confirmed the change.
     pub warnings: Vec<String>,
 }
 
@@ -145,6 +146,9 @@ pub struct Changed {
     pub source: Source,
     /// Why it needs `confirm`: it deletes data, or reserves topics that are in use.
     pub risk: Option<String>,
+    /// The clients that the new value refuses when they connect. It is also among the warnings, and needs no `confirm`.
+    #[serde(default)]
+    pub lockout: Option<String>,
 }
 
 /// Waits until a node uses a revision of the settings.

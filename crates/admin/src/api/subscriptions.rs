@@ -1,11 +1,15 @@
 //! `/clients/{id}/subscriptions`: the subscriptions of a client, connected to any node or offline.
 
+use std::collections::{BTreeMap, HashMap};
+
 use axum::Json;
 use axum::extract::State;
 use magpie_access::Scope::{Backend, Read};
 use magpie_broker::SubscriptionInfo;
+use magpie_cluster::Cluster;
 use magpie_codec::SubscriptionOptions;
-use magpie_state::ClientId;
+use magpie_state::partition::{SessionSummary, StoredSession};
+use magpie_state::{ClientId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::clients::client_id;
@@ -79,6 +83,48 @@ impl PeerQuery for SubscriptionsQuery {
     }
 }
 
+/// Requests the number of subscriptions of each of these clients that is connected to a node.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SubscriptionCountsQuery {
+    clients: Vec<String>,
+}
+
+impl PeerQuery for SubscriptionCountsQuery {
+    const KIND: &'static str = "subscriptions.counts";
+    type Answer = Vec<(String, usize)>;
+
+    async fn answer(self, state: &state::State) -> Result<Self::Answer, ApiError> {
+        let node = state.node()?;
+        let counts = self.clients.into_iter().filter_map(|client| {
+            let count = node.client(&client_id(&client).ok()?)?.subscriptions;
+            Some((client, count))
+        });
+        Ok(counts.collect())
+    }
+}
+
+/// Counts the subscriptions of those `sessions` that end with their connections, by client id. The
+/// clients of a node that does not respond are left out.
+pub(super) async fn count_unstored(
+    cluster: &Cluster,
+    sessions: &[SessionSummary],
+) -> HashMap<String, usize> {
+    let mut holders = BTreeMap::<NodeId, Vec<String>>::new();
+    for session in sessions.iter().filter(|it| it.session_expiry_s == 0) {
+        if let Some((_, holder)) = session.attached {
+            let clients = holders.entry(holder.node).or_default();
+            clients.push(session.client.to_string());
+        }
+    }
+    let asked = holders.into_iter().map(|(node, clients)| async move {
+        let counts = peer_query::one(cluster, node, &SubscriptionCountsQuery { clients }).await;
+        counts.unwrap_or_default()
+    });
+    let answers = futures::future::join_all(asked).await;
+    answers.into_iter().flatten().collect()
+}
+
 async fn list(
     State(state): State<SharedState>,
     Path(id): Path<String>,
@@ -111,27 +157,34 @@ async fn find(state: &SharedState, client: &ClientId) -> Result<Vec<Subscription
         .session(client)
         .await?
         .ok_or_else(absent)?;
+    of_session(cluster, client, &session)
+        .await?
+        .ok_or_else(absent)
+}
+
+/// The subscriptions of a session; `None` if it has just ended with its connection.
+pub(super) async fn of_session(
+    cluster: &Cluster,
+    client: &ClientId,
+    session: &StoredSession,
+) -> Result<Option<Vec<Subscription>>, ApiError> {
     let holder = session.attached.map(|(_, holder)| holder.node);
     // A session that ends with its connection is stored without them: only the node of the connection knows.
-    if let Some(holder) = holder.filter(|_| session.session_expiry_s == 0) {
-        let wanted = SubscriptionsQuery {
-            client: client.to_string(),
-        };
-        let answer = peer_query::one(cluster, holder, &wanted).await;
-        let answer = answer.map_err(|error| {
-            let what = format!(
-                "the client is connected to {}, which {error}",
-                cluster.name_of(holder)
-            );
-            ApiError::unavailable(&what)
-        })?;
-        return answer.ok_or_else(absent);
-    }
-    Ok(session
-        .subscriptions
-        .iter()
-        .map(Subscription::from)
-        .collect())
+    let Some(holder) = holder.filter(|_| session.session_expiry_s == 0) else {
+        let stored = session.subscriptions.iter().map(Subscription::from);
+        return Ok(Some(stored.collect()));
+    };
+    let wanted = SubscriptionsQuery {
+        client: client.to_string(),
+    };
+    let answer = peer_query::one(cluster, holder, &wanted).await;
+    answer.map_err(|error| {
+        let what = format!(
+            "the client is connected to {}, which {error}",
+            cluster.name_of(holder)
+        );
+        ApiError::unavailable(&what)
+    })
 }
 
 impl Subscription {

@@ -113,6 +113,7 @@ impl Driver {
             keep_alive_s: self.keep_alive_s,
             session_expiry_s: wanted.session_expiry_s,
             packet_bytes_max: self.session.packet_bytes_max().and_then(NonZeroU32::new),
+            has_assigned_id: wanted.assigned,
             has_prompt_will: wanted
                 .will
                 .as_ref()

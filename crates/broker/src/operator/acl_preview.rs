@@ -16,6 +16,8 @@ pub struct Foresight {
     pub connected: usize,
     /// The number of clients that would lose access to something.
     pub losing: usize,
+    /// How many of them would lose a subscription of a persistent session, and so its queued messages.
+    pub losing_stored: usize,
     /// Examples of the clients that would lose something.
     pub losers: Vec<Loser>,
 }
@@ -27,6 +29,8 @@ pub struct Loser {
     pub client: ClientId,
     /// Its user name; `None` for an anonymous client.
     pub username: Option<String>,
+    /// Whether its session is persistent.
+    pub is_persistent: bool,
     /// Its most severe loss.
     pub loss: Loss,
 }
@@ -58,12 +62,16 @@ pub(crate) fn foresee(
             return;
         };
         foresight.losing += 1;
+        let is_persistent = handle.is_persistent();
+        foresight.losing_stored +=
+            usize::from(is_persistent && matches!(loss, Loss::Subscription(_)));
         if foresight.losers.len() < losers_max {
             let identity = handle.identity();
             let username = identity.and_then(|it| it.subject.username.clone());
             foresight.losers.push(Loser {
                 client: client.clone(),
                 username: username.map(|name| name.to_string()),
+                is_persistent,
                 loss,
             });
         }

@@ -59,7 +59,7 @@ pub(crate) async fn run(
             publish(&mut deliverer, &messages);
         }
         if is_due {
-            due_at = Instant::now() + interval;
+            due_at = magpie_task::deadline(Instant::now(), interval);
         }
         heard_by = audience;
     }

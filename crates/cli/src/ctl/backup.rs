@@ -9,7 +9,7 @@ mod transfer;
 use std::fmt;
 use std::io;
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
@@ -287,7 +287,10 @@ impl Job<'_> {
     ) -> String {
         let bytes = bytes + part_bytes;
         let started_ms = Some(header.started_ms);
-        if let Err(error) = self.node.record_backup(&StoredBackup { started_ms }).send() {
+        // Monitoring must not show a backup that nothing has kept.
+        if path == Path::new("/dev/null") {
+            eprintln!("magpie: this backup is discarded, so it does not count as the last one");
+        } else if let Err(error) = self.node.record_backup(&StoredBackup { started_ms }).send() {
             eprintln!(
                 "magpie: warning: the backup is complete, but monitoring will not show it: {error:#}"
             );

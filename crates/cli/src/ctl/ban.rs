@@ -129,5 +129,5 @@ fn left(until_ms: u64) -> String {
     let left = until
         .duration_since(magpie_failpoint::wall_clock())
         .unwrap_or_default();
-    humantime::format_duration(Duration::from_secs(left.as_secs())).to_string()
+    magpie_config::format_duration(Duration::from_secs(left.as_secs()))
 }

@@ -67,7 +67,9 @@ impl DrainArgs {
         let has_preview = !ignores_names(&before);
         // The operator is not asked about a drain that is refused. A dry run shows the effect, and then fails as the real run would.
         let is_confirmed = (refusal.is_none() || self.care.dry_run)
-            && self.care.confirms(effect.map(|it| preview(&it)), json)?;
+            && self
+                .care
+                .confirms(effect.map(|it| preview(node, &it)), json)?;
         if let Some(refusal) = refusal {
             bail!("{refusal}");
         }
@@ -188,7 +190,18 @@ fn is_set_aside(status: &Status) -> bool {
     status.members.iter().any(|it| it.this && it.set_aside)
 }
 
-fn preview(effect: &DrainPreview) -> Preview {
+/// Whether no other node has a client. A ready node may still refuse them all.
+fn has_all_clients(node: &NodeHttp, effect: &DrainPreview) -> bool {
+    if effect.clients == 0 || effect.other_nodes_ready == 0 || effect.draining {
+        return false;
+    }
+    node.preview_rebalance().read().is_ok_and(|it| {
+        let mut nodes = it.spread.nodes.iter();
+        nodes.all(|it| it.node == effect.node || it.clients == 0)
+    })
+}
+
+fn preview(node: &NodeHttp, effect: &DrainPreview) -> Preview {
     let mut text = format!(
         "{} disconnects {} clients and transfers the leadership of {} Raft groups.\n",
         effect.node, effect.clients, effect.leading
@@ -200,6 +213,9 @@ fn preview(effect: &DrainPreview) -> Preview {
         1 => String::from("1 other node accepts clients.\n"),
         ready => format!("{ready} other nodes accept clients.\n"),
     };
+    if has_all_clients(node, effect) {
+        text += "Warning: no other node has a client. If their settings refuse clients, the drain locks out all of them. Connect a client to another node first.\n";
+    }
     Preview {
         text,
         json: json!(effect),

@@ -149,6 +149,6 @@ fn print_status(status: &ErasureStatus) {
     );
 }
 
-fn seconds(count: u64) -> humantime::FormattedDuration {
-    humantime::format_duration(Duration::from_secs(count))
+fn seconds(count: u64) -> String {
+    magpie_config::format_duration(Duration::from_secs(count))
 }

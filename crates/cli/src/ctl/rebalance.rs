@@ -1,5 +1,7 @@
 //! `ctl rebalance`: repeats the steps of a rebalance until it is done, or stalls.
 
+mod pace;
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
@@ -8,6 +10,7 @@ use magpie_admin::api::rebalance::{RebalanceOptions, RebalancePreview, Rebalance
 use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
+use self::pace::Pace;
 use super::preview::{Care, Preview};
 use super::table::Table;
 use crate::progress_bar::ProgressBar;
@@ -17,7 +20,7 @@ const STEP_EVERY: Duration = Duration::from_secs(1);
 /// The flags of a rebalance.
 #[derive(Args, Debug)]
 pub(super) struct RebalanceArgs {
-    /// Clients to disconnect per second, in the whole cluster
+    /// The most clients to disconnect per second, in the whole cluster
     #[arg(long, default_value_t = RebalanceOptions::default().rate, value_name = "N")]
     #[arg(value_parser = value_parser!(u16).range(1..))]
     rate: u16,
@@ -62,38 +65,39 @@ impl RebalanceArgs {
 
     /// Returns the last step, with the disconnects of all steps.
     fn rebalance(&self, node: &NodeHttp, before: &Spread) -> anyhow::Result<RebalanceStep> {
-        let options = RebalanceOptions {
-            clients: before.nodes.iter().map(|it| it.clients).sum(),
-            rate: self.rate,
-            wait_s: self.wait,
-        };
         let patience = Duration::from_secs(u64::from(self.wait) + u64::from(self.timeout));
         let mut bar = ProgressBar::new();
-        let mut disconnected = 0;
-        let mut lacking = before.excess;
+        let mut pace = Pace::new(before);
         let mut progressed = Instant::now();
         loop {
+            let options = RebalanceOptions {
+                clients: pace.clients,
+                rate: pace.allowance().min(self.rate.into()) as u16,
+                wait_s: self.wait,
+            };
             let step = node.rebalance(&options).read()?;
-            disconnected += step.disconnected;
+            let arrived = pace.arrived;
+            pace.record(&step);
+            let disconnected = pace.disconnected;
             if step.done {
                 return Ok(RebalanceStep {
                     disconnected,
                     ..step
                 });
             }
-            let nodes = step.spread.nodes.iter();
-            let still_lacking = nodes.map(|it| it.share.saturating_sub(it.clients)).sum();
-            if still_lacking < lacking {
-                lacking = still_lacking;
+            if pace.arrived > arrived {
                 progressed = Instant::now();
             } else if progressed.elapsed() > patience {
+                let emptiest = step.spread.nodes.last();
+                let emptiest = emptiest.map_or("the emptiest node", |it| &it.node);
                 bail!(
-                    "{disconnected} clients were disconnected, but the emptier nodes still lack \
-                     {still_lacking}. Check that the load balancer lists all nodes and polls \
-                     /readyz, and that clients reconnect within --timeout"
+                    "{disconnected} clients were disconnected, but only {arrived} arrived at the \
+                     emptier nodes. Check that {emptiest} accepts clients (its log has the \
+                     refusals), that the load balancer lists it and polls /readyz, and that clients \
+                     reconnect within --timeout"
                 );
             }
-            let moved = (before.excess - lacking) as u64;
+            let moved = pace.arrived as u64;
             bar.draw_with(
                 "moving",
                 moved,

@@ -34,7 +34,7 @@ enum Command {
 struct Target {
     /// The name in the configuration file, such as cluster.chats
     name: String,
-    /// Do not ask before a change that deletes data, or reserves topics that are in use
+    /// Do not ask before a change that deletes data, locks out clients, or reserves topics that are in use
     #[arg(long, short)]
     yes: bool,
 }
@@ -79,6 +79,11 @@ impl SettingsArgs {
 fn confirm_risk(node: &NodeHttp, mut request: SettingsChange) -> anyhow::Result<bool> {
     request.dry_run = true;
     let preview = node.change_settings(&request).read()?;
+    let lockout = preview.changes.iter().find_map(|it| it.lockout.as_ref());
+    // A script is not stopped, and gets the warning with the result.
+    if let Some(lockout) = lockout.filter(|_| question::can_be_asked()) {
+        question::confirm(&format!("Warning: {lockout}. Continue?"))?;
+    }
     let risk = preview.changes.into_iter().find_map(|it| {
         Some(format!(
             "if {} changes from {} to {}, {}",

@@ -5,6 +5,7 @@ mod import;
 mod limits;
 mod password;
 mod subscriptions;
+mod superuser;
 
 use std::path::PathBuf;
 
@@ -66,6 +67,8 @@ enum Command {
         /// `true` to bypass them
         #[arg(value_name = "BOOL", action = clap::ArgAction::Set)]
         superuser: bool,
+        #[command(flatten)]
+        care: Care,
     },
     /// Show or set a user's rate limits and quotas, which override the configuration
     ///
@@ -184,8 +187,15 @@ impl UserArgs {
                 print(json, json!({ "changed": name }), &text);
                 Ok(())
             }
-            Command::Superuser { name, superuser } => {
+            Command::Superuser {
+                name,
+                superuser,
+                care,
+            } => {
                 let superuser = *superuser;
+                if !care.confirms(superuser::preview(node, name, superuser), json)? {
+                    return Ok(());
+                }
                 node.set_superuser(name, &Superuser { superuser }).send()?;
                 let not = if superuser { " do not" } else { "" };
                 let text = format!("ACL rules{not} apply to {name}; its connections are closed");

@@ -27,7 +27,13 @@ pub(super) fn starting(plan: &Plan, root: &DataRoot, colours: Colours) -> String
 }
 
 /// `victim` is the process id of the last node, which the user is invited to kill.
-pub(super) fn ready(plan: &Plan, victim: Option<u32>, took: Duration, colours: Colours) -> String {
+pub(super) fn ready(
+    plan: &Plan,
+    victim: Option<u32>,
+    took: Duration,
+    needs_login: bool,
+    colours: Colours,
+) -> String {
     let head = match plan.nodes.len() {
         1 => "The node is ready".to_owned(),
         count => format!("All {count} nodes are ready"),
@@ -54,9 +60,21 @@ pub(super) fn ready(plan: &Plan, victim: Option<u32>, took: Duration, colours: C
         }
         text += "\n";
     }
-    let sub = format!("{magpie} sub -p {} -t 'hello/#' -q 1 -v", first.mqtt_port);
+    let mut login = "";
+    if needs_login {
+        login = " -u demo -P PASSWORD";
+        text += &format!(
+            "\nThese nodes refuse clients without credentials. Use a name and a password or token that your authenticator accepts, \
+             or add a user, and put its password in place of PASSWORD below:\n\n  {}\n",
+            colours.bold(&plan.ctl("user add demo --superuser"))
+        );
+    }
+    let sub = format!(
+        "{magpie} sub -p {} -t 'hello/#' -q 1 -v{login}",
+        first.mqtt_port
+    );
     let publish = format!(
-        "{magpie} pub -p {} -t hello/world -q 1 -m 'good morning'",
+        "{magpie} pub -p {} -t hello/world -q 1 -m 'good morning'{login}",
         last.mqtt_port
     );
     let between = match plan.nodes.len() {
@@ -70,7 +88,7 @@ pub(super) fn ready(plan: &Plan, victim: Option<u32>, took: Duration, colours: C
     );
     text += &format!(
         "\nInspect the cluster:\n\n  {}\n",
-        colours.bold(&format!("{magpie} ctl status --http {}", first.http))
+        colours.bold(&plan.ctl("status"))
     );
     if let (3.., Some(victim)) = (plan.nodes.len(), victim) {
         let kill = colours.bold(&format!("kill -9 {victim}"));

@@ -71,8 +71,13 @@ impl NodeSettings {
 
     /// Whether any layer sets this top-level key.
     pub(super) fn sets(&self, key: &str) -> bool {
-        let in_file = |file: &PathBuf| config::value_in(file, key).is_some();
-        self.has(&flag_of(key)) || self.file.as_ref().is_some_and(in_file)
+        self.value(key).is_some()
+    }
+
+    /// The text that the highest layer gives this top-level key.
+    pub(super) fn value(&self, key: &str) -> Option<String> {
+        let flag = value_of(&self.flags, &flag_of(key)).map(str::to_owned);
+        flag.or_else(|| config::value_in(self.file.as_ref()?, key))
     }
 
     fn has(&self, flag: &str) -> bool {

@@ -24,6 +24,8 @@ pub(super) struct Plan {
     pub(super) magpie: String,
     /// Warnings about environment variables that have no effect on these nodes.
     pub(super) ignored: Vec<String>,
+    /// The file of the API token, which `ctl` then needs.
+    pub(super) token_file: Option<String>,
 }
 
 pub(super) struct NodePlan {
@@ -114,8 +116,21 @@ impl Plan {
         Ok(Self {
             nodes: (0..args.nodes).map(node).collect::<Result<_, _>>()?,
             magpie: typed(&program),
+            token_file: for_all.value("api_token_file"),
             ignored: for_all.ignored,
         })
+    }
+
+    /// A `ctl` command for the first node, as typed in any terminal.
+    pub(super) fn ctl(&self, command: &str) -> String {
+        let mut line = format!(
+            "{} ctl {command} --http {}",
+            self.magpie, self.nodes[0].http
+        );
+        if let Some(Ok(file)) = self.token_file.as_ref().map(std::path::absolute) {
+            line += &format!(" --token-file {}", quoted(&file.display().to_string()));
+        }
+        line
     }
 
     /// So that the logs stand in one column.

@@ -25,7 +25,7 @@ pub(super) fn apply(config: &mut NodeConfig) {
         info!(
             configured = *clients_max,
             max_connections = fitting.clients,
-            "max_connections is lowered to fit the limit of open files"
+            "max_connections is lowered to fit the limit of open files; for more clients, raise that limit (ulimit -n, or LimitNOFILE in systemd)"
         );
         *clients_max = fitting.clients;
     }

@@ -236,3 +236,26 @@ fn a_port_in_use_is_one_clear_sentence() {
         "{error}"
     );
 }
+
+#[test]
+fn the_suggested_commands_work_with_an_authenticator_and_a_token() {
+    let home = scratch_dir();
+    std::fs::write(home.path().join("secret"), "s".repeat(32)).unwrap();
+    let mut dev = Dev::start_with(&["--", "--api-token-file", "secret"], |command| {
+        command.current_dir(home.path());
+        command.env("MAGPIE_AUTH__JWT_SECRET_FILE", "secret");
+    });
+    dev.process.wait_for("Ctrl-C stops everything");
+    let log = dev.process.log();
+    let suggested = |text| log.lines().find(|it| it.contains(text)).expect(&log);
+    let succeeds = |line: &str| shell(line).output().unwrap().status.success();
+    assert!(succeeds(suggested(" ctl status ")), "{log}");
+    assert!(succeeds(&format!(
+        "echo PASSWORD | {}",
+        suggested(" ctl user add ")
+    )));
+    assert!(succeeds(&format!("{} -E", suggested(" sub -p "))), "{log}");
+    until("the last node knows the user", || {
+        succeeds(suggested(" pub -p "))
+    });
+}

@@ -21,6 +21,7 @@ mod reference;
 mod restore;
 mod settings;
 mod sinks;
+mod slips;
 mod start;
 mod tls;
 mod warnings;

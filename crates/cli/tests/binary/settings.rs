@@ -86,6 +86,7 @@ fn a_change_is_validated_confirmed_and_audited() {
         ("cluster.chats maybe", "true or false"),
         ("cluster.share_window 0", "at least 1"),
         ("cluster.route_linger 9999years", "at most"),
+        ("cluster.log_retain 18446744073709551615s1000ms", "at most"),
         ("cluster.down_after 1m", "not cluster-wide"),
         ("publish_check.filters a", "no publish_check.url"),
         ("cluster.message_hold_age 1h", "--yes"),

@@ -86,7 +86,7 @@ impl Eraser {
     }
 
     pub(super) async fn pause_pass(&self, archive: &Archive, time: Duration) {
-        let end = Instant::now() + time;
+        let end = magpie_task::deadline(Instant::now(), time);
         while Instant::now() < end
             && !archive.group.is_stopped()
             && self.old_pass(archive) != OldPass::Urgent

@@ -119,7 +119,7 @@ impl Eraser {
     pub fn flush(&self, within: Duration) -> BoxFuture<'_, Result<Vec<PendingErasures>, Error>> {
         Box::pin(async move {
             self.check_format()?;
-            let deadline = Instant::now() + within;
+            let deadline = magpie_task::deadline(Instant::now(), within);
             self.drain_outboxes().await?;
             let (partitions, flush) = (
                 Vec::from_iter(self.partitions.all()),

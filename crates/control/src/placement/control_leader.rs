@@ -187,7 +187,8 @@ impl ControlLeader {
             if !is_new && !is_known {
                 return;
             }
-            tracing::info!(target: LOG, %partition, ?replicas, "placing a partition");
+            let nodes = Vec::from_iter(replicas.iter().map(ToString::to_string)).join(",");
+            tracing::info!(target: LOG, %partition, replicas = %nodes, "placing a partition");
             let is_placed = self
                 .command(ControlCommand::SetReplicas {
                     partition,

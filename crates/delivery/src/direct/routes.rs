@@ -34,6 +34,8 @@ const CHANGES_BYTES: usize = 1 << 20;
 const VISIBLE_WITHIN: Duration = Duration::from_millis(200);
 /// The pause between pages of a previous incarnation's routes.
 const LEFTOVERS_EVERY: Duration = Duration::from_millis(50);
+/// A lowered `route_linger` applies to the routes that linger already, within this time.
+const LINGER_CHECKED_EVERY: Duration = Duration::from_secs(60);
 
 /// This node's subscribed filters, and the routes announced for them. Cheap to clone.
 #[derive(Clone)]
@@ -62,8 +64,8 @@ struct Table {
     covers: Covers,
     /// Filters whose count has to be announced, oldest first. Each has the last ticket that was issued before it.
     dirty: VecDeque<(u64, TopicFilter)>,
-    /// Filters that lost their last subscriber, oldest first, with the time at which to announce that.
-    lingering: VecDeque<(Instant, TopicFilter)>,
+    /// Filters that lost their last subscriber, oldest first, with the time of that. `None` is due at once.
+    lingering: VecDeque<(Option<Instant>, TopicFilter)>,
     /// The last ticket issued.
     ticket: u64,
     /// Whether any route was ever refused.
@@ -127,7 +129,7 @@ impl Routes {
         // The announcer already waits for the oldest lingering route, if there is one.
         let work = |table: &Table| (table.dirty.len(), table.lingering.is_empty());
         let before = work(&table);
-        table.remove(&filter, self.inner.config.settings.get().route_linger);
+        table.remove(&filter);
         let has_more = work(&table) != before;
         drop(table);
         if has_more {
@@ -258,9 +260,11 @@ impl Routes {
     fn take_due(&self) -> Option<Instant> {
         let table = &mut *self.inner.table.lock();
         let now = Instant::now();
-        while let Some((due, filter)) = table.lingering.front() {
-            if *due > now || table.dirty.len() >= CHANGES_MAX / 2 {
-                return Some(*due);
+        let linger = self.inner.config.settings.get().route_linger;
+        while let Some((since, filter)) = table.lingering.front() {
+            let left = since.map_or(Duration::ZERO, |it| linger.saturating_sub(now - it));
+            if !left.is_zero() || table.dirty.len() >= CHANGES_MAX / 2 {
+                return Some(now + left.min(LINGER_CHECKED_EVERY));
             }
             let filter = filter.clone();
             table.lingering.pop_front();
@@ -356,10 +360,10 @@ impl Table {
 
     /// Schedules the withdrawal of those `filters` that are unknown here. Returns whether there were any.
     fn adopt(&mut self, filters: Vec<TopicFilter>) -> bool {
-        let (now, before) = (Instant::now(), self.filters.len());
+        let before = self.filters.len();
         for filter in filters {
             self.filters.entry(filter).or_insert_with_key(|filter| {
-                self.lingering.push_front((now, filter.clone()));
+                self.lingering.push_front((None, filter.clone()));
                 Route {
                     is_lingering: true,
                     ..Route::default()
@@ -406,15 +410,15 @@ impl Table {
         (changes, next.map_or(self.ticket, |(before, _)| *before))
     }
 
-    fn remove(&mut self, filter: &TopicFilter, linger: Duration) {
+    fn remove(&mut self, filter: &TopicFilter) {
         let Some(route) = self.filters.get_mut(filter) else {
             return;
         };
         route.subscribers = route.subscribers.saturating_sub(1);
         if route.subscribers == 0 && !filter.is_shared() {
             if !std::mem::replace(&mut route.is_lingering, true) {
-                let due = Instant::now() + linger;
-                self.lingering.push_back((due, filter.clone()));
+                self.lingering
+                    .push_back((Some(Instant::now()), filter.clone()));
             }
         } else if route.has_changed(filter) {
             // No linger for share groups: nodes are chosen by member count, so a decrease must be announced promptly.
@@ -498,7 +502,7 @@ mod tests {
         let _alone = REFUSING.lock();
         let filter = TopicFilter::from_static("$share/workers/jobs");
         let mut table = refused(&filter);
-        table.remove(&filter, Duration::ZERO);
+        table.remove(&filter);
         assert!(table.filters.is_empty() && table.dirty.is_empty());
     }
 

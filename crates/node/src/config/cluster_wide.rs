@@ -12,16 +12,11 @@ use magpie_task::Live;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::Settings;
 use super::keys::{self, Key};
 use super::layers::{self, Merged};
+use super::{Settings, bounds};
 
 pub(crate) const CHECK_FILTERS: &str = "publish_check.filters";
-
-/// A longer time could overflow a clock, which would stop every node.
-const DURATION_MAX: Duration = Duration::from_secs(1000 * 366 * 86_400);
-/// Every change commits all values.
-const VALUE_BYTES_MAX: usize = 64 << 10;
 
 const SIZE_UNITS: [(&str, u128); 4] = [
     ("B", 1),
@@ -65,15 +60,28 @@ pub(super) fn votes(merged: &Merged) -> SettingValues {
 
 /// The canonical form of an operator's value, or why the setting cannot have it.
 pub(crate) fn parse(name: &str, value: &Value) -> Result<Value, String> {
-    if value.to_string().len() > VALUE_BYTES_MAX {
-        return Err("must be shorter than 64KiB".to_owned());
-    }
     let key = find(name)?;
-    let value = canonical(key.value_type, &layers::typed_json(name, value)?);
-    if duration(&value).is_some_and(|it| it > DURATION_MAX) {
-        return Err("must be at most 1000years".to_owned());
+    Ok(canonical(key.value_type, &layers::typed_json(key, value)?))
+}
+
+/// A stored value within the bounds of its type. It may come from a backup, or from the file of a
+/// node of an earlier release.
+pub(crate) fn safe(name: &str, stored: &Value) -> Value {
+    match keys::find(name) {
+        Some(key) => bounds::lowered(key, canonical(key.value_type, stored)),
+        None => stored.clone(),
     }
-    Ok(value)
+}
+
+/// Checks the type and the range of a stored value, whatever the other settings are.
+pub(crate) fn check_alone(name: &str, value: &Value) -> Result<(), String> {
+    let mut values =
+        SettingValues::from_iter(definitions().into_iter().map(|it| (it.name, it.default)));
+    // With this value and the longest deadline, no range depends on another setting.
+    values.insert("cluster.erase_within".to_owned(), json!("1s"));
+    values.insert(name.to_owned(), value.clone());
+    let problem = problems(&values, Duration::MAX).into_iter().next();
+    problem.map_or(Ok(()), |it| Err(it.what))
 }
 
 /// The cluster-wide setting of this name, or what to do instead.
@@ -135,10 +143,10 @@ pub(crate) fn problems(values: &SettingValues, publish_deadline: Duration) -> Ve
 }
 
 /// Writes a valid value exactly, and in the same way however it was spelled.
-fn canonical(value_type: &str, value: &Value) -> Value {
+pub(super) fn canonical(value_type: &str, value: &Value) -> Value {
     let converted = match value_type {
         "ByteSize" => size(value).map(|it| in_largest_unit(it.into(), &SIZE_UNITS, "0B")),
-        "Duration" => duration(value).map(|it| in_largest_unit(it.as_nanos(), &TIME_UNITS, "0s")),
+        "Duration" => duration(value).map(canonical_duration),
         "String" => magpie_config::list(value)
             .ok()
             .map(|it| json!(BTreeSet::<String>::from_iter(it))),
@@ -151,6 +159,15 @@ fn canonical(value_type: &str, value: &Value) -> Value {
         _ => None,
     };
     converted.unwrap_or_else(|| value.clone())
+}
+
+fn canonical_duration(duration: Duration) -> Value {
+    let text = in_largest_unit(duration.as_nanos(), &TIME_UNITS, "0s");
+    match humantime::parse_duration(text.as_str().unwrap_or_default()) {
+        Ok(_) => text,
+        // The number has more than 64 bits.
+        Err(_) => magpie_config::format_duration(duration).into(),
+    }
 }
 
 fn canonical_rule(rule: &Value) -> Value {
@@ -178,7 +195,16 @@ pub(super) fn size(value: &Value) -> Option<u64> {
 }
 
 pub(super) fn duration(value: &Value) -> Option<Duration> {
-    humantime::parse_duration(value.as_str()?).ok()
+    let text = value.as_str().filter(|it| bounds::is_parsable(it))?;
+    // Release 0.6.0 may have stored a number of more than 64 bits.
+    let oversized = || {
+        let (unit, length) = TIME_UNITS[..2].iter().find(|it| text.ends_with(it.0))?;
+        let count: u128 = text.strip_suffix(unit)?.parse().ok()?;
+        let ns = count.checked_mul(*length)?;
+        let seconds = u64::try_from(ns / SECOND_NS).ok()?;
+        Some(Duration::new(seconds, (ns % SECOND_NS) as u32))
+    };
+    humantime::parse_duration(text).ok().or_else(oversized)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
+use super::cluster_wide::canonical;
 use super::keys::{self, Key};
 use super::layers::{self, Layers};
 use super::{NodeConfig, Origin, Settings};
@@ -93,6 +94,10 @@ pub fn effective_settings(layers: &Layers, config: &NodeConfig) -> String {
         // Formatting a size rounds it to one decimal.
         let has_size = matches!(key.value_type, "ByteSize" | "RetentionRule");
         let value = value.map(|value| merged.written(&path).filter(|_| has_size).unwrap_or(value));
+        let value = value.map(|value| match key.value_type {
+            "Duration" => canonical(key.value_type, &value),
+            _ => value,
+        });
         let adjusted = if is_changed { ", adjusted" } else { "" };
         let origin = match merged.origin(&path) {
             Origin::Default if is_changed => "default, derived from other settings".to_owned(),

@@ -8,8 +8,9 @@ use figment::value::Value;
 use magpie_config::confusable;
 
 use super::entry::Entry;
+use super::keys::{self, Key};
 use super::problem::{Origin, Problem};
-use super::{Settings, keys, retired, toml_file};
+use super::{Settings, bounds, retired, toml_file};
 
 /// Variables with our prefix that are not keys, and are read elsewhere.
 const OTHER_VARIABLES: [&str; 5] = [
@@ -42,7 +43,7 @@ pub(crate) struct Merged {
     figment: Figment,
     /// The keys that were set, lowest layer first.
     entries: Vec<(String, Origin)>,
-    /// A warning for each renamed or retired key that was set.
+    /// A warning for each renamed or retired key that was set, and for each value that was lowered.
     pub(crate) outdated: Vec<Problem>,
 }
 
@@ -80,7 +81,7 @@ pub(crate) fn merge(layers: &Layers) -> (Merged, Vec<Problem>) {
                 what: format!("this key was renamed; use {}", key.path()),
             });
         }
-        match typed_value(&defaults, &entry) {
+        match value_of_layer(&defaults, &entry, &mut outdated) {
             Ok(value) => {
                 figment = figment.merge(Serialized::default(&entry.key, value));
                 accepted.push((entry.key, entry.origin));
@@ -148,21 +149,52 @@ impl Merged {
     }
 }
 
-/// The interpretation of `entry` that has its key's type. Each entry is tried alone, so that one mistake does not hide the next.
-fn typed_value(defaults: &Figment, entry: &Entry) -> Result<Value, String> {
-    if keys::find(&entry.key).is_none() {
-        return Err(match keys::similar(&entry.key) {
-            Some(similar) => format!("there is no such key; did you mean {similar}?"),
-            None => "there is no such key".to_owned(),
+/// The checked value of an entry. A duration that only earlier releases accepted is lowered.
+fn value_of_layer(
+    defaults: &Figment,
+    entry: &Entry,
+    outdated: &mut Vec<Problem>,
+) -> Result<serde_json::Value, String> {
+    let key = keys::find(&entry.key).ok_or_else(|| explain_unknown(entry))?;
+    let mut value = typed_value(defaults, key, entry)?;
+    if bounds::is_tolerated(key, &value) {
+        value = bounds::lowered(key, value);
+        outdated.push(Problem {
+            origin: entry.origin.clone(),
+            key: entry.key.clone(),
+            what: "is too long, and is lowered; write at most 1000years".to_owned(),
         });
     }
+    bounds::check(key, &value)?;
+    Ok(value)
+}
+
+fn explain_unknown(entry: &Entry) -> String {
+    let name = entry.key.rsplit('.').next().unwrap_or_default();
+    let is_misplaced = matches!(entry.origin, Origin::File(..)) && keys::find(name).is_some();
+    let advice = if is_misplaced {
+        format!("{name} belongs to no section, so move it above the first [section] of the file")
+    } else if matches!(name, "cluster_secret" | "api_token") {
+        format!("put the secret into a file of its own, and name that file in {name}_file")
+    } else if let Some(similar) = keys::similar(&entry.key) {
+        format!("did you mean {similar}?")
+    } else {
+        return "there is no such key".to_owned();
+    };
+    format!("there is no such key; {advice}")
+}
+
+/// The interpretation of `entry` that has its key's type. Each entry is tried alone, so that one mistake does not hide the next.
+fn typed_value(defaults: &Figment, key: Key, entry: &Entry) -> Result<serde_json::Value, String> {
     let mut first_error = None;
     for value in &entry.candidates {
+        let json = serde_json::to_value(value).map_err(|error| error.to_string())?;
+        bounds::check_parsable(key, json.clone())?;
         let alone = defaults
             .clone()
             .merge(Serialized::default(&entry.key, value));
         match alone.extract::<Settings>() {
-            Ok(_) => return Ok(value.clone()),
+            Ok(_) => return Ok(json),
             // The first interpretation is the most likely one, so its error is reported.
             Err(error) => drop(first_error.get_or_insert_with(|| explain(value, &error))),
         }
@@ -170,11 +202,8 @@ fn typed_value(defaults: &Figment, entry: &Entry) -> Result<Value, String> {
     Err(first_error.unwrap_or_else(|| "the number is too large".to_owned()))
 }
 
-/// Checks the type of a value from the HTTP API. Text is read as JSON, or as that of a variable.
-pub(super) fn typed_json(
-    key: &str,
-    value: &serde_json::Value,
-) -> Result<serde_json::Value, String> {
+/// Checks the type and the bounds of a value from the HTTP API. Text is read as JSON, or as that of a variable.
+pub(super) fn typed_json(key: Key, value: &serde_json::Value) -> Result<serde_json::Value, String> {
     let candidates = match value.as_str() {
         Some(text) => serde_json::from_str(text)
             .into_iter()
@@ -183,12 +212,14 @@ pub(super) fn typed_json(
         None => Vec::from_iter(Value::serialize(value)),
     };
     let entry = Entry {
-        key: key.to_owned(),
+        key: key.path(),
         candidates,
         origin: Origin::Default,
     };
     let defaults = Figment::from(Serialized::defaults(Settings::default()));
-    serde_json::to_value(typed_value(&defaults, &entry)?).map_err(|error| error.to_string())
+    let value = typed_value(&defaults, key, &entry)?;
+    bounds::check(key, &value)?;
+    Ok(value)
 }
 
 /// The key that an environment variable sets, even if there is no such key; `None` if the variable is not a setting.
@@ -238,7 +269,7 @@ fn explain(written: &Value, error: &figment::Error) -> String {
         Kind::InvalidType(_, expected) | Kind::InvalidValue(_, expected) => describe_type(expected),
         Kind::UnknownVariant(_, known) => format!("expected one of {}", known.join(", ")),
         Kind::Message(message) if message.contains("socket address") => {
-            "expected an address and a port like \"127.0.0.1:1883\" or \"[::]:1883\"".to_owned()
+            "expected an IP address and a port like \"127.0.0.1:1883\" or \"[::]:1883\"".to_owned()
         }
         other => other.to_string(),
     };
@@ -263,7 +294,7 @@ fn describe_type(expected: &str) -> String {
         "path string" => "a path",
         "a duration" => "a duration like \"10s\" or \"250ms\"",
         "parsable string" => "a size like \"64KiB\" or \"1MiB\"",
-        "socket address" => "an address and a port like \"127.0.0.1:1883\" or \"[::]:1883\"",
+        "socket address" => "an IP address and a port like \"127.0.0.1:1883\" or \"[::]:1883\"",
         other => other,
     };
     format!("expected {words}")

@@ -10,7 +10,7 @@ use magpie_cluster::ConfigError;
 use magpie_task::Live;
 
 use super::comparison::{self, StartValues};
-use super::keys;
+use super::keys::{self, Key};
 use super::layers::{self, Layers, Merged};
 use super::log_level;
 use super::problem::{Problem, Problems};
@@ -32,6 +32,10 @@ pub struct NodeConfig {
     pub(crate) watch_secrets: bool,
     /// Warnings about the cluster secrets and the API tokens, which the node logs at its start.
     pub(crate) secret_warnings: Vec<Finding>,
+    /// Warnings about seeds with which no cluster can form, which the node logs too.
+    pub(crate) seed_warnings: Vec<Finding>,
+    /// The configuration files, and all files that the settings name.
+    pub(crate) files: Vec<PathBuf>,
     /// For the caller, which knows the limits of the process. If this is `Auto`, `cluster.memory_max` is `None` until the caller sets it.
     pub memory_max: MemoryMax,
     /// The file of the audit log, if there is one.
@@ -42,7 +46,7 @@ pub struct NodeConfig {
     pub log_level: String,
     /// Problems that do not prevent a start, for `magpie check-config`. A running node logs them itself.
     pub warnings: Vec<Problem>,
-    /// Warnings about keys of older releases that are renamed or retired. The caller logs them.
+    /// Warnings about keys and values of older releases that are renamed, retired or lowered. The caller logs them.
     pub outdated: Vec<Problem>,
     /// Warnings about durations that were too short and have been raised. The caller logs them.
     pub adjusted: Vec<Problem>,
@@ -122,7 +126,7 @@ impl NodeConfig {
             let broker = broker.map(|it| merged.locate(&it.key, it.what));
             let cluster = config.cluster.warnings().into_iter();
             let cluster = cluster.map(|it| merged.locate(it.key, it.problem));
-            let secrets = config.secret_warnings.iter();
+            let secrets = config.secret_warnings.iter().chain(&config.seed_warnings);
             let secrets = secrets.map(|(key, what)| merged.locate(key, what));
             config.warnings = broker.chain(cluster).chain(secrets).collect();
             config.adjusted = adjusted
@@ -215,6 +219,8 @@ impl NodeConfig {
             api_token,
             watch_secrets: settings.watch_secrets,
             secret_warnings: [secrets.warnings, tokens.warnings].concat(),
+            seed_warnings: seed_warnings(settings),
+            files: files(settings, &start_values.layers),
             memory_max: settings.memory_max,
             audit_log: settings.audit_log.clone(),
             log_format: settings.log_format,
@@ -306,6 +312,44 @@ fn cluster_tls(settings: &Settings) -> Option<magpie_cluster::TlsFiles> {
         authority: settings.cluster_tls_ca.clone()?,
         is_optional: settings.cluster_tls_mode == TlsMode::Optional,
     })
+}
+
+fn files(settings: &Settings, layers: &Layers) -> Vec<PathBuf> {
+    let values = keys::to_json(settings);
+    // The key set is a file or a URL.
+    let is_file = |key: &Key| key.value_type == "PathBuf" || key.name == "jwks";
+    let named = keys::known().filter(|key| is_file(key) && key.name != "data_dir");
+    let named = named.filter_map(|key| key.find_in(&values)?.as_str().map(PathBuf::from));
+    let read = layers.defaults.iter().chain(&layers.file).cloned();
+    named.chain(read).collect()
+}
+
+/// These are no errors, because a node of a running cluster needs only one seed that works.
+fn seed_warnings(settings: &Settings) -> Vec<Finding> {
+    let mut warnings = Vec::new();
+    let mut has_remote_seed = false;
+    for seed in &settings.seeds {
+        let (host, port) = seed.rsplit_once(':').unwrap_or_default();
+        let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+        has_remote_seed |= address.map_or(host != "localhost", |it| !it.is_loopback());
+        let is_usual = |other| port == other && port != settings.cluster_listen.port().to_string();
+        let what = if host.contains('/') {
+            "is a URL; write only HOST:PORT"
+        } else if is_usual("1883") || is_usual("9883") {
+            "has the usual port of MQTT or HTTP; a seed needs the port of cluster_listen, by default 7883"
+        } else {
+            continue;
+        };
+        warnings.push(("seeds", format!("\"{seed}\" {what}")));
+    }
+    let listen = settings.cluster_listen;
+    if has_remote_seed && listen.ip().is_loopback() && settings.cluster_advertise.is_none() {
+        let what = format!(
+            "is {listen}, which seeds on other machines cannot reach; set it to an address of this machine on their network"
+        );
+        warnings.push(("cluster_listen", what));
+    }
+    warnings
 }
 
 /// Finds listeners that are configured with the same address and port.

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
+use super::cluster_wide::canonical;
 use super::keys::{self, Key};
 
 const INTRODUCTION: &str = "\
@@ -20,7 +21,7 @@ const INTRODUCTION: &str = "\
 
 An unknown key is an error. `magpie check-config` takes the same file, variables and flags, and reports all problems at once, each with its location.
 With `--print`, it lists the effective value of every setting and where it came from; secrets are hidden, and URLs show only their scheme, host and port.
-Durations are strings like `\"10s\"` or `\"250ms\"`, and sizes are strings like `\"1MiB\"`. Lists are TOML arrays in the file, and comma-separated in
+Durations are strings like `\"250ms\"`, `\"10s\"` or `\"90d\"`, up to 1000 years, and sizes are strings like `\"1MiB\"`. Lists are TOML arrays in the file, and comma-separated in
 variables and flags.
 
 | Mark | A change takes effect |
@@ -146,6 +147,9 @@ fn default(key: Key) -> String {
         ("slow_after", _) => "derived: `\"50ms\"`".to_owned(),
         (_, None) => "off".to_owned(),
         (_, Some(Value::Array(elements))) if elements.is_empty() => "none".to_owned(),
+        (_, Some(value)) if key.value_type == "Duration" => {
+            format!("`{}`", canonical(key.value_type, &value))
+        }
         (_, Some(Value::String(text))) => format!("`\"{}\"`", plain_size(&text)),
         (_, Some(value)) => format!("`{value}`"),
     }

@@ -46,8 +46,8 @@ fn parse(text: &str, path: &Path, problems: &mut Vec<Problem>) -> Vec<Entry> {
     problems.extend(errors.iter().map(|error| Problem {
         origin: origin(error.span().map_or(0, |span| span.start)),
         key: String::new(),
-        what: match confusable::find(line_at(text, error.span().map_or(0, |span| span.start))) {
-            Some(confusable) => format!("{}; {confusable}", error.message()),
+        what: match advice(line_at(text, error.span().map_or(0, |span| span.start))) {
+            Some(advice) => format!("{}; {advice}", error.message()),
             None => error.message().to_owned(),
         },
     }));
@@ -58,6 +58,23 @@ fn parse(text: &str, path: &Path, problems: &mut Vec<Problem>) -> Vec<Entry> {
     }
     collect("", table.get_ref(), &origin, &mut entries);
     entries
+}
+
+/// The likely cause of a syntax error in this line. It does not quote the line, which may hold a secret.
+fn advice(line: &str) -> Option<String> {
+    let is_quoted = line.contains(['"', '\'']);
+    let usual = match line.split_once('=') {
+        Some((_, value)) if !is_quoted && !value.trim().is_empty() => {
+            Some("addresses, paths, durations and sizes need quotation marks, as in key = \"text\"")
+        }
+        None if !line.trim_start().starts_with(['[', ']', '"', '\'']) => {
+            Some("the file is TOML, with lines such as key = \"text\"")
+        }
+        _ => None,
+    };
+    // A key that is set twice is no matter of notation.
+    let usual = usual.filter(|_| DeTable::parse(line).is_err());
+    confusable::find(line).or_else(|| usual.map(str::to_owned))
 }
 
 fn line_at(text: &str, at: usize) -> &str {

@@ -76,8 +76,10 @@ pub struct ClusterSettings {
     /// limit, the oldest are dropped: first the deletes of users who have more than a sixteenth of a
     /// share, and then those of the most numerous kind.
     pub erasure_record_bytes: ByteSize,
-    /// Up to 64 retention rules for queued messages by topic, in the file only: `[[cluster.retention]]` with `filter = "telemetry/#"` and one or both
-    /// of `age = "1h"` and `bytes = "1GiB"`. `bytes` applies to the whole cluster; for a filter with a wildcard, each partition gets an equal share.
+    /// Up to 64 retention rules for queued messages by topic. Each has a `filter`, and one or both of `age` and `bytes`. In a file, write
+    /// `[[cluster.retention]]` tables. `magpie ctl settings set` takes JSON: `[{"filter": "telemetry/#", "age": "1h", "bytes": "1GiB"}]`. In a
+    /// variable, write `[{filter="telemetry/#",age="1h"}]`.
+    /// `bytes` applies to the whole cluster; for a filter with a wildcard, each partition gets an equal share.
     pub retention: Vec<RetentionRule>,
     /// Maximum number of persistent sessions in the cluster; each partition accepts its share. At the limit, a CONNECT that would create another is
     /// refused with 0x97.

@@ -493,7 +493,11 @@ fn is_refused(error: &std::io::Error) -> bool {
 impl StartError {
     /// Classifies a storage error, and names the data directory in its message.
     pub fn from_storage(dir: &std::path::Path, error: &magpie_storage::Error) -> Self {
-        Self::classify(error, format!("data directory {}: {error}", dir.display()))
+        let dir = format!("{}: ", dir.display());
+        let text = error.to_string();
+        // An error about the directory itself begins with its path.
+        let text = text.strip_prefix(&dir).unwrap_or(&text);
+        Self::classify(error, format!("data directory {dir}{text}"))
     }
 
     /// The kind of failure that a storage error is at start, with `text` as its message.

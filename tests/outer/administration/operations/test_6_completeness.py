@@ -23,7 +23,7 @@ def test_every_route_has_passed_the_load_balancer(rig: Rig) -> None:
 
 def test_every_command_has_passed_the_load_balancer(rig: Rig) -> None:
     def below(*words: str) -> Iterator[str]:
-        section = rig.nodes[0].ctl(*words, "-h").stdout.partition("Commands:\n")[2].partition("\n\n")[0]
+        section = "\n".join(re.findall(r"[Cc]ommands:\n(.*?)\n\n", rig.nodes[0].ctl(*words, "-h").stdout, re.DOTALL))
         for name in re.findall(r"^  (?!help )(\S+)", section, re.MULTILINE):
             yield " ".join((*words, name))
             if not words:

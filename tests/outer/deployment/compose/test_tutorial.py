@@ -128,7 +128,7 @@ def test_one_command_starts_the_messenger(tutorial, compose):
 
 
 def test_docker_answers_the_lookups_of_absent_nodes_itself(compose):
-    """A query that Docker forwards fails with SERVFAIL, and leaves a line in the daemon's log."""
+    """If Docker forwards the query, it answers with SERVFAIL or not at all, and newer versions log the failure."""
     query = bytes.fromhex("0001 0100 0001 0000 0000 0000") + b"\x07node4-2\x00" + bytes.fromhex("0001 0001")
     script = f"import socket; s = socket.socket(type=socket.SOCK_DGRAM); s.sendto({query!r}, ('127.0.0.11', 53)); print(s.recv(512)[3] & 15)"
     balancer = compose.inspect("balancer")["State"]["Pid"]

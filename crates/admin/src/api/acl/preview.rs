@@ -5,7 +5,7 @@ pub mod offline;
 use axum::Json;
 use axum::extract::State;
 use magpie_access::Scope::Admin;
-use magpie_access::{Change, Policy, Rule, RuleId};
+use magpie_access::{Change, Effect, Policy, Rule, RuleId};
 use magpie_broker::{AnonymousAccess, Loser, Loss};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -64,7 +64,10 @@ pub struct AclPreview {
     pub connected: usize,
     /// How many of them would lose access.
     pub losing: usize,
-    /// Up to 100 of those.
+    /// How many of those would lose a subscription of a persistent session, and so its queued messages.
+    #[serde(default)]
+    pub losing_stored: usize,
+    /// Up to 100 of the clients that would lose access.
     pub clients: Vec<AffectedClient>,
     /// With `nodes=all`: the effect on offline sessions.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -91,21 +94,30 @@ pub struct AffectedClient {
     pub loses: String,
     /// The topic filter of the subscription that it would lose.
     pub filter: Option<String>,
+    /// Whether its session is persistent.
+    #[serde(default)]
+    pub persistent: bool,
 }
 
 /// Previews a change for the clients of one node.
 #[derive(Serialize, Deserialize, Default, Clone)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct PreviewQuery {
-    add: Vec<Rule>,
-    remove: Vec<RuleId>,
+    pub(in crate::api) add: Vec<Rule>,
+    pub(in crate::api) remove: Vec<RuleId>,
 }
 
 impl PreviewQuery {
     /// The policy that would follow this one.
-    fn applied_to(self, now: &Policy) -> Result<Policy, ApiError> {
+    pub(in crate::api) fn applied_to(self, now: &Policy) -> Result<Policy, ApiError> {
         let then = now.tables().with_rules(self.add, &self.remove);
         Ok(now.followed_by(then.map_err(|error| ApiError::bad_request(&error))?))
+    }
+
+    /// Whether it only adds allow rules to existing ones. This usual change cannot take access away.
+    pub(in crate::api) fn only_allows(&self, now: &Policy) -> bool {
+        let allows = self.add.iter().all(|rule| rule.effect == Effect::Allow);
+        allows && self.remove.is_empty() && !now.is_open()
     }
 }
 
@@ -126,6 +138,7 @@ impl PeerQuery for PreviewQuery {
             locks_out_anonymous: !refuses(&now) && refuses(&then),
             connected: foresight.connected,
             losing: foresight.losing,
+            losing_stored: foresight.losing_stored,
             clients: foresight
                 .losers
                 .into_iter()
@@ -158,6 +171,14 @@ async fn show(
             .await
             .map(Json);
     }
+    of_cluster(&state, changes).await.map(Json)
+}
+
+/// Previews a change for the clients of all nodes, and for the offline sessions.
+pub(in crate::api) async fn of_cluster(
+    state: &state::State,
+    changes: PreviewQuery,
+) -> Result<AclPreview, ApiError> {
     let (cluster, now) = (state.formed_cluster()?, state.policy()?);
     let (gathered, away) = tokio::join!(
         peer_query::all(cluster, &changes),
@@ -172,18 +193,19 @@ async fn show(
     });
     let mut all = match answers.next() {
         Some(first) => first,
-        None => changes.answer(&state).await?,
+        None => changes.answer(state).await?,
     };
     for preview in answers {
         all.locks_out_anonymous |= preview.locks_out_anonymous;
         all.connected += preview.connected;
         all.losing += preview.losing;
+        all.losing_stored += preview.losing_stored;
         all.clients.extend(preview.clients);
     }
     all.clients.truncate(CLIENTS_MAX);
     all.away = Some(away);
     all.missing = Some(gathered.missing);
-    Ok(Json(all))
+    Ok(all)
 }
 
 impl From<Loser> for AffectedClient {
@@ -199,6 +221,7 @@ impl From<Loser> for AffectedClient {
             user: loser.username,
             loses: loses.to_owned(),
             filter,
+            persistent: loser.is_persistent,
         }
     }
 }

@@ -1,14 +1,17 @@
 //! The section `acl`. It changes in one commit, so no client is checked against a part of it.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use magpie_access::{Action, Change, Effect, Error, Pattern, Rule, Snapshot, Who};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::document::{parse, within};
+use super::forbidden::Forbidden;
 use super::plan::{Plan, Step};
 use super::{Difference, DifferenceAction};
+use crate::api::acl::preview::PreviewQuery;
 use crate::error::ApiError;
 
 /// An ACL rule in a configuration.
@@ -36,26 +39,26 @@ pub(super) fn export(tables: &Snapshot) -> Vec<Value> {
     tables.rules().values().map(entry).collect()
 }
 
-pub(super) fn compare(plan: &mut Plan<'_>, entries: &[Value]) -> Result<(), ApiError> {
+pub(super) async fn compare(plan: &mut Plan<'_>, entries: &[Value]) -> Result<(), ApiError> {
     let rules = entries.iter().enumerate().map(|(index, entry)| {
         rule_of(entry).map_err(|error| within(&format!("acl[{index}]"), error))
     });
     let rules: Vec<Rule> = rules.collect::<Result<_, _>>()?;
-    let tables = plan.policy.tables();
+    let policy = Arc::clone(&plan.policy);
+    let tables = policy.tables();
     let mut seen: HashSet<&Rule> = tables.rules().values().collect();
-    let added = rules.iter().filter(|rule| seen.insert(rule));
-    let mut differences: Vec<_> = added
-        .map(|rule| Difference::new("acl", &text(rule), DifferenceAction::Add))
-        .collect();
-
+    let add = Vec::from_iter(rules.iter().filter(|rule| seen.insert(rule)).cloned());
     let wanted: HashSet<&Rule> = rules.iter().collect();
-    let mut remove = Vec::new();
-    for (id, rule) in tables.rules() {
-        if !wanted.contains(rule) {
-            differences.push(plan.surplus("acl", &text(rule)));
-            remove.extend(plan.params.prune.then_some(*id));
-        }
+    let surplus = Vec::from_iter(tables.rules().iter().filter(|it| !wanted.contains(it.1)));
+    let pruning = PreviewQuery {
+        add: add.clone(),
+        remove: surplus.iter().map(|it| *it.0).collect(),
+    };
+    let mut change = pruning.clone();
+    if !plan.params.prune {
+        change.remove.clear();
     }
+    let remove = change.remove.clone();
     let refusal = |error: Error| ApiError::bad_request(&error).field("acl");
     if rules.is_empty() && !remove.is_empty() {
         return Err(refusal(Error::NoRules));
@@ -65,6 +68,38 @@ pub(super) fn compare(plan: &mut Plan<'_>, entries: &[Value]) -> Result<(), ApiE
         let what = "once there is an ACL rule, everything that no rule allows is denied";
         plan.comparison.warnings.push(what.to_owned());
     }
+
+    let forbidden = Forbidden::by_rules(plan, change.clone()).await?;
+    // As in the other sections, an entry that stays shows the risk of pruning it.
+    let mut if_pruned = None;
+    if remove.len() < surplus.len() {
+        if_pruned = Some(Forbidden::by_rules(plan, pruning).await?);
+    }
+    let mut differences = Vec::new();
+    for rule in &add {
+        differences.push(Difference {
+            risk: forbidden
+                .risk_of(rule)
+                .filter(|_| rule.effect == Effect::Deny),
+            ..Difference::new("acl", &text(rule), DifferenceAction::Add)
+        });
+    }
+    for (_, rule) in surplus {
+        let risk = if_pruned.as_ref().unwrap_or(&forbidden).risk_of(rule);
+        differences.push(Difference {
+            risk: risk.filter(|_| rule.effect == Effect::Allow),
+            ..plan.surplus("acl", &text(rule))
+        });
+    }
+    // The first rules of a cluster forbid subscriptions that none of them mentions.
+    let is_marked = |it: &Difference| it.action != DifferenceAction::Keep && it.risk.is_some();
+    if !differences.iter().any(is_marked)
+        && let Some(first) = differences.first_mut()
+        && first.risk.is_none()
+    {
+        first.risk = forbidden.risk();
+    }
+    plan.acl_change = change;
     plan.add_all(
         differences,
         Step::Access(Change::ReplaceRules { rules, remove }),

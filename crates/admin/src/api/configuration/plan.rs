@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::document::{changed_fields, within};
 use super::{Comparison, Difference, DifferenceAction as Action, Params};
+use crate::api::acl::preview::PreviewQuery;
 use crate::api::settings::SettingsChange;
 use crate::api::{history_rules, settings, sinks};
 use crate::error::ApiError;
@@ -25,6 +26,8 @@ pub(super) struct Plan<'a> {
     pub(super) comparison: Comparison,
     /// The sinks whose destinations are tried before the first commit.
     pub(super) probes: Vec<NewSink>,
+    /// The change of the ACL rules, which is committed before those of the users.
+    pub(super) acl_change: PreviewQuery,
     /// Each has the path of its entry.
     steps: Vec<(String, Step)>,
     /// These come last, so that an interrupted plan has removed nothing without its replacement.
@@ -53,6 +56,7 @@ impl<'a> Plan<'a> {
             params,
             comparison: Comparison::default(),
             probes: Vec::new(),
+            acl_change: PreviewQuery::default(),
             steps: Vec::new(),
             removals: Vec::new(),
         })
@@ -112,6 +116,13 @@ impl<'a> Plan<'a> {
         Err(ApiError::bad_request(&what).field(section))
     }
 
+    /// Adds a warning, unless it is known.
+    pub(super) fn warn(&mut self, warning: String) {
+        if !self.comparison.warnings.contains(&warning) {
+            self.comparison.warnings.push(warning);
+        }
+    }
+
     pub(super) fn warn_of_lockout(&mut self) -> Result<(), ApiError> {
         let adds = |section| self.planned(section, Action::Add).next().is_some();
         let access = self.state.node()?.anonymous_access(&self.policy);
@@ -126,7 +137,7 @@ impl<'a> Plan<'a> {
         self.steps.append(&mut self.removals);
         self.check().await?;
         let mut done: Vec<String> = Vec::new();
-        for (path, step) in self.steps {
+        for (path, step) in std::mem::take(&mut self.steps) {
             // The error is also the audit log's only record of the earlier steps.
             let warnings = step.commit(self.state).await.map_err(|mut error| {
                 if !done.is_empty() {
@@ -137,8 +148,9 @@ impl<'a> Plan<'a> {
                 }
                 within(&path, error)
             })?;
-            let warnings = warnings.iter().map(|what| format!("{path}: {what}"));
-            self.comparison.warnings.extend(warnings);
+            for what in warnings {
+                self.warn(format!("{path}: {what}"));
+            }
             done.push(path);
         }
         Ok(self.comparison)

@@ -41,6 +41,9 @@ pub(super) async fn compare(plan: &mut Plan<'_>, wanted: &Section) -> Result<(),
         ..SettingsChange::default()
     };
     for changed in tried.changes {
+        if let Some(lockout) = &changed.lockout {
+            plan.warn(format!("settings: {lockout}"));
+        }
         let action = match wanted.get(&changed.name) {
             Some(value) => {
                 change.set.insert(changed.name.clone(), value.clone());

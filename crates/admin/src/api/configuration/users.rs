@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::document::{HIDDEN, exported, missing_secret, parse, within};
+use super::forbidden::Forbidden;
 use super::plan::{Plan, Step};
 use super::{Difference, Section};
 use crate::api::users::{check_limits, hashed};
@@ -104,12 +105,17 @@ async fn compare_one(plan: &mut Plan<'_>, name: &str, entry: &Value) -> Result<(
         is_managed: known.is_none_or(|it| it.is_managed),
     };
     let before = known.map(entry_of).unwrap_or_default();
-    if let Some(difference) = Difference::between("users", name, &before, &entry_of(&user)) {
+    let is_demoted = known.is_some_and(|it| it.is_superuser) && !user.is_superuser;
+    if let Some(mut difference) = Difference::between("users", name, &before, &entry_of(&user)) {
         let change = Change::SetUser {
             name: name.to_owned(),
             user,
             expect: known.map_or(UserIs::New, |_| UserIs::NewOrKnown),
         };
+        if is_demoted {
+            let forbidden = Forbidden::by_demotion(plan, name, change.clone()).await?;
+            difference.risk = forbidden.risk();
+        }
         plan.add(difference, Step::Access(change));
     }
     Ok(())

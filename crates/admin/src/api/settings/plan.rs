@@ -6,7 +6,7 @@ use magpie_codec::TopicFilter;
 use magpie_state::control::Requirement;
 use serde_json::json;
 
-use super::{Changed, SettingsChange, SettingsChanged, Source};
+use super::{Changed, SettingsChange, SettingsChanged, Source, lockout};
 use crate::alarms::of_files;
 use crate::api::alarms::SettingsQuery;
 use crate::api::topics::has_subscribers;
@@ -52,9 +52,12 @@ impl Plan {
                 from_source: Source::of(&view.stored, name, before[name] == *default),
                 source: Source::of(&next, name, after[name] == *default),
                 risk: None,
+                lockout: None,
             };
             if change.from != change.to {
                 change.risk = risk(cluster, catalog, &change).await?;
+                change.lockout = lockout::of(cluster, &change).await;
+                warnings.extend(change.lockout.clone());
             } else if change.from_source == change.source {
                 continue;
             }

@@ -135,6 +135,12 @@ impl Foresight {
                 clients_table(&self.preview.clients, losing)
             ),
         };
+        if self.preview.losing_stored > 0 {
+            text += &format!(
+                "{} of them have a persistent session, and lose the subscription's queued messages when they reconnect.\n",
+                self.preview.losing_stored
+            );
+        }
         text += &offline_text(&self.offline);
         if !self.silent.is_empty() {
             text += &format!(

@@ -8,6 +8,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use magpie_repository::{Location, NewFile, Upload};
 
+/// Words that an operator may take for subcommands of `ctl backup`.
+const VERBS: &str = "list ls show status info help create add new now start run take restore verify check inspect remove delete rm prune";
+
 /// A destination that was checked before the backup is requested.
 pub(super) enum Destination {
     /// A file that the command line names.
@@ -33,6 +36,12 @@ impl Destination {
             // This finds a missing permission before the cluster does any work.
             location.create("magpie", 0).with_context(cannot_write)?;
             return Ok(Self::Dated(location));
+        }
+        if let Some(word) = VERBS.split(' ').find(|it| path.as_os_str() == *it) {
+            bail!(
+                "`ctl backup` has no subcommands, and would write a backup into a file named {word}; if you want that, write ./{word}. \
+                 See also `magpie backups list DIRECTORY`, `magpie inspect FILE` and `magpie restore`"
+            );
         }
         if let Some((scheme, _)) = path.to_str().and_then(|it| it.split_once("://")) {
             bail!(

@@ -79,9 +79,7 @@ impl Unit {
                 format!("{}{unit}", number >> bits)
             }
             Self::Seconds => period(number),
-            Self::Milliseconds => {
-                humantime::format_duration(Duration::from_millis(number)).to_string()
-            }
+            Self::Milliseconds => magpie_config::format_duration(Duration::from_millis(number)),
             Self::UnixMilliseconds => {
                 let time = Timestamp::from_millisecond(number.try_into().ok()?);
                 time.ok()?.to_string()

@@ -35,7 +35,7 @@ fn collect_flags(command: &[&str], found: &mut BTreeSet<String>) {
         let is_head = !line.starts_with(' ') && line.ends_with(':');
         match (is_head, section) {
             (true, _) => section = line,
-            (_, "Commands:") => {
+            _ if section.to_lowercase().ends_with("commands:") => {
                 // A deeper line continues the text of the command above.
                 let names = line.strip_prefix("  ").filter(|it| !it.starts_with(' '));
                 let name = names.and_then(|names| names.split(' ').next());

@@ -114,7 +114,7 @@ fn every_list_is_taken_as_a_text_with_commas() {
     )];
     let origins = good("", &variables, &[]).websocket.origins;
     assert_eq!(origins, ["https://a.example", "https://b.example"]);
-    let is_list = |key: &keys::Key| key.default().is_some_and(|default| default.is_array());
+    let is_list = |key: &Key| key.default().is_some_and(|default| default.is_array());
     for key in keys::known().filter(is_list) {
         let text = match key.name {
             "trusted_proxies" => "10.0.0.0/24, ::1",
@@ -162,7 +162,7 @@ fn all_mistakes_are_reported_at_once_with_their_origins() {
         &[("replication_factor", "-1")],
         &[
             "magpie.toml:1: partitons: there is no such key; did you mean partitions?",
-            "magpie.toml:2: mqtt_listen: \"localhost\": expected an address and a port like \"127.0.0.1:1883\" or \"[::]:1883\"",
+            "magpie.toml:2: mqtt_listen: \"localhost\": expected an IP address and a port like \"127.0.0.1:1883\" or \"[::]:1883\"",
             "magpie.toml:5: session.receive_maximum: 70000: expected a whole number from 0 to 65535",
             "magpie.toml:6: session.max_packet_size: \"big\": expected a size like \"64KiB\" or \"1MiB\"",
             "magpie.toml:7: colour: there is no such key",
@@ -246,7 +246,7 @@ fn a_confusable_character_is_named() {
         &[],
         &[
             "magpie.toml:1: invalid unquoted key, expected letters, numbers, `-`, `_`; U+00A0 is a non-breaking space; write a plain one",
-            "MAGPIE_MQTT_LISTEN: \"127.0.0.1:1883\u{200b}\": expected an address and a port like \"127.0.0.1:1883\" or \"[::]:1883\"; U+200B is an invisible character; remove it",
+            "MAGPIE_MQTT_LISTEN: \"127.0.0.1:1883\u{200b}\": expected an IP address and a port like \"127.0.0.1:1883\" or \"[::]:1883\"; U+200B is an invisible character; remove it",
         ],
     );
 }

@@ -1,7 +1,7 @@
 //! The effect of a change of the ACL rules on offline sessions. A client that reconnects without the permission for a subscription loses the messages
 //! queued for it.
 
-use magpie_access::{Action, Effect, Modes, Policy, Subject};
+use magpie_access::{Action, Modes, Policy, Subject};
 use magpie_cluster::Cluster;
 use magpie_state::partition::StoredSession;
 use magpie_state::{ClientId, PartitionId, StoredSubscription, any_covering};
@@ -63,9 +63,7 @@ pub(super) async fn preview(
         losing: 0,
         clients: Vec::new(),
     };
-    let only_allows = changes.add.iter().all(|rule| rule.effect == Effect::Allow);
-    if only_allows && changes.remove.is_empty() && !now.is_open() {
-        // The usual change, which cannot take access away.
+    if changes.only_allows(now) {
         return all;
     }
     let query = |partitions| OfflinePreviewQuery {
@@ -93,7 +91,7 @@ impl PeerQuery for OfflinePreviewQuery {
         let now = state.policy()?;
         let then = self.changes.applied_to(&now)?;
         let partitions: Vec<_> = self.partitions.into_iter().map(PartitionId).collect();
-        let judge = move |client, session| affected(&now, &then, client, session);
+        let judge = move |client, session| affected(&now, &then, &client, &session);
         let judged =
             state
                 .formed_cluster()?
@@ -109,18 +107,22 @@ impl PeerQuery for OfflinePreviewQuery {
     }
 }
 
-fn affected(
+/// The first subscription that a session has under the policy `now`, and would lose under `then`.
+pub(in crate::api) fn affected(
     now: &Policy,
     then: &Policy,
-    client: ClientId,
-    session: StoredSession,
+    client: &ClientId,
+    session: &StoredSession,
 ) -> Option<AffectedSession> {
-    let user = session.owner.as_deref().and_then(|name| now.user(name));
-    let subject = Subject {
-        is_superuser: user.is_some_and(|user| user.is_superuser),
-        username: session.owner,
-        ..Subject::anonymous(client.0)
+    let under = |policy: &Policy| {
+        let user = session.owner.as_deref().and_then(|name| policy.user(name));
+        Subject {
+            is_superuser: user.is_some_and(|user| user.is_superuser),
+            username: session.owner.clone(),
+            ..Subject::anonymous(client.0.clone())
+        }
     };
+    let (before, after) = (under(now), under(then));
     // The rules of a token are not known before the client is back. The second condition finds a new deny, which wins over them.
     let is_membership = |it: &StoredSubscription| it.basis.is_membership();
     let is_lost = |filter| {
@@ -130,20 +132,20 @@ fn affected(
             filter,
             is_membership,
         ) {
-            let is_denied = |policy: &Policy| {
-                policy.undenied(&subject, Action::Subscribe, filter) == Modes::NONE
+            let is_denied = |policy: &Policy, subject| {
+                policy.undenied(subject, Action::Subscribe, filter) == Modes::NONE
             };
-            return !is_denied(now) && is_denied(then);
+            return !is_denied(now, &before) && is_denied(then, &after);
         }
-        let forbids = |policy: &Policy| policy.never_lets_subscribe(&subject, filter);
-        (now.may_subscribe(&subject, filter) && !then.may_subscribe(&subject, filter))
-            || (!forbids(now) && forbids(then))
+        (now.may_subscribe(&before, filter) && !then.may_subscribe(&after, filter))
+            || (!now.never_lets_subscribe(&before, filter)
+                && then.never_lets_subscribe(&after, filter))
     };
     let mut filters = session.subscriptions.iter().map(|it| &it.filter);
     let lost = filters.find(|filter| is_lost(filter.filter()))?;
     Some(AffectedSession {
-        id: subject.client_id.to_string(),
-        user: subject.username.as_deref().map(str::to_owned),
+        id: client.to_string(),
+        user: session.owner.as_deref().map(str::to_owned),
         filter: lost.to_string(),
     })
 }

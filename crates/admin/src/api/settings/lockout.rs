@@ -1,0 +1,104 @@
+//! Counts the clients that a change of a setting would refuse when they connect.
+
+use std::collections::BTreeMap;
+
+use magpie_broker::Census;
+use magpie_cluster::Cluster;
+use serde::{Deserialize, Serialize};
+
+use super::Changed;
+use crate::error::ApiError;
+use crate::peer_query::{self, PeerQuery};
+use crate::state::State;
+
+/// Counts the clients of one node.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct CensusQuery {}
+
+/// The counts of one node.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Counts {
+    clients: Census,
+    /// The offline sessions of the partitions that the node leads.
+    offline: usize,
+}
+
+impl PeerQuery for CensusQuery {
+    const KIND: &'static str = "census";
+    type Answer = Counts;
+
+    async fn answer(self, state: &State) -> Result<Counts, ApiError> {
+        let groups = state.formed_cluster()?.status().groups.into_iter();
+        let led = groups.filter(|it| it.leading).filter_map(|it| it.holds);
+        Ok(Counts {
+            offline: led.map(|it| it.sessions_detached).sum(),
+            clients: state.node()?.census().await,
+        })
+    }
+}
+
+/// Describes the clients that a change locks out, if there may be any.
+pub(super) async fn of(cluster: &Cluster, change: &Changed) -> Option<String> {
+    let Changed { name, from, to, .. } = change;
+    let limit = to.as_u64().map_or(0, |it| it as usize);
+    let is_lowered = to.as_u64() < from.as_u64();
+    let describe: fn(&[Counts], usize) -> Option<String> = match name.as_str() {
+        "auth.bind_client_ids" if *to == true => unbound,
+        "cluster.sessions_max" if is_lowered => beyond_sessions_max,
+        // Here, 0 means no limit.
+        "cluster.user_sessions_max" if limit > 0 && (is_lowered || *from == 0) => beyond_user_max,
+        _ => return None,
+    };
+    let gathered = peer_query::all(cluster, &CensusQuery {}).await;
+    let counts = Vec::from_iter(gathered.answers.into_iter().map(|it| it.1));
+    let mut parts = Vec::from_iter(describe(&counts, limit));
+    if !gathered.missing.is_empty() {
+        let nodes = Vec::from_iter(gathered.missing.into_iter().map(|it| it.node));
+        let nodes = nodes.join(", ");
+        parts.push(format!(
+            "may lock out clients on {nodes}, which were not counted"
+        ));
+    }
+    (!parts.is_empty()).then(|| format!("{name} = {to} {}", parts.join(". It also ")))
+}
+
+fn unbound(nodes: &[Counts], _: usize) -> Option<String> {
+    let connected: usize = nodes.iter().map(|it| it.clients.connected).sum();
+    let unbound: usize = nodes.iter().map(|it| it.clients.unbound).sum();
+    (unbound > 0).then(|| {
+        format!(
+            "locks out {unbound} of {connected} connected clients when they reconnect, because their client ids are not USER-DEVICE"
+        )
+    })
+}
+
+fn beyond_sessions_max(nodes: &[Counts], limit: usize) -> Option<String> {
+    let sessions: usize = nodes
+        .iter()
+        .map(|it| it.clients.persistent + it.offline)
+        .sum();
+    let excess = sessions.checked_sub(limit)?;
+    let zero = if limit == 0 {
+        " (0 does not mean unlimited)"
+    } else {
+        ""
+    };
+    Some(format!(
+        "locks out clients that need a new persistent session{zero}, and {excess} of the {sessions} clients that have one when their sessions end"
+    ))
+}
+
+fn beyond_user_max(nodes: &[Counts], limit: usize) -> Option<String> {
+    let mut users = BTreeMap::<&str, usize>::new();
+    for (user, clients) in nodes.iter().flat_map(|it| &it.clients.users) {
+        *users.entry(user).or_default() += clients;
+    }
+    let excess: usize = users.values().map(|it| it.saturating_sub(limit)).sum();
+    let (heaviest, most) = users.into_iter().max_by_key(|it| it.1)?;
+    (excess > 0).then(|| {
+        format!(
+            "locks out at least {excess} connected clients when they need a new session; the user {heaviest:?} has {most} clients"
+        )
+    })
+}
