@@ -220,6 +220,19 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The p99 fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}, which delays acknowledgements"
+      # A failover leaves the range of five minutes before `for` has passed.
+      - alert: MagpieSlowPublishes
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(magpie_publish_duration_seconds_bucket[5m]))) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The p99 publish latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}. Check the disks, the network, the CPU and the publish check"
+      - alert: MagpieSlowConnects
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(magpie_connect_duration_seconds_bucket[5m]))) > 2.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The p99 connect latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}. Check the authenticators, the CPU and the other nodes"
       - alert: MagpieLeadersChange
         expr: max by (job, group) (delta(magpie_raft_term[15m])) > 5
         labels: {severity: warning}

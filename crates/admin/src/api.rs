@@ -26,6 +26,7 @@ pub mod erasures;
 pub mod explain;
 pub mod history_rules;
 pub mod kick;
+pub(crate) mod latency;
 pub mod memberships;
 pub mod messages;
 pub mod missing_files;
@@ -47,6 +48,7 @@ pub mod status;
 pub mod subscriptions;
 pub mod target;
 pub mod top;
+pub(crate) mod topic_tree;
 pub(crate) mod topics;
 pub mod trace;
 pub(crate) mod traffic;
@@ -79,6 +81,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 traffic::routes,
                 nodes::routes,
                 resources::routes,
+                latency::routes,
                 drain::routes,
                 rebalance::routes,
                 reload::routes,
@@ -113,6 +116,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 erasures::routes,
                 erasure_record::routes,
                 topics::routes,
+                topic_tree::routes,
                 receivers::routes,
                 history_rules::routes,
                 sinks::routes,

@@ -1,4 +1,4 @@
-//! The tasks that run for as long as the server does: they sample the traffic, the resource usage and the alarm counters, and condense histograms.
+//! The tasks that run for as long as the server does: they sample the traffic, the latency, the resource usage and the alarm counters, and condense histograms.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,6 +7,7 @@ use magpie_cluster::Cluster;
 
 use crate::alarms::Counts;
 use crate::api::traffic::TrafficQuery;
+use crate::metrics::latency;
 use crate::metrics::resources::Meter;
 use crate::peer_query;
 use crate::state::SharedState;
@@ -65,6 +66,16 @@ pub(crate) async fn sample_recent(state: SharedState) {
         match std::mem::replace(&mut has_begun, true) {
             true => state.recent.record(at_ms, &cluster.loads.all()),
             false => state.recent.begin(&cluster.loads.all()),
+        }
+    }
+}
+
+/// Moves the window of the recent latency. Unlike the traffic, it needs no dates.
+pub(crate) async fn sample_latency(state: SharedState) {
+    loop {
+        tokio::time::sleep(latency::STEP).await;
+        if let Ok(node) = state.node() {
+            state.latency.advance(node.latencies());
         }
     }
 }

@@ -56,6 +56,9 @@ const FILES: &[(&str, &str)] = &files![
     "sink.js",
     "sinks.js",
     "top.js",
+    "latency.js",
+    "tree.js",
+    "levels.js",
 ];
 
 /// Nothing but the page's own files runs, and nobody may frame it. The test client connects to whichever port speaks MQTT over WebSocket.

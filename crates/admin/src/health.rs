@@ -3,6 +3,7 @@
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderName, StatusCode};
+use magpie_broker::Node;
 use magpie_cluster::Readiness;
 
 use crate::api::rebalance;
@@ -61,8 +62,9 @@ pub(crate) async fn metrics(
     if let Some(memory) = MemoryUse::of(&state) {
         memory.export();
     }
+    let latencies = state.node().map(Node::latencies).unwrap_or_default();
     let text = state
         .metrics
-        .scrape(&state.readiness(), state.cluster().ok());
+        .scrape(&state.readiness(), state.cluster().ok(), &latencies);
     ([(CONTENT_TYPE, "text/plain; version=0.0.4")], text)
 }

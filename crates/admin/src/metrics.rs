@@ -1,11 +1,14 @@
 //! The Prometheus metrics: the recorder for all crates, plus the cluster's status and the process's resource usage at the time of a scrape.
 
+use magpie_broker::Latencies;
 use magpie_cluster::{Cluster, Readiness};
 use metrics::{counter, describe_counter, describe_gauge};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
 mod ceiling;
+mod histogram;
 mod history;
+pub(crate) mod latency;
 pub(crate) mod memory;
 mod process;
 mod publish_check;
@@ -53,8 +56,16 @@ impl Metrics {
     }
 
     /// The body of `/metrics`.
-    pub(crate) fn scrape(&self, readiness: &Readiness, cluster: Option<&Cluster>) -> String {
-        self.render() + &status::text(readiness, cluster) + &process::text()
+    pub(crate) fn scrape(
+        &self,
+        readiness: &Readiness,
+        cluster: Option<&Cluster>,
+        latencies: &Latencies,
+    ) -> String {
+        self.render()
+            + &status::text(readiness, cluster)
+            + &latency::text(latencies)
+            + &process::text()
     }
 
     /// Condenses the histograms.

@@ -13,6 +13,7 @@ use crate::api::disconnects::DisconnectsQuery;
 use crate::api::drain::{DrainCommand, DrainQuery};
 use crate::api::erase::{KickUserQuery, UserRetainedQuery};
 use crate::api::kick::KickQuery;
+use crate::api::latency::LatencyQuery;
 use crate::api::online::OnlineQuery;
 use crate::api::rebalance::{LoadQuery, RebalanceCommand};
 use crate::api::receivers::{ConnectedReceiversQuery, OfflineReceiversQuery};
@@ -23,6 +24,7 @@ use crate::api::settings::lockout::CensusQuery;
 use crate::api::status::StatusQuery;
 use crate::api::subscriptions::{SubscriptionCountsQuery, SubscriptionsQuery};
 use crate::api::top::TopQuery;
+use crate::api::topic_tree::TopicTreeQuery;
 use crate::api::topics::FiltersQuery;
 use crate::api::trace::TraceQuery;
 use crate::api::traffic::TrafficQuery;
@@ -58,6 +60,7 @@ async fn answer(state: &State, kind: &str, query: &[u8]) -> Result<Vec<u8>, Quer
         InstalledQuery::KIND => run::<InstalledQuery>(state, query).await,
         KickUserQuery::KIND => run::<KickUserQuery>(state, query).await,
         LastSeenQuery::KIND => run::<LastSeenQuery>(state, query).await,
+        LatencyQuery::KIND => run::<LatencyQuery>(state, query).await,
         LoadQuery::KIND => run::<LoadQuery>(state, query).await,
         OfflinePreviewQuery::KIND => run::<OfflinePreviewQuery>(state, query).await,
         OfflineReceiversQuery::KIND => run::<OfflineReceiversQuery>(state, query).await,
@@ -71,6 +74,7 @@ async fn answer(state: &State, kind: &str, query: &[u8]) -> Result<Vec<u8>, Quer
         StatusQuery::KIND => run::<StatusQuery>(state, query).await,
         SubscriptionCountsQuery::KIND => run::<SubscriptionCountsQuery>(state, query).await,
         SubscriptionsQuery::KIND => run::<SubscriptionsQuery>(state, query).await,
+        TopicTreeQuery::KIND => run::<TopicTreeQuery>(state, query).await,
         TopQuery::KIND => run::<TopQuery>(state, query).await,
         TraceQuery::KIND => run::<TraceQuery>(state, query).await,
         UserRetainedQuery::KIND => run::<UserRetainedQuery>(state, query).await,

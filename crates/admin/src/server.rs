@@ -109,6 +109,7 @@ impl Server {
         ))));
         run(Box::pin(background::sample(Arc::clone(&state))));
         run(Box::pin(background::sample_recent(Arc::clone(&state))));
+        run(Box::pin(background::sample_latency(Arc::clone(&state))));
         run(Box::pin(background::fetch_traffic(Arc::clone(&state))));
         Ok(Self {
             state,

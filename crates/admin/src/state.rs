@@ -13,8 +13,8 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::alarms::Watched;
 use crate::drain::Drain;
 use crate::error::ApiError;
-use crate::metrics::Metrics;
 use crate::metrics::resources::Resources;
+use crate::metrics::{Metrics, latency};
 use crate::reload::ReloadRequest;
 use crate::settings_catalog::SettingsCatalog;
 use crate::traffic::Traffic;
@@ -52,6 +52,8 @@ pub(crate) struct State {
     pub(crate) traffic: Traffic,
     /// The last five minutes of the cluster, in more detail.
     pub(crate) recent: Traffic,
+    /// The last five minutes of this node's latency.
+    pub(crate) latency: latency::Window,
     /// The latest measurement of this node.
     pub(crate) resources: Mutex<Resources>,
     /// Recent values of the counters that raise alarms.
@@ -80,6 +82,7 @@ impl State {
             next_dump_page: tokio::time::Instant::now().into(),
             traffic: Traffic::of_day(),
             recent: Traffic::recent(),
+            latency: latency::Window::new(),
             resources: Mutex::default(),
             watched: Watched::default(),
         }

@@ -21,6 +21,7 @@ mod history;
 mod look_ahead;
 mod memory;
 mod notices;
+mod opening;
 mod outputs;
 mod oversized;
 mod pacing;
@@ -69,6 +70,7 @@ use crate::task;
 use auth::AuthExchange;
 use history::HistoryRequests;
 use memory::{Intake, WithShare};
+use opening::Opening;
 use pacing::AckWindow;
 use pause::Pause;
 pub(crate) use pause::wake_paused;
@@ -126,8 +128,8 @@ struct Driver {
     node: Arc<Shared>,
     handle: Arc<Handle>,
     anonymity: Anonymity,
-    /// The connection's half-open slot, held until CONNECT arrives.
-    half_open: Option<Box<HalfOpen>>,
+    /// Present until the client is accepted.
+    opening: Option<Box<Opening>>,
     /// If set, the CONNECT is refused with this reason code, regardless of its credentials.
     refusal: Option<ReasonCode>,
     /// Present during authentication, and afterwards if the client can re-authenticate (enhanced authentication).
@@ -221,7 +223,7 @@ impl Driver {
         Self {
             handle: Arc::new(handle),
             anonymity: opened.anonymity,
-            half_open: Some(Box::new(opened.half_open)),
+            opening: Some(Box::new(Opening::AwaitingConnect(opened.half_open))),
             refusal: opened.refusal,
             exchange: None,
             permissions: None,
@@ -283,6 +285,10 @@ impl Driver {
             self.end_burst();
             has_progress |= self.poll_submitting(cx);
             has_progress |= self.end_for_rate(now);
+            if let Some(publisher) = &mut self.publisher {
+                let histogram = &self.node.metrics.publish_duration;
+                publisher.time_round(now, self.session.pending_publishes(), histogram);
+            }
             has_progress |= self.poll_flush(cx, now);
             let is_paused = self.submitting.is_some() || !self.may_take(now);
             self.session.set_reading_paused(is_paused, now);
@@ -438,10 +444,9 @@ impl Driver {
         self.taken.events.capacity() > 0
             || self.inbox.has_capacity()
             || self.history.is_some()
-            || self
-                .publisher
-                .as_ref()
-                .is_some_and(|it| it.deliverer.has_cache() || it.is_replaceable())
+            || self.publisher.as_ref().is_some_and(|it| {
+                it.deliverer.has_cache() || it.timer.is_some() || it.is_replaceable()
+            })
     }
 
     /// A message to all makes all connections idle at the same time. Nothing paces timers, so they are spread out.
@@ -474,6 +479,7 @@ impl Driver {
             .take_if(|it| is_settled && it.is_replaceable());
         if let Some(publisher) = &mut self.publisher {
             publisher.deliverer.shrink();
+            publisher.timer.take_if(|it| it.is_idle());
         }
     }
 

@@ -10,6 +10,7 @@ pub mod history;
 pub(crate) mod inbox_reads;
 pub(crate) mod positions;
 pub(crate) mod progress;
+pub(crate) mod samplers;
 pub(crate) mod share_groups;
 pub(crate) mod subscribers;
 pub(crate) mod tail;

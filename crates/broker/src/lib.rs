@@ -17,6 +17,7 @@ mod connection;
 mod delivery;
 mod drain_pace;
 mod handle;
+mod latency;
 mod limits;
 mod listener;
 mod mailbox;
@@ -34,8 +35,10 @@ mod watched_filters;
 
 pub use config::{Config, ConnectionConfig, HistoryConfig, SysTopicsConfig};
 pub use delivery::history;
+pub use delivery::samplers::{Sampled, TopicSample};
 pub use delivery::subscribers::SubscriptionInfo;
 pub use handle::ClientInfo;
+pub use latency::{Distribution, Latencies};
 pub use limits::publish_rate::{BytesCount, RatePolicy};
 pub use limits::session::SessionConfig;
 pub use magpie_auth::{AnonymousAccess, Login};

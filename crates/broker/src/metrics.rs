@@ -6,6 +6,8 @@ use magpie_codec::{QoS, ReasonCode};
 use magpie_session::{CloseCause, Eviction};
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 
+use crate::latency::Histogram;
+
 /// Handles to all metrics, resolved once, so that counting is an atomic addition.
 pub(crate) struct Metrics {
     pub(crate) connections: Gauge,
@@ -45,6 +47,8 @@ pub(crate) struct Metrics {
     pub(crate) mailbox_messages: Gauge,
     pub(crate) mailbox_bytes: Gauge,
     pub(crate) stalled_members: Gauge,
+    pub(crate) publish_duration: Histogram,
+    pub(crate) connect_duration: Histogram,
 }
 
 /// Messages and payload bytes by QoS.
@@ -180,6 +184,8 @@ impl Metrics {
             mailbox_messages: gauge!("magpie_mailbox_messages"),
             mailbox_bytes: gauge!("magpie_mailbox_bytes"),
             stalled_members: gauge!("magpie_share_stalled_members"),
+            publish_duration: Histogram::new(),
+            connect_duration: Histogram::new(),
         }
     }
 

@@ -10,7 +10,7 @@ use magpie_access::Policy;
 use magpie_audit::Audit;
 use magpie_auth::{AnonymousAccess, Authenticator, Login};
 use magpie_cluster::{Cluster, Events, OpaqueArc};
-use magpie_codec::TopicName;
+use magpie_codec::{TopicFilter, TopicName};
 use magpie_config::Problem;
 use magpie_session::{Eviction, SubscriptionChange};
 use magpie_state::{ClientId, PartitionId};
@@ -30,11 +30,13 @@ use crate::connection::{CoarseTimers, Shared, wake_paused};
 use crate::delivery::clients::Clients;
 use crate::delivery::history::Reader;
 use crate::delivery::progress::{self, ProgressTracker};
+use crate::delivery::samplers::Sampled;
 use crate::delivery::share_groups::ShareGroups;
 use crate::delivery::subscribers::Subscribers;
 use crate::delivery::tail;
 use crate::drain_pace::evict_paced;
 use crate::handle::ClientInfo;
+use crate::latency::Latencies;
 use crate::limits::closing_turns::ClosingTurns;
 use crate::limits::dropped_publishes::DroppedPublishes;
 use crate::limits::spent_budgets::SpentBudgets;
@@ -449,6 +451,29 @@ impl Node {
     /// Stops a packet trace.
     pub fn end_trace(&self, id: u64) {
         self.0.shared.access.traces.end(id);
+    }
+
+    /// Returns the samples of a filter's topics since the previous call. It starts and expires like
+    /// a [trace](Self::trace). `None` means that too many filters are being sampled.
+    #[must_use]
+    pub fn sample_topics(&self, id: u64, filter: &TopicFilter) -> Option<Sampled> {
+        let samplers = &self.0.shared.clients.subscribers.samplers;
+        samplers.poll(id, filter, std::time::Instant::now())
+    }
+
+    /// Stops sampling a filter.
+    pub fn end_sampling(&self, id: u64) {
+        self.0.shared.clients.subscribers.samplers.end(id);
+    }
+
+    /// Reads the histograms of the clients' latency.
+    #[must_use]
+    pub fn latencies(&self) -> Latencies {
+        let metrics = &self.0.shared.metrics;
+        Latencies {
+            publish: metrics.publish_duration.read(),
+            connect: metrics.connect_duration.read(),
+        }
     }
 
     /// Counts the connections and subscriptions of this node.

@@ -25,6 +25,7 @@ mod strict_order;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use magpie_cluster::{Cluster, Direct, DirectOutcome, Exception, RetainedWrite, Retry, Submitted};
@@ -40,6 +41,7 @@ use magpie_state::{
 use crate::delivery::fan_out::{Deliverer, Published};
 use crate::delivery::subscribers::TopicMatch;
 use crate::handle::Handle;
+use crate::latency::{Histogram, PublishTimer};
 use crate::mailbox::{Mailbox, MailboxEvent};
 use batch::PartitionBatch;
 use check::{Check, Subject};
@@ -94,6 +96,8 @@ pub(crate) struct Publisher {
     pub(crate) submitted_bytes: usize,
     /// Present if the client is a bridge from another cluster.
     pub(crate) strict_order: Option<Arc<StrictOrder>>,
+    /// Present from a message at QoS 1 or 2 until the connection is idle.
+    pub(crate) timer: Option<Box<PublishTimer>>,
 }
 
 /// The direct messages of one burst at QoS 1 and 2.
@@ -186,6 +190,7 @@ impl Publisher {
             allows_senders: false,
             submitted_bytes: 0,
             strict_order: None,
+            timer: None,
         }
     }
 
@@ -198,6 +203,7 @@ impl Publisher {
             && self.inherited.is_none()
             && self.awaiting_both.is_empty()
             && self.strict_order.is_none()
+            && self.timer.as_ref().is_none_or(|it| it.is_idle())
     }
 
     /// Sets the client's authenticated user name.
@@ -358,6 +364,10 @@ impl Publisher {
             original: _,
             purpose: _,
         } = outgoing;
+        let samplers = self.deliverer.samplers();
+        if samplers.is_on() {
+            samplers.offer(&message, qos, retain, self.published_ms);
+        }
         let found = self.deliverer.find_routed(&message.topic, cluster);
         compact(&mut message, &found);
         let published = Published::new(
@@ -498,6 +508,16 @@ impl Publisher {
             }
             drop(deferred);
         }))
+    }
+
+    /// Records the latency of the acknowledgements that the connection's round is about to write.
+    /// After the round, `pending` messages are unacknowledged.
+    #[inline]
+    pub(crate) fn time_round(&mut self, began_at: Instant, pending: u32, histogram: &Histogram) {
+        if pending > 0 || self.timer.is_some() {
+            let timer = self.timer.get_or_insert_default();
+            timer.end_round(began_at, pending, Instant::now, histogram);
+        }
     }
 
     fn forward(&mut self, cluster: &Cluster) {

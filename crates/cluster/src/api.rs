@@ -240,6 +240,13 @@ impl Cluster {
         self.partitions.of_topic(topic)
     }
 
+    /// Whether this node leads the partition, as far as it knows.
+    #[must_use]
+    pub fn leads(&self, partition: PartitionId) -> bool {
+        let replica = self.partitions.groups.partition(partition);
+        replica.is_some_and(|it| it.is_leader())
+    }
+
     /// The partitions that hold topics which the filter can match.
     #[must_use]
     pub fn partitions_of(&self, filter: &TopicFilter) -> Vec<PartitionId> {

@@ -233,6 +233,16 @@ impl Connection {
             if it.publishes.has_reached(barrier.publishes) && it.subscribes.has_reached(barrier.subscribes))
     }
 
+    /// The number of the client's PUBLISH packets that await their PUBACK or PUBREC.
+    #[inline]
+    pub fn pending_publishes(&self) -> u32 {
+        match &self.state {
+            // The Receive Maximum bounds it.
+            State::Established(established) => established.publishes.len() as u32,
+            _ => 0,
+        }
+    }
+
     /// Lets the client have `count` more subscriptions than the limits allow, because the node makes that many for it.
     pub fn exempt_subscriptions(&mut self, count: usize) {
         if let State::Established(established) = &mut self.state {

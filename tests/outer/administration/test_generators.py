@@ -73,7 +73,7 @@ def test_the_client_of_openapi_typescript_is_typed_and_works(home, url):
 def test_the_client_of_openapi_python_client_is_typed_and_works(home, url):
     output = run(home, "openapi-python-client", "generate", "--path", "openapi.json", "--meta", "none", "--output-path", "client")
     # The generator supports no stream of JSON lines.
-    assert re.findall(r"(?:WARNING|ERROR) parsing (\w+ \S+)", output) == ["GET /trace"] and output.count("WARNING") == 1, output
+    assert sorted(re.findall(r"(?:WARNING|ERROR) parsing (\w+ \S+)", output)) == ["GET /topic-tree", "GET /trace"] and output.count("WARNING") == 2, output
     enums = [path.stem for path in (home / "client/models").glob("new_membership_history*")]
     assert len(enums) == 1, f"a nullable enum has the types {enums}"
     repeated = [path.stem for path in (home / "client/models").iterdir() if re.search(r"type_\d+_type_\d+", path.stem)]

@@ -19,6 +19,7 @@ fn named_metrics_exist() {
             quoted.map(str::to_owned).collect::<Vec<_>>()
         })
         .collect();
+    let page = page::text();
     let mut watched = 0;
     let mut unknown = Vec::new();
     for file in files() {
@@ -34,7 +35,11 @@ fn named_metrics_exist() {
                 .any(|it| word.starts_with(it))
         }) {
             watched += 1;
-            if !known.contains(name) {
+            let histogram = ["_bucket", "_sum", "_count"]
+                .iter()
+                .find_map(|suffix| name.strip_suffix(suffix))
+                .filter(|it| page.contains(&format!("| `{it}` | histogram |")));
+            if !known.contains(histogram.unwrap_or(name)) {
                 unknown.push(format!("{}: {name}", file.path));
             }
         }

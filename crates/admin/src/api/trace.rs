@@ -32,8 +32,8 @@ use crate::state::{self, SharedState};
 
 /// The pause between two polls of the nodes.
 const POLL_EVERY: Duration = Duration::from_millis(500);
-const SECONDS_DEFAULT: u64 = 120;
-const SECONDS_MAX: u64 = 3600;
+pub(super) const SECONDS_DEFAULT: u64 = 120;
+pub(super) const SECONDS_MAX: u64 = 3600;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -298,7 +298,7 @@ fn wanted(query: &TraceQuery) -> Result<TraceWanted, ApiError> {
     })
 }
 
-fn random_id() -> Result<u64, ApiError> {
+pub(super) fn random_id() -> Result<u64, ApiError> {
     let mut id = [0; 8];
     getrandom::fill(&mut id).map_err(|error| ApiError::unavailable(&error))?;
     Ok(u64::from_le_bytes(id))

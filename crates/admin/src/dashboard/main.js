@@ -23,12 +23,13 @@ import * as tester from './tester.js';
 import * as top from './top.js';
 import * as topics from './topics.js';
 import * as trace from './trace.js';
+import * as tree from './tree.js';
 import * as user from './user.js';
 import * as users from './users.js';
 
 /** Each has `show(main, { id, query, signal })`, which fills the page until `signal`. */
-const VIEWS = { overview, top, settings, clients, client, subscriptions, topics, retained, sessions, history, messages, sinks, user, users, groups, rules, bans, keys, trace, tester };
-const ADMIN_VIEWS = ['keys', 'messages', 'sinks'];
+const VIEWS = { overview, top, settings, clients, client, subscriptions, topics, retained, sessions, history, messages, sinks, user, users, groups, rules, bans, keys, tree, trace, tester };
+const ADMIN_VIEWS = ['keys', 'messages', 'sinks', 'tree'];
 const MENU = [
   [null, [['overview', 'Overview'], ['top', 'Top users'], ['settings', 'Settings']]],
   ['Messaging', [
@@ -36,7 +37,7 @@ const MENU = [
     ['history', 'History'], ['sinks', 'Sinks'],
   ]],
   ['Access control', [['users', 'Users'], ['groups', 'Groups'], ['rules', 'ACL rules'], ['bans', 'Bans'], ['keys', 'API keys']]],
-  ['Tools', [['trace', 'Trace'], ['tester', 'Test client']]],
+  ['Tools', [['tree', 'Topic tree'], ['trace', 'Trace'], ['tester', 'Test client']]],
 ];
 /** Where the view of one thing belongs. */
 const OF = { client: 'clients', user: 'users', messages: 'history' };

@@ -3,6 +3,7 @@
 import { ask, every } from './api.js';
 import { chart } from './chart.js';
 import { make, wrong } from './dom.js';
+import { latency } from './latency.js';
 import { table } from './list.js';
 import { showNodes } from './nodes.js';
 import { resources } from './resources.js';
@@ -63,7 +64,7 @@ export async function show(main, { signal }) {
   main.append(make('h1', {}, 'Overview'), alarms,
     make('div', { class: 'tiles' }, TILES.map(([key, text]) => make('div', { class: 'card tile' }, tiles[key], make('span', {}, text)))),
     make('div', { class: 'row spread' }, backup, choice), make('div', { class: 'columns' }, messages.element, clients.element),
-    make('h2', {}, 'Nodes'), nodes, make('h2', {}, 'Resources'), resources(signal),
+    make('h2', {}, 'Nodes'), nodes, make('h2', {}, 'Latency of the last 5 minutes'), latency(signal), make('h2', {}, 'Resources'), resources(signal),
     make('details', {}, make('summary', {}, 'Partitions'), groups));
 
   async function lookAtNodes() {

@@ -15,7 +15,7 @@ import { bytes, count, some } from './words.js';
 const ROWS_MAX = 500;
 /** The download has the newest lines, up to about this many characters. */
 const KEPT_MAX = 20_000_000;
-const DURATIONS = [['120', '2 minutes'], ['600', '10 minutes'], ['3600', '1 hour']];
+export const DURATIONS = [['120', '2 minutes'], ['600', '10 minutes'], ['3600', '1 hour']];
 const EVENTS = { received: ['from client', ''], sent: ['to client', ''], refused: ['refused', 'bad'], closed: ['closed', 'warn'], discarded: ['discarded', 'warn'] };
 const time = new Intl.DateTimeFormat([], { hour: '2-digit', minute: '2-digit', second: '2-digit', fractionalSecondDigits: 3, hourCycle: 'h23' });
 const COLUMNS = [

@@ -9,9 +9,8 @@ use magpie_cluster::{Cluster, LogStatus, Readiness, SecretMatch, Status};
 use magpie_state::control::Slowness;
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use metrics_exporter_prometheus::PrometheusBuilder;
-use metrics_exporter_prometheus::formatting::{
-    write_help_line, write_metric_line, write_type_line,
-};
+
+use super::histogram::write_histogram;
 
 /// In the text format of Prometheus.
 pub(super) fn text(readiness: &Readiness, cluster: Option<&Cluster>) -> String {
@@ -252,31 +251,15 @@ fn report_log(log: &LogStatus) {
     }
 }
 
-/// A histogram, from counts that the log has made already: a recorder takes only single values.
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "more than 52 bits of syncs do not happen"
-)]
 fn write_syncs(text: &mut String, log: &LogStatus) {
-    write_help_line(
+    write_histogram(
         text,
         "magpie_log_fsync_seconds",
         "Duration of fsyncs of the log.",
+        log.fsyncs_within_s.iter().copied(),
+        log.fsyncs_s,
+        log.fsyncs,
     );
-    write_type_line(text, "magpie_log_fsync_seconds", "histogram");
-    let buckets = log.fsyncs_within_s.iter();
-    let buckets = buckets.map(|(within_s, count)| (within_s.to_string(), *count));
-    for (within_s, count) in buckets.chain([("+Inf".to_owned(), log.fsyncs)]) {
-        let within = Some(("le", within_s));
-        let name = "magpie_log_fsync_seconds_bucket";
-        write_metric_line(text, name, None, &[], within, count, None);
-    }
-    let mut write = |name, value: f64| {
-        write_metric_line::<&str, f64>(text, name, None, &[], None, value, None);
-    };
-    write("magpie_log_fsync_seconds_sum", log.fsyncs_s);
-    write("magpie_log_fsync_seconds_count", log.fsyncs as f64);
-    text.push('\n');
 }
 
 fn describe() {

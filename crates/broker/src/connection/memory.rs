@@ -83,7 +83,8 @@ pub(super) fn note_read(driver: &mut Driver, bytes: usize) {
 /// Whether an incomplete CONNECT exceeds its part of the free memory. The governor cannot close such
 /// a connection, because it is not in the registry yet.
 pub(super) fn has_excessive_connect(driver: &Driver, pressure: Pressure) -> bool {
-    let Some(half_open) = driver.half_open.as_ref().filter(|_| pressure.is_short()) else {
+    let half_open = driver.opening.as_ref().and_then(|it| it.half_open());
+    let Some(half_open) = half_open.filter(|_| pressure.is_short()) else {
         return false;
     };
     let part = driver.node.memory.part_of_free(half_open.total());

@@ -33,11 +33,23 @@ impl Driver {
         match output {
             Output::Send(packet) => {
                 fail_point!("send", self.handle.about());
-                if matches!(&packet, Packet::ConnAck(it) if !it.reason.is_error()) {
-                    self.is_accepted = true;
-                    if let Some(persistent) = &mut self.persistent {
-                        persistent.accept(&self.node.cluster);
+                match &packet {
+                    Packet::PubAck(_) | Packet::PubRec(_) => {
+                        if let Some(publisher) = self.ensure_publisher() {
+                            let timer = publisher.timer.get_or_insert_default();
+                            timer.handle_acknowledgement();
+                        }
                     }
+                    Packet::ConnAck(it) if !it.reason.is_error() => {
+                        self.is_accepted = true;
+                        if let Some(persistent) = &mut self.persistent {
+                            persistent.accept(&self.node.cluster);
+                        }
+                        if let Some(opening) = self.opening.take() {
+                            opening.accept(&self.node.metrics.connect_duration);
+                        }
+                    }
+                    _ => {}
                 }
                 self.out
                     .send(&self.node, &self.handle, &self.session, &packet);
@@ -204,10 +216,9 @@ impl Driver {
         }
     }
 
-    /// Records what the task needs of a CONNECT, and releases the half-open slot.
+    /// Records what the task needs of a CONNECT.
     pub(super) fn note_connect(&mut self, connect: &Connect) {
         self.keep_alive_s = connect.keep_alive_s;
-        self.half_open = None;
         // A client that states a Receive Maximum has chosen its window.
         let stated = connect
             .properties

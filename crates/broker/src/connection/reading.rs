@@ -16,7 +16,7 @@ use tokio_util::io::poll_read_buf;
 
 use super::buffer_pool;
 use super::memory::{self, Intake};
-use super::{Driver, Pause};
+use super::{Driver, Opening, Pause};
 use crate::abandoned;
 use crate::limits::publish_rate::RateVerdict;
 use crate::limits::token_bucket::TokenBucket;
@@ -135,7 +135,7 @@ impl Driver {
         while let Some(decoded) = self.decoder.decode(&mut urgent).transpose() {
             match decoded {
                 Ok(packet) => {
-                    self.note_packet(&packet);
+                    self.note_packet(&packet, now);
                     self.session.handle_packet(packet, now);
                 }
                 Err(error) => {
@@ -187,7 +187,7 @@ impl Driver {
             let unread = buffer.len();
             match self.decoder.decode(buffer) {
                 Ok(Some(packet)) => {
-                    self.note_packet(&packet);
+                    self.note_packet(&packet, now);
                     if self.rate.is_some() && self.count_packet(&packet, unread - buffer.len(), now)
                     {
                         return;
@@ -306,7 +306,7 @@ impl Driver {
         of_marks.max(self.rate.as_ref().and_then(|it| it.paused_until(now)))
     }
 
-    fn note_packet(&mut self, packet: &Packet) {
+    fn note_packet(&mut self, packet: &Packet, now: Instant) {
         fail_point!("read", self.handle.about());
         match packet {
             Packet::Publish(publish) => {
@@ -315,6 +315,10 @@ impl Driver {
             Packet::Connect(connect) => self.note_connect(connect),
             Packet::Subscribe(_) | Packet::Unsubscribe(_) => self.reserve_history(packet),
             _ => {}
+        }
+        if let (Some(opening), Packet::Connect(_) | Packet::Auth(_)) = (&mut self.opening, packet) {
+            // This also releases the half-open slot.
+            **opening = Opening::Connecting(now);
         }
         let traces = &self.node.access.traces;
         if traces.is_on() {

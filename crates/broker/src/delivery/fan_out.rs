@@ -15,6 +15,7 @@ use magpie_state::{ClientId, PartitionId, Position};
 use smallvec::SmallVec;
 
 use crate::clock;
+use crate::delivery::samplers::Samplers;
 use crate::delivery::subscribers::{Fit, Members, Receiver, Receivers, Subscribers, TopicMatch};
 use crate::mailbox::Wakes;
 use crate::memory::{Action, Memory, Pressure};
@@ -112,6 +113,10 @@ impl Deliverer {
     /// Keeps the mailboxes within this budget.
     pub(crate) fn within(self, memory: Memory) -> Self {
         Self { memory, ..self }
+    }
+
+    pub(crate) fn samplers(&self) -> &Samplers {
+        &self.subscribers.samplers
     }
 
     /// Looks up the current subscribers of `topic`.

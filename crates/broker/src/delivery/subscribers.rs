@@ -19,6 +19,7 @@ use smallvec::SmallVec;
 
 use self::changes::Changes;
 use crate::delivery::positions::{Indexes, TailPositions};
+use crate::delivery::samplers::Samplers;
 use crate::handle::Handle;
 
 /// The most receivers of a topic that are copied into a cache. For more, each delivery iterates over the table.
@@ -37,6 +38,8 @@ pub(crate) struct Subscribers {
     table: RwLock<Table>,
     pub(crate) changes: Changes,
     pub(crate) positions: TailPositions,
+    /// The filters of operators who have a topic tree open.
+    pub(crate) samplers: Samplers,
 }
 
 type Table = Router<u64, Subscription>;
@@ -139,6 +142,7 @@ impl Subscribers {
             table: RwLock::default(),
             changes: Changes::default(),
             positions: TailPositions::new(partitions),
+            samplers: Samplers::default(),
         }
     }
 

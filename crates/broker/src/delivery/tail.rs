@@ -32,6 +32,12 @@ pub(crate) async fn run(mut tail: Tail, cluster: Cluster, clients: Clients) {
                     .iter()
                     .for_each(|it| cluster.erasures.note_delete(batch.partition, it));
                 deliver_all(&mut deliverer, &clients.subscribers, &batch);
+                let samplers = &clients.subscribers.samplers;
+                if samplers.is_on() && cluster.leads(batch.partition) {
+                    for it in &batch.items {
+                        samplers.offer(&it.message, it.qos, it.retain, it.published_ms);
+                    }
+                }
                 batch.index
             }
             Tailed::Lost(lost) => {

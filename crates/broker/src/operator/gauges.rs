@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use magpie_cluster::{Cluster, Load};
 use magpie_inbox::{QueueLock, Weight};
@@ -68,6 +68,7 @@ pub(crate) async fn run(
     while stop.run_until_cancelled(ticks.tick()).await.is_some() {
         let totals = Totals::of(&slots, &clients);
         access.traces.tidy();
+        clients.subscribers.samplers.remove_expired(Instant::now());
         let passwords = access.authenticator.password_cache().count();
         metrics::gauge!("magpie_auth_password_cache_entries").set(passwords as f64);
         let metrics = &clients.metrics;

@@ -11,11 +11,11 @@ pytestmark = pytest.mark.browser
 
 # Everything that a read-only key may press in the views; none of these changes anything.
 HARMLESS = {"Refresh", "Next", "Previous", "5 minutes", "1 hour", "24 hours", "Check access", "Start"}
-# A text that each view shows once it has loaded. The addresses of the keys, messages and sinks lead to the overview.
+# A text that each view shows once it has loaded. The addresses of the keys, messages, sinks and topic tree lead to the overview.
 LOADED = {
     "overview": "node3", "clients": "phone-00", "client/phone-00": "chat/g/00", "subscriptions": "chat/g/00", "topics": "chat/g/00", "retained": MARKUP,
     "sessions": "phone-00", "users?search=NN": "anna", "user/anna": "chat/", "groups?user=anna": "chat/", "rules": "everybody", "bans": "client:noisy", "keys": "node3",
-    "history": "kept/#", "messages": "node3", "sinks": "node3",
+    "history": "kept/#", "messages": "node3", "sinks": "node3", "tree": "node3",
 }
 
 

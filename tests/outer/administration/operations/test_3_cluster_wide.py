@@ -9,6 +9,7 @@ import pytest
 
 from administration.operations.devices import IDS, connect
 from administration.operations.rig import NAMES, PARTITIONS, Rig, column
+from kit.api import Api
 from kit.webhook import receiving
 from report import wait_until
 
@@ -18,6 +19,7 @@ pytestmark = pytest.mark.release
 def test_all_nodes_agree_on_the_cluster(rig: Rig) -> None:
     rig.always("nodes", column("nodes", "name"), NAMES)
     rig.always("GET /resources", column("nodes", "name"), NAMES)
+    rig.always("GET /latency", column("nodes", "name"), NAMES)
     rig.always("GET /history", itemgetter("missing"), [])
     rig.always("top", lambda it: any(column("limits", "missing_partitions")(it)), False)
     rig.always("secrets", itemgetter("agree"), True)
@@ -95,6 +97,8 @@ def test_all_nodes_agree_on_messages(rig: Rig) -> None:
     rig.api("PUT /users/ann/chats/chat%2F1", {"read": sent[0]})
     rig.always("membership chats ann", column("chats", "unread"), [3])
     rig.always("retained show chat/1", itemgetter("payload_text"), NAMES[-1])
+    tree = Api("127.0.0.1", rig.shipped.http, rig.nodes[0].token).attempt("GET", "/topic-tree?filter=chat/1&seconds=1")
+    assert column("topics", "topic")(json.loads(tree.text.splitlines()[0])) == ["chat/1"]
     rig.ctl("retained clear chat/1")
     rig.always("retained list 'chat/#'", itemgetter("messages"), [])
 

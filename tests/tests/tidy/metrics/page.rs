@@ -25,6 +25,7 @@ Every node serves its metrics at `http://HOST:9883/metrics` in the Prometheus te
 struct Metric {
     description: Option<String>,
     labels: BTreeSet<String>,
+    is_histogram: bool,
 }
 
 pub(super) fn text() -> String {
@@ -44,15 +45,9 @@ pub(super) fn text() -> String {
             metric.labels.insert(label.to_owned());
         }
     }
-    let is_histogram = |name: &str| metrics.contains_key(&format!("{name}_bucket"));
-    let is_part = |name: &str| {
-        ["_bucket", "_sum", "_count"]
-            .iter()
-            .any(|suffix| name.strip_suffix(suffix).is_some_and(is_histogram))
-    };
     let (mut text, mut undescribed) = (INTRODUCTION.to_owned(), Vec::new());
-    for (name, metric) in metrics.iter().filter(|(name, _)| !is_part(name)) {
-        let kind = match (is_histogram(name), name.ends_with("_total")) {
+    for (name, metric) in &metrics {
+        let kind = match (metric.is_histogram, name.ends_with("_total")) {
             (true, _) => "histogram",
             (_, true) => "counter",
             _ => "gauge",
@@ -88,6 +83,7 @@ fn collect(code: &str, metrics: &mut BTreeMap<String, Metric>) {
             continue;
         };
         let metric: &mut Metric = metrics.entry(name.to_owned()).or_default();
+        metric.is_histogram |= is_in_histogram_call(&code[..start]);
         // The name may be a constant just above its description.
         if let Some((between, text, _)) = next_literal(rest)
             && (between.trim() == "," || between.starts_with(";\ndescribe_"))
@@ -111,6 +107,12 @@ fn collect(code: &str, metrics: &mut BTreeMap<String, Metric>) {
             rest = after;
         }
     }
+}
+
+/// Whether the code ends within the arguments of `histogram!`, `write_histogram` or the like.
+fn is_in_histogram_call(before: &str) -> bool {
+    let call = before.rsplit_once('(').map_or("", |(call, _)| call);
+    call.trim_end_matches('!').ends_with("histogram")
 }
 
 /// The names that a file passes to `LeaderGauges`, as a list or as a constant.

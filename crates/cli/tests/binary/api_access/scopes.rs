@@ -38,6 +38,7 @@ const EXPECTED: [(&str, &[&str]); 8] = [
             "GET /top",
             "GET /history",
             "GET /resources",
+            "GET /latency",
             "GET /nodes",
             "GET /settings",
             "GET /upgrade",
@@ -101,6 +102,7 @@ const EXPECTED: [(&str, &[&str]); 8] = [
     (
         "admin",
         &[
+            "GET /topic-tree",
             "GET /retained/{topic}",
             "DELETE /retained/{topic}",
             "POST /users/{name}",

@@ -25,6 +25,7 @@ fn responses_match_the_openapi_document() {
     erasures(&mut api);
     sinks(&mut api);
     trace(&mut api);
+    topic_tree(&mut api);
     clients(&mut api);
     invalid_requests(&mut api);
     nodes(&mut api, &mut cluster);
@@ -361,6 +362,14 @@ fn trace(api: &mut Api) {
     });
 }
 
+fn topic_tree(api: &mut Api) {
+    let message = json!({ "topic": "tree/a", "payload": "x", "retain": true });
+    api.call("POST /publish", &message, 200);
+    let lines = api.call("GET /topic-tree?filter=tree%2F%23&seconds=1", &NO_BODY, 200);
+    assert_eq!(lines[0]["topics"][0]["payload_base64"], "eA==");
+    api.call("GET /topic-tree?filter=%23%2Fa", &NO_BODY, 400);
+}
+
 fn clients(api: &mut Api) {
     api.list("GET /clients", "clients");
     api.list("GET /clients?nodes=all&order=waiting&limit=1", "clients");
@@ -415,6 +424,7 @@ fn nodes(api: &mut Api, cluster: &mut Cluster) {
         "GET /nodes",
         "GET /history",
         "GET /resources",
+        "GET /latency",
         "GET /upgrade",
     ] {
         api.call(route, &NO_BODY, 200);
