@@ -10,12 +10,12 @@ const { Network } = require('./browser_network.js');
 
 const WITHIN_MS = 15_000;
 
-async function main([url, scope, certificate]) {
+async function main([url, scope, certificate, scale]) {
   const key = certificate && new X509Certificate(await readFile(certificate)).publicKey.export({ type: 'spki', format: 'der' });
   const trust = key ? [`--ignore-certificate-errors-spki-list=${createHash('sha256').update(key).digest('base64')}`] : [];
   // As root there is no sandbox.
   const browser = await chromium.launch({ executablePath: process.env.CHROMIUM || '/usr/bin/chromium', args: ['--no-sandbox', '--disable-dev-shm-usage', ...trust] });
-  const context = await browser.newContext({ viewport: { width: 1280, height: 860 } });
+  const context = await browser.newContext({ viewport: { width: 1280, height: 860 }, deviceScaleFactor: Number(scale ?? 1) });
   context.setDefaultTimeout(WITHIN_MS);
   const errors = [];
   context.on('weberror', (error) => errors.push(String(error.error())));
@@ -65,7 +65,15 @@ async function main([url, scope, certificate]) {
     failOnce: (pattern) => page.route(pattern, (route) => route.abort(), { times: 1 }),
     dark: () => page.emulateMedia({ colorScheme: 'dark' }),
     picture: (path) => page.screenshot({ path }),
-    resize: (width) => page.setViewportSize({ width, height: 800 }),
+    // Puts pictures of this browser side by side, each in a frame.
+    collage: async (parts, path) => {
+      const images = await Promise.all(parts.map(async (part) => `<img srcset="data:image/png;base64,${await readFile(part, 'base64')} ${scale ?? 1}x">`));
+      const sheet = await context.newPage();
+      await sheet.setContent(`<style>div { display: flex; gap: 24px; width: max-content; } img { border: 1px solid #a5adbb; border-radius: 14px; }</style><div>${images.join('')}</div>`);
+      await sheet.locator('div').screenshot({ path, omitBackground: true });
+      await sheet.close();
+    },
+    resize: (width, height = 800) => page.setViewportSize({ width, height }),
     width: () => page.evaluate(() => document.documentElement.scrollWidth),
     lines: (selector) => page.locator(selector).allInnerTexts(),
     count: (selector) => page.locator(selector).count(),

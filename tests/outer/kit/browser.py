@@ -10,10 +10,10 @@ from report import Failure, check
 class Page:
     """`page.press("Add")` is the command `press` of browser_page.js."""
 
-    def __init__(self, url, scope="main", certificate="", before=()):
-        """The browser trusts the key of `certificate`, a PEM file. `before` is a command that starts it."""
+    def __init__(self, url, scope="main", certificate="", before=(), scale=1):
+        """The browser trusts the key of `certificate`, a PEM file. `before` is a command that starts it. `scale` is the pixel density of its pictures."""
         script = OUTER / "browser_page.js"
-        self.process = subprocess.Popen([*before, "node", script, url, scope, certificate], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self.process = subprocess.Popen([*before, "node", script, url, scope, certificate, str(scale)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
     def __getattr__(self, command):
         return lambda *given: self.call(command, *given)

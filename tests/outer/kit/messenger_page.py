@@ -19,8 +19,8 @@ def becomes(what, read, expected, seconds=30):
 
 
 class Device(Page):
-    def __init__(self, url, before=()):
-        super().__init__(url, "body", before=before)
+    def __init__(self, url, before=(), scale=1):
+        super().__init__(url, "body", before=before, scale=scale)
         self.intercept()
 
     def log_in(self, name, button="Log in"):
