@@ -238,15 +238,25 @@ async fn read_retained(cluster: &Cluster, filter: &TopicFilter) -> Sampled {
     let mut sampled = Sampled::default();
     let mut after = None;
     for _ in 0..RETAINED_PAGES_MAX {
-        let reading = cluster.retained.list(filter, after.as_ref(), RETAINED_PAGE);
+        // Only the start of each payload stays in memory.
+        let reading = cluster
+            .retained
+            .list(filter, after.as_ref(), RETAINED_PAGE, |it| {
+                let mut one = Sampled::default();
+                one.add_retained(it);
+                (it.message.topic.compact(), one)
+            });
         let Ok(Ok((page, has_more))) = tokio::time::timeout_at(deadline, reading).await else {
             break;
         };
-        page.iter().for_each(|it| sampled.add_retained(it));
+        for (topic, one) in page {
+            sampled.topics.extend(one.topics);
+            sampled.omitted += one.omitted;
+            after = Some(topic);
+        }
         if !has_more {
             return sampled;
         }
-        after = page.last().map(|it| it.message.topic.clone());
     }
     sampled.omitted += 1;
     sampled
