@@ -242,11 +242,18 @@ impl Memory {
             return;
         };
         if budget.pressure().level >= Level::Low {
-            budget.allowance.fetch_sub(bytes as i64, Relaxed);
+            self.spend_allowance(bytes);
         }
         let unsampled = budget.unsampled_bytes.fetch_add(bytes as u64, Relaxed);
         if unsampled > budget.limit_bytes / 128 && !budget.latest.is_locked() {
             budget.sample();
+        }
+    }
+
+    /// Deducts a step of paused work that [`count`](Self::count) does not deduct.
+    pub(crate) fn spend_allowance(&self, bytes: usize) {
+        if let Some(budget) = &self.0 {
+            budget.allowance.fetch_sub(bytes as i64, Relaxed);
         }
     }
 

@@ -122,7 +122,7 @@ def test_a_small_replacement_copies_only_what_fits(magpie: Path) -> None:
         groups[2].peak_bytes = 0
         last.start()
         wait_until("an alarm names the missing replicas", PATIENCE_S, lambda: ("memory_low", "replicas") in alarms(first), every=1)
-        wait_until("the others are copied", PATIENCE_S, lambda: estimate(last) > BUDGET / 2 and last.is_synced(), every=1)
+        wait_until("the others are copied", PATIENCE_S, lambda: BUDGET / 2 < estimate(last) < 1.2 * BUDGET, every=1)
         assert any(f"{last.name}, which has the least" in it["text"] for it in first.api.alarms())
         cgroups.check_within_limits(groups)
 

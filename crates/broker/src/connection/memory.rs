@@ -13,6 +13,8 @@ use crate::memory::{Action, Level, Pressure};
 
 /// A read of this size is that of a heavy publisher. Acknowledgements and light traffic stay below.
 const HEAVY_READ_BYTES: usize = 4 << 10;
+/// About the bytes that the kernel buffers for a socket that is not read.
+const SOCKET_BYTES: usize = 128 << 10;
 /// An incomplete CONNECT of this size is always allowed.
 const CONNECT_BYTES_MIN: u64 = 4 << 10;
 /// The memory of an ACL rule that came with a client's credentials.
@@ -37,7 +39,7 @@ pub(super) enum Intake {
 /// Decides whether the connection may read from its socket now, and returns how many bytes.
 #[inline]
 pub(super) fn bytes_to_read(driver: &mut Driver, was_paused: bool, pressure: Pressure) -> usize {
-    if pressure.level < Level::Low {
+    if !pressure.is_short() {
         return usize::MAX;
     }
     let is_critical = pressure.level == Level::Critical;
@@ -48,18 +50,24 @@ pub(super) fn bytes_to_read(driver: &mut Driver, was_paused: bool, pressure: Pre
             usize::MAX
         };
     }
-    // A packet that is well under way is completed, because only that frees its memory.
-    let begins_large_packet = driver.unread.len() <= 2 * buffer_pool::READ_BYTES
-        && (driver.decoder.announced_bytes(&driver.unread)).is_some_and(|it| {
-            it > pressure
-                .connection_bytes_max()
-                .max(2 * buffer_pool::READ_BYTES)
-        });
+    // A packet that is well under way is completed, because only that frees its memory. But the
+    // sockets of waiting connections fill up too, so each must have that much left of its share.
+    let share = pressure.connection_bytes_max();
+    let may_complete = driver.unread.len() > SOCKET_BYTES && share >= SOCKET_BYTES;
+    let announced = driver.decoder.announced_bytes(&driver.unread);
+    let exceeds_share = !may_complete && announced.is_some_and(|it| it > share.max(SOCKET_BYTES));
     let memory = &driver.node.memory;
-    if !is_critical && !begins_large_packet {
+    if !is_critical && !exceeds_share {
         return usize::MAX;
     }
-    if memory.has_allowance() || !driver.socket.has_unread_bytes() {
+    if !driver.socket.has_unread_bytes() {
+        return buffer_pool::READ_BYTES;
+    }
+    if memory.has_allowance() {
+        // From this level on, all heavy reads are deducted afterwards.
+        if pressure.level < Level::Low {
+            memory.spend_allowance(buffer_pool::READ_BYTES);
+        }
         return buffer_pool::READ_BYTES;
     }
     memory.note(Action::Pause, u64::from(!was_paused));
