@@ -38,11 +38,16 @@ impl RetainedFlush {
 
     /// Resolves when the retained messages that `nodes` sent before the call are in the mailboxes. Returns false on failure or timeout.
     pub(crate) async fn wait(&self, nodes: &[NodeId]) -> bool {
-        let flushes = self.rounds.queues(nodes).into_iter().map(async |waiting| {
-            let (waiter, flushed) = oneshot::channel();
-            waiting.send(waiter).await.ok()?;
-            flushed.await.ok()
-        });
+        // An async closure here crashes the incremental builds of Rust 1.95.
+        let flushes = self
+            .rounds
+            .queues(nodes)
+            .into_iter()
+            .map(|waiting| async move {
+                let (waiter, flushed) = oneshot::channel();
+                waiting.send(waiter).await.ok()?;
+                flushed.await.ok()
+            });
         let flushed = timeout(self.within, join_all(flushes)).await;
         flushed.is_ok_and(|all| all.iter().all(Option::is_some))
     }
