@@ -212,6 +212,7 @@ struct End {
 impl Driver {
     fn new(node: Arc<Shared>, opened: Opened) -> Self {
         let now = Instant::now();
+        memory::limit_new_socket(&opened.stream, node.memory.pressure());
         let number = node.clients.registry.next_number();
         let handle = Handle::new(
             number,

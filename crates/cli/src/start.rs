@@ -3,6 +3,7 @@
 //! [`magpie_node`] is the node itself. This module adds what belongs to the process: the log, signals, resource limits, the service manager, restarts
 //! and the exit code.
 
+mod allocator;
 mod fail_stop;
 mod file_limit;
 mod log_targets;
@@ -82,13 +83,17 @@ fn serve(
     let connections_max = &mut config.broker.listener.max_connections;
     *connections_max = connections_max.saturating_add(in_memory_clients);
     let metrics = Metrics::install().map_err(|error| Error::Start(error.to_string()))?;
-    memory_limit::start_budget(&mut config)?;
+    let collector = allocator::Collector::default();
+    memory_limit::start_budget(&mut config, collector.clone())?;
     // With a delay, a busy node takes half as much memory again, and an idle one stays at its peak.
     mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
+    let for_workers = collector.clone();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
+        .on_thread_park(move || for_workers.collect())
         .build()
         .map_err(|error| Error::Start(error.to_string()))?;
+    runtime.spawn(collector.visit_blocking_threads());
     let result = runtime.block_on(run_node(
         config,
         metrics,

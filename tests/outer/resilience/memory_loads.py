@@ -41,7 +41,8 @@ class Load:
             try:
                 client = Client((node or self.node).mqtt, f"{name}-{self.node.name}-{number}", keep_alive_s=0, **options)
             except packets.Closed as error:
-                assert str(error) in ("CONNACK 0x89", "CONNACK 0x97"), error
+                # While thousands of connections are half open, a node refuses without a CONNACK.
+                assert str(error) in ("CONNACK 0x89", "CONNACK 0x97", "by the node") or isinstance(error.__cause__, ConnectionResetError), error
                 continue
             self.sockets.append(client.socket)
             yield client

@@ -21,6 +21,8 @@ const CONNECT_BYTES_MIN: u64 = 4 << 10;
 const RULE_BYTES: usize = 160;
 /// The size to which the receive buffer of a socket is reduced.
 const RECEIVE_BUFFER_BYTES: usize = 64 << 10;
+/// The receive buffer of a connection that begins while memory is short. The kernel doubles it.
+const NEW_RECEIVE_BUFFER_BYTES: usize = 24 << 10;
 /// Nothing wakes a connection when memory becomes free, so it looks again after this time.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The retries of all connections of a node are about this far apart.
@@ -34,6 +36,16 @@ pub(super) enum Intake {
     Heavy,
     /// It is heavy, and its socket is not read for lack of memory.
     Paused,
+}
+
+/// Hundreds of new clients can fill their sockets faster than any can be closed, so those get
+/// small buffers while memory is short.
+pub(super) fn limit_new_socket(stream: &Stream, pressure: Pressure) {
+    if pressure.is_short()
+        && let Some(socket) = stream.socket()
+    {
+        socket.limit_receive_buffer(NEW_RECEIVE_BUFFER_BYTES);
+    }
 }
 
 /// Decides whether the connection may read from its socket now, and returns how many bytes.

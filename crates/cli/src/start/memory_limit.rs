@@ -6,6 +6,8 @@ use magpie_node::{Error, Memory, MemorySample};
 use magpie_platform::memory;
 use tracing::warn;
 
+use super::allocator::Collector;
+
 /// The smallest supported limit, and what each replica needs of it for its buffers.
 const SUPPORTED_BYTES_MIN: u64 = 512 << 20;
 const BYTES_PER_REPLICA: u64 = 4 << 20;
@@ -42,7 +44,7 @@ pub(super) fn apply(config: &mut NodeConfig, nodes: u16) {
 }
 
 /// Gives the node its budget for transient memory, if it has a limit. The metrics must be installed.
-pub(super) fn start_budget(config: &mut NodeConfig) -> Result<(), Error> {
+pub(super) fn start_budget(config: &mut NodeConfig, collector: Collector) -> Result<(), Error> {
     let Some(limit_bytes) = config.cluster.memory_max else {
         return Ok(());
     };
@@ -54,9 +56,12 @@ pub(super) fn start_budget(config: &mut NodeConfig) -> Result<(), Error> {
         return Ok(());
     };
     let measure = move || {
-        meter.measure().map(|it| MemorySample {
-            used_bytes: it.process_bytes + it.kernel_bytes,
-            kernel_bytes: it.kernel_bytes,
+        let used = meter.measure()?;
+        let used_bytes = used.process_bytes + used.kernel_bytes;
+        collector.note_use(used_bytes, limit_bytes);
+        Some(MemorySample {
+            used_bytes,
+            kernel_bytes: used.kernel_bytes,
         })
     };
     let memory = Memory::start(limit_bytes, measure);
