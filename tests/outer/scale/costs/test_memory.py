@@ -89,7 +89,7 @@ def test_a_retained_byte_is_in_memory_once(
     settings: dict[str, object] = {"partitions": PARTITIONS, "cluster.log_retain": "25s", "cluster.log_hold": "0s"}
     if not is_baseline:
         # The node sizes its buffers by its limit. The data stays far below the limit, so that nothing is refused or slowed down.
-        settings["memory_max"] = f"{round(4 * data_mib)}MiB"
+        settings["memory_max"] = f"{round(3 * data_mib)}MiB"
     with Cluster(magpie, defaults=STEADY, settings=settings) as cluster:
         nodes = cluster.nodes
         first, _, last = nodes
