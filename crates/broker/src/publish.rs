@@ -366,7 +366,7 @@ impl Publisher {
         } = outgoing;
         let samplers = self.deliverer.samplers();
         if samplers.is_on() {
-            samplers.offer(&message, qos, retain, self.published_ms);
+            samplers.offer(&message, None, qos, retain, self.published_ms);
         }
         let found = self.deliverer.find_routed(&message.topic, cluster);
         compact(&mut message, &found);

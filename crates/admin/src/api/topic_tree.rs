@@ -19,7 +19,10 @@ use futures::{StreamExt as _, stream};
 use magpie_access::Scope::Admin;
 use magpie_broker::Sampled;
 use magpie_cluster::Cluster;
-use magpie_codec::TopicFilter;
+use magpie_codec::{
+    Amendment, AmendmentKind, Message, MessageProperties, Text, TopicFilter, TopicName,
+};
+use magpie_state::Position;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::Instant;
@@ -101,6 +104,47 @@ struct TopicSample {
     payload_bytes: usize,
     /// The first 512 bytes of the payload in Base64.
     payload_base64: String,
+    /// Only nodes exchange it. A direct message has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(skip))]
+    origin: Option<Origin>,
+}
+
+/// The facts that decide whether an erasure covers a message.
+#[derive(Serialize, Deserialize)]
+struct Origin {
+    position: u64,
+    sender: String,
+    edits: Option<u64>,
+}
+
+impl TopicSample {
+    /// Empties the payload if this node knows that the message is erased. The counts stay.
+    fn hide_if_erased(&mut self, cluster: &Cluster) {
+        let (Some(origin), Ok(topic)) = (&self.origin, TopicName::try_from(self.topic.as_str()))
+        else {
+            return;
+        };
+        let partition = cluster.partition_of(&topic);
+        let mut message = Message::new(topic, Bytes::new());
+        message.sender = Text::try_from(origin.sender.as_str()).ok();
+        message.properties = origin.edits.map(|original| {
+            let kind = AmendmentKind::Edit;
+            Box::new(MessageProperties {
+                amendment: Some(Amendment { kind, original }),
+                ..MessageProperties::default()
+            })
+        });
+        let position = Position(origin.position);
+        if cluster
+            .erasures
+            .erased_by(partition, position, &message)
+            .is_some()
+        {
+            self.payload_bytes = 0;
+            self.payload_base64.clear();
+        }
+    }
 }
 
 /// The samples of one node.
@@ -120,6 +164,11 @@ impl From<Sampled> for Samples {
             retain: it.retain,
             payload_bytes: it.payload_bytes,
             payload_base64: STANDARD.encode(it.payload),
+            origin: it.position.map(|position| Origin {
+                position: position.0,
+                sender: it.sender,
+                edits: it.edits,
+            }),
         });
         Self {
             topics: topics.collect(),
@@ -149,10 +198,16 @@ impl PeerQuery for TopicTreeQuery {
             return Ok(Samples::default());
         }
         let sampled = node.sample_topics(self.id, &parse(&self.filter)?);
-        sampled.map(Samples::from).ok_or_else(|| {
+        let mut samples = sampled.map(Samples::from).ok_or_else(|| {
             let why = "too many topic trees are open; close one of them";
             ApiError::new(StatusCode::TOO_MANY_REQUESTS, why)
-        })
+        })?;
+        // The leader learns of a client's delete before the node that serves the stream does.
+        let cluster = state.formed_cluster()?;
+        for sample in &mut samples.topics {
+            sample.hide_if_erased(cluster);
+        }
+        Ok(samples)
     }
 }
 
@@ -187,7 +242,7 @@ async fn follow(
     }
     let retained = read_retained(&sampling.cluster, &filter).await;
     started.answers = vec![(String::new(), retained.into())];
-    let first = stream::iter([encode(&merge(started, 0))]);
+    let first = stream::iter([encode(&sampling.cluster, merge(started, 0))]);
     let lines = first.chain(stream::unfold(sampling, Sampling::next));
     let body = Body::from_stream(lines.map(Ok::<_, Infallible>));
     let content_type = [(CONTENT_TYPE, "application/x-ndjson")];
@@ -213,7 +268,7 @@ impl Sampling {
         let previous = std::mem::replace(&mut self.polled_at, Instant::now());
         let interval_ms = (self.polled_at - previous).as_millis() as u64;
         let gathered = peer_query::all(&self.cluster, &self.query).await;
-        Some((encode(&merge(gathered, interval_ms)), self))
+        Some((encode(&self.cluster, merge(gathered, interval_ms)), self))
     }
 }
 
@@ -290,8 +345,13 @@ fn merge(gathered: Gathered<Samples>, interval_ms: u64) -> TopicTreeLine {
     }
 }
 
-fn encode(line: &TopicTreeLine) -> Bytes {
-    let mut bytes = peer_query::encode(line);
+/// Erasures are checked last, because one may have been answered while a slow node delayed the line.
+fn encode(cluster: &Cluster, mut line: TopicTreeLine) -> Bytes {
+    for sample in &mut line.topics {
+        sample.hide_if_erased(cluster);
+        sample.origin = None;
+    }
+    let mut bytes = peer_query::encode(&line);
     bytes.push(b'\n');
     bytes.into()
 }
@@ -315,6 +375,7 @@ mod tests {
             retain: false,
             payload_bytes: 0,
             payload_base64: String::new(),
+            origin: None,
         });
         let topics = topics.collect();
         (String::new(), Samples { topics, omitted: 1 })

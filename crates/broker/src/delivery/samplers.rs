@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use foldhash::fast::RandomState;
 use magpie_codec::{Message, QoS, TopicFilter};
-use magpie_state::LogMessage;
+use magpie_state::{LogMessage, Position};
 use parking_lot::{Mutex, RwLock};
 
 /// The most concurrent samplers.
@@ -48,6 +48,7 @@ impl Sampled {
         }
         let mut sample = TopicSample::default();
         sample.set(&stored.message, stored.qos, true, stored.published_ms);
+        sample.position = Some(stored.position);
         self.topics.push((topic.to_owned(), sample));
     }
 }
@@ -67,6 +68,13 @@ pub struct TopicSample {
     pub payload_bytes: usize,
     /// The start of its payload. A copy does not keep a large buffer alive.
     pub payload: Vec<u8>,
+    /// Its position in the log; `None` for a direct message. This and the next two fields decide
+    /// whether an erasure covers it.
+    pub position: Option<Position>,
+    /// Its verified sender; empty if it has none.
+    pub sender: String,
+    /// The position of the message that it edits.
+    pub edits: Option<u64>,
 }
 
 impl TopicSample {
@@ -76,6 +84,10 @@ impl TopicSample {
         self.payload.reserve_exact(start.len());
         self.payload.extend_from_slice(start);
         self.payload_bytes = message.payload.len();
+        self.sender.clear();
+        self.sender
+            .push_str(message.sender.as_deref().unwrap_or_default());
+        self.edits = message.edits();
         self.qos = qos;
         self.retain = retain;
         self.published_ms = published_ms;
@@ -114,11 +126,19 @@ impl Samplers {
 
     /// Offers a message to all samplers. Call it only if [`is_on`](Self::is_on).
     #[cold]
-    pub(crate) fn offer(&self, message: &Message, qos: QoS, retain: bool, published_ms: u64) {
+    pub(crate) fn offer(
+        &self,
+        message: &Message,
+        position: Option<Position>,
+        qos: QoS,
+        retain: bool,
+        published_ms: u64,
+    ) {
         for sampler in self.samplers.read().values() {
             if sampler.filter.matches(&message.topic) {
                 sampler.count(message.topic.as_str(), |sample| {
                     sample.messages += 1;
+                    sample.position = position;
                     sample.set(message, qos, retain, published_ms);
                 });
             }
@@ -210,7 +230,7 @@ mod tests {
 
     fn publish(samplers: &Samplers, topic: &str, payload: &[u8]) {
         let message = Message::new(TopicName::try_from(topic).unwrap(), payload.to_vec().into());
-        samplers.offer(&message, QoS::AtMostOnce, false, 1);
+        samplers.offer(&message, None, QoS::AtMostOnce, false, 1);
     }
 
     #[test]

@@ -35,7 +35,8 @@ pub(crate) async fn run(mut tail: Tail, cluster: Cluster, clients: Clients) {
                 let samplers = &clients.subscribers.samplers;
                 if samplers.is_on() && cluster.leads(batch.partition) {
                     for it in &batch.items {
-                        samplers.offer(&it.message, it.qos, it.retain, it.published_ms);
+                        let position = Some(it.position);
+                        samplers.offer(&it.message, position, it.qos, it.retain, it.published_ms);
                     }
                 }
                 batch.index

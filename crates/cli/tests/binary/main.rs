@@ -24,4 +24,5 @@ mod sinks;
 mod slips;
 mod start;
 mod tls;
+mod topic_tree;
 mod warnings;
