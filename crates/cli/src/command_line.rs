@@ -73,9 +73,11 @@ fn tip(root: &Command, parent: &Command, path: &str, wrong: &str) -> Option<Stri
     let lists = parent
         .get_about()
         .is_some_and(|it| it.to_string().starts_with("List"));
-    let has_config = parent
-        .get_arguments()
-        .any(|it| it.get_long() == Some("config"));
+    // Whether the word may be a value of this option.
+    let fits = |option| {
+        let mut options = parent.get_arguments();
+        !wrong.starts_with('-') && options.any(|it| it.get_long() == Some(option))
+    };
     let synonym = SYNONYMS
         .iter()
         .find(|it| it.0 == wrong && has(parent, it.1));
@@ -83,10 +85,13 @@ fn tip(root: &Command, parent: &Command, path: &str, wrong: &str) -> Option<Stri
         format!("{path} {verb}")
     } else if lists && matches!(wrong, "list" | "ls") {
         path.to_owned()
-    } else if has_config && !wrong.starts_with('-') {
+    } else if fits("config") {
         return Some(format!(
             "to read a configuration file, write '{path} --config FILE'"
         ));
+    } else if fits("node") && !parent.has_subcommands() && parent.get_positionals().next().is_none()
+    {
+        format!("{path} --node {wrong}")
     } else if path == "magpie" && has(root.find_subcommand("ctl")?, wrong) {
         format!("magpie ctl {wrong}")
     } else if path == "magpie ctl" && has(root, wrong) {

@@ -11,6 +11,14 @@ pub(super) fn describe() {
         counter!("magpie_memory_refusals_total", "ceiling" => ceiling).increment(0);
     }
     describe_gauge!(
+        "magpie_control_memory_bytes",
+        "Estimated memory of the routes, users, ACL rules and bans on this node."
+    );
+}
+
+/// These gauges are in the recorder of the status, which does not share descriptions with the global one.
+pub(super) fn describe_replicas() {
+    describe_gauge!(
         "magpie_replica_memory_bytes",
         "Estimated memory of this node's replica of a partition, by part."
     );
@@ -21,9 +29,5 @@ pub(super) fn describe() {
     describe_gauge!(
         "magpie_replica_memory_used_ratio",
         "The used part of that share. The partition refuses growth at about 1."
-    );
-    describe_gauge!(
-        "magpie_control_memory_bytes",
-        "Estimated memory of the routes, users, ACL rules and bans on this node."
     );
 }

@@ -266,6 +266,7 @@ fn describe() {
     describe_node();
     describe_cluster();
     describe_groups();
+    super::ceiling::describe_replicas();
 }
 
 fn describe_node() {

@@ -25,6 +25,17 @@ fn the_commands_of_ctl_are_grouped_by_task() {
 }
 
 #[test]
+fn every_metric_of_a_node_has_a_help_text() {
+    let node = Node::anonymous().started();
+    let metrics = node.http.metrics();
+    assert!(metrics.contains("# TYPE magpie_replica_memory_bytes "));
+    for line in metrics.lines().filter_map(|it| it.strip_prefix("# TYPE ")) {
+        let (name, _) = line.split_once(' ').unwrap();
+        assert!(metrics.contains(&format!("# HELP {name} ")), "{name}");
+    }
+}
+
+#[test]
 fn the_errors_of_a_newcomer_say_what_to_do() {
     let home = scratch_dir();
     let in_file =
@@ -34,6 +45,11 @@ fn the_errors_of_a_newcomer_say_what_to_do() {
     };
     for (line, expected_code, advice) in [
         ("magpie status".to_owned(), 2, "'magpie ctl status'"),
+        (
+            "magpie ctl drain node2".to_owned(),
+            2,
+            "'magpie ctl drain --node node2'",
+        ),
         ("magpie ctl restore x".to_owned(), 2, "'magpie restore'"),
         (
             "magpie ctl user create x".to_owned(),
