@@ -135,21 +135,22 @@ impl Inspector {
         })
     }
 
-    /// Applies `look` to at most `limit` offline sessions in these partitions that can have queued messages. The flag is false if there may
-    /// be more.
+    /// Applies `look` to at most `limit` sessions in these partitions that can have queued messages, of their own or in a share group. It
+    /// selects those that are connected to the nodes `connected_to`, or the offline ones if that is empty. The flag is false if there may be more.
     ///
     /// # Errors
     /// As [`owned_sessions`](Self::owned_sessions).
-    pub fn map_away_sessions<'a, T: Send + 'static>(
+    pub fn map_stored_sessions<'a, T: Send + 'static>(
         &'a self,
         partitions: &'a [PartitionId],
+        connected_to: Vec<NodeId>,
         limit: usize,
         look: impl Fn(ClientId, StoredSession) -> T + Send + 'static,
     ) -> BoxFuture<'a, Result<(Vec<T>, bool), Error>> {
         Box::pin(async move {
             let share = limit / partitions.len().max(1);
             let found = self.scan(partitions, move |_, group| {
-                let mut sessions = away_sessions(group);
+                let mut sessions = stored_sessions(group, &connected_to);
                 let some = sessions.by_ref().take(share);
                 let some: Vec<T> = some.map(|(client, it)| look(client, it)).collect();
                 vec![(some, sessions.next().is_none())]
@@ -266,7 +267,33 @@ fn away(group: &Partition, of_topic: PartitionId, topic: &TopicName, page: &mut 
     }
 }
 
-/// Iterates over the offline sessions that can have queued messages, reading a page at a time.
+/// Iterates over the sessions of [`Inspector::map_stored_sessions`], reading a page at a time.
+fn stored_sessions(
+    group: &Partition,
+    connected_to: &[NodeId],
+) -> impl Iterator<Item = (ClientId, StoredSession)> {
+    let mut after = None;
+    let pages = std::iter::from_fn(move || {
+        let page = group.with_state(|state| state.sessions().after(after.as_ref(), SUMMARIES));
+        after = Some(page.last()?.client.clone());
+        Some(page)
+    });
+    pages.flatten().filter_map(move |summary| {
+        let is_selected = match summary.attached {
+            Some((_, holder)) => connected_to.contains(&holder.node),
+            None => connected_to.is_empty(),
+        };
+        if !is_selected || summary.subscriptions == 0 {
+            return None;
+        }
+        let session = group.with_state(|state| state.sessions().get(&summary.client))?;
+        let is_member = session.subscriptions.iter().any(|it| it.filter.is_shared());
+        let queues = is_member || session.queueing().next().is_some();
+        queues.then_some((summary.client, session))
+    })
+}
+
+/// Iterates over the offline sessions that queue messages themselves, reading a page at a time.
 fn away_sessions(group: &Partition) -> impl Iterator<Item = (ClientId, StoredSession)> {
     let mut next = Some(0);
     let pieces = std::iter::from_fn(move || {

@@ -64,9 +64,9 @@ pub struct AclPreview {
     pub connected: usize,
     /// How many of them would lose access.
     pub losing: usize,
-    /// How many of those would lose a subscription of a persistent session, and so its queued messages.
-    #[serde(default)]
-    pub losing_stored: usize,
+    /// How many of those would lose a subscription of a persistent session, and so its queued messages. Nodes before release 0.7.0 do not count them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub losing_stored: Option<usize>,
     /// Up to 100 of the clients that would lose access.
     pub clients: Vec<AffectedClient>,
     /// With `nodes=all`: the effect on offline sessions.
@@ -138,7 +138,7 @@ impl PeerQuery for PreviewQuery {
             locks_out_anonymous: !refuses(&now) && refuses(&then),
             connected: foresight.connected,
             losing: foresight.losing,
-            losing_stored: foresight.losing_stored,
+            losing_stored: Some(foresight.losing_stored),
             clients: foresight
                 .losers
                 .into_iter()
@@ -171,19 +171,28 @@ async fn show(
             .await
             .map(Json);
     }
-    of_cluster(&state, changes).await.map(Json)
+    Ok(Json(of_cluster(&state, changes).await?.0))
 }
 
-/// Previews a change for the clients of all nodes, and for the offline sessions.
+/// Previews a change for the clients of all nodes, and for the offline sessions. Also returns the names of the nodes whose clients
+/// are not in `losing_stored`, because they did not respond or run an older release.
 pub(in crate::api) async fn of_cluster(
     state: &state::State,
     changes: PreviewQuery,
-) -> Result<AclPreview, ApiError> {
+) -> Result<(AclPreview, Vec<String>), ApiError> {
     let (cluster, now) = (state.formed_cluster()?, state.policy()?);
     let (gathered, away) = tokio::join!(
         peer_query::all(cluster, &changes),
-        offline::preview(cluster, &now, &changes)
+        offline::preview(cluster, &now, &changes, &[])
     );
+    let mut uncounted = Vec::from_iter(gathered.missing.iter().map(|it| it.node.clone()));
+    let mut losing_stored = 0;
+    for (node, preview) in &gathered.answers {
+        match preview.losing_stored {
+            Some(count) => losing_stored += count,
+            None => uncounted.push(node.clone()),
+        }
+    }
     // If no node accepted the change, running it here returns the reason.
     let mut answers = gathered.answers.into_iter().map(|(node, mut preview)| {
         for client in &mut preview.clients {
@@ -199,13 +208,13 @@ pub(in crate::api) async fn of_cluster(
         all.locks_out_anonymous |= preview.locks_out_anonymous;
         all.connected += preview.connected;
         all.losing += preview.losing;
-        all.losing_stored += preview.losing_stored;
         all.clients.extend(preview.clients);
     }
     all.clients.truncate(CLIENTS_MAX);
+    all.losing_stored = Some(losing_stored);
     all.away = Some(away);
     all.missing = Some(gathered.missing);
-    Ok(all)
+    Ok((all, uncounted))
 }
 
 impl From<Loser> for AffectedClient {

@@ -5,7 +5,7 @@ use magpie_access::{Action, Change, Rule};
 use magpie_codec::TopicFilter;
 
 use super::plan::Plan;
-use crate::api::acl::preview::offline::{AffectedSession, affected};
+use crate::api::acl::preview::offline::{self, AffectedSession, affected};
 use crate::api::acl::preview::{self, PreviewQuery};
 use crate::api::clients::client_id;
 use crate::api::devices::SessionPage;
@@ -32,7 +32,7 @@ impl Forbidden {
         if change.only_allows(&plan.policy) || (change.add.is_empty() && change.remove.is_empty()) {
             return Ok(Self::default());
         }
-        let preview = preview::of_cluster(plan.state, change).await?;
+        let (preview, uncounted) = preview::of_cluster(plan.state, change.clone()).await?;
         let connected = preview.clients.into_iter().filter(|it| it.persistent);
         let examples = connected.filter_map(|it| {
             Some(AffectedSession {
@@ -42,17 +42,33 @@ impl Forbidden {
             })
         });
         let mut found = Self {
-            sessions: preview.losing_stored,
+            sessions: preview.losing_stored.unwrap_or_default(),
             examples: examples.collect(),
         };
         let mut is_complete = preview.missing.is_none_or(|it| it.is_empty());
-        if let Some(offline) = preview.away {
-            found.sessions += offline.losing;
-            found.examples.extend(offline.clients);
-            is_complete &= offline.complete;
+        // The partitions know the persistent sessions of the nodes that have not counted them.
+        let mut nodes = Vec::new();
+        if !uncounted.is_empty() {
+            let members = plan.cluster.status().members;
+            let members = members.iter().filter(|it| uncounted.contains(&it.name));
+            nodes.extend(members.filter_map(|it| u64::from_str_radix(&it.id, 16).ok()));
+        }
+        let mut attached = None;
+        if !nodes.is_empty() {
+            attached = Some(offline::preview(plan.cluster, &plan.policy, &change, &nodes).await);
+        }
+        for stored in [preview.away, attached].into_iter().flatten() {
+            found.sessions += stored.losing;
+            found.examples.extend(stored.clients);
+            is_complete &= stored.complete;
         }
         if !is_complete {
-            plan.warn(INCOMPLETE.to_owned());
+            plan.warn(if uncounted.is_empty() {
+                INCOMPLETE.to_owned()
+            } else {
+                let nodes = uncounted.join(", ");
+                format!("{INCOMPLETE}; these nodes do not respond or run an older release: {nodes}")
+            });
         }
         Ok(found)
     }

@@ -135,10 +135,9 @@ impl Foresight {
                 clients_table(&self.preview.clients, losing)
             ),
         };
-        if self.preview.losing_stored > 0 {
+        if let Some(stored @ 1..) = self.preview.losing_stored {
             text += &format!(
-                "{} of them have a persistent session, and lose the subscription's queued messages when they reconnect.\n",
-                self.preview.losing_stored
+                "{stored} of them have a persistent session, and lose the subscription's queued messages when they reconnect.\n"
             );
         }
         text += &offline_text(&self.offline);

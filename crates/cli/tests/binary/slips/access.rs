@@ -14,16 +14,19 @@ fn start() -> Node {
 /// Asserts that `diff` marks the entry of a file that begins with `entry`, and that `apply` refuses it.
 #[track_caller]
 fn assert_risky(node: &Node, file: &str, entry: &str) {
+    assert_forbids(node, file, entry, "orders/#");
+}
+
+#[track_caller]
+fn assert_forbids(node: &Node, file: &str, entry: &str, filter: &str) {
     let before = node.http.get("/configuration");
     node.write("cluster.toml", file);
     let (_, diff, _) = node.run("ctl diff cluster.toml");
     let (marked, risk) = diff.split_once("    ! ").expect(&diff);
     let marked = marked.lines().rfind(|it| !it.starts_with(' ')).unwrap();
     assert!(marked.starts_with(entry), "{diff}");
-    assert!(
-        risk.contains("1 persistent session, such as orders/# of the client worker"),
-        "{diff}"
-    );
+    let example = format!("1 persistent session, such as {filter} of the client worker");
+    assert!(risk.contains(&example), "{diff}");
     let (code, _, error) = node.run("ctl apply cluster.toml --prune");
     assert!(code == 1 && error.contains("--yes"), "{error}");
     assert_eq!(node.http.get("/configuration"), before);
@@ -62,6 +65,18 @@ fn rules_that_forbid_a_stored_subscription_need_a_confirmation() {
     node.write("cluster.toml", format!("acl = [{mistyped}]"));
     node.ctl("apply cluster.toml --prune --yes");
     assert_eq!(node.ctl("acl list")["rules"][0]["pattern"], "order/#");
+}
+
+#[test]
+fn so_do_rules_that_forbid_the_shared_subscription_of_an_offline_session() {
+    let node = start();
+    node.ctl("acl add allow all orders/#");
+    let filter = "$share/g/orders/#";
+    node.prints(&format!("sub {} -E", WORKER.replace("orders/#", filter)));
+    let file = format!("acl = [{}]", ALLOW.replace("orders", "order"));
+    assert_forbids(&node, &file, "? acl: allow all everybody orders/#", filter);
+    let preview = node.ctl("acl add deny subscribe orders/# --dry-run");
+    assert_eq!(preview["away"]["clients"][0]["filter"], filter, "{preview}");
 }
 
 #[test]

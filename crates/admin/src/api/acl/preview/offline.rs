@@ -4,7 +4,7 @@
 use magpie_access::{Action, Modes, Policy, Subject};
 use magpie_cluster::Cluster;
 use magpie_state::partition::StoredSession;
-use magpie_state::{ClientId, PartitionId, StoredSubscription, any_covering};
+use magpie_state::{ClientId, NodeId, PartitionId, StoredSubscription, any_covering};
 use serde::{Deserialize, Serialize};
 
 use super::{CLIENTS_MAX, PreviewQuery};
@@ -22,6 +22,9 @@ const SESSIONS_MAX: usize = 100_000;
 pub(crate) struct OfflinePreviewQuery {
     changes: PreviewQuery,
     partitions: Vec<u16>,
+    /// Selects the sessions that are connected to the nodes with these ids instead. Since release 0.7.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    connected_to: Vec<u64>,
 }
 
 /// The effect on offline sessions. A client that reconnects without the permission for a subscription loses the messages queued for it. Rules that come
@@ -51,11 +54,12 @@ pub struct AffectedSession {
     pub filter: String,
 }
 
-/// Previews a change for the offline sessions of the whole cluster.
-pub(super) async fn preview(
+/// Previews a change for the offline sessions of the whole cluster, or for the stored sessions of the clients of the nodes `connected_to`.
+pub(in crate::api) async fn preview(
     cluster: &Cluster,
     now: &Policy,
     changes: &PreviewQuery,
+    connected_to: &[u64],
 ) -> OfflinePreview {
     let mut all = OfflinePreview {
         checked: 0,
@@ -69,6 +73,7 @@ pub(super) async fn preview(
     let query = |partitions| OfflinePreviewQuery {
         changes: changes.clone(),
         partitions,
+        connected_to: connected_to.to_vec(),
     };
     let gathered = peer_query::of_sessions(cluster, query).await;
     all.complete = gathered.missing.is_empty();
@@ -92,11 +97,9 @@ impl PeerQuery for OfflinePreviewQuery {
         let then = self.changes.applied_to(&now)?;
         let partitions: Vec<_> = self.partitions.into_iter().map(PartitionId).collect();
         let judge = move |client, session| affected(&now, &then, &client, &session);
-        let judged =
-            state
-                .formed_cluster()?
-                .inspector
-                .map_away_sessions(&partitions, SESSIONS_MAX, judge);
+        let nodes = self.connected_to.into_iter().map(NodeId).collect();
+        let inspector = &state.formed_cluster()?.inspector;
+        let judged = inspector.map_stored_sessions(&partitions, nodes, SESSIONS_MAX, judge);
         let (judged, complete) = judged.await?;
         Ok(OfflinePreview {
             checked: judged.len(),
