@@ -4,6 +4,7 @@
 //! are derived from them. `magpie start` and `magpie check-config` both call [`NodeConfig::load`], which reports all problems at once.
 
 mod bounds;
+pub(crate) mod cluster_issuer;
 pub(crate) mod cluster_wide;
 mod comparison;
 mod effective;

@@ -59,6 +59,32 @@ fn sighup_reloads_the_certificate_of_a_node_that_waits_for_its_cluster() {
 }
 
 #[test]
+fn a_ca_that_has_not_issued_the_nodes_certificate_causes_a_warning() {
+    let mut node = Node::new(&[
+        ("cluster_tls_cert", "node.pem"),
+        ("cluster_tls_key", "node.key"),
+        ("cluster_tls_ca", "ca.pem"),
+    ]);
+    certify(&node.path(""));
+    std::fs::copy(node.path("node.pem"), node.path("ca.pem")).unwrap();
+    node.start();
+    let warns = || {
+        [
+            "check-config --cluster-tls-cert node.pem --cluster-tls-key node.key --cluster-tls-ca ca.pem",
+            "ctl reload",
+        ]
+        .map(|line| {
+            let (code, said) = node.sh(&format!("magpie {line}"));
+            assert_eq!(code, 0, "{said}");
+            said.contains("no CA in ca.pem has issued cluster_tls_cert")
+        })
+    };
+    assert_eq!(warns(), [false, false]);
+    certify(&node.path(""));
+    assert_eq!(warns(), [true, true]);
+}
+
+#[test]
 fn problems_with_certificates_are_told_by_line() {
     let directory = scratch_dir();
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();

@@ -16,7 +16,7 @@ use super::log_level;
 use super::problem::{Problem, Problems};
 use super::rotation::{Finding, Sources, Values};
 use super::settings::TlsMode;
-use super::{LogFormat, MemoryMax, Settings};
+use super::{LogFormat, MemoryMax, Settings, cluster_issuer};
 
 /// A validated configuration, ready for [`Node::bind`](crate::Node::bind).
 pub struct NodeConfig {
@@ -123,7 +123,14 @@ impl NodeConfig {
         );
         if problems.is_empty() {
             let broker = config.broker.warnings().into_iter().chain(auth_warnings);
-            let broker = broker.map(|it| merged.locate(&it.key, it.what));
+            let issuer = config
+                .cluster
+                .tls
+                .as_ref()
+                .and_then(cluster_issuer::warning);
+            let broker = broker
+                .chain(issuer)
+                .map(|it| merged.locate(&it.key, it.what));
             let cluster = config.cluster.warnings().into_iter();
             let cluster = cluster.map(|it| merged.locate(it.key, it.problem));
             let secrets = config.secret_warnings.iter().chain(&config.seed_warnings);

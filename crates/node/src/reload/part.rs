@@ -7,14 +7,14 @@ use magpie_admin::Tokens;
 use magpie_audit::Audit;
 use magpie_auth::AuthFile;
 use magpie_broker::Node as Broker;
-use magpie_cluster::Cluster;
+use magpie_cluster::{Cluster, TlsFiles};
 use magpie_config::Problem;
 use magpie_transport::Https;
 use tracing::{error, info};
 
 use super::in_one_line;
-use crate::config::NodeConfig;
 use crate::config::rotation::{Sources, Values};
+use crate::config::{NodeConfig, cluster_issuer};
 use crate::settings::SettingsFollower;
 
 /// A setting, and the file that it names.
@@ -34,7 +34,7 @@ enum Kind {
     AuditLog(Audit, PathBuf),
     ApiTokens(Sources, Tokens),
     ClusterSecrets(Sources),
-    ClusterTls,
+    ClusterTls(TlsFiles),
     /// The certificate of the MQTT listeners, which HTTPS uses too.
     ListenerTls(Option<Https>),
     Auth(AuthFile),
@@ -98,7 +98,7 @@ impl Part {
                 ("cluster_tls_key", tls.key.clone()),
                 ("cluster_tls_ca", tls.authority.clone()),
             ];
-            add(Kind::ClusterTls, files, true);
+            add(Kind::ClusterTls(tls.clone()), files, true);
         }
         let (listener, auth) = (&config.broker.listener, &config.broker.auth);
         if listener.has_tls() {
@@ -159,7 +159,9 @@ impl Part {
                     cluster.set_secrets(first, values.second.as_deref());
                 })
             }),
-            (Kind::ClusterTls, Some(cluster), _) => Box::new(move || cluster_tls(&cluster)),
+            (Kind::ClusterTls(files), Some(cluster), _) => {
+                Box::new(move || cluster_tls(&cluster, &files))
+            }
             (Kind::ListenerTls(https), _, broker) => {
                 Box::new(move || listener_tls(https.as_ref(), broker.as_ref()))
             }
@@ -180,7 +182,7 @@ impl Part {
             }
             (
                 Kind::ClusterSecrets(_)
-                | Kind::ClusterTls
+                | Kind::ClusterTls(_)
                 | Kind::Auth(_)
                 | Kind::KeySet
                 | Kind::PublishCheck,
@@ -230,13 +232,17 @@ fn secrets(
 }
 
 /// This must work before the broker starts: a node may need the new certificate to join its cluster.
-fn cluster_tls(cluster: &Cluster) -> Outcome {
-    let result = cluster.reload_tls();
-    match &result {
-        Ok(()) => info!("reloaded the certificate for TLS between nodes"),
-        Err(problem) => error!("{problem}; the certificate from before stays"),
+fn cluster_tls(cluster: &Cluster, files: &TlsFiles) -> Outcome {
+    match cluster.reload_tls() {
+        Ok(()) => {
+            info!("reloaded the certificate for TLS between nodes");
+            Outcome::Loaded(Vec::from_iter(cluster_issuer::warning(files)))
+        }
+        Err(problem) => {
+            error!("{problem}; the certificate from before stays");
+            outcome(Err(Problem::new(problem.key, problem.problem)))
+        }
     }
-    outcome(result.map_err(|it| Problem::new(it.key, it.problem)))
 }
 
 /// The HTTPS listener runs before the broker does. The broker reports the validity of these files.
