@@ -16,7 +16,7 @@ mod tools;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use clap::{ArgGroup, Args};
 
 use ca::Ca;
@@ -37,7 +37,7 @@ pub(crate) struct InitArgs {
     /// The directory to write. It must be new or empty
     #[arg(long, value_name = "DIRECTORY")]
     to: PathBuf,
-    /// The host names or IP addresses that clients connect to, such as that of the load balancer
+    /// The host names or IP addresses that clients connect to, such as that of the load balancer. With --from, they are added to the earlier ones
     #[arg(long, value_name = "HOST,...", value_delimiter = ',')]
     public_name: Vec<Host>,
     /// Accept clients only through HAProxy, which reports their addresses. The nodes listen on port 8884, so HAProxy can share their machines
@@ -66,7 +66,7 @@ pub(crate) struct InitArgs {
         conflicts_with = "nodes"
     )]
     add: Vec<Host>,
-    /// With --from: leave out these nodes
+    /// With --from: leave out these nodes or public names
     #[arg(
         long,
         value_name = "HOST,...",
@@ -155,6 +155,7 @@ impl InitArgs {
         let Some(directory) = &self.from else {
             return Ok(None);
         };
+        files::check_outside(&self.to, directory)?;
         let hosts = [&self.add, &self.remove, &self.public_name];
         ensure!(
             self.renew || self.tls_cert.is_some() || hosts.iter().any(|it| !it.is_empty()),
@@ -168,7 +169,7 @@ impl InitArgs {
 
     fn plan(&self, previous: Option<&Previous>) -> anyhow::Result<Plan> {
         let mut plan = match previous {
-            Some(previous) => previous.plan.with_nodes(&self.add, &self.remove)?,
+            Some(previous) => previous.plan.with_changes(&self.add, &self.remove)?,
             None => Plan {
                 id: random_hex::<8>()?,
                 nodes: self.nodes.clone(),
@@ -178,8 +179,11 @@ impl InitArgs {
                 server_issuer: Issuer::Private,
             },
         };
-        if !self.public_name.is_empty() {
-            plan.public_names.clone_from(&self.public_name);
+        // Clients may still use the earlier names, so only --remove takes one away.
+        for name in &self.public_name {
+            if !plan.public_names.contains(name) {
+                plan.public_names.push(name.clone());
+            }
         }
         if self.tls_ca.is_some() {
             plan.server_issuer = Issuer::Own;
@@ -204,8 +208,12 @@ impl InitArgs {
         };
         // The copy may have expired while certbot renewed the nodes' files. That must not prevent
         // a run that installs the copy nowhere.
-        if self.tls_cert.is_some() || !self.add.is_empty() || !self.public_name.is_empty() {
+        if self.tls_cert.is_some() {
             own.verify(&plan.public_names)?;
+        } else if !self.add.is_empty() || !self.public_name.is_empty() {
+            own.verify(&plan.public_names).context(
+                "your certificate from the earlier run cannot be used. Give a current one with --tls-cert, --tls-key and, if necessary, --tls-ca",
+            )?;
         }
         Ok(Some(own))
     }

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
-use std::path::Path;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, symlink};
+use std::path::{Component, Path, PathBuf};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 
 const DIRECTORY_MODE: u32 = 0o700;
 
@@ -19,30 +19,48 @@ pub(super) enum Mode {
 
 /// Files by their path, which has at most one directory. The type has no `Debug`, because it holds keys.
 #[derive(Default)]
-pub(super) struct Files(BTreeMap<String, (Mode, String)>);
+pub(super) struct Files(BTreeMap<String, Entry>);
+
+#[derive(Clone)]
+enum Entry {
+    File(Mode, String),
+    /// A symbolic link to the file of this name in the root.
+    Link(&'static str),
+}
 
 impl Files {
     pub(super) fn add(&mut self, path: impl Into<String>, mode: Mode, text: impl Into<String>) {
-        let replaced = self.0.insert(path.into(), (mode, text.into()));
+        self.insert(path.into(), Entry::File(mode, text.into()));
+    }
+
+    fn insert(&mut self, path: String, entry: Entry) {
+        let replaced = self.0.insert(path, entry);
         assert!(replaced.is_none(), "each file is added once");
     }
 
     /// Copies a file that has been added into a directory.
     pub(super) fn copy(&mut self, name: &str, directory: &str) {
-        let (mode, text) = self.0[name].clone();
-        self.add(format!("{directory}/{name}"), mode, text);
+        self.insert(format!("{directory}/{name}"), self.0[name].clone());
+    }
+
+    /// Makes a file that has been added appear in a directory, with any later edits.
+    pub(super) fn link(&mut self, name: &'static str, directory: &str) {
+        self.insert(format!("{directory}/{name}"), Entry::Link(name));
     }
 
     /// The text of a file that has been added.
     pub(super) fn text(&self, path: &str) -> &str {
-        &self.0[path].1
+        match &self.0[path] {
+            Entry::File(_, text) => text,
+            Entry::Link(name) => self.text(name),
+        }
     }
 
     /// Whether a file in this directory is missing or different below the root of an earlier run.
     pub(super) fn differ_from(&self, root: &Path, directory: &str) -> bool {
-        self.0.iter().any(|(path, (_, text))| {
+        self.0.keys().any(|path| {
             Path::new(path).starts_with(directory)
-                && !read(&root.join(path)).is_ok_and(|it| it == *text)
+                && !read(&root.join(path)).is_ok_and(|it| it == self.text(path))
         })
     }
 
@@ -69,7 +87,7 @@ impl Files {
 
     fn write_into(&self, root: &Path) -> io::Result<()> {
         let mut directories = BTreeSet::new();
-        for (path, (mode, text)) in &self.0 {
+        for (path, entry) in &self.0 {
             if let Some((directory, _)) = path.split_once('/')
                 && directories.insert(directory)
             {
@@ -77,6 +95,13 @@ impl Files {
                     .mode(DIRECTORY_MODE)
                     .create(root.join(directory))?;
             }
+            let (mode, text) = match entry {
+                Entry::File(mode, text) => (mode, text),
+                Entry::Link(name) => {
+                    symlink(format!("../{name}"), root.join(path))?;
+                    continue;
+                }
+            };
             let mut options = OpenOptions::new();
             options.write(true).create_new(true).mode(*mode as u32);
             let mut file = options.open(root.join(path))?;
@@ -102,6 +127,32 @@ pub(super) fn check_unused(to: &Path) -> anyhow::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => bail!("{shown} cannot be used as a directory: {error}"),
     }
+}
+
+/// The operator deletes the earlier directory, which must not take the new one with it.
+pub(super) fn check_outside(to: &Path, from: &Path) -> anyhow::Result<()> {
+    let from = resolve(from);
+    ensure!(
+        !resolve(to).starts_with(&from),
+        "--to {} is inside {}, which it replaces. Name a directory beside that one",
+        to.display(),
+        from.display()
+    );
+    Ok(())
+}
+
+/// The absolute path without links and `..`, even if its end does not exist yet.
+pub(super) fn resolve(path: &Path) -> PathBuf {
+    let mut resolved = std::env::current_dir().unwrap_or_default();
+    for component in path.components() {
+        if component == Component::ParentDir {
+            resolved.pop();
+        } else {
+            resolved.push(component);
+        }
+        resolved = fs::canonicalize(&resolved).unwrap_or(resolved);
+    }
+    resolved
 }
 
 /// Reads a file of an earlier run.

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use super::Previous;
 use super::ca::date;
-use super::files::Files;
+use super::files::{self, Files};
 use super::host::Host;
 use super::plan::Plan;
 
@@ -61,9 +61,13 @@ impl NextSteps<'_> {
         }
         self.print_tools(&directory);
         if let Some(previous) = self.previous {
+            // A path such as `.` names no directory once the operator has left it.
+            let old = match previous.directory.file_name() {
+                Some(_) => shell_word(&previous.directory),
+                None => shell_word(&files::resolve(&previous.directory)),
+            };
             println!(
-                "\nUse {directory} from now on. You can then delete {}.",
-                shell_word(&previous.directory)
+                "\nUse {directory} from now on. The directory {old} is then no longer needed."
             );
         }
     }

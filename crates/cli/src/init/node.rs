@@ -9,7 +9,7 @@ use super::ca::{self, Ca, Purpose};
 use super::files::{self, Files, Mode};
 use super::host::Host;
 use super::plan::{Issuer, Plan};
-use super::template;
+use super::{template, tools};
 
 /// The files with the secrets that all nodes share.
 pub(super) const SECRETS: [&str; 2] = ["cluster-secret", "api-token"];
@@ -53,8 +53,13 @@ impl NodeFiles<'_> {
             None => self.configuration(host),
         };
         files.add(path("magpie.toml"), Mode::Public, configuration);
-        for name in SECRETS.iter().chain(&["ca.pem"]) {
-            files.copy(name, host.as_str());
+        // A copy would still hold the retired value after a rotation.
+        for name in SECRETS {
+            files.link(name, host.as_str());
+        }
+        files.copy("ca.pem", host.as_str());
+        if self.plan.server_issuer == Issuer::Own {
+            files.copy("server-ca.pem", host.as_str());
         }
 
         let kept = existing.filter(|_| !self.renews);
@@ -83,6 +88,8 @@ impl NodeFiles<'_> {
             ("BEGIN_S", &ca::unix_s(begin).to_string()),
             ("END_S", &ca::unix_s(usable_until).to_string()),
             ("KEY_NAME", &key_name),
+            ("CA", self.plan.server_ca().unwrap_or_default()),
+            ("PUBLIC_URLS", &tools::public_urls(self.plan).join(" ")),
         ];
         for (name, script) in [
             ("install", include_str!("templates/install-node.sh")),

@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{anyhow, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use magpie_tls::Validity;
-use rustls::RootCertStore;
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
+use rustls::{Error, RootCertStore};
 
 use super::files::{Files, Mode};
 use super::host::Host;
@@ -37,9 +37,14 @@ impl OwnCertificate {
             own.key.clone_key(),
             &magpie_tls::provider(),
         )
-        .with_context(|| {
-            format!(
-                "{} is not a usable key for the first certificate in {}",
+        .map_err(|error| {
+            let advice = match error {
+                Error::InconsistentKeys(_) => "Check that the files belong together, and that the server's certificate comes before its CAs",
+                Error::InvalidCertificate(_) => "The certificate must be X.509 v3; issue it with a subjectAltName extension",
+                _ => "Use RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519",
+            };
+            anyhow!(
+                "{} is not a usable key for the first certificate in {}. {advice}",
                 key.display(),
                 chain.display()
             )
@@ -64,7 +69,8 @@ impl OwnCertificate {
         for name in names {
             ensure!(
                 verify_server_name(&certificate, &name.server_name()).is_ok(),
-                "{path} is not valid for {name}; each --public-name must be among its Subject Alternative Names"
+                "{path} is not valid for {name}; each --public-name must be among its Subject Alternative Names. \
+                 With --from, --remove drops an earlier name"
             );
         }
         let mut roots = RootCertStore::empty();
@@ -74,10 +80,18 @@ impl OwnCertificate {
         });
         let now = UnixTime::since_unix_epoch(Duration::from_millis(magpie_failpoint::wall_ms()));
         let algorithms = magpie_tls::provider().signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&certificate, &roots, &self.chain[1..], now, algorithms).map_err(|error| {
+        verify_server_cert_signed_by_trust_anchor(
+            &certificate,
+            &roots,
+            &self.chain[1..],
+            now,
+            algorithms,
+        )
+        .map_err(|error| {
+            let reason = magpie_tls::explain(&error, "--tls-ca", None);
             anyhow!(
-                "clients would refuse {path} ({error}). --tls-cert needs a current certificate with its intermediate CAs, \
-                 and --tls-ca its root CA unless this system trusts it"
+                "clients would refuse {path}: {}",
+                reason.unwrap_or_default()
             )
         })
     }

@@ -69,7 +69,8 @@ impl Plan {
         Ok(())
     }
 
-    pub(super) fn with_nodes(&self, added: &[Host], removed: &[Host]) -> anyhow::Result<Self> {
+    /// A removed host that is both a node and a public name remains a public name.
+    pub(super) fn with_changes(&self, added: &[Host], removed: &[Host]) -> anyhow::Result<Self> {
         for host in added {
             ensure!(
                 !self.nodes.contains(host),
@@ -78,11 +79,13 @@ impl Plan {
         }
         for host in removed {
             ensure!(
-                self.nodes.contains(host),
-                "{host} is not a node of this cluster"
+                self.nodes.contains(host) || self.public_names.contains(host),
+                "{host} is not a node or a public name of this cluster"
             );
         }
         let mut plan = self.clone();
+        plan.public_names
+            .retain(|it| !removed.contains(it) || self.nodes.contains(it));
         plan.nodes.retain(|it| !removed.contains(it));
         ensure!(
             !plan.nodes.is_empty(),

@@ -119,15 +119,21 @@ fn prometheus(plan: &Plan) -> String {
     )
 }
 
+fn url(host: &Host, port: u16) -> String {
+    format!("https://{}", host.with_port(port))
+}
+
+/// The addresses of the API, if the certificate need not have the nodes' own names.
+pub(super) fn public_urls(plan: &Plan) -> Vec<String> {
+    let urls = |name| Vec::from([BALANCED_HTTPS_PORT, HTTPS_PORT].map(|port| url(name, port)));
+    plan.shared_server_name().map(urls).unwrap_or_default()
+}
+
 fn ctl(plan: &Plan) -> String {
-    let addresses = match plan.shared_server_name() {
-        Some(name) => vec![
-            name.with_port(BALANCED_HTTPS_PORT),
-            name.with_port(HTTPS_PORT),
-        ],
-        None => Vec::from_iter(plan.nodes.iter().map(|it| it.with_port(HTTPS_PORT))),
-    };
-    let urls = Vec::from_iter(addresses.iter().map(|it| format!("https://{it}")));
+    let mut urls = public_urls(plan);
+    if urls.is_empty() {
+        urls.extend(plan.nodes.iter().map(|it| url(it, HTTPS_PORT)));
+    }
     template::fill(
         include_str!("templates/ctl.sh"),
         &[

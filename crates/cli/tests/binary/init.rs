@@ -57,6 +57,17 @@ fn check_in_place(node: &Path) {
     assert_eq!(said, "the configuration is good\n");
 }
 
+/// Makes a node's script run without root, with other directories in place of the system's.
+fn relocate(script: &Path, etc: &str) {
+    let stubs =
+        r#"id() { echo 0; }; install() { cat "$7" >"$8"; }; runuser() { :; }; systemctl() { :; }"#;
+    edit(script, |text| {
+        text.replace("set -eu", &format!("set -eu; {stubs}"))
+            .replace("/etc/magpie", etc)
+            .replace("/var/lib/magpie", &format!("{etc}/data"))
+    });
+}
+
 #[test]
 fn an_original_a_renewed_and_an_added_node_form_a_secured_cluster() {
     let home = scratch_dir();
@@ -117,12 +128,8 @@ fn an_original_a_renewed_and_an_added_node_form_a_secured_cluster() {
         with_test_ports(text.replace("127.0.0.1:9443", &format!("127.0.0.1:{}", free_ports(1))))
     });
     let binaries = Path::new(env!("CARGO_BIN_EXE_magpie")).parent().unwrap();
-    let ctl = |line: &str| {
-        succeeds(
-            home,
-            &format!("export PATH='{}':$PATH; {line}", binaries.display()),
-        )
-    };
+    let with_path = |line: &str| format!("export PATH='{}':$PATH; {line}", binaries.display());
+    let ctl = |line: &str| succeeds(home, &with_path(line));
     let members: serde_json::Value = serde_json::from_str(&ctl("two/ctl --json status")).unwrap();
     assert_eq!(members["members"].as_array().unwrap().len(), 3);
     let publish = |login: &str| {
@@ -146,6 +153,142 @@ fn an_original_a_renewed_and_an_added_node_form_a_secured_cluster() {
         ),
     );
     assert!(code == 1 && said.contains("token is missing"), "{said}");
+    check_scripts(home, hosts, &|line| sh(home, &with_path(line)));
+}
+
+/// Checks `ctl` and `finish` in the running cluster, whose first node then misses a rotation.
+fn check_scripts(home: &Path, hosts: [(&str, u16); 3], run: &dyn Fn(&str) -> (i32, String)) {
+    let expect = |line: &str, expected: i32, text: &str| {
+        let (code, said) = run(line);
+        assert!(code == expected && said.contains(text), "{line}: {said}");
+        said
+    };
+    for command in [
+        "drain",
+        "--json undrain",
+        "--token-file two/api-token reload",
+    ] {
+        expect(&format!("two/ctl {command}"), 2, "needs --node");
+    }
+    expect(
+        "two/ctl drain --dry-run --force --node ::1",
+        0,
+        "::1 disconnects",
+    );
+    expect("two/ctl --cafile one/ca.pem explain --help", 0, "Usage");
+    expect(
+        "two/ctl api-key add drain --scope read 2>/dev/null >key",
+        0,
+        "",
+    );
+    for credential in ["MAGPIE_API_TOKEN=$(cat key)", "MAGPIE_API_TOKEN_FILE=key"] {
+        expect(&format!("{credential} two/ctl nodes"), 0, "localhost *");
+        expect(
+            &format!("{credential} two/ctl user remove anna"),
+            1,
+            "scope",
+        );
+    }
+
+    let node = home.join("one/127.0.0.1");
+    relocate(&node.join("finish"), ".");
+    let to_https = hosts.map(|(_, port)| format!("s|:{port}$|:{}|", port + 2));
+    edit(&node.join("finish"), |text| {
+        text.replace("s|:[0-9]*$|:9443|", &to_https.join(";"))
+    });
+    let finish = format!(
+        "sed -n \"s/^identity='\\(.*\\)'/\\1/p\" one/127.0.0.1/install >one/127.0.0.1/installed; \
+         SSL_CERT_FILE=ca.pem MAGPIE_HTTP_LISTEN=https://127.0.0.1:{} one/127.0.0.1/finish",
+        hosts[0].1 + 2
+    );
+    assert!(!expect(&finish, 0, "Pinned").contains("warning"));
+
+    // The other two nodes read this file through the links in their directories.
+    fs::write(home.join("two/api-token"), "the token after the rotation").unwrap();
+    expect("two/ctl nodes", 1, "two/api-token. If you have rotated");
+    expect(
+        "two/ctl --token-file one/api-token reload --node ::1",
+        0,
+        "api_token_file",
+    );
+    expect(&finish, 1, "refuses the API token of 127.0.0.1");
+}
+
+#[test]
+fn install_keeps_restored_data_and_a_preferred_certificate_unless_forced() {
+    let home = scratch_dir();
+    let home = home.path();
+    succeeds(home, THREE);
+    succeeds(
+        home,
+        "magpie init --from one --renew --to two; mkdir -p etc/data",
+    );
+    for directory in ["one", "two"] {
+        relocate(&home.join(directory).join("a/install"), "../../etc");
+    }
+    let installed = |name: &str, source: &str| {
+        let files = tree(home);
+        files[&format!("etc/{name}")] == files[&format!("{source}/{name}")]
+    };
+    succeeds(home, "mkdir copy; cp -RP one/a copy/a");
+    refuses(home, "copy/a/install", "copied as links");
+    succeeds(home, "touch etc/data/FORMAT; echo rotated >one/api-token");
+    refuses(home, "one/a/install", "If you have restored it");
+    succeeds(home, "one/a/install --force");
+    assert_eq!(tree(home)["etc/api-token"], "rotated\n");
+
+    for (line, is_kept, server) in [
+        ("two/a/install", false, "two/a"),
+        ("two/a/install", false, "two/a"),
+        ("one/a/install", true, "two/a"),
+        ("one/a/install --force", false, "one/a"),
+        ("cp one/b/server.* etc; one/a/install", true, "one/b"),
+    ] {
+        let said = succeeds(home, line);
+        assert_eq!(said.contains("warning: kept"), is_kept, "{line}: {said}");
+        assert!(installed("server.pem", server) && installed("server.key", server));
+    }
+    assert!(installed("cluster.pem", "one/a"));
+}
+
+#[test]
+fn a_public_name_stays_until_it_is_removed() {
+    let home = scratch_dir();
+    let names = |flags: &str, to: &str| {
+        succeeds(home.path(), &format!("magpie init {flags} --to {to}"));
+        let chain = magpie_tls::certificates(&home.path().join(to).join("a/server.pem")).unwrap();
+        let has = |name: &&str| chain[0].windows(name.len()).any(|it| it == name.as_bytes());
+        Vec::from_iter(["old.example", "new.example"].into_iter().filter(has)).join(" ")
+    };
+    assert_eq!(
+        names("--nodes a --public-name old.example", "one"),
+        "old.example"
+    );
+    assert_eq!(
+        names("--from one --public-name new.example", "two"),
+        "old.example new.example"
+    );
+    assert_eq!(
+        names("--from two --remove old.example", "three"),
+        "new.example"
+    );
+}
+
+#[test]
+fn deleting_the_earlier_directory_never_deletes_the_new_one() {
+    let home = scratch_dir();
+    let home = home.path();
+    succeeds(home, &format!("{THREE}; ln -s one link"));
+    for line in [
+        "cd one; magpie init --renew --from . --to two",
+        "magpie init --renew --from one --to one/new/two",
+        "magpie init --renew --from one --to link/two",
+        "magpie init --renew --from link --to absent/../one/two",
+    ] {
+        refuses(home, line, "is inside");
+    }
+    let said = succeeds(home, "cd one; magpie init --renew --from . --to ../one-2");
+    assert!(said.contains("/one is then no longer needed"), "{said}");
 }
 
 #[test]
@@ -424,6 +567,7 @@ fn an_operators_certificate_is_verified_and_used_for_clients_only() {
             format!("\u{feff}{leaf}{}{}", middle.pem(), key.serialize_pem()).replace('\n', "\r\n"),
         ),
         ("leaf", leaf.clone()),
+        ("reversed", middle.pem() + &leaf),
         ("expired", expired + &middle.pem()),
         ("root", root.pem() + &root.key().serialize_pem()),
     ] {
@@ -440,7 +584,8 @@ fn an_operators_certificate_is_verified_and_used_for_clients_only() {
             "not valid for example.org",
         ),
         ("cert chain", "cert leaf", "clients would refuse leaf"),
-        ("cert chain", "cert expired", "certificate expired"),
+        ("cert chain", "cert expired", "has expired; renew it"),
+        ("cert chain", "cert reversed", "comes before its CAs"),
         ("key chain", "key root", "not a usable key"),
         ("--tls-ca root", "", "clients would refuse chain"),
     ] {
@@ -455,6 +600,12 @@ fn an_operators_certificate_is_verified_and_used_for_clients_only() {
     assert!(files["prometheus/prometheus.yml"].contains(r#"server_name: "mqtt.example.com""#));
     assert!(files["a/install"].contains("replaced='ca.pem cluster.pem cluster.key'"));
     check_in_place(&home.join("two/d"));
+    succeeds(home, "cp expired two/server.pem");
+    refuses(
+        home,
+        "magpie init --from two --add e --to four",
+        "from the earlier run cannot be used",
+    );
 
     let trusted = good.replace("--tls-ca root", "").replace("one", "three");
     succeeds(home, &format!("export SSL_CERT_FILE=root; {trusted}"));

@@ -158,7 +158,7 @@ def test_tls_is_enabled_node_by_node_under_load(cluster):
     with Load(cluster.nodes) as load:
         for settings in ((files, optional), (files,)):
             for node in cluster.nodes:
-                for source, target in (("ca.pem", "ca.pem"), ("server.pem", "node1.pem"), ("server.key", "node1.key")):
+                for source, target in (("ca.pem", "own-ca.pem"), ("server.pem", "node1.pem"), ("server.key", "node1.key")):
                     shutil.copy(cluster.home / source, etc(node) / target)
                 write_settings(node, *settings)
                 restart(cluster, node, load)

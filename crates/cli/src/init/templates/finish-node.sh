@@ -1,5 +1,6 @@
 #!/bin/sh
 # Waits until @HOST@ is part of its cluster, and pins the cluster id, so that empty disks can never form a new cluster.
+# It fails if another node refuses this node's API token.
 # With --backups, it also schedules hourly backups of the whole cluster on this machine. It is safe to repeat.
 set -eu
 
@@ -10,6 +11,26 @@ backup_settings=/etc/magpie/backup-hourly.env
 
 ctl() {
     magpie ctl --token-file /etc/magpie/api-token "$@"
+}
+
+# Files from before a rotation would give the retired token access to the whole cluster through this node.
+compare_token() {
+    ca='@CA@'
+    urls=$(ctl --json nodes | grep -o '"cluster_addr": *"[^"]*"' | cut -d'"' -f4 | sed 's|^|https://|; s|:[0-9]*$|:9443|')
+    [ "$(echo "$urls" | wc -l)" -gt 1 ] || return 0
+    is_accepted=
+    set -f
+    for url in $urls @PUBLIC_URLS@; do
+        if said=$(ctl --http "$url" ${ca:+--cafile "$ca"} nodes 2>&1); then
+            # The star marks the node that has responded.
+            echo "$said" | grep -qF '@HOST@ * ' || is_accepted=yes
+        elif echo "$said" | grep -q 'token is missing or wrong'; then
+            fail "$url refuses the API token of @HOST@, so one of the two accepts a retired token." \
+                "Put the current token into /etc/magpie/api-token on that node, run systemctl reload magpie there, and run this script again"
+        fi
+    done
+    [ -n "$is_accepted" ] ||
+        warn "no other node could be reached by HTTPS. If you have rotated the API token, check that /etc/magpie/api-token has the current one"
 }
 
 [ $# = 0 ] || [ "$*" = --backups ] || fail "the only option is --backups"
@@ -29,6 +50,7 @@ if ! grep -q "^ *cluster_id *= *.$id" $configuration; then
     printf 'cluster_id = "%s"\n\n' "$id" | cat - $configuration | put 640 magpie /dev/stdin $configuration
 fi
 echo "Pinned @HOST@ to the cluster $id."
+compare_token
 [ $# -gt 0 ] || exit 0
 
 if ! grep -q '^MAGPIE_API_TOKEN=' $backup_settings; then

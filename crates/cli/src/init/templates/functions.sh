@@ -6,6 +6,10 @@ fail() {
     exit 1
 }
 
+warn() {
+    echo "$0: warning: $*" >&2
+}
+
 # Takes a mode, a group, a file and its destination. A destination with other contents is kept as DESTINATION.~1~ and so on.
 put() {
     install -o root -m "$1" -g "$2" "$3" "$4.new"

@@ -1,6 +1,7 @@
 #!/bin/sh
 # Installs the files of @HOST@ in /etc/magpie, where only root and the group magpie can read them.
 # On a machine that already is this node, it replaces only the certificates. It is safe to repeat.
+# With --force, it accepts existing data, and replaces a certificate for clients that it would otherwise keep.
 set -eu
 
 # @FUNCTIONS@
@@ -15,6 +16,18 @@ check() {
     (cd / && runuser -u magpie -- magpie check-config --config $etc/magpie.toml >/dev/null)
 }
 
+# Succeeds if the node's certificate for clients was not installed by this script, or has already replaced the one in this directory.
+has_preferred_certificate() {
+    [ -e $etc/server.pem ] && ! cmp -s server.pem $etc/server.pem || return 1
+    cmp -s $etc/server.pem $etc/server.pem.magpie || return 0
+    for earlier in "$etc"/server.pem.~*~; do
+        ! cmp -s server.pem "$earlier" || return 0
+    done
+    return 1
+}
+
+force=$*
+[ -z "$force" ] || [ "$force" = --force ] || fail "the only option is --force"
 id magpie >/dev/null 2>&1 || fail "there is no user magpie. Install the package magpiemq first"
 if [ "$(date +%s)" -lt "$begin_s" ] || [ "$(date +%s)" -gt "$end_s" ]; then
     fail "the certificates are valid from $(date -u -d "@$begin_s" +%F) to $(date -u -d "@$end_s" +%F), but this machine's date is $(date -u +%F)." \
@@ -22,13 +35,18 @@ if [ "$(date +%s)" -lt "$begin_s" ] || [ "$(date +%s)" -gt "$end_s" ]; then
 fi
 
 if is_default $etc/magpie.toml; then
-    if [ -e /var/lib/magpie/FORMAT ] && [ "$(cat $etc/installed 2>/dev/null)" != "$identity" ]; then
-        fail "a node has already run on this machine, and its data cannot join this cluster. Stop it, and move the contents of /var/lib/magpie away"
+    if [ -z "$force" ] && [ -e /var/lib/magpie/FORMAT ] && [ "$(cat $etc/installed 2>/dev/null)" != "$identity" ]; then
+        fail "/var/lib/magpie already has data. If you have restored it for this cluster, run this script with --force." \
+            "The data of another cluster cannot join: stop its node, and move the contents of the directory away"
+    fi
+    if [ -L api-token ] && [ ! -e ../init.toml ]; then
+        fail "api-token and cluster-secret were copied as links. Copy this directory with scp -r, rsync -rL or cp -rL"
     fi
     [ -d $etc ] || install -d -m 755 $etc
     for file in cluster-secret api-token ca.pem cluster.pem cluster.key server.pem server.key; do
         put 640 magpie $file $etc/$file
     done
+    cp server.pem $etc/server.pem.magpie
     echo "$identity" >$etc/installed
     # This file comes last, so an interrupted installation starts again from the beginning.
     put 640 magpie magpie.toml $etc/magpie.toml
@@ -39,9 +57,15 @@ fi
 
 [ -e $etc/installed ] || fail "$etc/magpie.toml has been edited. Move it away, and run this script again"
 [ "$(cat $etc/installed)" = "$identity" ] || fail "these files are for $identity, but this machine is $(cat $etc/installed)"
+without_server=${replaced% server.pem server.key}
+if [ -z "$force" ] && [ "$replaced" != "$without_server" ] && has_preferred_certificate; then
+    warn "kept $etc/server.pem, because it was put there by other means, or is newer than these files. To replace it, run this script with --force"
+    replaced=$without_server
+fi
 for file in $replaced; do
     put 640 magpie "$file" "$etc/$file"
 done
+[ "$replaced" = "$without_server" ] || cp server.pem $etc/server.pem.magpie
 check
 if systemctl --quiet is-active magpie 2>/dev/null; then
     systemctl reload magpie
