@@ -21,7 +21,8 @@ BACKUPS = {
 
 @pytest.mark.parametrize(("name", "source"), [(name, source) for name in NAMES for source in ["directories", *BACKUPS.get(name, [])]])
 def test_all_is_restored(magpie, long, name, source):
-    cluster = Cluster(magpie, 1, settings=SETTINGS).with_chats()
+    # The samples are old, so a restore starts a clock hold, which would delay their scheduled messages.
+    cluster = Cluster(magpie, 1, settings=SETTINGS | {"cluster.clock_hold": "1s"}).with_chats()
     with cluster.keeping_home():
         home = cluster.home / "sample"
         home.mkdir()
