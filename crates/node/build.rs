@@ -8,9 +8,10 @@ use std::{env, fs};
 
 /// Each section of the configuration, the struct that declares it, and the file or directory in which to look for that struct. In the order of the
 /// reference. The section "" is the top level, whose keys are also flags.
-const SECTIONS: [(&str, &str, &str); 11] = [
+const SECTIONS: [(&str, &str, &str); 12] = [
     ("", "Settings", "src/config/settings.rs"),
     ("", "ListenerConfig", "../transport/src"),
+    ("listeners.NAME", "NamedListener", "../broker/src"),
     ("auth", "AuthConfig", "../auth/src"),
     (
         "publish_check",

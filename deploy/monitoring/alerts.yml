@@ -285,9 +285,15 @@ groups:
         expr: |
           0 < magpie_tls_certificate_expires_seconds < time() + 14 * 86400
           or 0 < magpie_cluster_tls_certificate_expires_seconds < time() + 14 * 86400
+          or 0 < magpie_listener_certificate_expires_seconds < time() + 14 * 86400
         labels: {severity: warning}
         annotations:
           summary: "A TLS certificate of {{ $labels.instance }} expires within 14 days"
+      - alert: MagpieRevocationListOutdated
+        expr: 0 < magpie_listener_crl_next_update_seconds < time()
+        labels: {severity: warning}
+        annotations:
+          summary: "A revocation list of the listener {{ $labels.listener }} on {{ $labels.instance }} is outdated. Get a new one from its CA"
       - alert: MagpieCertificateRejected
         expr: increase(magpie_tls_reloads_total{outcome="failed"}[1h]) > 0
         labels: {severity: warning}

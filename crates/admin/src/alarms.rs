@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 mod ceiling;
+mod certificates;
 mod counters;
 mod history;
 mod kind;
@@ -29,7 +30,7 @@ mod zones;
 
 pub(crate) use ceiling::of_unfit_replicas;
 pub(crate) use counters::Counts;
-use counters::{CERTIFICATE, CLUSTER_CERTIFICATE, RISING};
+use counters::RISING;
 pub(crate) use history::of_history;
 pub(crate) use kind::Kind;
 pub(crate) use limits::of_access_limits;
@@ -50,8 +51,6 @@ const NAMED_MAX: usize = 5;
 /// Seconds for which the repair of history may fail, as it does while another replica restarts.
 const HISTORY_STALLED_S_MAX: u64 = 120;
 const DAY_S: u64 = 86_400;
-/// A certificate raises a warning this many days before it expires.
-const CERTIFICATE_DAYS: u64 = 14;
 
 /// How urgent an alarm is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -77,7 +76,7 @@ pub struct Alarm {
     /// A stable identifier of the condition, such as `node_down`. Later releases add kinds.
     #[cfg_attr(test, schemars(with = "String"))]
     pub(crate) kind: Kind,
-    /// The other node of `link_relayed` and `link_broken`, the setting of `limit_nearly_reached`, or the largest part of `memory_low`; otherwise null.
+    /// The other node of `link_relayed` and `link_broken`, the setting of `limit_nearly_reached`, the largest part of `memory_low`, or the listener of an alarm about its own certificate or its revocation list; otherwise null.
     pub(crate) subject: Option<String>,
 }
 
@@ -242,31 +241,8 @@ pub(crate) fn of_node(
             raise(Kind::MessagesNotRetained, Severity::Warning, &what);
         }
     }
-    for (at, name, others, key) in [
-        (CERTIFICATE, "The certificate", "clients", "tls_cert"),
-        (
-            CLUSTER_CERTIFICATE,
-            "The certificate between nodes",
-            "other nodes",
-            "cluster_tls_cert",
-        ),
-    ] {
-        let Some(expires_s) = now.value(at).filter(|expires_s| *expires_s > 0) else {
-            continue;
-        };
-        let remedy = format!("renew the file of {key}");
-        match expires_s.checked_sub(now_s) {
-            None => {
-                let what = format!("{name} has expired, and {others} refuse it: {remedy}");
-                raise(Kind::CertificateExpired, Severity::Critical, &what);
-            }
-            Some(left_s) if left_s < CERTIFICATE_DAYS * DAY_S => {
-                let what = format!("{name} expires in {} days: {remedy}", left_s / DAY_S);
-                raise(Kind::CertificateExpires, Severity::Warning, &what);
-            }
-            Some(_) => {}
-        }
-    }
+    let dated = now.dated.iter();
+    alarms.extend(dated.filter_map(|(file, ends_s)| file.alarm(&status.node_name, *ends_s, now_s)));
     alarms
 }
 

@@ -15,7 +15,7 @@ use crate::identity::{By, Decision, Identity, Request};
 use crate::jwt::Jwt;
 use crate::passwords::Passwords;
 use crate::web::Web;
-use crate::{AuthConfig, AuthFile, Error, Extras, Kind, PasswordCache, Refusal};
+use crate::{AuthConfig, AuthFile, Error, Extras, Kind, Kinds, PasswordCache, Refusal};
 pub use admission::{AnonymousAccess, Login};
 
 /// The chain of this node.
@@ -92,10 +92,10 @@ impl Authenticator {
         (!self.is_set_up(policy)).then(|| self.anonymous(policy, request))
     }
 
-    /// Whether the cluster's users can authenticate, by password or by SCRAM.
+    /// Whether the cluster's users can authenticate on a listener with these authenticators, by password or by SCRAM.
     #[must_use]
-    pub fn asks_users(&self, policy: &Policy) -> bool {
-        policy.has_users() && self.config.order.contains(&Kind::Users)
+    pub fn asks_users(&self, policy: &Policy, allowed: Kinds) -> bool {
+        policy.has_users() && self.order(allowed).any(|it| it == Kind::Users)
     }
 
     /// Whether `auth.bind_client_ids` would let an authenticated client choose its client id.
@@ -107,10 +107,10 @@ impl Authenticator {
         subject.is_superuser || owner.is_some_and(|it| subject.username.as_deref() == Some(it))
     }
 
-    /// Whether tokens are accepted, and so the method [`JWT_METHOD`](crate::JWT_METHOD).
+    /// Whether a listener with these authenticators accepts tokens, and so the method [`JWT_METHOD`](crate::JWT_METHOD).
     #[must_use]
-    pub fn takes_tokens(&self) -> bool {
-        self.jwt.is_some() && self.config.order.contains(&Kind::Jwt)
+    pub fn takes_tokens(&self, allowed: Kinds) -> bool {
+        self.jwt.is_some() && self.order(allowed).any(|it| it == Kind::Jwt)
     }
 
     /// Authenticates by the token in place of the password, and by nothing else. Await it like
@@ -142,7 +142,7 @@ impl Authenticator {
         policy: &Policy,
         request: &Request,
     ) -> Result<Identity, Refusal> {
-        for kind in &self.config.order {
+        for kind in self.order(request.authenticators) {
             let decision = match kind {
                 Kind::Certificate => self.by_certificate(request),
                 Kind::Jwt => match &self.jwt {
@@ -178,6 +178,11 @@ impl Authenticator {
     #[must_use]
     pub const fn password_cache(&self) -> &Arc<PasswordCache> {
         &self.passwords.cache
+    }
+
+    fn order(&self, allowed: Kinds) -> impl Iterator<Item = Kind> {
+        let order = self.config.order.iter().copied();
+        order.filter(move |kind| allowed.contains(*kind))
     }
 
     fn by_certificate(&self, request: &Request) -> Decision {
@@ -233,11 +238,16 @@ impl Authenticator {
                 .map(str::from_utf8)
                 .and_then(Result::ok);
             let is_padded = password.and_then(magpie_config::padded_secret).is_some();
-            return Err(match request.username {
-                Some(_) if is_padded && self.is_set_up(policy) => Refusal::PaddedPassword,
-                Some(_) => Refusal::BadCredentials,
-                None => Refusal::NotAuthorized,
-            });
+            let checks_passwords = [Kind::Jwt, Kind::Users, Kind::Http]
+                .into_iter()
+                .any(|it| request.authenticators.contains(it));
+            return Err(
+                match request.username.as_ref().filter(|_| checks_passwords) {
+                    Some(_) if is_padded && self.is_set_up(policy) => Refusal::PaddedPassword,
+                    Some(_) => Refusal::BadCredentials,
+                    None => Refusal::NotAuthorized,
+                },
+            );
         }
         Ok(Identity {
             subject: Subject::anonymous(request.client_id.clone()),

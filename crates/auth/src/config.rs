@@ -105,6 +105,25 @@ pub enum Kind {
     Http,
 }
 
+/// The authenticators that a listener uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Kinds(u8);
+
+impl Kinds {
+    /// All that `auth.order` lists.
+    pub const ALL: Self = Self(u8::MAX);
+
+    /// Only these.
+    #[must_use]
+    pub fn of(kinds: &[Kind]) -> Self {
+        Self(kinds.iter().fold(0, |bits, &kind| bits | (1 << kind as u8)))
+    }
+
+    pub(crate) const fn contains(self, kind: Kind) -> bool {
+        self.0 & (1 << kind as u8) != 0
+    }
+}
+
 impl Default for AuthConfig {
     fn default() -> Self {
         Self {
@@ -222,6 +241,19 @@ impl AuthConfig {
             )
         });
         warning.into_iter().collect()
+    }
+
+    /// The setting that an authenticator needs, if it is not set.
+    #[must_use]
+    pub const fn missing_setting(&self, kind: Kind) -> Option<&'static str> {
+        match kind {
+            Kind::Certificate if self.certificate_name.is_none() => Some("auth.certificate_name"),
+            Kind::Jwt if !self.has_jwt() => {
+                Some("auth.jwks, auth.jwt_public_key_file or auth.jwt_secret_file")
+            }
+            Kind::Http if self.http_url.is_none() => Some("auth.http_url"),
+            _ => None,
+        }
     }
 
     pub(crate) const fn checks_issuer_and_audience(&self) -> bool {

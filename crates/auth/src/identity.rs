@@ -9,7 +9,7 @@ use bytes::Bytes;
 use magpie_access::{Policy, Subject, User};
 use magpie_codec::Text;
 
-use crate::{CertificateNames, Extras, Refusal};
+use crate::{CertificateNames, Extras, Kinds, Refusal};
 
 /// A client's credentials, from its CONNECT and its TLS handshake. `Debug` does not show the password.
 #[derive(Clone)]
@@ -26,6 +26,8 @@ pub struct Request {
     pub protocol_version: u8,
     /// The names in its verified client certificate.
     pub certificate: Option<Arc<CertificateNames>>,
+    /// The authenticators of its listener.
+    pub authenticators: Kinds,
     /// Whether this listener accepts anonymous clients. `None`: only on loopback, and while no authentication is set up.
     pub allow_anonymous: Option<bool>,
     /// Whether only this machine can reach the listener.

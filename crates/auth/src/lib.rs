@@ -25,7 +25,7 @@ mod web;
 
 pub use certificate::NameSource;
 pub use chain::{AnonymousAccess, Authenticator, Login};
-pub use config::{AuthConfig, Kind};
+pub use config::{AuthConfig, Kind, Kinds};
 pub use extras::{Extras, FirstSubscription};
 pub use files::AuthFile;
 pub use identity::{By, Identity, Request};

@@ -3,7 +3,11 @@
 mod connection;
 mod current;
 mod history;
+mod listeners;
+mod named_listener;
 mod sys_topics;
+
+use std::collections::BTreeMap;
 
 use magpie_config::Problem;
 use magpie_transport::{ListenerConfig, WebSocketConfig};
@@ -14,6 +18,8 @@ pub(crate) use connection::CLOSE_TIMEOUT;
 pub use connection::ConnectionConfig;
 pub(crate) use current::CurrentConfig;
 pub use history::HistoryConfig;
+pub use listeners::ListenerFiles;
+pub use named_listener::NamedListener;
 pub use sys_topics::SysTopicsConfig;
 
 /// The settings for clients and their connections.
@@ -21,6 +27,8 @@ pub use sys_topics::SysTopicsConfig;
 pub struct Config {
     /// The addresses and transports on which clients connect.
     pub listener: ListenerConfig,
+    /// Further listeners, each with its own policy, by name.
+    pub listeners: BTreeMap<String, NamedListener>,
     /// The write buffer of each network connection.
     pub connection: ConnectionConfig,
     /// Limits and timeouts of each client's session.
@@ -44,7 +52,7 @@ impl Config {
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
-        self.listener.check(&mut problems);
+        self.check_listeners(&mut problems);
         self.session.check(&mut problems);
         problems.extend(self.auth.problems());
         problems.extend(self.publish_check.problems(self.session.publish_deadline));
@@ -58,16 +66,7 @@ impl Config {
     #[must_use]
     pub fn warnings(&self) -> Vec<Problem> {
         let mut warnings = self.auth.warnings();
-        if self.listener.has_tls()
-            && let Ok(loaded) = magpie_transport::load_tls(
-                &self.listener,
-                &std::sync::Arc::default(),
-                &magpie_cluster::Clock::default(),
-            )
-        {
-            let of_tls = loaded.validity.warnings.into_iter();
-            warnings.extend(of_tls.map(|what| Problem::new("tls_cert", what)));
-        }
+        warnings.extend(self.listener_warnings());
         warnings
     }
 }

@@ -54,7 +54,6 @@ use magpie_transport::{Peer, Stream};
 use tokio::sync::oneshot;
 use tracing::{Span, debug_span, field};
 
-use crate::auth::credentials::Anonymity;
 use crate::auth::permissions::Permissions;
 use crate::delivery::inbox_reads;
 use crate::handle::Handle;
@@ -91,7 +90,6 @@ const IDLE_SPACING: Duration = Duration::from_micros(50);
 pub(crate) struct Opened {
     pub(crate) stream: Stream,
     pub(crate) peer: Peer,
-    pub(crate) anonymity: Anonymity,
     pub(crate) half_open: HalfOpen,
     /// The start of the CONNECT timeout.
     pub(crate) opened_at: Instant,
@@ -127,7 +125,6 @@ pub(crate) fn run(node: Arc<Shared>, opened: Opened) -> impl Future<Output = ()>
 struct Driver {
     node: Arc<Shared>,
     handle: Arc<Handle>,
-    anonymity: Anonymity,
     /// Present until the client is accepted.
     opening: Option<Box<Opening>>,
     /// If set, the CONNECT is refused with this reason code, regardless of its credentials.
@@ -223,7 +220,6 @@ impl Driver {
         let limits = node.sessions.limits.get();
         Self {
             handle: Arc::new(handle),
-            anonymity: opened.anonymity,
             opening: Some(Box::new(Opening::AwaitingConnect(opened.half_open))),
             refusal: opened.refusal,
             exchange: None,

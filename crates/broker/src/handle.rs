@@ -81,6 +81,8 @@ pub struct ClientInfo {
     pub authenticated_by: &'static str,
     /// Address of the client.
     pub remote: SocketAddr,
+    /// The name of its listener; `None` for a client within this process.
+    pub listener: Option<String>,
     /// The transport of the connection.
     pub transport: Transport,
     /// The names in its client certificate, if it presented one.
@@ -278,7 +280,7 @@ impl Handle {
     }
 
     /// Describes the connection for operators; `None` before it is attached.
-    pub(crate) fn info(&self, subscriptions: usize) -> Option<ClientInfo> {
+    pub(crate) fn info(&self, subscriptions: usize, listener: Option<&str>) -> Option<ClientInfo> {
         let connect = self.connect.get()?;
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let identity = self.identity()?;
@@ -289,6 +291,7 @@ impl Handle {
             username: username.map(ToString::to_string),
             authenticated_by: identity.by.name(),
             remote: self.peer.remote,
+            listener: listener.map(str::to_owned),
             transport: self.peer.transport,
             certificate: self.peer.certificate.clone(),
             version: connect.version,

@@ -20,6 +20,7 @@ mod handle;
 mod latency;
 mod limits;
 mod listener;
+mod listener_table;
 mod mailbox;
 mod memory;
 mod metrics;
@@ -33,7 +34,9 @@ mod subscribe;
 mod task;
 mod watched_filters;
 
-pub use config::{Config, ConnectionConfig, HistoryConfig, SysTopicsConfig};
+pub use config::{
+    Config, ConnectionConfig, HistoryConfig, ListenerFiles, NamedListener, SysTopicsConfig,
+};
 pub use delivery::history;
 pub use delivery::samplers::{Sampled, TopicSample};
 pub use delivery::subscribers::SubscriptionInfo;

@@ -3,9 +3,9 @@
 //! It reads no MQTT. A connection that passes continues in `connection`, on the same task.
 
 mod admission;
-mod certificate;
 mod refusal;
 pub(crate) mod ticket_sharing;
+mod tls_files;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -22,9 +22,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use self::admission::{Admission, Turn};
-use self::certificate::Certificate;
 use self::refusal::{Denied, Gate};
-use crate::auth::credentials::Anonymity;
+use self::tls_files::TlsFiles;
 use crate::config::Config;
 use crate::connection::{self, Opened, Shared};
 use crate::limits::connect_rate::ConnectRates;
@@ -37,7 +36,7 @@ pub(crate) struct Acceptor {
     config: Arc<Config>,
     pub(crate) slots: Arc<Slots>,
     gate: Gate,
-    pub(crate) certificate: Certificate,
+    pub(crate) tls_files: TlsFiles,
     /// Each accepted connection gets this pointer.
     shared: Arc<Shared>,
 }
@@ -54,7 +53,7 @@ impl Acceptor {
             config: Arc::clone(&shared.config),
             slots: Arc::new(Slots::new(config)),
             gate,
-            certificate: Certificate::default(),
+            tls_files: TlsFiles::new(Arc::clone(&shared)),
             shared,
         }
     }
@@ -115,13 +114,24 @@ fn accept(
 ) {
     let opened_at = Instant::now();
     let (gate, metrics) = (&acceptor.gate, &acceptor.gate.metrics);
+    let listener = gate.access.listeners.get(kind.listener);
+    let refuse = |counter, why| {
+        listener.refused.increment(1);
+        gate.refuse(counter, remote, why);
+    };
+    let Some(listener_slot) = listener.take_slot() else {
+        listener.refused.increment(1);
+        metrics.refused_connection_limit.increment(1);
+        let why = "connection refused: the listener's max_connections reached";
+        return gate.log(remote, why, Some(&listener.endpoint.name));
+    };
     let Some(slot) = acceptor.slots.take() else {
         let why = "connection refused: max_connections reached";
-        return gate.refuse(&metrics.refused_connection_limit, remote, why);
+        return refuse(&metrics.refused_connection_limit, why);
     };
     let Some(half_open) = acceptor.slots.take_half_open() else {
         let why = "connection refused: max_half_open reached";
-        return gate.refuse(&metrics.refused_half_open_limit, remote, why);
+        return refuse(&metrics.refused_half_open_limit, why);
     };
     metrics.connects.increment(1);
     // Nagle's algorithm would delay small packets. If this call fails, the socket is already broken.
@@ -137,11 +147,15 @@ fn accept(
     let acceptor = Arc::clone(acceptor);
     // The future is boxed, because only the start of the connection needs its memory.
     let opening = Box::pin(async move {
-        let opened = open_in_time(&acceptor, incoming).await?;
-        Some(connection::run(Arc::clone(&acceptor.shared), opened))
+        let opened = open_in_time(&acceptor, incoming).await;
+        if opened.as_ref().is_none_or(|it| it.refusal.is_some()) {
+            let listeners = &acceptor.shared.access.listeners;
+            listeners.get(kind.listener).refused.increment(1);
+        }
+        Some(connection::run(Arc::clone(&acceptor.shared), opened?))
     });
     task::spawn_in(connection::span(), async move {
-        let _slot = slot;
+        let _slots = (slot, listener_slot);
         if let Some(running) = opening.await {
             running.await;
         }
@@ -158,10 +172,6 @@ pub(crate) fn accept_in_memory(stream: Stream, acceptor: &Acceptor) {
     let opened = Opened {
         stream,
         peer: Peer::tcp((Ipv4Addr::LOCALHOST, 0).into()),
-        anonymity: Anonymity {
-            allowed: acceptor.config.listener.allow_anonymous,
-            is_loopback: true,
-        },
         half_open,
         opened_at: Instant::now(),
         refusal: None,
@@ -218,11 +228,20 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
         opened_at,
     } = incoming;
     let websocket = &acceptor.config.websocket;
+    let listener = acceptor.shared.access.listeners.get(kind.listener);
     let mut is_source_known = true;
+    let mut proxied_certificate = None;
     if kind.has_proxy_header {
         match magpie_transport::proxy_header(&mut socket).await {
-            Ok(Some(source)) => remote = source,
-            Ok(None) => is_source_known = false,
+            Ok(header) => {
+                proxied_certificate = header.verified_name.and_then(|name| {
+                    acceptor
+                        .gate
+                        .certificate_of_proxy(&listener.endpoint, remote, name)
+                });
+                is_source_known = header.client.is_some();
+                remote = header.client.unwrap_or(remote);
+            }
             Err(error) => {
                 acceptor.gate.metrics.refused_proxy_header.increment(1);
                 acceptor.gate.handshake_failed(remote, &error);
@@ -261,8 +280,12 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
             Err(_) => return None,
         }
     }
-    let (stream, peer) = if kind.transport == Transport::Tcp {
-        (Stream::Tcp(socket), Peer::tcp(remote))
+    let (stream, mut peer) = if kind.transport == Transport::Tcp {
+        let peer = Peer {
+            listener: Some(kind.listener),
+            ..Peer::tcp(remote)
+        };
+        (Stream::Tcp(socket), peer)
     } else {
         let mut client = remote;
         let admit = is_proxied.then_some(|forwarded| {
@@ -270,7 +293,7 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
             let admitted = acceptor.gate.admit(&mut half_open, forwarded);
             admitted.map_err(UpgradeRefusal::from)
         });
-        let tls = acceptor.certificate.tls.get();
+        let tls = listener.tls.as_ref();
         match magpie_transport::open(socket, remote, kind, websocket, tls, admit, turn).await {
             Ok(opened) => opened,
             Err(error) => {
@@ -279,6 +302,7 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
             }
         }
     };
+    peer.certificate = peer.certificate.or(proxied_certificate);
     match stream.is_resumed() {
         Some(true) => acceptor.gate.metrics.tls_resumed.increment(1),
         Some(false) => acceptor.gate.metrics.tls_full.increment(1),
@@ -287,10 +311,6 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
     Some(Opened {
         stream,
         peer,
-        anonymity: Anonymity {
-            allowed: acceptor.config.listener.allow_anonymous,
-            is_loopback: kind.is_loopback,
-        },
         half_open,
         opened_at,
         refusal,

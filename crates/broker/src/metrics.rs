@@ -89,7 +89,7 @@ pub(crate) struct Tally {
 
 /// Every value of [`cause_name`]. Their counters are registered at startup, because an alert on an increase misses a series that begins with its
 /// first event.
-const CAUSES: [&str; 17] = [
+const CAUSES: [&str; 18] = [
     "client",
     "lost",
     "connect_timeout",
@@ -104,6 +104,7 @@ const CAUSES: [&str; 17] = [
     "mailbox_full",
     "banned",
     "not_authorized",
+    "certificate_revoked",
     "rate_too_high",
     "memory",
     "evicted",
@@ -310,6 +311,7 @@ fn cause_name(cause: CloseCause) -> &'static str {
         CloseCause::Evicted(Eviction::QuotaExceeded) => "mailbox_full",
         CloseCause::Evicted(Eviction::Banned) => "banned",
         CloseCause::Evicted(Eviction::NotAuthorized) => "not_authorized",
+        CloseCause::Evicted(Eviction::CertificateRevoked) => "certificate_revoked",
         CloseCause::Evicted(Eviction::RateTooHigh) => "rate_too_high",
         CloseCause::Evicted(Eviction::MemoryShort) => "memory",
         CloseCause::Evicted(_) => "evicted",
@@ -353,7 +355,27 @@ fn describe() {
     );
     describe_gauge!(
         "magpie_tls_certificate_expires_seconds",
-        "Expiry time of the listeners' TLS certificate, in Unix seconds."
+        "Expiry time of the certificate in the top-level tls_cert, in Unix seconds."
+    );
+    describe_gauge!(
+        "magpie_listener_connections",
+        "Open client connections of a listener."
+    );
+    describe_counter!(
+        "magpie_listener_connects_total",
+        "Network connections to a listener, including those that it refused."
+    );
+    describe_counter!(
+        "magpie_listener_refusals_total",
+        "Network connections to a listener that ended before MQTT began, because of a limit, a ban or an incomplete handshake."
+    );
+    describe_gauge!(
+        "magpie_listener_certificate_expires_seconds",
+        "Expiry time of a named listener's own TLS certificate, in Unix seconds."
+    );
+    describe_gauge!(
+        "magpie_listener_crl_next_update_seconds",
+        "When the first revocation list of a listener becomes outdated, in Unix seconds; 0 if none announces an update."
     );
     describe_counter!(
         "magpie_tls_handshakes_total",
@@ -361,7 +383,7 @@ fn describe() {
     );
     describe_counter!(
         "magpie_tls_reloads_total",
-        "TLS certificate reloads, by outcome."
+        "Reloads of the listeners' certificates, client CAs and revocation lists, by outcome."
     );
     describe_counter!(
         "magpie_connections_closed_total",

@@ -15,17 +15,17 @@ use magpie_config::Problem;
 use magpie_session::{Eviction, SubscriptionChange};
 use magpie_state::{ClientId, PartitionId};
 use magpie_task::Live;
-use magpie_transport::{BindError, Listening, Stream};
+use magpie_transport::{BindError, Listening, Stream, Transport};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
 use crate::auth::access::Access;
 use crate::auth::{password_sharing, revocation};
 use crate::chats::Chats;
-use crate::config::{CLOSE_TIMEOUT, CurrentConfig};
+use crate::config::{CLOSE_TIMEOUT, CurrentConfig, ListenerFiles};
 use crate::connection::{CoarseTimers, Shared, wake_paused};
 use crate::delivery::clients::Clients;
 use crate::delivery::history::Reader;
@@ -42,6 +42,7 @@ use crate::limits::dropped_publishes::DroppedPublishes;
 use crate::limits::spent_budgets::SpentBudgets;
 use crate::limits::startups::Startups;
 use crate::listener::{self, Acceptor, ticket_sharing};
+use crate::listener_table::Listeners;
 use crate::mailbox::Outcome;
 use crate::memory::{Memory, governor};
 use crate::metrics::Metrics;
@@ -110,11 +111,18 @@ impl Node {
         audit: Audit,
         memory: Memory,
     ) -> Result<Self, Error> {
-        for warning in config.auth.warnings() {
+        for warning in config
+            .auth
+            .warnings()
+            .into_iter()
+            .chain(config.setting_warnings())
+        {
             warn!("{warning}");
         }
         let authenticator = Authenticator::new(&config.auth, &cluster.clock)?;
-        let access = Arc::new(Access::new(authenticator, audit, &cluster));
+        let allow_anonymous = config.listener.allow_anonymous;
+        let listeners = Listeners::new(config.listener_policies(), allow_anonymous, &cluster.clock);
+        let access = Arc::new(Access::new(authenticator, listeners, audit, &cluster));
         let stop = CancellationToken::new();
         let shared = Arc::new(build_shared(config, cluster, access, memory, &stop)?);
         let acceptor = Arc::new(Acceptor::new(Arc::clone(&shared)));
@@ -138,20 +146,17 @@ impl Node {
             return Ok(self.listening());
         }
         let (config, acceptor) = (self.config(), &self.0.acceptor);
-        if config.listener.has_tls() && acceptor.certificate.tls.get().is_none() {
-            self.load_certificate().map_err(|problems| {
-                let first = problems.into_iter().next();
-                Error::Tls(first.expect("a failed load reports a problem"))
-            })?;
-        }
-        let (listeners, listening) = magpie_transport::bind(&config.listener, &config.websocket)?;
+        acceptor.tls_files.load_missing().map_err(Error::Tls)?;
+        let keepalive = config.listener.tcp_keepalive;
+        let (listeners, listening) =
+            magpie_transport::bind(&config.endpoints(), keepalive, &config.websocket)?;
         let stop = CancellationToken::new();
         let refuses_clients = &self.0.shared.refuses_clients;
         refuses_clients.store(false, Ordering::Relaxed);
         for listener in listeners {
             task::spawn(listener::run(listener, Arc::clone(acceptor), stop.clone()));
         }
-        *self.0.listening.lock() = listening;
+        *self.0.listening.lock() = listening.clone();
         *self.0.stop_listening.lock() = Some(stop);
         self.warn_if_no_client_can_connect();
         info!(
@@ -162,32 +167,19 @@ impl Node {
             wss = listening.wss.map(tracing::field::display),
             "listening"
         );
+        for (listener, address) in &listening.named {
+            info!(listener, %address, "a named listener is open");
+        }
         Ok(listening)
     }
 
-    /// Reloads the listeners' TLS files. Existing connections are unaffected. It blocks on file I/O, so do not call it on a worker thread.
+    /// Reloads one entry of [`Config::listener_files`], closes the connections that a new list revokes, and returns warnings. It blocks on file I/O, so
+    /// do not call it on a worker thread.
     ///
     /// # Errors
-    /// The problems of the files, which it has logged. The previous certificate stays in use.
-    pub fn reload_tls(&self) -> Result<(), Vec<Problem>> {
-        let metrics = &self.0.shared.metrics;
-        self.load_certificate().inspect_err(|problems| {
-            metrics.failed_tls_reloads.increment(1);
-            for Problem { key, what, .. } in problems {
-                error!(key, "{what}; the certificate from before stays");
-            }
-        })?;
-        metrics.tls_reloads.increment(1);
-        info!("the certificate was read again");
-        Ok(())
-    }
-
-    fn load_certificate(&self) -> Result<(), Vec<Problem>> {
-        let certificate = &self.0.acceptor.certificate;
-        let Shared {
-            metrics, cluster, ..
-        } = &*self.0.shared;
-        certificate.load(&self.config().listener, metrics, &cluster.clock)
+    /// The problems of the files, which it has logged. Their previous content stays in use.
+    pub fn reload_tls(&self, files: &ListenerFiles) -> Result<Vec<Problem>, Vec<Problem>> {
+        self.0.acceptor.tls_files.reload(files)
     }
 
     /// Reads the files of the publish check again. It blocks on file I/O.
@@ -219,12 +211,7 @@ impl Node {
     /// Warns if a public listener is open but no client could authenticate.
     fn warn_if_no_client_can_connect(&self) {
         let config = &self.0.shared.config;
-        let addresses = config.listener.addresses();
-        let is_public = |(_, address): &(_, Option<SocketAddr>)| {
-            address.is_some_and(|address| !address.ip().is_loopback())
-        };
-        if config.listener.allow_anonymous.is_none()
-            && addresses.iter().any(is_public)
+        if self.0.shared.access.listeners.is_public_by_default()
             && !config.auth.has_authenticators()
             && !self.0.shared.access.policy().has_users()
         {
@@ -237,7 +224,19 @@ impl Node {
     /// The addresses that clients can connect to; none before [`listen`](Self::listen).
     #[must_use]
     pub fn listening(&self) -> Listening {
-        *self.0.listening.lock()
+        self.0.listening.lock().clone()
+    }
+
+    /// The address at which a browser can connect over WebSocket, with or without TLS.
+    #[must_use]
+    pub fn websocket_address(&self, has_tls: bool) -> Option<SocketAddr> {
+        let transport = if has_tls {
+            Transport::Wss
+        } else {
+            Transport::Ws
+        };
+        let listeners = &self.0.shared.access.listeners;
+        listeners.for_browsers(transport, &self.listening())
     }
 
     /// Whether [`shutdown`](Self::shutdown) has begun: for readiness.
@@ -429,9 +428,8 @@ impl Node {
     /// Whether a listener of this node accepts anonymous clients under `policy`.
     #[must_use]
     pub fn anonymous_access(&self, policy: &Policy) -> AnonymousAccess {
-        let allowed = self.0.shared.config.listener.allow_anonymous;
-        let authenticator = self.authenticator();
-        authenticator.anonymous_access(policy, allowed, self.listening().has_loopback)
+        let listeners = &self.0.shared.access.listeners;
+        listeners.anonymous_access(self.authenticator(), policy)
     }
 
     /// Whether a client with this user name, or with none, can connect to this node under a policy.
@@ -533,6 +531,7 @@ fn build_shared(
     let clients = Clients {
         subscribers: Arc::new(Subscribers::new(cluster.partitions())),
         registry: Arc::new(Registry::new()),
+        listeners: Arc::clone(&access.listeners),
         metrics: Arc::clone(&metrics),
         clock: cluster.clock.clone(),
         memory: memory.clone(),
@@ -624,7 +623,7 @@ fn spawn_tasks(shared: &Shared, acceptor: &Acceptor, events: Events, stop: &Canc
     let sharing = shared.config.auth.password_sharing;
     let passwords = password_sharing::run(access(), registry(), cluster(), sharing, stop());
     task::spawn(passwords);
-    let keys = Arc::clone(&acceptor.certificate.ticket_keys);
+    let keys = Arc::clone(&shared.access.listeners.ticket_keys);
     task::spawn(ticket_sharing::run(config(), cluster(), keys, stop()));
     let interval = shared.config.sys_topics.interval;
     task::spawn(sys_topics::run(interval, cluster(), clients(), stop()));

@@ -498,6 +498,7 @@ const fn evicted(eviction: Eviction) -> &'static str {
         Eviction::MemoryShort => "the node is short of memory",
         Eviction::RateTooHigh => "the client exceeded its rate limit",
         Eviction::NotAuthorized => "the client is no longer authorized",
+        Eviction::CertificateRevoked => "the client certificate is revoked",
     }
 }
 

@@ -9,16 +9,22 @@ pub const HEADER_BYTES_MAX: usize = 2048;
 
 const VERSION_1_BYTES_MAX: usize = 107;
 
+/// Flags of the field `PP2_TYPE_SSL`: the client uses TLS, and has presented a certificate on this connection or on an earlier one of its TLS session.
+const CLIENT_TLS: u8 = 0x01;
+const CLIENT_CERTIFICATE: u8 = 0x02 | 0x04;
+
 /// The first bytes are not a PROXY header, or the header is too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the connection does not start with a PROXY header")]
 pub struct Invalid;
 
 /// The information that a load balancer sends about a connection before it forwards the client's bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProxyHeader {
     /// The client's address, or `None` for the load balancer's own connection, such as a health check.
     pub client: Option<SocketAddr>,
+    /// The Common Name of the client's certificate, if the load balancer has ended TLS and reports that it has verified one.
+    pub verified_name: Option<String>,
     /// The size of the header. The client's bytes follow it.
     pub length: usize,
 }
@@ -38,15 +44,19 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ProxyHeader>, Invalid> {
         let has_room = bytes.len() < HEADER_BYTES_MAX;
         return if has_room { Ok(None) } else { Err(Invalid) };
     }
-    let (client, length) = match result {
-        HeaderResult::V1(Ok(header)) => (client_v1(&header), header.header.len()),
-        HeaderResult::V2(Ok(header)) => (client_v2(&header), header.len()),
+    let (client, verified_name, length) = match result {
+        HeaderResult::V1(Ok(header)) => (client_v1(&header), None, header.header.len()),
+        HeaderResult::V2(Ok(header)) => (client_v2(&header), verified_name(&header), header.len()),
         HeaderResult::V1(Err(_)) | HeaderResult::V2(Err(_)) => return Err(Invalid),
     };
     if length > HEADER_BYTES_MAX {
         return Err(Invalid);
     }
-    Ok(Some(ProxyHeader { client, length }))
+    Ok(Some(ProxyHeader {
+        client,
+        verified_name,
+        length,
+    }))
 }
 
 fn client_v1(header: &v1::Header<'_>) -> Option<SocketAddr> {
@@ -66,6 +76,25 @@ fn client_v2(header: &v2::Header<'_>) -> Option<SocketAddr> {
         v2::Addresses::IPv6(it) => Some((it.source_address, it.source_port).into()),
         v2::Addresses::Unix(_) | v2::Addresses::Unspecified => None,
     }
+}
+
+/// Section 2.2.6 of the protocol. A load balancer also sends the name of a certificate that it could not verify.
+fn verified_name(header: &v2::Header<'_>) -> Option<String> {
+    if header.command == v2::Command::Local {
+        return None;
+    }
+    let tls = field(header.tlvs(), v2::Type::SSL)?;
+    let ([flags, verify_error @ ..], fields) = tls.value.split_first_chunk::<5>()?;
+    if flags & CLIENT_TLS == 0 || flags & CLIENT_CERTIFICATE == 0 || *verify_error != [0; 4] {
+        return None;
+    }
+    let name = field(fields.into(), v2::Type::SSLCommonName)?;
+    String::from_utf8(name.value.into_owned()).ok()
+}
+
+fn field(fields: v2::TypeLengthValues<'_>, kind: v2::Type) -> Option<v2::TypeLengthValue<'_>> {
+    let mut fields = fields.map_while(Result::ok);
+    fields.find(|it| it.kind == u8::from(kind))
 }
 
 #[cfg(test)]
@@ -118,6 +147,34 @@ mod tests {
             addresses,
         );
         check(&header.build().unwrap(), Some("[2001:db8::7]:51000"));
+    }
+
+    #[test]
+    fn only_a_verified_certificate_gives_a_name() {
+        let name = |command, tls: &[u8]| {
+            let addresses = v2::IPv4::new([192, 0, 2, 7], [192, 0, 2, 1], 51000, 1883);
+            let version = v2::Version::Two | command;
+            let header = v2::Builder::with_addresses(version, v2::Protocol::Stream, addresses);
+            let header = header.write_tlv(v2::Type::ALPN, b"mqtt").unwrap();
+            let header = header.write_tlv(v2::Type::SSL, tls).unwrap();
+            parse(&header.build().unwrap())
+                .unwrap()
+                .unwrap()
+                .verified_name
+        };
+        let fields = b"\x21\0\x07TLSv1.2\x22\0\x04pump";
+        for (flags, error) in (0..8).flat_map(|flags| [(flags, 0), (flags, 10)]) {
+            let tls = [&[flags, 0, 0, 0, error][..], fields].concat();
+            let is_verified = matches!(flags, 3 | 5 | 7) && error == 0;
+            assert_eq!(
+                name(v2::Command::Proxy, &tls).as_deref(),
+                is_verified.then_some("pump")
+            );
+            assert_eq!(name(v2::Command::Local, &tls), None);
+            for cut in 0..tls.len() {
+                assert_eq!(name(v2::Command::Proxy, &tls[..cut]), None, "{cut}");
+            }
+        }
     }
 
     #[test]

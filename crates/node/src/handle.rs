@@ -50,7 +50,7 @@ pub enum Status {
 }
 
 /// The addresses that a node has bound. A configured port 0 has been replaced by the real port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Addresses {
     /// The MQTT listeners.
     pub clients: Listening,
@@ -98,7 +98,7 @@ impl Handle {
     /// Waits until the node accepts clients, which it does from its first readiness on. `None` if it stopped before that.
     pub async fn listening(&self) -> Option<Addresses> {
         let mut addresses = self.addresses.clone();
-        *addresses.wait_for(Option::is_some).await.ok()?
+        addresses.wait_for(Option::is_some).await.ok()?.clone()
     }
 }
 

@@ -73,9 +73,9 @@ impl Node {
         let reloader = Reloader::new(&config, &audit, https.as_ref()).await;
         let server = Server::bind(config.http.clone(), https, metrics, audit.clone()).await;
         let server = server.map_err(Error::start)?;
-        let listeners = config.broker.listener.addresses().into_iter();
-        let mut listeners = listeners.filter_map(|(_, address)| address);
-        listeners.try_for_each(check_can_bind)?;
+        for endpoint in config.broker.endpoints() {
+            check_can_bind(endpoint.address)?;
+        }
         let file = reloader.file.settings.subscribe();
         let (channels, reloads, handle) = Channels::new(reloader.file.log_level.subscribe());
         server.attach_reloads(handle.reloads.clone());

@@ -53,10 +53,10 @@ impl Reloader {
         );
         let mut entries = Vec::new();
         for part in Part::all(config, audit, https) {
-            for &setting in &part.settings {
-                gauge!("magpie_reload_failed", "setting" => setting).set(0);
+            for setting in &part.settings {
+                gauge!("magpie_reload_failed", "setting" => setting.clone()).set(0);
                 for outcome in ["loaded", "failed"] {
-                    counter!("magpie_reloads_total", "setting" => setting, "outcome" => outcome)
+                    counter!("magpie_reloads_total", "setting" => setting.clone(), "outcome" => outcome)
                         .increment(0);
                 }
             }
@@ -123,7 +123,7 @@ impl Reloader {
         };
         for entry in &mut self.entries {
             let outcome = entry.reload(started).await;
-            let settings = entry.part.settings.iter().map(|&it| it.to_owned());
+            let settings = entry.part.settings.iter().cloned();
             match outcome {
                 Outcome::Loaded(warnings) => {
                     report.reloaded.extend(settings);
@@ -177,15 +177,15 @@ impl Entry {
             Outcome::Failed(problems) => problems,
             Outcome::NotStarted => return,
         };
-        for &setting in &self.part.settings {
-            let has_failed = problems.iter().any(|it| it.key == setting);
-            gauge!("magpie_reload_failed", "setting" => setting).set(u8::from(has_failed));
+        for setting in &self.part.settings {
+            let has_failed = problems.iter().any(|it| it.key == *setting);
+            gauge!("magpie_reload_failed", "setting" => setting.clone()).set(u8::from(has_failed));
             let outcome = match (has_failed, problems.is_empty()) {
                 (true, _) => "failed",
                 (false, true) => "loaded",
                 (false, false) => continue,
             };
-            counter!("magpie_reloads_total", "setting" => setting, "outcome" => outcome)
+            counter!("magpie_reloads_total", "setting" => setting.clone(), "outcome" => outcome)
                 .increment(1);
         }
     }

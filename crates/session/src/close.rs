@@ -54,6 +54,8 @@ pub enum Eviction {
     RateTooHigh,
     /// The client is no longer authorized.
     NotAuthorized,
+    /// A revocation list names the client's certificate.
+    CertificateRevoked,
 }
 
 impl Eviction {
@@ -64,7 +66,7 @@ impl Eviction {
             Self::ShuttingDown => ReasonCode::ServerShuttingDown,
             // DISCONNECT has no 0x8A.
             Self::Kicked | Self::Banned => ReasonCode::AdministrativeAction,
-            Self::NotAuthorized => ReasonCode::NotAuthorized,
+            Self::NotAuthorized | Self::CertificateRevoked => ReasonCode::NotAuthorized,
             Self::QuotaExceeded | Self::MemoryShort => ReasonCode::QuotaExceeded,
             Self::Busy => ReasonCode::ServerBusy,
             Self::RateTooHigh => ReasonCode::MessageRateTooHigh,
@@ -76,7 +78,9 @@ impl Eviction {
         match self {
             // CONNACK has no 0x8B, 0x8E or 0x98.
             Self::TakenOver | Self::ShuttingDown => ReasonCode::ServerUnavailable,
-            Self::Kicked | Self::NotAuthorized => ReasonCode::NotAuthorized,
+            Self::Kicked | Self::NotAuthorized | Self::CertificateRevoked => {
+                ReasonCode::NotAuthorized
+            }
             Self::Banned => ReasonCode::Banned,
             Self::QuotaExceeded => ReasonCode::QuotaExceeded,
             Self::Busy | Self::MemoryShort => ReasonCode::ServerBusy,

@@ -47,6 +47,14 @@ pub enum Error {
         /// The cause.
         error: rustls::Error,
     },
+    /// A file of revocation lists is unusable.
+    #[error("{} {why}", path.display())]
+    RevocationList {
+        /// The file with the lists.
+        path: PathBuf,
+        /// The cause and its remedy, phrased to follow the path.
+        why: String,
+    },
 }
 
 /// All certificates of a file in their order, at least one.
@@ -87,17 +95,26 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
 /// # Errors
 /// As [`certificates`]; [`Error::NoAuthority`] if one cannot serve as a trust anchor.
 pub fn authorities(path: &Path) -> Result<RootCertStore, Error> {
+    trust_anchors(path, &certificates(path)?)
+}
+
+pub(crate) fn trust_anchors(
+    path: &Path,
+    certificates: &[CertificateDer<'_>],
+) -> Result<RootCertStore, Error> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        roots.add(certificate).map_err(|error| Error::NoAuthority {
-            path: path.to_owned(),
-            error,
-        })?;
+    for certificate in certificates {
+        roots
+            .add(certificate.clone())
+            .map_err(|error| Error::NoAuthority {
+                path: path.to_owned(),
+                error,
+            })?;
     }
     Ok(roots)
 }
 
-fn content(path: &Path) -> Result<Vec<u8>, Error> {
+pub(crate) fn content(path: &Path) -> Result<Vec<u8>, Error> {
     let read = magpie_config::read_file(path).map_err(|error| Error::Unreadable {
         path: path.to_owned(),
         error,

@@ -1,4 +1,4 @@
-//! What all TLS connections share: PEM files, the validity and names of certificates, error messages, the crypto provider and the protocol versions.
+//! What all TLS connections share: PEM files, the validity and names of certificates, revocation lists, error messages, the crypto provider and the protocol versions.
 //!
 //! Listeners, connections between nodes, the command-line clients and HTTP authenticators each add their own rules: which side presents a
 //! certificate, and which CAs are trusted. This crate knows no socket, no handshake and no setting.
@@ -7,6 +7,7 @@ mod chain;
 mod failure;
 mod files;
 mod names;
+mod revocation;
 mod validity;
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ pub use failure::explain;
 pub use files::{Error, authorities, certificates, private_key};
 pub use magpie_clock::Clock;
 pub use names::{CertificateNames, names};
+pub use revocation::{CertificateId, ClientCas};
 pub use validity::Validity;
 
 /// The crypto provider of all connections.

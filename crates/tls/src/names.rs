@@ -9,6 +9,8 @@ const NAMES_MAX: usize = 64;
 /// The names in a client certificate; those that are not UTF-8 are left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CertificateNames {
+    /// The ids of all certificates that the client has presented, by which a later revocation list finds it.
+    pub chain: Vec<crate::CertificateId>,
     /// The Common Name of the subject, the last if there are several.
     pub common_name: Option<String>,
     /// Alternative names that are DNS names.

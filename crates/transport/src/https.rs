@@ -9,14 +9,14 @@ use magpie_tls::Clock;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 
-use crate::{ListenerConfig, Loaded, Tls, load_tls};
+use crate::tls::ALPN_HTTP;
+use crate::{ListenerConfig, Tls, TlsConfig};
 
 /// The TLS side of the HTTPS listener. Clones share the certificate.
 #[derive(Clone)]
 pub struct Https {
     /// The configured address.
     pub listen: SocketAddr,
-    config: Arc<ListenerConfig>,
     tls: Arc<Tls>,
 }
 
@@ -29,17 +29,18 @@ impl Https {
         let Some(listen) = config.https_listen else {
             return Ok(None);
         };
-        // Client certificates identify devices. Browsers, backends and health checks have none.
-        let config = Arc::new(ListenerConfig {
-            tls_client_ca: None,
-            ..config.clone()
-        });
-        let tls = Arc::new(Tls::new(load(&config)?));
-        Ok(Some(Self {
-            listen,
-            config,
-            tls,
-        }))
+        let config = TlsConfig {
+            certificate: config.certificate(),
+            // Client certificates identify devices. Browsers, backends and health checks have none.
+            client_ca: None,
+            alpn: vec![ALPN_HTTP.to_owned()],
+            record_size: None,
+        };
+        // This listener verifies no certificate, so it needs no cluster time.
+        let tls = Arc::new(Tls::new(config, Arc::default(), Clock::default()));
+        let https = Self { listen, tls };
+        https.reload()?;
+        Ok(Some(https))
     }
 
     /// Reads the certificate again, for new connections. It blocks on file I/O.
@@ -47,7 +48,9 @@ impl Https {
     /// # Errors
     /// The problems found in the certificate and key files. The previous certificate stays in use.
     pub fn reload(&self) -> Result<(), Vec<Problem>> {
-        load(&self.config).map(|loaded| self.tls.replace(loaded))
+        let certificate = self.tls.config().certificate.load(&Clock::default())?;
+        self.tls.set_certificate(certificate);
+        Ok(())
     }
 
     /// Runs the handshake, without a timeout.
@@ -59,13 +62,7 @@ impl Https {
         stream: TcpStream,
     ) -> std::io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
         stream.set_nodelay(true)?;
-        TlsAcceptor::from(self.tls.config(true))
-            .accept(stream)
-            .await
+        let server = self.tls.server().expect("`load` has set the certificate");
+        TlsAcceptor::from(server).accept(stream).await
     }
-}
-
-/// This listener verifies no certificate, so it needs no cluster time.
-fn load(config: &ListenerConfig) -> Result<Loaded, Vec<Problem>> {
-    load_tls(config, &Arc::default(), &Clock::default())
 }

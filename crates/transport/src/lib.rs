@@ -3,6 +3,7 @@
 //!
 //! The result is a [`Stream`] of MQTT bytes, and the [`Peer`] at its other end. The broker decides which clients are accepted and what they may do.
 
+mod endpoint;
 mod https;
 mod listener_config;
 mod network;
@@ -14,6 +15,7 @@ mod tls;
 mod websocket;
 mod websocket_config;
 
+pub use endpoint::Endpoint;
 pub use https::Https;
 pub use listener_config::{ClientCertificate, ListenerConfig};
 pub use magpie_framing::upgrade::Refusal as UpgradeRefusal;
@@ -22,5 +24,8 @@ pub use opening::{OpeningError, begun, open, proxy_header};
 pub use peer::{Peer, Transport};
 pub use sockets::{BindError, Kind, Listener, Listening, bind, check_can_bind};
 pub use stream::{InMemory, Stream};
-pub use tls::{Loaded, TicketKeys, Tls, load_tls, why_certificate_refused};
+pub use tls::{
+    CertificateFiles, ClientCaFiles, ClientVerifier, ServerCertificate, TicketKeys, Tls, TlsConfig,
+    check_tls_options, why_certificate_refused,
+};
 pub use websocket_config::WebSocketConfig;

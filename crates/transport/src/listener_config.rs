@@ -1,14 +1,16 @@
-//! The settings of the MQTT listeners.
+//! The listeners' settings at the top level: the listeners with fixed names, and the limits of all.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use magpie_config::{Problem, Sharing};
 use serde::{Deserialize, Serialize};
 
-use crate::tls;
+use crate::endpoint::Endpoint;
+use crate::peer::Transport;
+use crate::tls::{CertificateFiles, ClientCaFiles, TlsConfig, check_tls_options};
 
 /// The longest idle time before the first probe that Linux accepts.
 const TCP_KEEPALIVE_S_MAX: u64 = 32_767;
@@ -46,14 +48,23 @@ pub struct ListenerConfig {
     pub tls_cert: Option<PathBuf>,
     /// PEM file with the private key for `tls_cert`, without a passphrase. Reloaded when it changes.
     pub tls_key: Option<PathBuf>,
-    /// PEM file with the CAs that sign client certificates. Setting it enables mutual TLS (mTLS). Reloaded when it changes.
+    /// PEM file with the CAs that sign client certificates. Setting it enables mutual TLS (mTLS) on `mqtts_listen` and `wss_listen`. Reloaded when it changes.
     pub tls_client_ca: Option<PathBuf>,
     /// Whether a client certificate is `required` or `optional`. Applies only with `tls_client_ca`.
     pub tls_client_cert: ClientCertificate,
+    /// File with the revocation lists (CRLs) of the CAs in `tls_client_ca`, in PEM or DER. Reloaded when it changes, which closes the connections that
+    /// it revokes.
+    pub tls_client_crl: Option<PathBuf>,
+    /// The ALPN names that `mqtts_listen` accepts. A client that offers only other names is refused. An empty list ignores ALPN.
+    #[serde(deserialize_with = "magpie_config::list")]
+    pub tls_alpn: Vec<String>,
+    /// The largest TLS record that `mqtts_listen` and `wss_listen` send, from 256B to 16KiB. It includes the header and the encryption, so set it to
+    /// the receive buffer of your smallest device.
+    pub tls_record_size: Option<ByteSize>,
     /// When nodes share the keys of TLS session tickets, so that a client resumes its TLS session on any node: `tls` (only if TLS between nodes is
     /// required), `always` or `never`. With `tls_client_ca`, no session is resumed.
     pub tls_ticket_sharing: Sharing,
-    /// Expect a PROXY protocol header, version 1 or 2, on all MQTT listeners except `mqtt_plain_listen`. Set it if and only if a load balancer sends that
+    /// Expect a PROXY protocol header, version 1 or 2, on all MQTT listeners except `mqtt_plain_listen` and the named ones. Set it if and only if a load balancer sends that
     /// header.
     pub proxy_protocol: bool,
     /// Whether anonymous clients are accepted. If not set, they are accepted only on loopback, and only while there are no users, ACL rules or
@@ -92,6 +103,9 @@ impl Default for ListenerConfig {
             tls_key: None,
             tls_client_ca: None,
             tls_client_cert: ClientCertificate::Required,
+            tls_client_crl: None,
+            tls_alpn: Transport::Tls.default_alpn(),
+            tls_record_size: None,
             tls_ticket_sharing: Sharing::Tls,
             proxy_protocol: false,
             allow_anonymous: None,
@@ -106,24 +120,63 @@ impl Default for ListenerConfig {
 }
 
 impl ListenerConfig {
-    /// The MQTT addresses, with their keys.
+    /// The names of the listeners that these settings can open. The key of each address is the name with `_listen`.
+    pub const NAMES: [&str; 5] = ["mqtt", "mqtt_plain", "mqtts", "ws", "wss"];
+
+    /// The MQTT listeners that have an address.
     #[must_use]
-    pub const fn addresses(&self) -> [(&'static str, Option<SocketAddr>); 5] {
-        [
-            ("mqtt_listen", self.mqtt_listen),
-            ("mqtt_plain_listen", self.mqtt_plain_listen),
-            ("mqtts_listen", self.mqtts_listen),
-            ("ws_listen", self.ws_listen),
-            ("wss_listen", self.wss_listen),
-        ]
+    pub fn endpoints(&self) -> Vec<Endpoint> {
+        let listeners = Self::NAMES.into_iter().zip([
+            (self.mqtt_listen, Transport::Tcp, self.proxy_protocol),
+            (self.mqtt_plain_listen, Transport::Tcp, false),
+            (self.mqtts_listen, Transport::Tls, self.proxy_protocol),
+            (self.ws_listen, Transport::Ws, self.proxy_protocol),
+            (self.wss_listen, Transport::Wss, self.proxy_protocol),
+        ]);
+        let endpoints = listeners.filter_map(|(name, (address, transport, has_proxy_header))| {
+            Some(Endpoint {
+                name: name.to_owned(),
+                key: format!("{name}_listen"),
+                address: address?,
+                transport,
+                has_proxy_header,
+                proxy_certificates_from: Vec::new(),
+                tls: transport.has_tls().then(|| self.tls(transport)),
+            })
+        });
+        endpoints.collect()
     }
 
-    /// Whether any listener uses TLS.
-    pub const fn has_tls(&self) -> bool {
-        self.mqtts_listen.is_some() || self.wss_listen.is_some() || self.https_listen.is_some()
+    /// The server's certificate, which HTTPS and named listeners use too.
+    #[must_use]
+    pub fn certificate(&self) -> CertificateFiles {
+        CertificateFiles {
+            section: String::new(),
+            chain: self.tls_cert.clone(),
+            key: self.tls_key.clone(),
+        }
     }
 
-    /// Adds the problems of these settings to `problems`.
+    fn tls(&self, transport: Transport) -> TlsConfig {
+        let client_ca = self.tls_client_ca.clone().map(|ca| ClientCaFiles {
+            section: String::new(),
+            ca,
+            crl: self.tls_client_crl.clone(),
+            presence: self.tls_client_cert,
+        });
+        TlsConfig {
+            certificate: self.certificate(),
+            client_ca,
+            alpn: if transport.is_websocket() {
+                transport.default_alpn()
+            } else {
+                self.tls_alpn.clone()
+            },
+            record_size: self.tls_record_size,
+        }
+    }
+
+    /// Adds the problems of these settings to `problems`, without reading their files.
     pub fn check(&self, problems: &mut Vec<Problem>) {
         if self.mqtt_listen.is_some() && self.mqtt_listen == self.mqtt_plain_listen {
             problems.push(Problem::new(
@@ -145,10 +198,9 @@ impl ListenerConfig {
                 problems.push(Problem::new(key, "must be at least 1"));
             }
         }
-        if self.has_tls()
-            && let Err(found) = tls::load_tls(self, &Arc::default(), &magpie_tls::Clock::default())
-        {
-            problems.extend(found);
+        if self.tls_client_crl.is_some() && self.tls_client_ca.is_none() {
+            problems.push(Problem::new("tls_client_crl", "needs tls_client_ca"));
         }
+        check_tls_options("", &self.tls_alpn, self.tls_record_size, problems);
     }
 }

@@ -13,7 +13,7 @@ use magpie_framing::client_hello::{self, HELLO_BYTES_MAX};
 use magpie_framing::forwarded;
 use magpie_framing::proxy_header::{self, ProxyHeader};
 use magpie_framing::upgrade::{self, HEAD_BYTES_MAX, Refusal};
-use magpie_tls::CertificateNames;
+use magpie_tls::{CertificateId, CertificateNames};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -53,11 +53,11 @@ pub enum OpeningError {
     Ended,
 }
 
-/// Reads exactly the PROXY header. Returns the client's address, or `None` for the load balancer's own connection, such as a health check.
+/// Reads exactly the PROXY header.
 ///
 /// # Errors
 /// The bytes are not a PROXY header, or the connection was closed.
-pub async fn proxy_header(socket: &mut TcpStream) -> Result<Option<SocketAddr>, OpeningError> {
+pub async fn proxy_header(socket: &mut TcpStream) -> Result<ProxyHeader, OpeningError> {
     let mut header = Vec::new();
     loop {
         let taken = header.len();
@@ -69,14 +69,14 @@ pub async fn proxy_header(socket: &mut TcpStream) -> Result<Option<SocketAddr>, 
         header.truncate(taken + count);
         let complete = proxy_header::parse(&header).map_err(|_| OpeningError::ProxyHeader)?;
         // While the header is incomplete, all received bytes belong to it.
-        let end = complete.map_or(header.len(), |it| it.length);
+        let end = complete.as_ref().map_or(header.len(), |it| it.length);
         let of_header = &mut header[taken..end];
         socket
             .read_exact(of_header)
             .await
             .map_err(|_| OpeningError::Ended)?;
-        if let Some(ProxyHeader { client, .. }) = complete {
-            return Ok(client);
+        if let Some(complete) = complete {
+            return Ok(complete);
         }
     }
 }
@@ -107,6 +107,7 @@ pub async fn open(
     let mut peer = Peer {
         remote,
         transport,
+        listener: Some(kind.listener),
         certificate: None,
     };
     let is_websocket = transport.is_websocket();
@@ -117,7 +118,7 @@ pub async fn open(
         }
         Transport::Tls | Transport::Wss => {
             // The future is boxed, so that a connection that sends nothing does not hold the memory for a handshake.
-            let stream = Box::pin(handshake(tls, socket, is_websocket, turn)).await?;
+            let stream = Box::pin(handshake(tls, socket, turn)).await?;
             peer.certificate = certificate(&stream).map(Arc::new);
             Stream::Tls(Box::new(stream))
         }
@@ -166,12 +167,11 @@ pub async fn begun(
 async fn handshake(
     tls: Option<&Tls>,
     socket: TcpStream,
-    is_websocket: bool,
     turn: impl Send + 'static,
 ) -> Result<TlsStream<TcpStream>, OpeningError> {
     // A TLS listener is never opened without its certificate.
-    let tls = tls.ok_or(OpeningError::Ended)?;
-    let mut accept = TlsAcceptor::from(tls.config(is_websocket)).accept_with(socket, |session| {
+    let server = tls.and_then(Tls::server).ok_or(OpeningError::Ended)?;
+    let mut accept = TlsAcceptor::from(server).accept_with(socket, |session| {
         session.set_buffer_limit(Some(TLS_BYTES_MAX));
     });
     // The first poll answers the ClientHello. Its signature takes up to a millisecond, and established clients come first.
@@ -190,8 +190,15 @@ async fn handshake(
 /// The names in the client certificate that the handshake verified.
 fn certificate(stream: &TlsStream<TcpStream>) -> Option<CertificateNames> {
     let (_, session) = stream.get_ref();
-    let certificate = session.peer_certificates()?.first()?;
-    Some(magpie_tls::names(certificate))
+    let chain = session.peer_certificates()?;
+    Some(CertificateNames {
+        chain: chain
+            .iter()
+            .filter_map(|it| CertificateId::of(it))
+            .flatten()
+            .collect(),
+        ..magpie_tls::names(chain.first()?)
+    })
 }
 
 /// Reads and answers the upgrade request. Returns the client's address.

@@ -4,6 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use magpie_tls::CertificateNames;
+use serde::{Deserialize, Serialize};
+
+use crate::tls::{ALPN_HTTP, ALPN_MQTT};
 
 /// The information that is available about a client before its CONNECT.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -12,7 +15,9 @@ pub struct Peer {
     pub remote: SocketAddr,
     /// The transport over which the client connected.
     pub transport: Transport,
-    /// The names in the client certificate, if the client presented one that a configured CA has signed.
+    /// The [number](crate::Kind::listener) of its listener; `None` for a client within this process.
+    pub listener: Option<u8>,
+    /// The names in the client certificate, if a configured CA has signed it or a trusted proxy has verified it.
     pub certificate: Option<Arc<CertificateNames>>,
 }
 
@@ -23,15 +28,18 @@ impl Peer {
         Self {
             remote,
             transport: Transport::Tcp,
+            listener: None,
             certificate: None,
         }
     }
 }
 
 /// The protocol that carries the MQTT bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Transport {
     /// Plain TCP.
+    #[default]
     Tcp,
     /// TLS over TCP, without WebSocket.
     Tls,
@@ -46,6 +54,23 @@ impl Transport {
     #[must_use]
     pub const fn is_websocket(self) -> bool {
         matches!(self, Self::Ws | Self::Wss)
+    }
+
+    /// Whether connections begin with a TLS handshake.
+    #[must_use]
+    pub const fn has_tls(self) -> bool {
+        matches!(self, Self::Tls | Self::Wss)
+    }
+
+    /// The ALPN names that a listener with TLS accepts unless it is configured otherwise.
+    #[must_use]
+    pub fn default_alpn(self) -> Vec<String> {
+        let name = if self.is_websocket() {
+            ALPN_HTTP
+        } else {
+            ALPN_MQTT
+        };
+        vec![name.to_owned()]
     }
 
     /// The lower-case name, for display and for labels.

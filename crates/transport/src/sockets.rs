@@ -1,5 +1,6 @@
 //! Listening sockets.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use magpie_dial::TcpListener;
 use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
 
-use crate::listener_config::ListenerConfig;
+use crate::endpoint::Endpoint;
 use crate::peer::Transport;
 use crate::websocket_config::WebSocketConfig;
 
@@ -19,7 +20,7 @@ const TCP_PROBE_EVERY: Duration = Duration::from_secs(60);
 const UNSENT_BYTES_MAX: u32 = 16 * 1024;
 
 /// The addresses that a node listens on, as bound: a configured port 0 has become a real one.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Listening {
     /// The bound address of `mqtt_listen`.
     pub mqtt: Option<SocketAddr>,
@@ -31,8 +32,21 @@ pub struct Listening {
     pub ws: Option<SocketAddr>,
     /// The bound address of `wss_listen`.
     pub wss: Option<SocketAddr>,
-    /// Whether any listener is reachable only from this machine.
-    pub has_loopback: bool,
+    /// The bound addresses of the named listeners.
+    pub named: BTreeMap<String, SocketAddr>,
+}
+
+impl Listening {
+    fn insert(&mut self, name: &str, address: SocketAddr) {
+        match name {
+            "mqtt" => self.mqtt = Some(address),
+            "mqtt_plain" => self.plain = Some(address),
+            "mqtts" => self.mqtts = Some(address),
+            "ws" => self.ws = Some(address),
+            "wss" => self.wss = Some(address),
+            _ => _ = self.named.insert(name.to_owned(), address),
+        }
+    }
 }
 
 /// Checks that a listener could be opened on `address` now.
@@ -55,6 +69,8 @@ pub struct Listener {
 /// How connections of one listener begin.
 #[derive(Debug, Clone, Copy)]
 pub struct Kind {
+    /// The position of the listener among the endpoints that were bound.
+    pub listener: u8,
     /// The protocol that carries the MQTT bytes.
     pub transport: Transport,
     /// Each connection starts with a load balancer's PROXY header.
@@ -71,42 +87,33 @@ pub struct BindError {
     why: String,
 }
 
-/// Binds all configured listeners, or none.
+/// Binds all endpoints, of which there are at most 256, or none.
 ///
 /// # Errors
 /// An address cannot be bound. The error is one sentence for the operator.
 pub fn bind(
-    config: &ListenerConfig,
+    endpoints: &[Endpoint],
+    tcp_keepalive: Duration,
     websocket: &WebSocketConfig,
 ) -> Result<(Vec<Listener>, Listening), BindError> {
     let mut listeners = Vec::new();
     let mut listening = Listening::default();
-    let transports = [
-        (Transport::Tcp, config.proxy_protocol, &mut listening.mqtt),
-        (Transport::Tcp, false, &mut listening.plain),
-        (Transport::Tls, config.proxy_protocol, &mut listening.mqtts),
-        (Transport::Ws, config.proxy_protocol, &mut listening.ws),
-        (Transport::Wss, config.proxy_protocol, &mut listening.wss),
-    ];
-    for ((_, address), (transport, has_proxy_header, bound)) in
-        config.addresses().into_iter().zip(transports)
-    {
-        let Some(address) = address else { continue };
-        let socket = TcpListener::bind_with(address, |it| open(it, config.tcp_keepalive));
+    for (number, endpoint) in (0..=u8::MAX).zip(endpoints) {
+        let address = endpoint.address;
+        let socket = TcpListener::bind_with(address, |it| open(it, tcp_keepalive));
         let socket = socket.map_err(|error| BindError {
             address,
             why: explain(&error),
         })?;
-        *bound = socket.local_addr().ok();
-        let has_http_proxy = transport.is_websocket() && !websocket.trusted_proxies.is_empty();
+        listening.insert(&endpoint.name, socket.local_addr().unwrap_or(address));
         let kind = Kind {
-            transport,
-            has_proxy_header,
-            is_loopback: address.ip().is_loopback() && !has_proxy_header && !has_http_proxy,
+            listener: number,
+            transport: endpoint.transport,
+            has_proxy_header: endpoint.has_proxy_header,
+            is_loopback: endpoint.is_loopback(websocket),
         };
         listeners.push(Listener { socket, kind });
     }
-    listening.has_loopback = listeners.iter().any(|it| it.kind.is_loopback);
     Ok((listeners, listening))
 }
 
@@ -151,6 +158,7 @@ mod tests {
     use tokio::net::TcpStream;
 
     use super::*;
+    use crate::ListenerConfig;
 
     /// [MQTT-3.1.2-22] does not help with a client that vanished and had no Keep Alive.
     #[tokio::test]

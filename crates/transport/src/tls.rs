@@ -1,193 +1,157 @@
-//! TLS for the listeners. It loads the files that the configuration names, and loads them again on a reload.
+//! TLS for one listener. Its certificate and its client CAs are loaded separately, so that a broken
+//! certificate does not keep a new revocation list out, and several listeners can share each.
 
+mod certificate;
+mod client_ca;
 mod refusal;
 mod tickets;
 
-use std::path::Path;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
-use magpie_tls::{Clock, Validity, authorities, certificates, private_key, provider};
-use tokio_rustls::rustls::crypto::CryptoProvider;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::server::danger::ClientCertVerifier;
-use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use tokio_rustls::rustls::sign::CertifiedKey;
-use tokio_rustls::rustls::{Error, InconsistentKeys, ServerConfig};
-
-use crate::listener_config::{ClientCertificate, ListenerConfig};
+use bytesize::ByteSize;
 use magpie_config::Problem;
+use magpie_tls::{CertificateNames, Clock};
+use parking_lot::RwLock;
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::server::NoServerSessionStorage;
+use tokio_rustls::rustls::sign::SingleCertAndKey;
+
+pub use certificate::{CertificateFiles, ServerCertificate};
+pub use client_ca::{ClientCaFiles, ClientVerifier};
 pub use refusal::why_certificate_refused;
 pub use tickets::TicketKeys;
 
-/// The [ALPN](https://www.rfc-editor.org/rfc/rfc7301) name of MQTT. A client that offers only other protocols meant to reach another server, so the
-/// handshake refuses it.
-const ALPN_MQTT: &[u8] = b"mqtt";
+/// The [ALPN](https://www.rfc-editor.org/rfc/rfc7301) name of MQTT.
+pub(crate) const ALPN_MQTT: &str = "mqtt";
 
-/// The ALPN name for WebSocket, which starts as HTTP.
-const ALPN_HTTP: &[u8] = b"http/1.1";
+/// The ALPN name for HTTPS, and for WebSocket, which starts as HTTP.
+pub(crate) const ALPN_HTTP: &str = "http/1.1";
 
 /// A TLS 1.3 client may use each ticket only once, also on an attempt that fails, and a failover can take several.
 const TICKETS_PER_HANDSHAKE: usize = 4;
 
-/// The TLS configuration for new connections. Existing connections keep the one that they started with.
-pub struct Tls {
-    mqtt: ArcSwap<ServerConfig>,
-    http: ArcSwap<ServerConfig>,
+/// The largest size is the limit of TLS.
+const RECORD_BYTES: RangeInclusive<u64> = 256..=16 << 10;
+
+/// The most that encryption adds to a record: the nonce and the tag of AES-GCM in TLS 1.2. The
+/// fragment size of rustls includes only the header.
+const ENCRYPTION_BYTES_MAX: u64 = 8 + 16;
+
+/// The TLS settings of one listener.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TlsConfig {
+    /// The server's certificate and key.
+    pub certificate: CertificateFiles,
+    /// `None` if the listener asks for no client certificate.
+    pub client_ca: Option<ClientCaFiles>,
+    /// The accepted ALPN names. A client that offers only others meant to reach another server, so the handshake refuses it.
+    pub alpn: Vec<String>,
+    /// The largest outgoing record, as it is on the wire.
+    pub record_size: Option<ByteSize>,
 }
 
-/// A TLS configuration that was loaded from the files.
-pub struct Loaded {
-    mqtt: Arc<ServerConfig>,
-    http: Arc<ServerConfig>,
-    /// The validity period of the certificate.
-    pub validity: Validity,
+/// Checks the settings `tls_alpn` and `tls_record_size`, whose keys begin with `section`.
+pub fn check_tls_options(
+    section: &str,
+    alpn: &[String],
+    record_size: Option<ByteSize>,
+    problems: &mut Vec<Problem>,
+) {
+    if alpn.iter().any(|name| !(1..=255).contains(&name.len())) {
+        let what = "each name must have 1 to 255 bytes";
+        problems.push(Problem::new(format!("{section}tls_alpn"), what));
+    }
+    if record_size.is_some_and(|it| !RECORD_BYTES.contains(&it.as_u64())) {
+        let what = "must be from 256B to 16KiB";
+        problems.push(Problem::new(format!("{section}tls_record_size"), what));
+    }
+}
+
+/// The TLS side of a listener. It accepts no connection until it has the content of all its files.
+pub struct Tls {
+    config: TlsConfig,
+    tickets: Arc<TicketKeys>,
+    clock: Clock,
+    loaded: RwLock<Loaded>,
+}
+
+#[derive(Default)]
+struct Loaded {
+    certificate: Option<ServerCertificate>,
+    verifier: Option<Arc<ClientVerifier>>,
+    /// For new connections. An existing connection keeps the one that it started with.
+    server: Option<Arc<ServerConfig>>,
 }
 
 impl Tls {
-    /// Starts with the `loaded` configuration.
+    /// Session tickets use `tickets`, so they outlive a reload. Client certificates are checked against `clock`.
     #[must_use]
-    pub fn new(loaded: Loaded) -> Self {
+    pub fn new(config: TlsConfig, tickets: Arc<TicketKeys>, clock: Clock) -> Self {
         Self {
-            mqtt: ArcSwap::new(loaded.mqtt),
-            http: ArcSwap::new(loaded.http),
+            config,
+            tickets,
+            clock,
+            loaded: RwLock::default(),
         }
     }
 
-    /// Replaces the configuration for new connections.
-    pub fn replace(&self, loaded: Loaded) {
-        self.mqtt.store(loaded.mqtt);
-        self.http.store(loaded.http);
+    /// The settings that name its files.
+    #[must_use]
+    pub const fn config(&self) -> &TlsConfig {
+        &self.config
     }
 
-    /// The configuration for MQTT over TLS, or for HTTP over TLS, which includes WebSocket.
-    pub(crate) fn config(&self, is_http: bool) -> Arc<ServerConfig> {
-        match is_http {
-            false => self.mqtt.load_full(),
-            true => self.http.load_full(),
-        }
+    /// Uses this certificate for new connections.
+    pub fn set_certificate(&self, certificate: ServerCertificate) {
+        let mut loaded = self.loaded.write();
+        loaded.certificate = Some(certificate);
+        loaded.server = self.build(&loaded);
     }
-}
 
-/// Reads the files. Session tickets use `tickets`, so they outlive a reload. Client
-/// certificates are checked against `clock`.
-///
-/// # Errors
-/// All problems found in the files, each with the key of its setting.
-pub fn load_tls(
-    config: &ListenerConfig,
-    tickets: &Arc<TicketKeys>,
-    clock: &Clock,
-) -> Result<Loaded, Vec<Problem>> {
-    let provider = provider();
-    let mut problems = Vec::new();
-    let mut of = |key: &str, result: Result<Option<_>, String>| {
-        result.unwrap_or_else(|what| {
-            problems.push(Problem::new(key, what));
-            None
+    /// Uses these CAs and revocation lists from now on.
+    pub fn set_verifier(&self, verifier: Arc<ClientVerifier>) {
+        let mut loaded = self.loaded.write();
+        loaded.verifier = Some(verifier);
+        loaded.server = self.build(&loaded);
+    }
+
+    /// Whether the current lists revoke a certificate that a client has presented, possibly before they were loaded.
+    #[must_use]
+    pub fn has_revoked(&self, presented: &CertificateNames) -> bool {
+        let loaded = self.loaded.read();
+        loaded.verifier.as_ref().is_some_and(|verifier| {
+            let mut chain = presented.chain.iter();
+            chain.any(|id| verifier.cas().is_revoked(id))
         })
-    };
-    let chain = of(
-        "tls_cert",
-        required(config.tls_cert.as_deref(), certificates),
-    );
-    let key = match required(config.tls_key.as_deref(), private_key) {
-        Ok(key) => key,
-        Err(what) => of("tls_key", Err(what)).and(None),
-    };
-    let verifier = match client_verifier(config, &provider) {
-        Ok(verifier) => verifier,
-        Err(what) => of("tls_client_ca", Err(what)).and(None),
-    };
-    let (Some(chain), Some(key), true) = (chain, key, problems.is_empty()) else {
-        return Err(problems);
-    };
-    let validity = Validity::of(&chain, "clients", clock.now());
-    let certified = certified(chain, key, &provider, config).map_err(|problem| vec![problem])?;
-    let certified = Arc::new(certified);
-    let server = |protocol: &[u8]| {
-        let builder = magpie_tls::server(clock);
-        let builder = match &verifier {
-            Some(verifier) => builder.with_client_cert_verifier(Arc::clone(verifier)),
+    }
+
+    pub(crate) fn server(&self) -> Option<Arc<ServerConfig>> {
+        self.loaded.read().server.clone()
+    }
+
+    fn build(&self, loaded: &Loaded) -> Option<Arc<ServerConfig>> {
+        let builder = magpie_tls::server(&self.clock);
+        let builder = match self.config.client_ca {
+            Some(_) => builder.with_client_cert_verifier(loaded.verifier.clone()?),
             None => builder.with_no_client_auth(),
         };
-        let resolver = tokio_rustls::rustls::sign::SingleCertAndKey::from(Arc::clone(&certified));
+        let resolver = SingleCertAndKey::from(Arc::clone(&loaded.certificate.as_ref()?.key));
         let mut server = builder.with_cert_resolver(Arc::new(resolver));
-        server.alpn_protocols = vec![protocol.to_vec()];
-        if verifier.is_some() {
-            // A client that resumes a session does not present its certificate again, so an expired certificate would be accepted forever.
+        let alpn = self.config.alpn.iter();
+        server.alpn_protocols = alpn.map(|name| name.as_bytes().to_vec()).collect();
+        let record_bytes = self.config.record_size.map(|it| it.as_u64());
+        server.max_fragment_size =
+            record_bytes.map(|it| it.saturating_sub(ENCRYPTION_BYTES_MAX) as usize);
+        if self.config.client_ca.is_some() {
+            // A client that resumes a session does not present its certificate again, so an expired or revoked one would be accepted forever.
             server.send_tls13_tickets = 0;
             server.session_storage = Arc::new(NoServerSessionStorage {});
         } else {
             // Use stateless tickets instead of a session table.
-            server.ticketer = Arc::clone(tickets) as _;
+            server.ticketer = Arc::clone(&self.tickets) as _;
             server.send_tls13_tickets = TICKETS_PER_HANDSHAKE;
         }
-        Arc::new(server)
-    };
-    Ok(Loaded {
-        mqtt: server(ALPN_MQTT),
-        http: server(ALPN_HTTP),
-        validity,
-    })
-}
-
-fn required<T>(
-    path: Option<&Path>,
-    read: impl Fn(&Path) -> Result<T, magpie_tls::Error>,
-) -> Result<Option<T>, String> {
-    let path = path.ok_or("must be set, for the listeners with TLS")?;
-    read(path).map(Some).map_err(|error| error.to_string())
-}
-
-fn client_verifier(
-    config: &ListenerConfig,
-    provider: &Arc<CryptoProvider>,
-) -> Result<Option<Arc<dyn ClientCertVerifier>>, String> {
-    let Some(path) = config.tls_client_ca.as_deref() else {
-        return Ok(None);
-    };
-    let roots = authorities(path).map_err(|error| error.to_string())?;
-    let builder =
-        WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
-    let builder = match config.tls_client_cert {
-        ClientCertificate::Required => builder,
-        ClientCertificate::Optional => builder.allow_unauthenticated(),
-    };
-    builder
-        .build()
-        .map(Some)
-        .map_err(|error| format!("{} cannot be used: {error}", path.display()))
-}
-
-/// Pairs a certificate chain with its private key, and checks that they match.
-fn certified(
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-    provider: &CryptoProvider,
-    config: &ListenerConfig,
-) -> Result<CertifiedKey, Problem> {
-    let shown = |path: &Option<std::path::PathBuf>| {
-        path.as_ref()
-            .map(|path| path.display().to_string())
-            .unwrap_or_default()
-    };
-    CertifiedKey::from_der(chain, key, provider).map_err(|error| match error {
-        Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
-            let what = format!(
-                "{} is not the key of the certificate in {}",
-                shown(&config.tls_key),
-                shown(&config.tls_cert)
-            );
-            Problem::new("tls_key", what)
-        }
-        Error::InvalidCertificate(error) => {
-            let what = format!("{} cannot be used: {error}", shown(&config.tls_cert));
-            Problem::new("tls_cert", what)
-        }
-        error => {
-            let what = format!("{} cannot be used: {error}", shown(&config.tls_key));
-            Problem::new("tls_key", what)
-        }
-    })
+        Some(Arc::new(server))
+    }
 }

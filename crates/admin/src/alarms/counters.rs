@@ -6,6 +6,7 @@ use magpie_cluster::GroupStatus;
 
 use super::Kind;
 use super::Severity::{self, Critical, Warning};
+use super::certificates::Dated;
 
 /// A counter that should not rise.
 pub(super) struct Rising {
@@ -219,15 +220,6 @@ pub(super) const RISING: &[Rising] = &[
     ),
 ];
 
-/// Gauges that are read with the counters: when the certificates expire, as Unix time.
-const CERTIFICATES: [&str; 2] = [
-    "magpie_tls_certificate_expires_seconds",
-    "magpie_cluster_tls_certificate_expires_seconds",
-];
-/// Their places, behind the counters.
-pub(super) const CERTIFICATE: usize = RISING.len();
-pub(super) const CLUSTER_CERTIFICATE: usize = CERTIFICATE + 1;
-
 /// Their values at one moment.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Counts {
@@ -240,14 +232,17 @@ pub(crate) struct Counts {
     pub(super) damaged_files: u64,
     /// The settings whose last reload has failed.
     pub(super) failed_reloads: BTreeSet<String>,
+    /// The certificates and revocation lists, each with the end of its validity in Unix seconds.
+    pub(super) dated: Vec<(Dated, u64)>,
 }
 
 impl Counts {
     /// Reads the Prometheus text format, summing rows that differ in other labels, and the status of the groups.
     pub(crate) fn of(text: &str, groups: &[GroupStatus]) -> Self {
-        let mut values = vec![0_u64; RISING.len() + CERTIFICATES.len()];
+        let mut values = vec![0_u64; RISING.len()];
         let (mut history_stalled_s, mut damaged_files) = (0, 0);
         let mut failed_reloads = BTreeSet::new();
+        let mut dated = Vec::new();
         for line in text.lines().filter(|line| line.starts_with("magpie_")) {
             let Some((what, value)) = line.rsplit_once(' ') else {
                 continue;
@@ -271,8 +266,8 @@ impl Counts {
             if metric == "magpie_reload_failed" && value > 0 {
                 failed_reloads.extend(labels.split('"').nth(1).map(str::to_owned));
             }
-            if let Some(at) = CERTIFICATES.iter().position(|it| *it == metric) {
-                values[CERTIFICATE + at] = value;
+            if let Some(file) = Dated::of_metric(metric, labels).filter(|_| value > 0) {
+                dated.push((file, value));
             }
         }
         let holding = groups.iter().filter_map(|group| {
@@ -285,10 +280,11 @@ impl Counts {
             history_stalled_s,
             damaged_files,
             failed_reloads,
+            dated,
         }
     }
 
-    pub(super) fn value(&self, at: usize) -> Option<u64> {
+    fn value(&self, at: usize) -> Option<u64> {
         self.values.get(at).copied()
     }
 

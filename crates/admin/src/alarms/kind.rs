@@ -56,6 +56,7 @@ pub(crate) enum Kind {
     ReloadFailed,
     ReplicaRolledBack,
     ReplicasDiffer,
+    RevocationListOutdated,
     RoutesRefused,
     SecretRefused,
     SecretWrongCaller,

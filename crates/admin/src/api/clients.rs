@@ -125,6 +125,8 @@ pub struct Client {
     pub authenticated_by: String,
     /// The client's address and port.
     pub remote: String,
+    /// The name of the listener that accepted it, such as `mqtts` for `mqtts_listen`; null if its node is older than 0.7.0.
+    pub listener: Option<String>,
     /// The MQTT version: `3.1`, `3.1.1` or `5.0`.
     pub version: String,
     /// When it connected, as Unix time in milliseconds.
@@ -396,6 +398,7 @@ impl From<&ClientInfo> for Client {
             user: info.username.clone(),
             authenticated_by: info.authenticated_by.to_owned(),
             remote: info.remote.to_string(),
+            listener: info.listener.clone(),
             version: info.version.to_string(),
             connected_at_ms: unix_ms(info.connected_at),
             last_seen_ms: Some(info.heard_ms),
@@ -425,6 +428,7 @@ mod tests {
             user: None,
             authenticated_by: String::from("anonymous"),
             remote: String::from("127.0.0.1:1"),
+            listener: None,
             version: String::from("5.0"),
             connected_at_ms: 1,
             last_seen_ms: None,

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use axum::Json;
 use axum::extract::State;
 use magpie_access::Scope::Read;
-use magpie_broker::{Listening, Node, Totals};
+use magpie_broker::{Node, Totals};
 use magpie_cluster::{ForeignSeed, GroupStatus, Readiness};
 use serde::{Deserialize, Serialize};
 
@@ -337,8 +337,7 @@ impl From<GroupStatus> for Group {
 
 fn websocket(state: &state::State, tls: bool) -> Option<WebSocket> {
     let node = state.node().ok()?;
-    let Listening { ws, wss, .. } = node.listening();
-    let address = if tls { wss } else { ws }?;
+    let address = node.websocket_address(tls)?;
     Some(WebSocket {
         address,
         path: node.config().websocket.path.clone(),

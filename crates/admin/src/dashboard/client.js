@@ -96,7 +96,7 @@ function connection(client) {
   return facts([
     ['Node', client.node ?? 'this node'], ['Address', client.remote], ['User', client.user === null ? '–' : linkToUser(client.user)], ['Authenticated by', client.authenticated_by],
     ['MQTT version', client.version], ['Connected', `${moment(client.connected_at_ms)}, ${ago(client.connected_at_ms)} ago`],
-    ['Epoch', String(client.epoch)], ['Keep Alive', client.keep_alive_s ? `${client.keep_alive_s} s` : 'off'],
+    ['Listener', client.listener ?? '–'], ['Epoch', String(client.epoch)], ['Keep Alive', client.keep_alive_s ? `${client.keep_alive_s} s` : 'off'],
     ['Published', `${some(client.messages_received, 'message')}, ${bytes(client.bytes_received)}`],
     ['Delivered', `${some(client.messages_sent, 'message')}, ${bytes(client.bytes_sent)}`],
     ['Queued on the node', some(client.waiting, 'message')],

@@ -5,8 +5,8 @@ use serde::Serialize;
 
 use super::Authenticator;
 
-/// Whether clients without credentials may connect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+/// Whether clients without credentials may connect. The most open value is the least.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AnonymousAccess {
     /// The operator has allowed it.

@@ -36,6 +36,7 @@ pub(crate) fn request(username: Option<&'static str>, password: Option<&'static 
         remote: ([127, 0, 0, 1], 4242).into(),
         protocol_version: 5,
         certificate: None,
+        authenticators: Kinds::ALL,
         allow_anonymous: None,
         is_loopback: true,
     }

@@ -14,15 +14,18 @@ use magpie_cluster::Clock;
 use magpie_cluster::Cluster;
 use magpie_codec::TopicName;
 use magpie_session::Eviction;
+use magpie_transport::Peer;
 use tokio::sync::{Semaphore, watch};
 
 use crate::auth::reserved_topics;
 use crate::handle::Handle;
+use crate::listener_table::Listeners;
 use crate::packet_trace::Traces;
 
 /// Access control state that all connections share.
 pub(crate) struct Access {
     pub(crate) authenticator: Authenticator,
+    pub(crate) listeners: Arc<Listeners>,
     pub(crate) audit: Audit,
     pub(crate) traces: Traces,
     /// Allows one [rehash](super::rehash) of a password at a time.
@@ -34,9 +37,15 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    pub(crate) fn new(authenticator: Authenticator, audit: Audit, cluster: &Cluster) -> Self {
+    pub(crate) fn new(
+        authenticator: Authenticator,
+        listeners: Listeners,
+        audit: Audit,
+        cluster: &Cluster,
+    ) -> Self {
         Self {
             authenticator,
+            listeners: Arc::new(listeners),
             audit,
             traces: Traces::new(cluster.clock.clone()),
             rehashing: Arc::new(Semaphore::new(1)),
@@ -118,23 +127,25 @@ impl Access {
         });
     }
 
-    /// The reason to disconnect an authenticated client under `policy`: it is banned, or its user was deleted or changed.
+    /// The reason to disconnect an authenticated client under `policy`: it is banned, its certificate is revoked, or its user was deleted or changed.
     pub(crate) fn eviction_reason(
         &self,
         policy: &Policy,
         identity: &Identity,
-        remote: SocketAddr,
+        peer: &Peer,
     ) -> Option<Eviction> {
         let subject = &identity.subject;
         let username = subject.username.as_deref();
         let ban = policy.ban_of(
             &subject.client_id,
             username,
-            remote.ip(),
+            peer.remote.ip(),
             self.ban_time_ms(),
         );
         if ban.is_some() {
             Some(Eviction::Banned)
+        } else if self.listeners.is_revoked(peer) {
+            Some(Eviction::CertificateRevoked)
         } else if !identity.holds(policy) {
             Some(Eviction::NotAuthorized)
         } else {
@@ -147,6 +158,7 @@ impl Access {
 pub(crate) const fn audit_reason(why: Eviction) -> &'static str {
     match why {
         Eviction::Banned => "banned",
+        Eviction::CertificateRevoked => "the client certificate is revoked",
         _ => "the user was deleted or changed",
     }
 }

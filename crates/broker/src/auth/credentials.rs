@@ -7,17 +7,10 @@ use magpie_codec::{ProtocolVersion, ReasonCode};
 use magpie_session::Credentials;
 use magpie_transport::Peer;
 
-/// A listener's policy for clients without credentials.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Anonymity {
-    /// The setting `allow_anonymous`. With `None`, they are accepted on loopback only, while no authentication is set up.
-    pub(crate) allowed: Option<bool>,
-    /// The listener is reachable from this machine only.
-    pub(crate) is_loopback: bool,
-}
+use crate::listener_table::ListenerAuth;
 
 /// Builds the request for the authenticators. It copies its fields, so that it does not pin the read buffer.
-pub(crate) fn request(credentials: &Credentials, peer: &Peer, anonymity: Anonymity) -> Request {
+pub(crate) fn request(credentials: &Credentials, peer: &Peer, listener: ListenerAuth) -> Request {
     Request {
         client_id: credentials.client_id.compact(),
         username: credentials
@@ -35,8 +28,9 @@ pub(crate) fn request(credentials: &Credentials, peer: &Peer, anonymity: Anonymi
             ProtocolVersion::V5 => 5,
         },
         certificate: peer.certificate.clone(),
-        allow_anonymous: anonymity.allowed,
-        is_loopback: anonymity.is_loopback,
+        authenticators: listener.authenticators,
+        allow_anonymous: listener.allow_anonymous,
+        is_loopback: listener.is_loopback,
     }
 }
 

@@ -52,7 +52,7 @@ fn check_connection(
     let Some(identity) = handle.identity() else {
         return;
     };
-    if let Some(why) = access.eviction_reason(policy, &identity, handle.peer.remote) {
+    if let Some(why) = access.eviction_reason(policy, &identity, &handle.peer) {
         access.refused(What::Stay, audit_reason(why), handle, None);
         handle.mailbox.evict_among(wakes, why);
     } else if rules_changed && !identity.subject.is_superuser {

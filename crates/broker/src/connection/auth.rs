@@ -60,9 +60,12 @@ impl Driver {
             policy: Arc::clone(&policy),
             claimed: claimed.map(magpie_codec::Text::compact),
         }));
-        let request = request(credentials, &self.handle.peer, self.anonymity);
+        // A re-authentication uses the method of the CONNECT, so these checks cover it too.
+        let listener = access.listeners.auth_of(&self.handle.peer);
+        let allowed = listener.authenticators;
+        let request = request(credentials, &self.handle.peer, listener);
         if let Some(method) = &credentials.method {
-            if method.as_str() == JWT_METHOD && access.authenticator.takes_tokens() {
+            if method.as_str() == JWT_METHOD && access.authenticator.takes_tokens(allowed) {
                 if let Some(exchange) = &mut self.exchange {
                     exchange.token = Some(Box::new(Request {
                         password: None,
@@ -72,7 +75,8 @@ impl Driver {
                 return self.continue_auth(ticket, credentials.data.as_ref(), true, now);
             }
             // [MQTT-4.12.0-1]
-            if method.as_str() != SCRAM_METHOD || !access.authenticator.asks_users(&policy) {
+            if method.as_str() != SCRAM_METHOD || !access.authenticator.asks_users(&policy, allowed)
+            {
                 let answer = Err((
                     ReasonCode::BadAuthenticationMethod,
                     "unsupported authentication method",
@@ -221,7 +225,7 @@ impl Driver {
         match self
             .node
             .access
-            .eviction_reason(&policy, &identity, self.handle.peer.remote)
+            .eviction_reason(&policy, &identity, &self.handle.peer)
         {
             Some(Eviction::Banned) => return Err((ReasonCode::Banned, "banned")),
             Some(why) => return Err((ReasonCode::NotAuthorized, audit_reason(why))),

@@ -108,8 +108,12 @@ impl Publishing<'_> {
                 poll_fn(|cx| check.poll(cx)).await;
             }
             // An operator may have banned or erased the user meanwhile.
-            if let Some(Eviction::Kicked | Eviction::Banned | Eviction::NotAuthorized) =
-                self.handle.mailbox.eviction()
+            if let Some(
+                Eviction::Kicked
+                | Eviction::Banned
+                | Eviction::NotAuthorized
+                | Eviction::CertificateRevoked,
+            ) = self.handle.mailbox.eviction()
             {
                 return;
             }

@@ -66,11 +66,9 @@ impl Driver {
     /// Why the current policy no longer admits the authenticated client.
     pub(super) fn lost_access(&self) -> Option<Eviction> {
         let identity = self.permissions.as_ref()?.identity();
-        self.node.access.eviction_reason(
-            &self.node.access.policy(),
-            identity,
-            self.handle.peer.remote,
-        )
+        self.node
+            .access
+            .eviction_reason(&self.node.access.policy(), identity, &self.handle.peer)
     }
 
     fn has_request(&self) -> bool {

@@ -8,6 +8,7 @@ use magpie_router::CacheLimits;
 
 use crate::delivery::fan_out::Deliverer;
 use crate::delivery::subscribers::Subscribers;
+use crate::listener_table::Listeners;
 use crate::memory::Memory;
 use crate::metrics::Metrics;
 use crate::registry::Registry;
@@ -17,6 +18,7 @@ use crate::registry::Registry;
 pub(crate) struct Clients {
     pub(crate) registry: Arc<Registry>,
     pub(crate) subscribers: Arc<Subscribers>,
+    pub(crate) listeners: Arc<Listeners>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) clock: Clock,
     pub(crate) memory: Memory,

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use magpie_audit::{Refusal, What};
+use magpie_auth::CertificateNames;
 use magpie_task::Live;
-use magpie_transport::{OpeningError, UpgradeRefusal};
+use magpie_transport::{Endpoint, OpeningError, UpgradeRefusal};
 use metrics::Counter;
 
 use crate::auth::access::Access;
@@ -86,6 +87,26 @@ impl Gate {
         admitted.map_err(Denied::Rate)
     }
 
+    /// The client certificate with the Common Name that a PROXY header reports, if the listener trusts that proxy.
+    pub(super) fn certificate_of_proxy(
+        &self,
+        listener: &Endpoint,
+        proxy: SocketAddr,
+        name: String,
+    ) -> Option<Arc<CertificateNames>> {
+        if listener.takes_certificates_from(proxy.ip()) {
+            return Some(Arc::new(CertificateNames {
+                common_name: Some(name),
+                ..CertificateNames::default()
+            }));
+        }
+        if !listener.proxy_certificates_from.is_empty() {
+            let why = "certificate name ignored: the proxy is not in the listener's proxy_certificates_from";
+            self.log(proxy, why, Some(&listener.name));
+        }
+        None
+    }
+
     /// Counts and logs a failed handshake. A peer that merely closes the connection is not logged: TCP health checks do that.
     pub(super) fn handshake_failed(&self, remote: SocketAddr, error: &OpeningError) {
         match error {
@@ -118,7 +139,7 @@ impl Gate {
     }
 
     /// Logs a refusal at the default level, rate limited.
-    fn log(&self, remote: SocketAddr, why: &'static str, detail: Option<&str>) {
+    pub(super) fn log(&self, remote: SocketAddr, why: &'static str, detail: Option<&str>) {
         self.access.audit.notice(&Refusal {
             what: What::Connect,
             why,

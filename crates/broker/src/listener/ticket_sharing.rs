@@ -22,9 +22,14 @@ pub(crate) async fn run(
     keys: Arc<TicketKeys>,
     stop: CancellationToken,
 ) {
-    let listener = &config.listener;
-    let has_tickets = listener.has_tls() && listener.tls_client_ca.is_none();
-    if !has_tickets || !listener.tls_ticket_sharing.applies(cluster.requires_tls()) {
+    let mut with_tls = config.endpoints().into_iter().filter_map(|it| it.tls);
+    let has_tickets = with_tls.any(|it| it.client_ca.is_none());
+    if !has_tickets
+        || !config
+            .listener
+            .tls_ticket_sharing
+            .applies(cluster.requires_tls())
+    {
         return;
     }
     let served = Arc::clone(&keys);

@@ -83,7 +83,7 @@ fn loss(clients: &Clients, access: &Access, policy: &Policy, handle: &Handle) ->
     let identity = handle.identity()?;
     let subject = &identity.subject;
     if access
-        .eviction_reason(policy, &identity, handle.peer.remote)
+        .eviction_reason(policy, &identity, &handle.peer)
         .is_some()
     {
         return Some(Loss::Connection);

@@ -120,7 +120,10 @@ pub(crate) fn info(clients: &Clients, handle: &Handle) -> Option<ClientInfo> {
     match handle.mailbox.is_evicted() {
         // An evicted connection can no longer act for its client.
         true => None,
-        false => handle.info(clients.subscribers.count_of(handle)),
+        false => handle.info(
+            clients.subscribers.count_of(handle),
+            clients.listeners.name_of(&handle.peer),
+        ),
     }
 }
 

@@ -143,7 +143,12 @@ impl TestClient {
 
     /// Sends CONNECT, and does not wait.
     pub(crate) async fn ask(address: SocketAddr, id: &str, greeting: Greeting) -> Self {
-        let mut client = Self::open_as(address, greeting.version).await;
+        let client = Self::open_as(address, greeting.version).await;
+        client.asking(id, greeting).await
+    }
+
+    /// Sends CONNECT over the open socket, and does not wait.
+    pub(crate) async fn asking(mut self, id: &str, greeting: Greeting) -> Self {
         let properties = ConnectProperties {
             session_expiry_interval_s: greeting.expiry_s,
             receive_maximum: greeting.receive_maximum,
@@ -165,8 +170,8 @@ impl TestClient {
             properties: (greeting.version == ProtocolVersion::V5).then(|| Box::new(properties)),
         };
         (greeting.change)(&mut connect);
-        client.send(&Packet::Connect(Box::new(connect))).await;
-        client
+        self.send(&Packet::Connect(Box::new(connect))).await;
+        self
     }
 
     /// Begins a session that outlives the connection.

@@ -105,7 +105,7 @@ impl NodeSettings {
         }
     }
 
-    /// The listeners of the configuration file as flags, so that each node gets ports of its own.
+    /// The listeners of the configuration file as flags or variables, so that each node gets ports of its own.
     fn add_listeners(&mut self) {
         let Some(file) = &self.file else { return };
         let own = |key: &str| {
@@ -120,6 +120,12 @@ impl NodeSettings {
         });
         let listeners: Vec<String> = listeners.collect();
         self.flags.extend(listeners);
+        for (key, address) in config::listener_addresses_in(file) {
+            let variable = config::variable_of(&key);
+            if self.variables.iter().all(|(name, _)| *name != variable) {
+                self.variables.push((variable, address));
+            }
+        }
     }
 }
 

@@ -34,7 +34,7 @@ pub(super) struct NodePlan {
     pub(super) mqtt: String,
     pub(super) http: String,
     pub(super) cluster: String,
-    /// Further flags like `--ws-listen`, each with this node's address.
+    /// Further flags like `--ws-listen`, and the variables of named listeners, each with this node's address.
     pub(super) listeners: Vec<(String, String)>,
     pub(super) data_dir: PathBuf,
     program: PathBuf,
@@ -97,7 +97,14 @@ impl Plan {
             if let Some(memory_max) = memory_max.clone() {
                 flag("--memory-max", memory_max);
             }
-            let (flags, listeners) = flags_of(&flags, number);
+            let (flags, mut listeners) = flags_of(&flags, number);
+            let mut variables = for_all.variables.clone();
+            for (name, value) in variables.iter_mut().filter(|it| it.0.ends_with("__LISTEN")) {
+                if let Some(address) = address_of(value, number) {
+                    value.clone_from(&address);
+                    listeners.push((name.clone(), address));
+                }
+            }
             arguments.extend(flags);
             anyhow::Ok(NodePlan {
                 name,
@@ -109,7 +116,7 @@ impl Plan {
                 data_dir,
                 program: program.clone(),
                 directory: directory.clone(),
-                variables: for_all.variables.clone(),
+                variables,
                 arguments,
             })
         };
@@ -197,14 +204,9 @@ fn websocket(args: &DevArgs, for_all: &NodeSettings) -> impl Iterator<Item = Str
 fn flags_of(flags: &[String], number: u16) -> (Vec<String>, Vec<(String, String)>) {
     let mut listeners = Vec::new();
     let mut listen = |flag: &str, address: &str| -> Option<String> {
-        let mut address: SocketAddr = address.parse().ok()?;
-        if !flag.ends_with("-listen") || address.port() == 0 {
-            return None;
-        }
-        // Above the last port, the address stays unchanged and the node reports the conflict.
-        address.set_port(address.port().checked_add(number)?);
-        listeners.push((flag.to_owned(), address.to_string()));
-        Some(address.to_string())
+        let address = address_of(address, number).filter(|_| flag.ends_with("-listen"))?;
+        listeners.push((flag.to_owned(), address.clone()));
+        Some(address)
     };
     let mut before = "";
     let mut own = Vec::new();
@@ -219,6 +221,16 @@ fn flags_of(flags: &[String], number: u16) -> (Vec<String>, Vec<(String, String)
         before = flag;
     }
     (own, listeners)
+}
+
+/// The address of node `number` for the first node's `address`. Above the last port, the address stays unchanged and the node reports the conflict.
+fn address_of(address: &str, number: u16) -> Option<String> {
+    let mut address: SocketAddr = address.parse().ok()?;
+    if address.port() == 0 {
+        return None;
+    }
+    address.set_port(address.port().checked_add(number)?);
+    Some(address.to_string())
 }
 
 /// The command that runs `program` in any terminal of this user: its name if `PATH` leads to it, else the whole path.

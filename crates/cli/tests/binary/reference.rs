@@ -29,7 +29,8 @@ fn compose_passes_on_every_setting() {
             break;
         } else if let Some(row) = line.strip_prefix("| `") {
             let key = format!("{section}{}", row.split_once('`').unwrap().0);
-            if !FIXED_BY_COMPOSE.contains(&key.as_str()) {
+            // Compose passes on only the variables that it lists, so listeners are added in a file.
+            if !FIXED_BY_COMPOSE.contains(&key.as_str()) && !key.starts_with("listeners.") {
                 file += &format!("      MAGPIE_{}:\n", key.to_uppercase());
             }
         }

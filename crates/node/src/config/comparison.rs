@@ -62,7 +62,7 @@ const OWN: &[(&str, &str)] = &[
         cluster_tls_cert cluster_tls_key cluster_tls_ca cluster_tls_mode http_listen api_token_file second_api_token_file \
         watch_secrets direct_filters partitions replication_factor memory_max audit_log log_format log_level mqtt_listen mqtt_plain_listen \
         mqtts_listen ws_listen wss_listen https_listen tls_cert tls_key tls_client_ca tls_client_cert tls_ticket_sharing \
-        proxy_protocol allow_anonymous tcp_keepalive max_connections max_half_open max_half_open_per_address max_connect_rate \
+        tls_client_crl tls_alpn tls_record_size proxy_protocol allow_anonymous tcp_keepalive max_connections max_half_open max_half_open_per_address max_connect_rate \
         max_connect_rate_per_address",
     ),
     (
@@ -95,7 +95,7 @@ pub(crate) struct StartValues {
     pub(crate) layers: Layers,
     /// The cluster-wide settings that the layers set.
     pub(crate) votes: SettingValues,
-    values: BTreeMap<String, Value>,
+    values: BTreeMap<String, (Key, Value)>,
 }
 
 impl Key {
@@ -149,9 +149,16 @@ impl StartValues {
         Ok(Some(Self::new(&self.layers, &merged)))
     }
 
-    /// The settings that have another value in `other`.
-    pub(crate) fn differences(&self, other: &Self) -> impl Iterator<Item = Key> {
-        keys::known().filter(|key| self.values[&key.path()] != other.values[&key.path()])
+    /// The paths and keys of the settings that have another value in `other`. A listener may exist in only one of the two.
+    pub(crate) fn differences(&self, other: &Self) -> BTreeMap<String, Key> {
+        let value = |of: &Self, path: &str, key: Key| match of.values.get(path) {
+            Some((_, value)) => value.clone(),
+            None => key.default().unwrap_or_default(),
+        };
+        let all = self.values.iter().chain(&other.values);
+        let all = all.map(|(path, (key, _))| (path.clone(), *key));
+        all.filter(|(path, key)| value(self, path, *key) != value(other, path, *key))
+            .collect()
     }
 }
 
@@ -159,7 +166,11 @@ impl StartValues {
 pub(super) fn shared(merged: &Merged, config: &NodeConfig) -> BTreeMap<String, String> {
     let effective = keys::to_json(&with_derived(&merged.settings, config));
     let is_checked = merged.settings.publish_check.url.is_some();
-    let text = |key: Key| match (key.section, key.name, value(key, merged, &effective)) {
+    let text = |key: Key| match (
+        key.section,
+        key.name,
+        value(key, &key.path(), merged, &effective),
+    ) {
         ("publish_check", ..) if !is_checked => "off".to_owned(),
         // Each node may have a service of its own.
         ("publish_check", "url", _) => "set".to_owned(),
@@ -175,20 +186,20 @@ pub(super) fn shared(merged: &Merged, config: &NodeConfig) -> BTreeMap<String, S
     equal.map(|key| (key.path(), text(key))).collect()
 }
 
-fn values(merged: &Merged) -> BTreeMap<String, Value> {
+fn values(merged: &Merged) -> BTreeMap<String, (Key, Value)> {
     let settings = keys::to_json(&merged.settings);
-    keys::known()
-        .map(|key| (key.path(), value(key, merged, &settings)))
-        .collect()
+    let with_value = |(path, key): (String, Key)| {
+        let value = value(key, &path, merged, &settings);
+        (path, (key, value))
+    };
+    keys::paths(&merged.settings).map(with_value).collect()
 }
 
 /// Sizes become numbers, because formatting rounds them to one decimal.
-fn value(key: Key, merged: &Merged, settings: &Value) -> Value {
+fn value(key: Key, path: &str, merged: &Merged, settings: &Value) -> Value {
     match key.value_type {
         "ByteSize" => {
-            let size = merged
-                .written(&key.path())
-                .map(serde_json::from_value::<ByteSize>);
+            let size = merged.written(path).map(serde_json::from_value::<ByteSize>);
             size.and_then(Result::ok).map(|it| it.as_u64()).into()
         }
         "RetentionRule" => {
@@ -196,7 +207,7 @@ fn value(key: Key, merged: &Merged, settings: &Value) -> Value {
             let exact = |it: &RetentionRule| json!({ "filter": it.filter, "age_s": it.age.map(|it| it.as_secs_f64()), "bytes": it.bytes.map(|it| it.as_u64()) });
             rules.map(exact).collect()
         }
-        _ => key.find_in(settings).unwrap_or_default(),
+        _ => keys::value_at(settings, path).unwrap_or_default(),
     }
 }
 

@@ -4,6 +4,7 @@
 
 use std::fmt::Write as _;
 
+use magpie_broker::ClientCertificate;
 use serde_json::Value;
 
 use super::cluster_wide::canonical;
@@ -33,6 +34,7 @@ const PUBLIC_TYPES: &[&str] = &[
     "RatePolicy",
     "Sharing",
     "TlsMode",
+    "Transport",
     "TrustedNetwork",
 ];
 
@@ -52,12 +54,14 @@ const PUBLIC_KEYS: &[&str] = &[
     "cluster_advertise",
     "cluster_id",
     "direct_filters",
+    "listeners.NAME.tls_alpn",
     "log_level",
     "node_name",
     "publish_check.filters",
     "seeds",
     "session.response_information",
     "session.server_reference",
+    "tls_alpn",
     "websocket.origins",
     "websocket.path",
     "zone",
@@ -85,12 +89,12 @@ enum Visibility {
 #[must_use]
 pub fn effective_settings(layers: &Layers, config: &NodeConfig) -> String {
     let (merged, _) = layers::merge(layers);
-    let effective = with_derived(&merged.settings, config);
+    let effective = keys::to_json(&with_derived(&merged.settings, config));
+    let set = keys::to_json(&merged.settings);
     let mut text = String::new();
-    for key in keys::known() {
-        let path = key.path();
-        let value = key.value_in(&effective);
-        let is_changed = value != key.value_in(&merged.settings);
+    for (path, key) in keys::paths(&merged.settings) {
+        let value = keys::value_at(&effective, &path);
+        let is_changed = value != keys::value_at(&set, &path);
         // Formatting a size rounds it to one decimal.
         let has_size = matches!(key.value_type, "ByteSize" | "RetentionRule");
         let value = value.map(|value| merged.written(&path).filter(|_| has_size).unwrap_or(value));
@@ -129,6 +133,19 @@ pub(super) fn with_derived(settings: &Settings, config: &NodeConfig) -> Settings
     settings.cluster.quorum_lost_after = Some(cluster.quorum_lost_after);
     settings.cluster.down_after = Some(cluster.down_after);
     settings.cluster.slow_after = Some(cluster.slow_after());
+    let top = &settings.listener;
+    for listener in settings.listeners.values_mut() {
+        listener.allow_anonymous = listener.allows_anonymous(top);
+        if listener.inherits_certificate() {
+            listener.tls_cert.clone_from(&top.tls_cert);
+            listener.tls_key.clone_from(&top.tls_key);
+        }
+        if listener.tls_client_ca.is_some() {
+            listener
+                .tls_client_cert
+                .get_or_insert(ClientCertificate::Required);
+        }
+    }
     settings
 }
 
@@ -211,7 +228,8 @@ mod tests {
 
     #[test]
     fn every_setting_is_listed_as_public_or_secret() {
-        let unlisted = keys::known().filter(|key| visibility(*key).is_none());
+        let all = keys::known().chain(keys::of_section(keys::LISTENER));
+        let unlisted = all.filter(|key| visibility(*key).is_none());
         let unlisted: Vec<_> = unlisted.map(|key| key.path()).collect();
         assert!(
             unlisted.is_empty(),

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use figment::Figment;
 use figment::providers::Serialized;
 use figment::value::Value;
+use magpie_broker::NamedListener;
 use magpie_config::confusable;
 
 use super::entry::Entry;
@@ -54,7 +55,9 @@ pub(crate) fn merge(layers: &Layers) -> (Merged, Vec<Problem>) {
     for path in layers.defaults.iter().chain(&layers.file) {
         entries.extend(toml_file::read(path, &mut problems));
     }
-    entries.extend(layers.variables.iter().filter_map(variable));
+    let variables = layers.variables.iter().filter_map(variable);
+    let variables = Vec::from_iter(variables.map(|it| with_listener_of(&entries, it)));
+    entries.extend(variables);
     entries.extend(layers.flags.iter().map(|(key, text)| Entry {
         origin: Origin::Flag(key.replace('_', "-")),
         key: key.clone(),
@@ -156,6 +159,9 @@ fn value_of_layer(
     outdated: &mut Vec<Problem>,
 ) -> Result<serde_json::Value, String> {
     let key = keys::find(&entry.key).ok_or_else(|| explain_unknown(entry))?;
+    if let Some((name, _)) = keys::split_listener(&entry.key) {
+        NamedListener::check_name(name)?;
+    }
     let mut value = typed_value(defaults, key, entry)?;
     if bounds::is_tolerated(key, &value) {
         value = bounds::lowered(key, value);
@@ -172,7 +178,12 @@ fn value_of_layer(
 fn explain_unknown(entry: &Entry) -> String {
     let name = entry.key.rsplit('.').next().unwrap_or_default();
     let is_misplaced = matches!(entry.origin, Origin::File(..)) && keys::find(name).is_some();
-    let advice = if is_misplaced {
+    let lacks_listener = entry.key.split('.').next() == Some("listeners")
+        && keys::split_listener(&entry.key).is_none();
+    let advice = if lacks_listener {
+        "each listener needs a name, as in [listeners.devices] or MAGPIE_LISTENERS__DEVICES__LISTEN"
+            .to_owned()
+    } else if is_misplaced {
         format!("{name} belongs to no section, so move it above the first [section] of the file")
     } else if matches!(name, "cluster_secret" | "api_token") {
         format!("put the secret into a file of its own, and name that file in {name}_file")
@@ -236,7 +247,8 @@ fn variable((name, text): &(String, String)) -> Option<Entry> {
         return None;
     }
     let known = keys::known().find(|key| key.variable() == *name);
-    if known.is_none() && is_service_link(path, text) {
+    // A listener may have any name, such as `billing_service`.
+    if known.is_none() && !path.starts_with("LISTENERS__") && is_service_link(path, text) {
         return None;
     }
     Some(Entry {
@@ -244,6 +256,23 @@ fn variable((name, text): &(String, String)) -> Option<Entry> {
         candidates: interpretations(text),
         origin: Origin::Variable(name.clone()),
     })
+}
+
+/// Lets a variable set a key of a listener in a file whose name has a hyphen, which a shell cannot write.
+fn with_listener_of(files: &[Entry], mut variable: Entry) -> Entry {
+    let Some((name, key)) = keys::split_listener(&variable.key) else {
+        return variable;
+    };
+    let in_files = || {
+        files
+            .iter()
+            .filter_map(|it| Some(keys::split_listener(&it.key)?.0))
+    };
+    let exact = in_files().find(|it| *it == name);
+    if let Some(listener) = exact.or_else(|| in_files().find(|it| it.replace('-', "_") == name)) {
+        variable.key = format!("listeners.{listener}.{key}");
+    }
+    variable
 }
 
 /// Kubernetes and Docker describe services named "magpie" or "magpie-mqtt" to every container, in variables like `MAGPIE_SERVICE_HOST`,

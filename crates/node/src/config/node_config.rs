@@ -207,6 +207,7 @@ impl NodeConfig {
             cluster_secret,
             broker: magpie_broker::Config {
                 listener: settings.listener.clone(),
+                listeners: settings.listeners.clone(),
                 connection: magpie_broker::ConnectionConfig::default(),
                 session: settings.session.clone(),
                 auth: settings.auth.clone(),
@@ -294,8 +295,8 @@ impl NodeConfig {
             }
             None => {}
         }
-        for (key, what) in address_clashes(settings) {
-            report(key, what);
+        for (key, what) in address_clashes(settings, &self.broker) {
+            report(&key, what);
         }
         problems
     }
@@ -325,8 +326,9 @@ fn files(settings: &Settings, layers: &Layers) -> Vec<PathBuf> {
     let values = keys::to_json(settings);
     // The key set is a file or a URL.
     let is_file = |key: &Key| key.value_type == "PathBuf" || key.name == "jwks";
-    let named = keys::known().filter(|key| is_file(key) && key.name != "data_dir");
-    let named = named.filter_map(|key| key.find_in(&values)?.as_str().map(PathBuf::from));
+    let named = keys::paths(settings).filter(|(_, key)| is_file(key) && key.name != "data_dir");
+    let named =
+        named.filter_map(|(path, _)| keys::value_at(&values, &path)?.as_str().map(PathBuf::from));
     let read = layers.defaults.iter().chain(&layers.file).cloned();
     named.chain(read).collect()
 }
@@ -360,31 +362,39 @@ fn seed_warnings(settings: &Settings) -> Vec<Finding> {
 }
 
 /// Finds listeners that are configured with the same address and port.
-fn address_clashes(settings: &Settings) -> Vec<(&'static str, String)> {
-    let [mqtt, others @ ..] = settings.listener.addresses();
-    let listeners = [
-        mqtt,
+fn address_clashes(settings: &Settings, broker: &magpie_broker::Config) -> Vec<(String, String)> {
+    let others = [
         ("cluster_listen", Some(settings.cluster_listen)),
         ("http_listen", Some(settings.http_listen)),
         ("https_listen", settings.listener.https_listen),
     ];
-    let listeners = listeners.into_iter().chain(others);
-    let mut taken: BTreeMap<(u16, IpAddr), &str> = BTreeMap::new();
+    let others = others
+        .into_iter()
+        .filter_map(|(key, address)| Some((key.to_owned(), address?)));
+    let mut mqtt = broker
+        .endpoints()
+        .into_iter()
+        .map(|it| (it.key, it.address));
+    let listeners = mqtt.next().into_iter().chain(others).chain(mqtt);
+    let mut taken: Vec<(String, SocketAddr)> = Vec::new();
     let mut clashes = Vec::new();
-    for (key, address) in listeners {
-        let Some(address) = address.filter(|address| address.port() != 0) else {
-            continue;
+    for (key, address) in listeners.filter(|(_, address)| address.port() != 0) {
+        // Some systems let the listeners of the top level overlap, and earlier releases allowed that.
+        let is_named = keys::split_listener(&key).is_some();
+        let overlaps = |other: &SocketAddr| {
+            let has_wildcard = address.ip().is_unspecified() || other.ip().is_unspecified();
+            has_wildcard && address.port() == other.port() && address.is_ipv4() == other.is_ipv4()
         };
-        match taken.insert((address.port(), address.ip()), key) {
+        let mut before = taken.iter().rev();
+        match before.find(|(_, other)| *other == address || (is_named && overlaps(other))) {
             // The broker's own validation reports this pair.
-            Some(other) if !(other == "mqtt_listen" && key == "mqtt_plain_listen") => {
-                clashes.push((
-                    key,
-                    format!("{address} is also {other}; give each its own port"),
-                ));
+            Some((other, _)) if !(other == "mqtt_listen" && key == "mqtt_plain_listen") => {
+                let what = format!("{address} is also {other}; give each its own port");
+                clashes.push((key.clone(), what));
             }
             _ => {}
         }
+        taken.push((key, address));
     }
     clashes
 }

@@ -65,10 +65,15 @@ const COMMON: [(&str, &str); 10] = [
 ];
 
 /// Each section, in the order of the page, with its heading.
-const SECTIONS: [(&str, &str); 10] = [
+const SECTIONS: [(&str, &str); 11] = [
     (
         "",
         "## Node and listeners\n\nThese keys are at the top level of the file. Each is also a flag.\n",
+    ),
+    (
+        keys::LISTENER,
+        "## `[listeners.NAME]`: named listeners\n\nEach of up to 64 sections adds a [listener with its own policy](../guides/tls.md#give-each-listener-its-own-policy). A name has up to 32 lower-case \
+         letters and digits,\nwith single `_` or `-` between them. Variables look like `MAGPIE_LISTENERS__DEVICES__LISTEN`, with `_` for a `-`.\n",
     ),
     (
         "auth",
@@ -111,7 +116,7 @@ pub fn reference() -> String {
             page,
             "\n{heading}\n| key | default | meaning |\n|---|---|---|\n"
         );
-        for key in keys::known().filter(|key| key.section == section) {
+        for key in keys::of_section(section) {
             let meaning = key
                 .documentation()
                 .replace("\n\n", "<br>")
@@ -134,6 +139,18 @@ pub fn reference() -> String {
 }
 
 fn default(key: Key) -> String {
+    let of_listener = match key.name {
+        "listen" => Some("required"),
+        "auth" => Some("`auth.order`"),
+        "allow_anonymous" => Some("`false` if `auth` is set, or else as at the top level"),
+        "tls_cert" | "tls_key" => Some("as at the top level"),
+        "tls_client_cert" => Some("`\"required\"`"),
+        "tls_alpn" => Some("`[\"mqtt\"]`, or `[\"http/1.1\"]` for `wss`"),
+        _ => None,
+    };
+    if let Some(text) = of_listener.filter(|_| key.section == keys::LISTENER) {
+        return text.to_owned();
+    }
     match (key.name, key.default()) {
         // Differs from machine to machine.
         ("node_name", _) => "the host name".to_owned(),

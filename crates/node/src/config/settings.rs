@@ -1,5 +1,6 @@
 //! The top level of the configuration. The doc comment of each field is its description in `--help` and in the reference.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -81,6 +82,7 @@ pub(crate) struct Settings {
     /// Log level: `error`, `warn`, `info`, `debug` or `trace`. It can be set per module, as in `info,magpie_cluster=debug`. The Raft library logs
     /// only errors unless you name it, as in `info,openraft=info`.
     pub(crate) log_level: String,
+    pub(crate) listeners: BTreeMap<String, magpie_broker::NamedListener>,
     pub(crate) auth: magpie_auth::AuthConfig,
     pub(crate) publish_check: magpie_auth::PublishCheckConfig,
     pub(crate) session: magpie_broker::SessionConfig,
@@ -139,6 +141,7 @@ impl Default for Settings {
             audit_log: None,
             log_format: LogFormat::Text,
             log_level: "info".to_owned(),
+            listeners: BTreeMap::new(),
             auth: magpie_auth::AuthConfig::default(),
             publish_check: magpie_auth::PublishCheckConfig::default(),
             session: magpie_broker::SessionConfig::default(),

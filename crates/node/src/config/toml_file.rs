@@ -34,6 +34,18 @@ pub fn value_in(path: &Path, key: &str) -> Option<String> {
     Some(value.unwrap_or_default().to_owned())
 }
 
+/// The keys and values of the named listeners' addresses in a file, for `magpie dev`.
+#[must_use]
+pub fn listener_addresses_in(path: &Path) -> Vec<(String, String)> {
+    let address = |entry: Entry| {
+        keys::split_listener(&entry.key).filter(|(_, name)| *name == "listen")?;
+        let address = entry.candidates.first()?.as_str()?.to_owned();
+        Some((entry.key, address))
+    };
+    let entries = read(path, &mut Vec::new()).into_iter();
+    entries.filter_map(address).collect()
+}
+
 fn parse(text: &str, path: &Path, problems: &mut Vec<Problem>) -> Vec<Entry> {
     let origin = |at: usize| {
         let line = text.as_bytes()[..at.min(text.len())]
@@ -116,7 +128,13 @@ fn collect(
 }
 
 fn is_section(path: &str) -> bool {
-    keys::known().any(|key| key.section == path) || retired::has_section(path)
+    let is_listener = path
+        .strip_prefix("listeners.")
+        .is_some_and(|name| !name.contains('.'));
+    path == "listeners"
+        || is_listener
+        || keys::known().any(|key| key.section == path)
+        || retired::has_section(path)
 }
 
 /// `None` for a number that no setting can hold.

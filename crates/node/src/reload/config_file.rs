@@ -95,22 +95,23 @@ impl ConfigFile {
 
     /// The settings that a reload of this file applies.
     fn changes(&self, file: &StartValues, shares: bool) -> BTreeSet<String> {
-        let own = self.applied.differences(file).filter(|it| it.is_reloaded());
+        let own = self.applied.differences(file).into_iter();
+        let own = own.filter(|(_, key)| key.is_reloaded());
         let votes = &self.settings.borrow().votes;
         let voted = votes.keys().chain(file.votes.keys());
         let voted = voted.filter(|it| shares && votes.get(*it) != file.votes.get(*it));
-        own.map(|it| it.path()).chain(voted.cloned()).collect()
+        own.map(|(path, _)| path).chain(voted.cloned()).collect()
     }
 
     fn report_restarts(&self, file: &StartValues, shares: bool, report: &mut Reloaded) {
-        for key in self.at_start.differences(file) {
+        for (path, key) in self.at_start.differences(file) {
             let is_applied = key.is_reloaded() || (shares && key.is_cluster_wide());
             if key.is_fixed() {
                 let message =
                     "is fixed when the cluster forms, so not even a restart applies the change";
-                add_warning(report, key.path(), message.to_owned());
+                add_warning(report, path, message.to_owned());
             } else if !is_applied {
-                report.needs_restart.push(key.path());
+                report.needs_restart.push(path);
             }
         }
         report.needs_restart.sort();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use magpie_admin::Tokens;
 use magpie_audit::Audit;
 use magpie_auth::AuthFile;
-use magpie_broker::Node as Broker;
+use magpie_broker::{ListenerFiles, Node as Broker};
 use magpie_cluster::{Cluster, TlsFiles};
 use magpie_config::Problem;
 use magpie_transport::Https;
@@ -18,12 +18,12 @@ use crate::config::{NodeConfig, cluster_issuer};
 use crate::settings::SettingsFollower;
 
 /// A setting, and the file that it names.
-pub(super) type File = (&'static str, PathBuf);
+pub(super) type File = (String, PathBuf);
 
 /// Files that are reloaded together or not at all.
 pub(super) struct Part {
     /// At least one.
-    pub(super) settings: Vec<&'static str>,
+    pub(super) settings: Vec<String>,
     /// The files whose change causes a reload.
     pub(super) watched: Vec<File>,
     kind: Kind,
@@ -35,8 +35,8 @@ enum Kind {
     ApiTokens(Sources, Tokens),
     ClusterSecrets(Sources),
     ClusterTls(TlsFiles),
-    /// The certificate of the MQTT listeners, which HTTPS uses too.
-    ListenerTls(Option<Https>),
+    /// TLS files of MQTT listeners, with the HTTPS listener if it uses them too.
+    ListenerTls(ListenerFiles, Option<Https>),
     Auth(AuthFile),
     KeySet,
     PublishCheck,
@@ -63,8 +63,12 @@ impl Part {
     /// The configured parts, in the order of their reload. The key set is last: it needs the new CAs, and may wait for the network.
     pub(super) fn all(config: &NodeConfig, audit: &Audit, https: Option<&Https>) -> Vec<Self> {
         let mut parts = Vec::new();
-        let mut add = |kind, files: Vec<File>, is_watched: bool| {
-            let settings: Vec<_> = files.iter().map(|(setting, _)| *setting).collect();
+        let mut add = |kind, files: Vec<(&str, PathBuf)>, is_watched: bool| {
+            let files = files
+                .into_iter()
+                .map(|(setting, path)| (setting.to_owned(), path));
+            let files = Vec::from_iter(files);
+            let settings = Vec::from_iter(files.iter().map(|(setting, _)| setting.clone()));
             let watched = if is_watched { files } else { Vec::new() };
             if !settings.is_empty() {
                 parts.push(Self {
@@ -100,18 +104,15 @@ impl Part {
             ];
             add(Kind::ClusterTls(tls.clone()), files, true);
         }
-        let (listener, auth) = (&config.broker.listener, &config.broker.auth);
-        if listener.has_tls() {
-            let files = [
-                ("tls_cert", &listener.tls_cert),
-                ("tls_key", &listener.tls_key),
-                ("tls_client_ca", &listener.tls_client_ca),
-            ];
-            let files = files
-                .into_iter()
-                .filter_map(|(setting, path)| Some((setting, path.clone()?)));
-            add(Kind::ListenerTls(https.cloned()), files.collect(), true);
+        for files in config.broker.listener_files() {
+            let settings = files.settings();
+            let https = https.filter(|_| files.is_server_certificate()).cloned();
+            let settings = settings
+                .iter()
+                .map(|(key, path)| (key.as_str(), path.clone()));
+            add(Kind::ListenerTls(files, https), settings.collect(), true);
         }
+        let auth = &config.broker.auth;
         for (file, files) in auth.files() {
             add(
                 Kind::Auth(file),
@@ -125,8 +126,11 @@ impl Part {
         }
         if auth.jwks.is_some() {
             parts.push(Self {
-                settings: vec!["auth.jwks"],
-                watched: Vec::from_iter(auth.key_set_file().map(|path| ("auth.jwks", path))),
+                settings: vec!["auth.jwks".to_owned()],
+                watched: Vec::from_iter(
+                    auth.key_set_file()
+                        .map(|path| ("auth.jwks".to_owned(), path)),
+                ),
                 kind: Kind::KeySet,
             });
         }
@@ -134,7 +138,7 @@ impl Part {
     }
 
     pub(super) async fn reload(&self, started: &Started) -> Outcome {
-        let setting = self.settings[0];
+        let setting = self.settings[0].clone();
         let Started {
             cluster, broker, ..
         } = started.clone();
@@ -149,12 +153,12 @@ impl Part {
                 )
             }),
             (Kind::ApiTokens(sources, tokens), ..) => Box::new(move || {
-                secrets("API token", setting, &sources, |values| {
+                secrets("API token", &setting, &sources, |values| {
                     tokens.replace(values.iter())
                 })
             }),
             (Kind::ClusterSecrets(sources), Some(cluster), _) => Box::new(move || {
-                secrets("cluster secret", setting, &sources, |values| {
+                secrets("cluster secret", &setting, &sources, |values| {
                     let first = values.first.as_deref().unwrap_or_default();
                     cluster.set_secrets(first, values.second.as_deref());
                 })
@@ -162,11 +166,11 @@ impl Part {
             (Kind::ClusterTls(files), Some(cluster), _) => {
                 Box::new(move || cluster_tls(&cluster, &files))
             }
-            (Kind::ListenerTls(https), _, broker) => {
-                Box::new(move || listener_tls(https.as_ref(), broker.as_ref()))
+            (Kind::ListenerTls(files, https), _, broker) => {
+                Box::new(move || listener_tls(&files, https.as_ref(), broker.as_ref()))
             }
             (Kind::Auth(file), _, Some(broker)) => {
-                Box::new(move || auth_file(setting, file, &broker))
+                Box::new(move || auth_file(&setting, file, &broker))
             }
             (Kind::PublishCheck, _, Some(broker)) => {
                 Box::new(move || outcome(broker.reload_publish_check()))
@@ -192,7 +196,9 @@ impl Part {
             }
         };
         let reloaded = tokio::task::spawn_blocking(reload).await;
-        reloaded.unwrap_or_else(|error| outcome(Err(Problem::new(setting, error.to_string()))))
+        reloaded.unwrap_or_else(|error| {
+            outcome(Err(Problem::new(&self.settings[0], error.to_string())))
+        })
     }
 }
 
@@ -204,12 +210,7 @@ fn outcome(result: Result<(), Problem>) -> Outcome {
 }
 
 /// Reloads both values of a secret, or neither if a file is unusable.
-fn secrets(
-    name: &str,
-    setting: &'static str,
-    sources: &Sources,
-    replace: impl FnOnce(&Values),
-) -> Outcome {
+fn secrets(name: &str, setting: &str, sources: &Sources, replace: impl FnOnce(&Values)) -> Outcome {
     let (key, what) = match sources.read() {
         // A blank value is a mistake that would lock out the operator or the other nodes.
         Ok(values) if values.first.iter().any(|it| it.trim_ascii().is_empty()) => {
@@ -246,7 +247,7 @@ fn cluster_tls(cluster: &Cluster, files: &TlsFiles) -> Outcome {
 }
 
 /// The HTTPS listener runs before the broker does. The broker reports the validity of these files.
-fn listener_tls(https: Option<&Https>, broker: Option<&Broker>) -> Outcome {
+fn listener_tls(files: &ListenerFiles, https: Option<&Https>, broker: Option<&Broker>) -> Outcome {
     let of_https = https.map(Https::reload);
     match &of_https {
         Some(Ok(())) => info!("reloaded the HTTPS certificate"),
@@ -256,9 +257,9 @@ fn listener_tls(https: Option<&Https>, broker: Option<&Broker>) -> Outcome {
         ),
         None => {}
     }
-    match (broker.map(Broker::reload_tls), of_https) {
+    match (broker.map(|it| it.reload_tls(files)), of_https) {
         (Some(Err(problems)), _) | (_, Some(Err(problems))) => Outcome::Failed(problems),
-        (Some(Ok(())), _) => Outcome::Loaded(Vec::new()),
+        (Some(Ok(warnings)), _) => Outcome::Loaded(warnings),
         (None, _) => Outcome::NotStarted,
     }
 }

@@ -13,7 +13,7 @@ const SETTLE_CHECKS_IF_SHORTER: u64 = 8;
 const RETRY_CHECKS: u64 = 12;
 
 /// The settings of a part with the contents of their files; `None` if a file cannot be read.
-pub(super) type Contents = Vec<(&'static str, Option<Vec<u8>>)>;
+pub(super) type Contents = Vec<(String, Option<Vec<u8>>)>;
 
 /// The last known contents of the files of one part. It has no `Debug`, because it holds keys.
 pub(super) struct Watch {
@@ -30,7 +30,7 @@ pub(super) enum Change {
     /// The files should be reloaded.
     Settled,
     /// The chain in this setting's file seems to be cut off, so only an operator may load it.
-    LostIntermediates(&'static str),
+    LostIntermediates(String),
 }
 
 impl Watch {
@@ -55,7 +55,7 @@ impl Watch {
             .zip(&self.seen)
             .map(|((setting, before), (_, now))| {
                 (
-                    *setting,
+                    setting,
                     before.as_deref().unwrap_or_default(),
                     now.as_deref().unwrap_or_default(),
                 )
@@ -76,8 +76,9 @@ impl Watch {
         let Some((setting, ..)) = cut_off else {
             return Some(Change::Settled);
         };
+        let change = Change::LostIntermediates(setting.clone());
         self.has_failed = true;
-        Some(Change::LostIntermediates(setting))
+        Some(change)
     }
 
     /// `contents` were read just before the reload.
@@ -124,8 +125,8 @@ mod tests {
 
     fn pair(certificate: &str, key: &str) -> Contents {
         vec![
-            ("tls_cert", Some(certificate.into())),
-            ("tls_key", Some(key.into())),
+            ("tls_cert".into(), Some(certificate.into())),
+            ("tls_key".into(), Some(key.into())),
         ]
     }
 
@@ -169,7 +170,7 @@ mod tests {
         let changes = (0..25).filter_map(|_| watch.check(pair(&issued, "key")));
         assert_eq!(
             changes.collect::<Vec<_>>(),
-            [(); 2].map(|()| Change::LostIntermediates("tls_cert"))
+            [(); 2].map(|()| Change::LostIntermediates("tls_cert".into()))
         );
     }
 

@@ -19,6 +19,7 @@ pub fn why_certificate_refused(error: &io::Error) -> Option<&'static str> {
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             "the client certificate is not valid yet"
         }
+        CertificateError::Revoked => "the client certificate is revoked",
         CertificateError::UnknownIssuer => {
             "the client certificate is not signed by a CA of tls_client_ca"
         }

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rcgen::{
-    BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair,
-    SanType, date_time_ymd,
+    BasicConstraints, Certificate, CertificateParams, CertificateRevocationListParams,
+    CertifiedIssuer, DnType, IsCa, KeyIdMethod, KeyPair, RevokedCertParams, SanType, date_time_ymd,
 };
 use tempfile::TempDir;
 use tokio::net::TcpStream;
@@ -79,6 +79,30 @@ impl Authority {
     pub(super) fn file(&self) -> PathBuf {
         let path = self.directory.path().join("ca.pem");
         std::fs::write(&path, self.issuer.pem()).unwrap();
+        path
+    }
+
+    /// Writes a revocation list with these serial numbers, and returns its file. The list is outdated, which must not matter.
+    pub(super) fn revoke(&self, serials: &[u64]) -> PathBuf {
+        let revoked = serials.iter().map(|&serial| RevokedCertParams {
+            serial_number: serial.into(),
+            revocation_time: date_time_ymd(2020, 1, 1),
+            reason_code: None,
+            invalidity_date: None,
+        });
+        let params = CertificateRevocationListParams {
+            this_update: date_time_ymd(2020, 1, 1),
+            next_update: date_time_ymd(2021, 1, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: revoked.collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        let path = self.directory.path().join("revoked.pem");
+        write(
+            &path,
+            &params.signed_by(&self.issuer).unwrap().pem().unwrap(),
+        );
         path
     }
 

@@ -3,6 +3,7 @@
 mod certificates;
 mod forwarded;
 mod half_open;
+mod listeners;
 mod proxy;
 mod tls;
 mod websocket;

@@ -34,7 +34,7 @@ fn ask_for(config: &mut Config, authority: &Authority, how: ClientCertificate) {
     config.listener.tls_client_cert = how;
 }
 
-async fn say_hello(socket: impl Socket + 'static, id: &str) -> TestClient {
+pub(super) async fn say_hello(socket: impl Socket + 'static, id: &str) -> TestClient {
     let mut client = TestClient::over(socket, ProtocolVersion::V5);
     let connack = client.say_connect(id, None).await;
     assert_eq!(connack.reason, ReasonCode::Success);
@@ -122,7 +122,7 @@ async fn sessions_are_resumed_by_clients_without_a_certificate_only() {
     }
 }
 
-async fn is_refused(connected: std::io::Result<impl Socket>) -> bool {
+pub(super) async fn is_refused(connected: std::io::Result<impl Socket>) -> bool {
     match connected {
         Ok(mut socket) => socket.read_u8().await.is_err(),
         Err(_) => true,
@@ -177,7 +177,8 @@ async fn certificates_are_replaced_under_live_clients() {
     let next: Certified = authority.server();
     authority.install(&next);
     assert_eq!(shown().await, first, "nobody has asked");
-    node.node.reload_tls().unwrap();
+    let files = &node.node.config().listener_files()[0];
+    node.node.reload_tls(files).unwrap();
     let second = shown().await;
     assert_ne!(second, first);
     old.publish("a", QoS::AtLeastOnce, "still here").await;
@@ -185,7 +186,7 @@ async fn certificates_are_replaced_under_live_clients() {
 
     let (_, key) = authority.paths();
     std::fs::write(key, "no key").unwrap();
-    node.node.reload_tls().unwrap_err();
+    node.node.reload_tls(files).unwrap_err();
     assert_eq!(shown().await, second);
     old.publish("a", QoS::AtLeastOnce, "and now").await;
     assert_eq!(old.next().await.payload, "and now");

@@ -296,3 +296,78 @@ fn an_old_name_of_a_key_works_and_warns() {
         "--copies: this key was renamed; use replication_factor"
     );
 }
+
+#[test]
+fn named_listeners_merge_key_by_key() {
+    let file = "[listeners.old-devices]\nlisten = '0.0.0.0:1'\ntransport = 'tls'\nauth = ['users']";
+    let variables = [
+        ("MAGPIE_LISTENERS__OLD_DEVICES__AUTH", "certificate, jwt"),
+        ("MAGPIE_LISTENERS__OLD_DEVICES__TLS_RECORD_SIZE", "1KiB"),
+        // The first looks like a variable that Kubernetes injects, and the second is one.
+        ("MAGPIE_LISTENERS__MY_SERVICE__LISTEN", "0.0.0.0:2"),
+        ("MAGPIE_LISTENERS_SERVICE_HOST", "10.0.0.1"),
+    ];
+    let listeners = good(file, &variables, &[]).listeners;
+    assert_eq!(
+        Vec::from_iter(listeners.keys()),
+        ["my_service", "old-devices"]
+    );
+    let expected = NamedListener {
+        listen: Some(([0, 0, 0, 0], 1).into()),
+        transport: magpie_broker::Transport::Tls,
+        auth: Some(vec![magpie_auth::Kind::Certificate, magpie_auth::Kind::Jwt]),
+        tls_record_size: Some(bytesize::ByteSize::kib(1)),
+        ..NamedListener::default()
+    };
+    assert_eq!(listeners["old-devices"], expected);
+}
+
+#[test]
+fn mistakes_in_named_listeners_are_explained() {
+    for (file, expected) in [
+        (
+            "[listeners.a]\nlisen = '0.0.0.0:1'",
+            "did you mean listeners.a.listen?",
+        ),
+        (
+            "[listeners.a]\ntransport = 'ssl'",
+            "expected one of tcp, tls, ws, wss",
+        ),
+        (
+            "[listeners.a]\nmax_half_open = 1",
+            "move it above the first [section]",
+        ),
+        (
+            "[listeners]\nlisten = '0.0.0.0:1'",
+            "each listener needs a name",
+        ),
+        (
+            "[[listeners]]\nlisten = '0.0.0.0:1'",
+            "each listener needs a name",
+        ),
+        (
+            "[listeners.mqtts]\nlisten = '0.0.0.0:1'",
+            "the listener of mqtts_listen",
+        ),
+        (
+            "[listeners.Devices]\nlisten = '0.0.0.0:1'",
+            "cannot name a listener",
+        ),
+        (
+            "[listeners.a__b]\nlisten = '0.0.0.0:1'",
+            "cannot name a listener",
+        ),
+        (
+            "[listeners.'']\nlisten = '0.0.0.0:1'",
+            "cannot name a listener",
+        ),
+        (
+            "[listeners.'a.b']\nlisten = '0.0.0.0:1'",
+            "there is no such key",
+        ),
+    ] {
+        let (_directory, layers) = layers(file, &[], &[]);
+        let problems = settings(&layers).unwrap_err().to_string();
+        assert!(problems.contains(expected), "{file}: {problems}");
+    }
+}

@@ -135,3 +135,33 @@ fn a_secret_that_cannot_be_read_is_reported_once() {
             .starts_with("MAGPIE_CLUSTER_SECRET_FILE: /nowhere/secret cannot be read")
     );
 }
+
+#[test]
+fn a_named_listener_is_refused_if_a_setting_would_have_no_effect() {
+    for (name, value, expected) in [
+        ("listen", "0.0.0.0:1883", "is also mqtt_listen"),
+        ("auth", "http", "that auth.order leaves out"),
+        ("auth", "", "no client could connect"),
+        ("max_connections", "0", "must be at least 1"),
+        ("tls_client_ca", "ca.pem", "needs TLS"),
+        ("tls_record_size", "100", "must be from 256B to 16KiB"),
+        (
+            "proxy_certificates_from",
+            "10.0.0.0/24",
+            "needs proxy_protocol",
+        ),
+        (
+            "proxy_certificates_from",
+            "0.0.0.0/0",
+            "list only the networks of your proxies",
+        ),
+        ("transport", "wss", "tls_cert: must be set"),
+    ] {
+        let layers = Layers::default().with("auth.order", "users");
+        let layers = layers.with("listeners.a.listen", "127.0.0.1:1");
+        assert!(NodeConfig::load(&layers).is_ok());
+        let loaded = NodeConfig::load(&layers.with(&format!("listeners.a.{name}"), value));
+        let problems = loaded.err().unwrap().to_string();
+        assert!(problems.contains(expected), "{name}: {problems}");
+    }
+}

@@ -128,9 +128,17 @@ tests:
       - {series: 'magpie_log_fsync_seconds_bucket{job="magpie",instance="a",le="0.5"}', values: '0+100x80'}
       - {series: 'magpie_log_fsync_seconds_bucket{job="magpie",instance="a",le="+Inf"}', values: '0+100x80'}
       - {series: 'magpie_tls_certificate_expires_seconds{job="magpie",instance="a"}', values: '864000x80'}
+      - {series: 'magpie_listener_certificate_expires_seconds{job="magpie",instance="b",listener="own"}', values: '864000x80'}
+      - {series: 'magpie_listener_crl_next_update_seconds{job="magpie",instance="a",listener="old"}', values: '60x80'}
+      - {series: 'magpie_listener_crl_next_update_seconds{job="magpie",instance="a",listener="new"}', values: '864000x80'}
       - {series: 'magpie_access_revision{job="magpie",instance="a"}', values: '7x80'}
       - {series: 'magpie_access_revision{job="magpie",instance="b"}', values: '6x80'}
     alert_rule_test:
+      - eval_time: 15m
+        alertname: MagpieRevocationListOutdated
+        exp_alerts:
+          - exp_labels: {job: magpie, instance: a, listener: old, severity: warning}
+            exp_annotations: {summary: "A revocation list of the listener old on a is outdated. Get a new one from its CA"}
       - eval_time: 15m
         alertname: MagpieSlowDisk
         exp_alerts:
@@ -141,6 +149,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: magpie, instance: a, severity: warning}
             exp_annotations: {summary: "A TLS certificate of a expires within 14 days"}
+          - exp_labels: {job: magpie, instance: b, listener: own, severity: warning}
+            exp_annotations: {summary: "A TLS certificate of b expires within 14 days"}
       - eval_time: 15m
         alertname: MagpieAccessOutdated
         exp_alerts:

@@ -1,0 +1,102 @@
+//! The alarms for certificates that expire, and for revocation lists that are outdated.
+
+use super::{Alarm, DAY_S, Kind, Severity};
+
+/// A certificate raises a warning this many days before it expires.
+const CERTIFICATE_DAYS: u64 = 14;
+
+/// A file whose content is valid until some time.
+#[derive(Debug, Clone)]
+pub(super) enum Dated {
+    ServerCertificate,
+    ClusterCertificate,
+    /// The own certificate of the listener with this name.
+    ListenerCertificate(String),
+    /// The revocation lists of the listener with this name.
+    RevocationList(String),
+}
+
+impl Dated {
+    /// The file whose end is the value of this row of `/metrics`, if there is one.
+    pub(super) fn of_metric(metric: &str, labels: &str) -> Option<Self> {
+        let listener = || labels.split('"').nth(1).map(str::to_owned);
+        match metric {
+            "magpie_tls_certificate_expires_seconds" => Some(Self::ServerCertificate),
+            "magpie_cluster_tls_certificate_expires_seconds" => Some(Self::ClusterCertificate),
+            "magpie_listener_certificate_expires_seconds" => {
+                listener().map(Self::ListenerCertificate)
+            }
+            "magpie_listener_crl_next_update_seconds" => listener().map(Self::RevocationList),
+            _ => None,
+        }
+    }
+
+    /// The alarm about this file, whose validity ends at the Unix time `ends_s`. Its subject is the listener.
+    pub(super) fn alarm(&self, node: &str, ends_s: u64, now_s: u64) -> Option<Alarm> {
+        let left_s = ends_s.checked_sub(now_s);
+        let expiry = |name: &str, others: &str, key: &str| {
+            let remedy = format!("renew the file of {key}");
+            let Some(left_s) = left_s else {
+                let what = format!("{name} has expired, and {others} refuse it: {remedy}");
+                return Some(Alarm::about_node(
+                    node,
+                    Kind::CertificateExpired,
+                    Severity::Critical,
+                    what,
+                ));
+            };
+            let days = left_s / DAY_S;
+            let what = format!("{name} expires in {days} days: {remedy}");
+            (days < CERTIFICATE_DAYS)
+                .then(|| Alarm::about_node(node, Kind::CertificateExpires, Severity::Warning, what))
+        };
+        match self {
+            Self::ServerCertificate => expiry("The certificate", "clients", "tls_cert"),
+            Self::ClusterCertificate => {
+                expiry("The certificate between nodes", "other nodes", "cluster_tls_cert")
+            }
+            Self::ListenerCertificate(listener) => {
+                let name = format!("The certificate of the listener {listener}");
+                let key = format!("listeners.{listener}.tls_cert");
+                expiry(&name, "clients", &key).map(|it| it.with_subject(listener))
+            }
+            Self::RevocationList(listener) => left_s.is_none().then(|| {
+                let what = format!(
+                    "A revocation list of the listener {listener} is outdated, so certificates that were revoked since are still accepted: \
+                     get a new list from the CA, and replace the file of tls_client_crl"
+                );
+                Alarm::about_node(node, Kind::RevocationListOutdated, Severity::Warning, what)
+                    .with_subject(listener)
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Counts;
+    use super::*;
+
+    #[test]
+    fn each_listener_has_its_own_alarms() {
+        let metrics = r#"
+magpie_listener_certificate_expires_seconds{listener="expired"} 99
+magpie_listener_certificate_expires_seconds{listener="soon"} 101
+magpie_listener_certificate_expires_seconds{listener="valid"} 9000000
+magpie_listener_crl_next_update_seconds{listener="outdated"} 99
+magpie_listener_crl_next_update_seconds{listener="current"} 101
+magpie_listener_crl_next_update_seconds{listener="undated"} 0
+"#;
+        let dated = Counts::of(metrics, &[]).dated.into_iter();
+        let alarms = dated.filter_map(|(file, ends_s)| file.alarm("node1", ends_s, 100));
+        let expected = [
+            (Kind::CertificateExpired, "expired"),
+            (Kind::CertificateExpires, "soon"),
+            (Kind::RevocationListOutdated, "outdated"),
+        ];
+        assert_eq!(
+            Vec::from_iter(alarms.map(|it| (it.kind, it.subject))),
+            expected.map(|(kind, listener)| (kind, Some(listener.to_owned())))
+        );
+    }
+}

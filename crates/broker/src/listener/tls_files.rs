@@ -1,0 +1,149 @@
+//! Loads the TLS files of the listeners, at the start and at each reload.
+
+use std::sync::Arc;
+
+use magpie_audit::What;
+use magpie_config::Problem;
+use magpie_session::Eviction;
+use magpie_transport::{CertificateFiles, ClientCaFiles, Tls};
+use metrics::gauge;
+use parking_lot::Mutex;
+use tracing::{error, info, warn};
+
+use crate::auth::access::audit_reason;
+use crate::config::ListenerFiles;
+use crate::connection::Shared;
+
+/// Hands the content of each file to the listeners that use it.
+pub(crate) struct TlsFiles {
+    shared: Arc<Shared>,
+    /// The files that have been loaded. The lock is held during a load, so that older content never replaces newer.
+    loaded: Mutex<Vec<ListenerFiles>>,
+}
+
+impl TlsFiles {
+    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        Self {
+            shared,
+            loaded: Mutex::default(),
+        }
+    }
+
+    /// Loads the files that no earlier call or reload has loaded, and stops at the first problem.
+    pub(crate) fn load_missing(&self) -> Result<(), Problem> {
+        let mut loaded = self.loaded.lock();
+        for files in self.shared.config.listener_files() {
+            if loaded.contains(&files) {
+                continue;
+            }
+            // A failed load reports at least one problem.
+            let warnings = self.load(&files).map_err(|mut it| it.swap_remove(0))?;
+            for warning in warnings {
+                warn!(target: "magpie_broker::context", "{warning}");
+            }
+            loaded.push(files);
+        }
+        Ok(())
+    }
+
+    /// Returns warnings, or the problems, which it has logged. After an error, the previous content stays in use.
+    pub(crate) fn reload(&self, files: &ListenerFiles) -> Result<Vec<Problem>, Vec<Problem>> {
+        let metrics = &self.shared.metrics;
+        let mut loaded = self.loaded.lock();
+        let (failure, success) = match files {
+            ListenerFiles::Certificate(_) => (
+                "the certificate from before stays",
+                "the certificate was read again",
+            ),
+            ListenerFiles::ClientCa(_) => (
+                "the previous client CAs and revocation lists stay in use",
+                "reloaded the client CAs and revocation lists",
+            ),
+        };
+        let warnings = self.load(files).inspect_err(|problems| {
+            metrics.failed_tls_reloads.increment(1);
+            for Problem { key, what } in problems {
+                error!(key, "{what}; {failure}");
+            }
+        })?;
+        if !loaded.contains(files) {
+            loaded.push(files.clone());
+        }
+        drop(loaded);
+        metrics.tls_reloads.increment(1);
+        let key = files.settings().into_iter().next().map(|(key, _)| key);
+        info!(key, "{success}");
+        if matches!(files, ListenerFiles::ClientCa(it) if it.crl.is_some()) {
+            self.close_revoked();
+        }
+        Ok(warnings)
+    }
+
+    fn load(&self, files: &ListenerFiles) -> Result<Vec<Problem>, Vec<Problem>> {
+        match files {
+            ListenerFiles::Certificate(files) => self.load_certificate(files).map(|()| Vec::new()),
+            ListenerFiles::ClientCa(files) => self.load_client_ca(files).map_err(|it| vec![it]),
+        }
+    }
+
+    fn load_certificate(&self, files: &CertificateFiles) -> Result<(), Vec<Problem>> {
+        let certificate = files.load(&self.shared.cluster.clock)?;
+        for warning in &certificate.validity.warnings {
+            warn!(target: "magpie_broker::context", "{}", files.problem("tls_cert", warning));
+        }
+        let ends_s = certificate.validity.ends_s() as f64;
+        let is_own = !files.section.is_empty();
+        if !is_own {
+            self.shared.metrics.certificate_ends.set(ends_s);
+        }
+        for (name, tls) in self
+            .with_tls()
+            .filter(|it| it.1.config().certificate == *files)
+        {
+            tls.set_certificate(certificate.clone());
+            if is_own {
+                gauge!("magpie_listener_certificate_expires_seconds", "listener" => name)
+                    .set(ends_s);
+            }
+        }
+        Ok(())
+    }
+
+    fn load_client_ca(&self, files: &ClientCaFiles) -> Result<Vec<Problem>, Problem> {
+        let verifier = Arc::new(files.load()?);
+        let cas = verifier.cas();
+        let update_s = cas.next_update_s().unwrap_or(0) as f64;
+        for (name, tls) in self.with_tls() {
+            if tls.config().client_ca.as_ref() != Some(files) {
+                continue;
+            }
+            tls.set_verifier(Arc::clone(&verifier));
+            if cas.has_lists() {
+                gauge!("magpie_listener_crl_next_update_seconds", "listener" => name).set(update_s);
+            }
+        }
+        let warnings = cas.warnings(self.shared.cluster.clock.now());
+        let warnings = warnings.into_iter();
+        Ok(warnings
+            .map(|it| files.problem("tls_client_crl", it))
+            .collect())
+    }
+
+    /// A connection that this pass misses checks the lists itself, after it has entered the registry.
+    fn close_revoked(&self) {
+        let access = &self.shared.access;
+        self.shared.clients.registry.visit(|handle, wakes| {
+            if access.listeners.is_revoked(&handle.peer) && !handle.mailbox.is_evicted() {
+                let why = Eviction::CertificateRevoked;
+                access.refused(What::Stay, audit_reason(why), handle, None);
+                handle.mailbox.evict_among(wakes, why);
+            }
+        });
+    }
+
+    /// The listeners that use TLS, with their names.
+    fn with_tls(&self) -> impl Iterator<Item = (String, &Tls)> {
+        let listeners = self.shared.access.listeners.iter();
+        listeners.filter_map(|it| Some((it.endpoint.name.clone(), it.tls.as_ref()?)))
+    }
+}
