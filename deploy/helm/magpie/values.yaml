@@ -84,6 +84,20 @@ listeners:
   wss: false
   https: false
 
+# Further MQTT listeners, each with its own policy (docs/guides/kubernetes.md#named-listeners). A name has at most 15 characters.
+extraListeners: {}
+  # devices:
+  #   port: 8884
+  #   # tcp (the default), tls, ws or wss.
+  #   transport: tls
+  #   # A Secret with tls.crt and tls.key. By default, the certificate in `tls`.
+  #   certificateSecret: ""
+  #   # As in `tls`, which does not apply to this listener.
+  #   clientCaSecret: ""
+  #   clientCrlSecret: ""
+  #   # The other keys of [listeners.NAME].
+  #   settings: {auth: [certificate]}
+
 # The certificate of the listeners: set existingSecret or certManager.issuerRef. Nodes reload it when it is renewed.
 tls:
   # A Secret with tls.crt and tls.key.
@@ -95,6 +109,8 @@ tls:
     dnsNames: []
   # A Secret with ca.crt, the CAs that sign client certificates. It enables mTLS.
   clientCaSecret: ""
+  # A Secret with ca.crl, the revocation lists of those CAs. Nodes reload it when it changes.
+  clientCrlSecret: ""
 
 # TLS between nodes: set existingSecret or certManager.issuerRef. To enable it in a running cluster, first set settings.cluster_tls_mode
 # to optional (docs/guides/tls.md#enable-tls-between-nodes).
@@ -110,7 +126,7 @@ loadBalancer:
   enabled: false
   # LoadBalancer or NodePort.
   type: LoadBalancer
-  # Some of mqtt, ws, mqtts and wss. By default, the enabled listeners with TLS or, if there are none, those without.
+  # Some of mqtt, ws, mqtts, wss and the names in extraListeners. By default, those in `listeners` with TLS or, if there are none, those without.
   listeners: []
   annotations: {}
   # Kubernetes refuses to change this while the Service exists.

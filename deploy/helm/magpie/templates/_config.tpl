@@ -32,6 +32,27 @@
 {{- if .Values.tls.clientCaSecret }}
   {{- $_ := set $settings "tls_client_ca" "/etc/magpie/client-ca/ca.crt" }}
 {{- end }}
+{{- if .Values.tls.clientCrlSecret }}
+  {{- $_ := set $settings "tls_client_crl" "/etc/magpie/client-crl/ca.crl" }}
+{{- end }}
+{{- range $name, $listener := .Values.extraListeners }}
+  {{- $section := merge (dict "listen" (printf "%s:%d" $any (int $listener.port)) "transport" $listener.transport) $listener.settings }}
+  {{- $files := printf "/etc/magpie/listener-%s" $name }}
+  {{- if $listener.certificateSecret }}
+    {{- $_ := set $section "tls_cert" (printf "%s-tls/tls.crt" $files) }}
+    {{- $_ := set $section "tls_key" (printf "%s-tls/tls.key" $files) }}
+  {{- end }}
+  {{- if $listener.clientCaSecret }}
+    {{- $_ := set $section "tls_client_ca" (printf "%s-ca/ca.crt" $files) }}
+  {{- end }}
+  {{- if $listener.clientCrlSecret }}
+    {{- $_ := set $section "tls_client_crl" (printf "%s-crl/ca.crl" $files) }}
+  {{- end }}
+  {{- if and $.Values.loadBalancer.proxyProtocol (has $name $.Values.loadBalancer.listeners) }}
+    {{- $_ := set $section "proxy_protocol" true }}
+  {{- end }}
+  {{- $_ := set $settings (printf "listeners.%s" $name) $section }}
+{{- end }}
 {{- if include "magpiemq.clusterTlsSecret" . }}
   {{- $_ := set $settings "cluster_tls_cert" "/etc/magpie/cluster-tls/tls.crt" }}
   {{- $_ := set $settings "cluster_tls_key" "/etc/magpie/cluster-tls/tls.key" }}
@@ -76,7 +97,7 @@ In all other settings, a quoted number or boolean loses its quotes.
 {{- define "magpiemq.tomlValue" -}}
 {{- $key := first . }}
 {{- $value := last . }}
-{{- $text := "issuer|audience|claim|filters?|origins|reference|information|file|jwks|audit_log" }}
+{{- $text := "issuer|audience|claim|filters?|origins|alpn|reference|information|file|jwks|audit_log" }}
 {{- $duration := "timeout|deadline|keepalive|(alive|expiry|pause|delay)_max|age|after|within|every|interval|delay|wait|linger|leeway|cache|memory|heartbeat|retain|hold" }}
 {{- $parts := list }}
 {{- if kindIs "map" $value }}

@@ -142,6 +142,25 @@ resources:
 {{- end }}
 {{- end }}
 
+{{/* The same for extraListeners. */}}
+{{- define "magpiemq.extraPorts" -}}
+{{- range $name, $listener := .Values.extraListeners }}
+{{ quote $name }}: {{ int $listener.port }}
+{{- end }}
+{{- end }}
+
+{{/* The Secrets with the nodes' TLS files, as a map of volume name to Secret. Each is mounted at /etc/magpie/VOLUME, unless it is empty. */}}
+{{- define "magpiemq.tlsVolumes" -}}
+{{- $tls := .Values.tls }}
+{{- $secrets := dict "tls" (include "magpiemq.tlsSecret" .) "client-ca" $tls.clientCaSecret "client-crl" $tls.clientCrlSecret "cluster-tls" (include "magpiemq.clusterTlsSecret" .) }}
+{{- range $name, $listener := .Values.extraListeners }}
+  {{- range $volume, $value := dict "tls" "certificateSecret" "ca" "clientCaSecret" "crl" "clientCrlSecret" }}
+    {{- $_ := set $secrets (printf "listener-%s-%s" $name $volume) (get $listener $value) }}
+  {{- end }}
+{{- end }}
+{{- toJson $secrets }}
+{{- end }}
+
 {{/* The fields that the containers of the nodes and of the jobs share. */}}
 {{- define "magpiemq.container" -}}
 image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}

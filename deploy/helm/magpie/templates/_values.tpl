@@ -41,7 +41,8 @@ zones: {enabled: true, spread: preferred}
 ipFamilies: []
 ipFamilyPolicy: ""
 listeners: {mqtt: true, ws: false, mqtts: false, wss: false, https: false}
-tls: {existingSecret: "", certManager: {issuerRef: {}, dnsNames: []}, clientCaSecret: ""}
+extraListeners: {}
+tls: {existingSecret: "", certManager: {issuerRef: {}, dnsNames: []}, clientCaSecret: "", clientCrlSecret: ""}
 clusterTls: {existingSecret: "", certManager: {issuerRef: {}}}
 loadBalancer:
   {enabled: false, type: LoadBalancer, listeners: [], annotations: {}, className: "", sourceRanges: [], externalTrafficPolicy: Local, proxyProtocol: false}
@@ -82,6 +83,11 @@ tolerations: []
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
+{{- end }}
+
+{{/* The defaults of each entry of extraListeners. */}}
+{{- define "magpiemq.listenerDefaults" -}}
+{port: 0, transport: tcp, certificateSecret: "", clientCaSecret: "", clientCrlSecret: "", settings: {}}
 {{- end }}
 
 {{/* Removes the nulls that Helm leaves where a chart has no default, and quotes the integers of --set that JSON would round. */}}
@@ -128,7 +134,11 @@ extraVolumeMounts: []
       {{- end }}
     {{- end }}
     {{- $value = $items }}
-  {{- else if not $default }}
+  {{- else if eq $key "extraListeners" }}
+    {{- range $value }}
+      {{- include "magpiemq.complete" (list . (include "magpiemq.listenerDefaults" . | fromYaml)) }}
+    {{- end }}
+  {{- else if and (not $default) (ne $key "settings") }}
     {{- range $name, $text := $value }}
       {{- $_ := set $value $name (include "magpiemq.text" $text) }}
     {{- end }}

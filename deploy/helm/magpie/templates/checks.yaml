@@ -25,6 +25,7 @@
 {{- $owners := dict
   "clusterId" (list "cluster_id")
   "clusterTls" (list "cluster_tls_cert" "cluster_tls_key" "cluster_tls_ca")
+  "extraListeners" (list "listeners")
   "fullnameOverride" (list "node_name" "seeds" "cluster_advertise")
   "listeners" (list "mqtt_listen" "mqtts_listen" "ws_listen" "wss_listen" "http_listen" "https_listen" "cluster_listen")
   "loadBalancer.proxyProtocol" (list "proxy_protocol" "mqtt_plain_listen")
@@ -53,19 +54,58 @@
 {{- if and $usesTls (not (include "magpiemq.tlsSecret" .)) }}
   {{- fail "listeners.mqtts, wss and https need tls.existingSecret or tls.certManager.issuerRef" }}
 {{- end }}
+{{- $taken := dict "cluster" 7883 "http" 9883 "mqtt" 1883 }}
+{{- $taken = merge $taken (include "magpiemq.mqttPorts" . | fromYaml) }}
+{{- if .Values.listeners.https }}{{ $_ := set $taken "https" 9443 }}{{ end }}
+{{- if and .Values.loadBalancer.proxyProtocol .Values.listeners.mqtt }}{{ $_ := set $taken "mqtt-plain" 1884 }}{{ end }}
+{{- range $name, $listener := .Values.extraListeners }}
+  {{- $path := printf "extraListeners.%s" $name }}
+  {{- if has $name (list "cluster" "http" "https" "mqtt" "mqtt-plain" "mqtts" "ws" "wss") }}
+    {{- fail (printf "%s has the name of one of the chart's own ports: choose another name" $path) }}
+  {{- end }}
+  {{- range $other, $port := $taken }}
+    {{- if eq (int $port) (int $listener.port) }}
+      {{- fail (printf "%s.port is also the port of %s: choose another port" $path $other) }}
+    {{- end }}
+  {{- end }}
+  {{- $_ := set $taken $name $listener.port }}
+  {{- range list "listen" "transport" "tls_cert" "tls_key" "tls_client_ca" }}
+    {{- if hasKey $listener.settings . }}
+      {{- fail (printf "%s.settings.%s is managed by the chart: see the other values of %s" $path . $path) }}
+    {{- end }}
+  {{- end }}
+  {{- $hasTls := has $listener.transport (list "tls" "wss") }}
+  {{- if and (not $hasTls) (or $listener.certificateSecret $listener.clientCaSecret) }}
+    {{- fail (printf "the Secrets of %s need the transport tls or wss" $path) }}
+  {{- end }}
+  {{- if and $listener.clientCrlSecret (not $listener.clientCaSecret) }}
+    {{- fail (printf "%s.clientCrlSecret needs clientCaSecret" $path) }}
+  {{- end }}
+  {{- if and $hasTls (not $listener.certificateSecret) }}
+    {{- $usesTls = true }}
+    {{- if not (include "magpiemq.tlsSecret" $) }}
+      {{- fail (printf "%s needs certificateSecret, tls.existingSecret or tls.certManager.issuerRef" $path) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
 {{- if and (include "magpiemq.tlsSecret" .) (not $usesTls) }}
   {{- fail "no listener uses the certificate in tls: enable listeners.mqtts, wss or https" }}
 {{- end }}
 {{- if and .Values.tls.clientCaSecret (not (or .Values.listeners.mqtts .Values.listeners.wss)) }}
   {{- fail "tls.clientCaSecret needs listeners.mqtts or wss" }}
 {{- end }}
+{{- if and .Values.tls.clientCrlSecret (not .Values.tls.clientCaSecret) }}
+  {{- fail "tls.clientCrlSecret needs tls.clientCaSecret" }}
+{{- end }}
 
-{{- if not (include "magpiemq.mqttPorts" .) }}
-  {{- fail "enable at least one of listeners.mqtt, mqtts, ws and wss" }}
+{{- if not (or (include "magpiemq.mqttPorts" .) .Values.extraListeners) }}
+  {{- fail "enable at least one of listeners.mqtt, mqtts, ws and wss, or add one to extraListeners" }}
 {{- end }}
 {{- range .Values.loadBalancer.listeners }}
-  {{- if not (get $.Values.listeners .) }}
-    {{- fail (printf "loadBalancer.listeners names %s: enable listeners.%s" . .) }}
+  {{- if eq . "https" }}
+    {{- fail "loadBalancer.listeners names https, but the load balancer never exposes the API" }}
+  {{- else if not (or (get $.Values.listeners .) (hasKey $.Values.extraListeners .)) }}
+    {{- fail (printf "loadBalancer.listeners names %s: enable listeners.%s, or add it to extraListeners" . .) }}
   {{- end }}
 {{- end }}
 {{- with .Values.loadBalancer }}

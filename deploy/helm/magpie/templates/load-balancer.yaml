@@ -3,6 +3,10 @@
 {{- if $balancer.enabled }}
 {{- $ports := include "magpiemq.mqttPorts" . | fromYaml }}
 {{- $exposed := $balancer.listeners | default (keys (pick $ports "mqtts" "wss")) | default (keys $ports) }}
+{{- if not $exposed }}
+  {{- fail "set loadBalancer.listeners to the extraListeners that the load balancer exposes" }}
+{{- end }}
+{{- $ports = merge $ports (include "magpiemq.extraPorts" . | fromYaml) }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -25,9 +29,9 @@ spec:
   selector: {{- include "magpiemq.selector" . | nindent 4 }}
   ports:
     {{- range sortAlpha $exposed }}
-    - name: {{ . }}
+    - name: {{ quote . }}
       port: {{ get $ports . }}
-      targetPort: {{ . }}
+      targetPort: {{ quote . }}
     {{- end }}
 {{- end }}
 {{- end }}

@@ -41,5 +41,8 @@ spec:
         {{- if .Values.loadBalancer.proxyProtocol }}
         - port: 1884
         {{- end }}
+        {{- range include "magpiemq.extraPorts" . | fromYaml }}
+        - port: {{ . }}
+        {{- end }}
 {{- end }}
 {{- end }}

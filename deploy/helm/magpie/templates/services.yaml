@@ -1,7 +1,11 @@
 {{- with $ := include "magpiemq.context" . | fromJson }}
 {{- $name := .Name }}
 {{- $proxied := .Values.loadBalancer.proxyProtocol }}
-{{- if or (not $proxied) .Values.listeners.mqtt }}
+{{- $extra := include "magpiemq.extraPorts" . | fromYaml }}
+{{- if $proxied }}
+  {{- range .Values.loadBalancer.listeners }}{{ $_ := unset $extra . }}{{ end }}
+{{- end }}
+{{- if or (not $proxied) .Values.listeners.mqtt $extra }}
 # Routes MQTT clients inside Kubernetes to ready nodes.
 apiVersion: v1
 kind: Service
@@ -13,17 +17,22 @@ spec:
   {{- include "magpiemq.ipFamilies" . }}
   selector: {{- include "magpiemq.selector" . | nindent 4 }}
   ports:
-    {{- if $proxied }}
-    # All other listeners expect the PROXY header.
+    {{- if and $proxied .Values.listeners.mqtt }}
+    # The other listeners of `listeners` expect the PROXY header.
     - name: mqtt
       port: 1883
       targetPort: mqtt-plain
-    {{- else }}
+    {{- else if not $proxied }}
     {{- range $listener, $port := include "magpiemq.mqttPorts" . | fromYaml }}
     - name: {{ $listener }}
       port: {{ $port }}
       targetPort: {{ $listener }}
     {{- end }}
+    {{- end }}
+    {{- range $listener, $port := $extra }}
+    - name: {{ quote $listener }}
+      port: {{ $port }}
+      targetPort: {{ quote $listener }}
     {{- end }}
 {{- end }}
 ---

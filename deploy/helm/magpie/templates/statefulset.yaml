@@ -1,6 +1,6 @@
 {{- with $ := include "magpiemq.context" . | fromJson }}
 {{- $name := .Name }}
-{{- $secrets := dict "tls" (include "magpiemq.tlsSecret" .) "client-ca" .Values.tls.clientCaSecret "cluster-tls" (include "magpiemq.clusterTlsSecret" .) }}
+{{- $secrets := include "magpiemq.tlsVolumes" . | fromJson }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -93,6 +93,10 @@ spec:
           ports:
             {{- range $listener, $port := include "magpiemq.mqttPorts" . | fromYaml }}
             - name: {{ $listener }}
+              containerPort: {{ $port }}
+            {{- end }}
+            {{- range $listener, $port := include "magpiemq.extraPorts" . | fromYaml }}
+            - name: {{ quote $listener }}
               containerPort: {{ $port }}
             {{- end }}
             {{- if and .Values.loadBalancer.proxyProtocol .Values.listeners.mqtt }}

@@ -48,11 +48,16 @@ def check_config(magpie, objects, *flags):
 
 
 def fill_secret(directory, certificate):
-    """Writes the files that cert-manager would issue, and a JWT secret."""
+    """Writes the files that cert-manager would issue, a revocation list, and a JWT secret."""
     usages = [usage.replace(" auth", "Auth") for usage in certificate["usages"] if usage.endswith(" auth")]
     request = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "90"]
     output([*request, "-subj", "/CN=ca", "-keyout", "ca.key", "-out", "ca.crt"], 30, cwd=directory)
     output([*request, "-subj", "/CN=node", "-keyout", "tls.key", "-out", "tls.crt", "-CA", "ca.crt", "-CAkey", "ca.key",
             "-addext", "basicConstraints=CA:FALSE", "-addext", f"extendedKeyUsage={','.join(usages)}",
             "-addext", f"subjectAltName=DNS:{',DNS:'.join(certificate['dnsNames'])}"], 30, cwd=directory)
+    (directory / "index").touch()
+    (directory / "ca.cnf").write_text("[ca]\ndefault_ca = own\n[own]\ndatabase = index\ndefault_md = sha256\ndefault_crl_days = 30\n")
+    # Each Secret has another CA, so the list must be of one that has another name.
+    output([*request, "-subj", "/CN=intermediate", "-keyout", "crl.key", "-out", "crl.crt"], 30, cwd=directory)
+    output(["openssl", "ca", "-config", "ca.cnf", "-cert", "crl.crt", "-keyfile", "crl.key", "-gencrl", "-out", "ca.crl"], 30, cwd=directory)
     (directory / "secret").write_text(SECRET)

@@ -9,7 +9,7 @@ import tomllib
 import pytest
 import yaml
 
-from deployment.helm.chart import CHART, helm, refused, rendered, value_sets
+from deployment.helm.chart import CHART, example, helm, refused, rendered, value_sets
 from deployment.helm.mocks import mocking
 from deployment.helm.settings import check_config, config_of
 from deployment.manifests import backup_pod, kustomized, node_pod, of_kind, validate
@@ -39,6 +39,14 @@ REFUSED = {
     "listeners: {mqtt: false}": "at least one",
     "tls: {existingSecret: a}": "no listener uses",
     "tls: {clientCaSecret: a}": "needs listeners.mqtts",
+    "tls: {clientCrlSecret: a}": "needs tls.clientCaSecret",
+    "extraListeners: {a: {transport: ws}}": "port",
+    "extraListeners: {a: {port: 9883}}": "also the port of http",
+    "extraListeners: {http: {port: 1}}": "choose another name",
+    "extraListeners: {a: {port: 1, transport: tls}}": "needs certificateSecret",
+    "extraListeners: {a: {port: 1, clientCaSecret: a}}": "need the transport tls",
+    "extraListeners: {a: {port: 1, settings: {listen: a}}}": "settings.listen is managed",
+    "{listeners: {mqtt: false}, extraListeners: {a: {port: 1}}, loadBalancer: {enabled: true}}": "set loadBalancer.listeners",
     "tls: {certManager: {issuerRef: {name: a}}}": "dnsNames",
     "clusterTls: {existingSecret: a, certManager: {issuerRef: {name: a}}}": "only one of clusterTls",
     "loadBalancer: {enabled: true, listeners: [ws]}": "enable listeners.ws",
@@ -158,6 +166,26 @@ def test_services_ports_listeners_and_the_network_policy_agree():
             elif config.get("proxy_protocol"):
                 assert not targets & {"mqtt", "mqtts", "ws", "wss"}, f"{name}: clients inside Kubernetes send no PROXY header to {targets}"
         assert exposed == external[name], f"{name}: the load balancer exposes {exposed}"
+
+
+def test_extra_listeners_get_their_settings_files_and_ports(magpie):
+    """The example of the manual behind a load balancer with the PROXY protocol, and a listener that stays inside Kubernetes."""
+    values = yaml.safe_load(example("listeners.yaml"))
+    values["loadBalancer"]["proxyProtocol"] = True
+    values["extraListeners"]["back-office"] = {"port": "8085", "transport": "wss", "certificateSecret": "own", "settings": {"max_connections": "20"}}
+    objects = rendered(json.dumps(values))
+    for found in objects.values():
+        validate(found)
+    printed = check_config(magpie, objects, "--print")
+    for line in ('devices.auth = ["certificate"]', "devices.proxy_protocol = true", "back-office.proxy_protocol = false", "back-office.max_connections = 20"):
+        assert f"listeners.{line}" in printed, f"{line} is not in {printed}"
+    listeners = config_of(objects)["listeners"]
+    assert {"tls_client_ca", "tls_client_crl"} <= set(listeners["devices"]) and "tls_cert" in listeners["back-office"], f"the listeners are {listeners}"
+    declared = {port["name"]: port["containerPort"] for port in node_pod(objects)["spec"]["containers"][0]["ports"]}
+    assert {name: f"0.0.0.0:{declared[name]}" for name in listeners} == {name: listener["listen"] for name, listener in listeners.items()}
+    targets = {name: [port["targetPort"] for port in objects["Service", name]["spec"]["ports"]] for name in ("magpie", "magpie-external")}
+    assert targets == {"magpie": ["mqtt-plain", "back-office"], "magpie-external": ["devices"]}
+    assert {8884, 8085} <= {port["port"] for port in objects["NetworkPolicy", "magpie"]["spec"]["ingress"][-1]["ports"]}
 
 
 def test_prometheus_gets_the_nodes_and_the_alerts(tmp_path):
