@@ -5,6 +5,7 @@ mod certificate;
 mod client_ca;
 mod refusal;
 mod tickets;
+mod unsupported;
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ pub use certificate::{CertificateFiles, ServerCertificate};
 pub use client_ca::{ClientCaFiles, ClientVerifier};
 pub use refusal::why_certificate_refused;
 pub use tickets::TicketKeys;
+pub use unsupported::why_unsupported;
 
 /// The [ALPN](https://www.rfc-editor.org/rfc/rfc7301) name of MQTT.
 pub(crate) const ALPN_MQTT: &str = "mqtt";

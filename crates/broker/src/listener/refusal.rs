@@ -116,10 +116,14 @@ impl Gate {
             }
             OpeningError::Tls(error) => {
                 self.metrics.refused_tls.increment(1);
-                if let Some(why) = magpie_transport::why_certificate_refused(error) {
+                let refused = magpie_transport::why_certificate_refused(error);
+                if let Some(why) = refused {
                     self.access
                         .audit_refusal(What::Connect, why, "", None, remote, None);
-                } else if error.kind() == io::ErrorKind::InvalidData {
+                }
+                if let Some(why) = magpie_transport::why_unsupported(error) {
+                    self.log(remote, why, None);
+                } else if refused.is_none() && error.kind() == io::ErrorKind::InvalidData {
                     let why = "connection refused: the TLS handshake failed";
                     self.log(remote, why, Some(&error.to_string()));
                 }

@@ -15,9 +15,9 @@ use self::escaped::{EscapedFields, EscapedLines};
 pub(super) use self::queue::LogQueue;
 use magpie_node::config::LogFormat;
 
-/// These libraries log many times a second while another node is down or this one stops; the node logs such events once itself. The operator's
-/// filter comes after this one and overrides it.
-const QUIET: &str = "openraft=error,openraft::core::heartbeat=off,openraft::raft::raft_inner=off,openraft::raft::stream_append=off,h2=error,rskafka=off";
+/// These libraries log many times a second while another node is down or this one stops; the node logs such events once itself. Likewise,
+/// rustls warns of every oddity in a handshake, which any client can repeat. The operator's filter comes after this one and overrides it.
+const QUIET: &str = "openraft=error,openraft::core::heartbeat=off,openraft::raft::raft_inner=off,openraft::raft::stream_append=off,h2=error,rskafka=off,rustls=error";
 
 /// Installs the global subscriber. The process must [finish](LogQueue::finish) the queue before it ends.
 ///

@@ -1,0 +1,177 @@
+"""Devices whose TLS the nodes refuse: the log names the cause, the manual's HAProxy recipe accepts them, and no handshake floods the log.
+
+It needs HAProxy and OpenSSL.
+"""
+
+import contextlib
+import random
+import re
+import socket
+import ssl
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+import packets
+from balancer import can_connect
+from kit import manual, programs
+from kit.cluster import CALM, Cluster, free_ports
+from report import wait_until
+
+pytestmark = pytest.mark.default
+
+RECIPE = "Accept old devices through HAProxy"
+LINK = "docs/guides/tls.md#" + RECIPE.lower().replace(" ", "-")
+LEAF = "basicConstraints=CA:FALSE\nextendedKeyUsage=clientAuth\n"
+ODDITIES = 600
+
+
+@dataclass(frozen=True)
+class Device:
+    name: str
+    # The words with which the log names the cause.
+    cause: str
+    curve: str = "prime256v1"
+    digest: str = "sha256"
+    extensions: str = LEAF
+    ca: str = "ca"
+    # With these, the device has only TLS 1.2.
+    ciphers: str = ""
+
+
+DEVICES = [
+    Device("version-1", "X.509 version 1", extensions=""),
+    Device("marked-as-ca", "CA:TRUE", extensions="basicConstraints=CA:TRUE\n"),
+    Device("p-521", "no certificate.* P-521", curve="secp521r1"),
+    Device("p-521-ca", "CA has a P-521 key", ca="ca-521"),
+    Device("sha-512", "ECDSA and SHA-512", digest="sha512"),
+    Device("cbc", "CBC ciphers", ciphers="ECDHE-ECDSA-AES128-SHA256:ECDHE-ECDSA-AES128-SHA"),
+]
+STRANGER = Device("stranger", "", ca="other-ca")
+
+
+@dataclass(frozen=True)
+class Site:
+    cluster: Cluster
+    direct_port: int
+    proxy_port: int
+
+    def log(self) -> str:
+        return self.cluster.nodes[0].log.read_text()
+
+    def connect(self, device: Device, port: int) -> packets.Raw:
+        """Returns an accepted MQTT connection."""
+        home = self.cluster.home
+        context = ssl.create_default_context(cafile=home / "ca.pem")
+        context.load_cert_chain(home / f"{device.name}.pem", home / f"{device.name}.key")
+        if device.ciphers:
+            context.maximum_version = ssl.TLSVersion.TLSv1_2
+            context.set_ciphers(device.ciphers)
+        raw = packets.Raw(port)
+        with contextlib.ExitStack() as on_failure:
+            on_failure.callback(raw.close)
+            raw.socket = context.wrap_socket(raw.socket, server_hostname="localhost")
+            raw.send(packets.connect(device.name))
+            assert raw.expect(packets.CONNACK)[1] == 0
+            on_failure.pop_all()
+        return raw
+
+
+def issue_certificates(home: Path) -> None:
+    def request(name: str, curve: str, *arguments: str) -> None:
+        key = ("-newkey", "ec", "-pkeyopt", f"ec_paramgen_curve:{curve}", "-nodes", "-keyout", f"{name}.key")
+        programs.run(["openssl", "req", *key, "-subj", f"/CN={name}", *arguments], cwd=home)
+
+    request("ca-521", "secp521r1", "-x509", "-out", "ca-521.pem")
+    request("other-ca", "prime256v1", "-x509", "-out", "other-ca.pem")
+    (home / "devices-ca.pem").write_text((home / "ca.pem").read_text() + (home / "ca-521.pem").read_text())
+    (home / "server-with-key.pem").write_text((home / "server.pem").read_text() + (home / "server.key").read_text())
+    for device in [*DEVICES, STRANGER]:
+        request(device.name, device.curve, "-new", "-out", "device.csr")
+        (home / "extensions").write_text(device.extensions)
+        signer = ("-CA", f"{device.ca}.pem", "-CAkey", f"{device.ca}.key", f"-{device.digest}")
+        extensions = ("-extfile", "extensions") if device.extensions else ()
+        programs.run(["openssl", "x509", "-req", "-in", "device.csr", *signer, *extensions, "-out", f"{device.name}.pem"], cwd=home)
+
+
+@pytest.fixture(scope="module")
+def site(magpie: Path) -> Iterator[Site]:
+    """Only the addresses and the directory differ from the manual."""
+    cluster = Cluster(magpie, 1, CALM)
+    home, node = cluster.home, cluster.nodes[0]
+    [direct] = cluster.listen("tls")
+    issue_certificates(home)
+    proxy_port = free_ports(2)
+    behind = f"127.0.0.1:{proxy_port + 1}"
+    [settings] = manual.blocks("guides/tls.md", "toml", RECIPE)
+    (home / "magpie.toml").write_text(settings.replace("0.0.0.0:1884", behind).replace("10.0.0.5", "127.0.0.1"))
+    node.arguments += ["--config", str(home / "magpie.toml")]
+    cluster.configure({"tls_client_ca": home / "devices-ca.pem"})
+    [recipe] = manual.blocks("guides/tls.md", "text", RECIPE)
+    recipe = re.sub(r".*server node[23] .*\n", "", recipe).replace("/etc/haproxy", str(home))
+    recipe = recipe.replace("bind :8883", f"bind 127.0.0.1:{proxy_port}").replace("node1:1884", behind)
+    (home / "haproxy.cfg").write_text(recipe.replace("port 9883", f"port {node.http}"))
+    with cluster, programs.running(["haproxy", "-db", "-f", home / "haproxy.cfg"], home / "haproxy.log") as haproxy:
+        haproxy.wait_until("HAProxy listens", lambda: can_connect(proxy_port))
+        yield Site(cluster, int(direct), proxy_port)
+
+
+@pytest.mark.parametrize("device", DEVICES, ids=lambda it: it.name)
+def test_the_log_names_the_cause_and_the_recipe(site: Site, device: Device) -> None:
+    with pytest.raises((ssl.SSLError, packets.Closed)):
+        site.connect(device, site.direct_port)
+    wait_until(f"the log has {device.cause}", 20, lambda: re.search(f"{device.cause}.*{LINK}", site.log()))
+
+
+@pytest.mark.parametrize("device", DEVICES, ids=lambda it: it.name)
+def test_the_recipe_accepts_the_device_under_its_name(site: Site, device: Device) -> None:
+    with contextlib.closing(site.connect(device, site.proxy_port)):
+        client = site.cluster.nodes[0].api.get(f"/clients/{device.name}")
+    assert (client["user"], client["authenticated_by"]) == (device.name, "certificate")
+
+
+def test_the_recipe_refuses_a_certificate_of_another_ca(site: Site) -> None:
+    with pytest.raises((ssl.SSLError, packets.Closed)):
+        site.connect(STRANGER, site.proxy_port)
+
+
+def client_hello(name: bytes, version: ssl.TLSVersion) -> bytes:
+    """OpenSSL sends no odd server name, so `name` replaces a valid one of the same length."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.maximum_version = version
+    written = ssl.MemoryBIO()
+    with pytest.raises(ssl.SSLWantReadError):
+        context.wrap_bio(ssl.MemoryBIO(), written, server_hostname="x" * len(name)).do_handshake()
+    return written.read().replace(b"x" * len(name), name)
+
+
+def odd_handshake(chance: random.Random) -> bytes:
+    """A ClientHello with any server name and some changed bytes, between records of any type."""
+    def records() -> bytes:
+        alert = b"\x15\x03\x03\x00\x02" + bytes((chance.choice((1, 2)), chance.randrange(256)))
+        body = bytes((chance.randrange(26), 0, 0, 4)) + chance.randbytes(4)
+        other = bytes((chance.randrange(20, 25), 3, 3, 0, len(body))) + body
+        return chance.choice((b"", b"", b"", alert, other))
+
+    name = chance.choice((b"localhost", b"192.0.2.1", b"2001:db8::1", b"broker:8883", chance.randbytes(12)))
+    hello = bytearray(client_hello(name, chance.choice((ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3))))
+    for _ in range(chance.choice((0, 0, 1, 3))):
+        hello[chance.randrange(len(hello))] = chance.randrange(256)
+    return records() + hello + records()
+
+
+def test_no_oddity_of_a_handshake_floods_the_log(site: Site, seed: int) -> None:
+    chance = random.Random(seed)
+    before = len(site.log())
+    for _ in range(ODDITIES):
+        with socket.create_connection(("127.0.0.1", site.direct_port), 20) as connection, contextlib.suppress(OSError):
+            connection.sendall(odd_handshake(chance))
+            connection.shutdown(socket.SHUT_WR)
+            while connection.recv(65_536):
+                pass
+    wait_until("a refusal is logged", 20, lambda: "the TLS handshake failed" in site.log())
+    lines = site.log()[before:].splitlines()
+    assert [line for line in lines if "rustls" in line] == []
+    assert len(lines) < ODDITIES / 10, "\n".join(lines)
