@@ -6,6 +6,7 @@ mod deliver;
 mod from;
 mod handshake;
 mod publish;
+mod queue;
 mod resume;
 mod subscribe;
 mod subscription_change;

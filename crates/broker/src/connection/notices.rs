@@ -44,19 +44,13 @@ impl Notices<'_> {
         self.notice(What::Stay, why, Some(&detail));
     }
 
-    /// Logs a hint if a topic or filter has a prefix that is special in EMQX and ordinary here.
+    /// Logs a hint if a message that is not scheduled has the prefix by which EMQX delays it.
     #[inline]
-    pub(super) fn hint_at_foreign_prefix(&self, what: What, topic: &str) {
-        let why = match what {
-            What::Publish if topic.starts_with("$delayed/") => {
-                "$delayed/ needs cluster.delayed: the message is published at once, to this literal topic"
-            }
-            What::Subscribe if topic.starts_with("$queue/") => {
-                "$queue/ is not implemented and matches only literally: subscribe to $share/GROUP/FILTER instead"
-            }
-            _ => return,
-        };
-        self.notice(what, why, Some(topic));
+    pub(super) fn hint_at_delayed_prefix(&self, topic: &str) {
+        if topic.starts_with("$delayed/") {
+            let why = "$delayed/ needs cluster.delayed: the message is published at once, to this literal topic";
+            self.notice(What::Publish, why, Some(topic));
+        }
     }
 
     /// Audits the final refusal of a subscription that came with the credentials.

@@ -4,7 +4,6 @@
 
 use std::time::Instant;
 
-use magpie_audit::What;
 use magpie_codec::{Connect, Packet, PacketId, ReasonCode};
 use magpie_failpoint::fail_point;
 use magpie_inbox::{Done, Inbox, ShareDone};
@@ -105,8 +104,7 @@ impl Driver {
                 let topic = &outgoing.message.topic;
                 let is_scheduled = is_scheduled(&self.node.cluster, topic);
                 if !is_scheduled {
-                    self.notices()
-                        .hint_at_foreign_prefix(What::Publish, topic.as_str());
+                    self.notices().hint_at_delayed_prefix(topic.as_str());
                 }
                 if let Some(mut publishing) = self.publishing() {
                     publishing.accept(outgoing, is_scheduled, now);
@@ -141,10 +139,6 @@ impl Driver {
                 ticket,
                 mut subscriptions,
             } => {
-                for subscription in &subscriptions {
-                    self.notices()
-                        .hint_at_foreign_prefix(What::Subscribe, subscription.filter.as_str());
-                }
                 let denied = self.permissions.as_mut().map_or_else(Vec::new, |it| {
                     it.refuse_filters(&self.node.access, &self.handle, &mut subscriptions)
                 });

@@ -9,6 +9,7 @@ use magpie_codec::{
 };
 
 use super::Established;
+use super::queue::QueueGroups;
 use super::subscription_change::outcome_of;
 use crate::reason::carried_by;
 use crate::session::SubscriptionState;
@@ -45,10 +46,10 @@ pub(crate) struct OpenSubscribe {
     request: Request,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(super) enum Asker {
     /// The client, with this Packet Identifier.
-    Client(PacketId),
+    Client(PacketId, QueueGroups),
     /// The node, for a [`SubscriptionChange`](crate::SubscriptionChange) with this number.
     Node(u32),
     /// The node, before CONNACK.
@@ -57,7 +58,7 @@ pub(super) enum Asker {
 
 #[derive(Debug)]
 pub(super) enum Request {
-    /// For each filter of the packet, the subscription requested from the node, or the Reason Code if none was requested.
+    /// For each filter that the packet stands for, the subscription requested from the node, or the Reason Code if none was requested.
     Subscribe(Vec<Result<Subscription, ReasonCode>>),
     Unsubscribe(Vec<TopicFilter>),
     /// An UNSUBSCRIBE that is refused without asking the node.
@@ -110,17 +111,22 @@ impl Established {
         let mut requests = Vec::with_capacity(packet.filters.len());
         let is_order = |(name, value): &(Text, Text)| (&**name, &**value) == IN_ORDER;
         let in_order = packet.user_properties.iter().any(is_order);
-        for (filter, mut options) in packet.filters {
+        let mut groups = QueueGroups::default();
+        for (at, (filter, mut options)) in packet.filters.into_iter().enumerate() {
             options.in_order = in_order;
             // [MQTT-3.8.3-4]
             if options.no_local && filter.is_shared() {
                 return Err(Violation::protocol_error("no local on a shared subscription").into());
             }
-            let request = if self.is_in_use(packet.packet_id) {
-                Err(ReasonCode::PacketIdentifierInUse)
-            } else if requests.len() >= self.filters_max() {
-                Err(ReasonCode::QuotaExceeded)
-            } else if self.reserves_history && history_topic(filter.as_str()).is_some() {
+            if self.is_in_use(packet.packet_id) {
+                requests.push(Err(ReasonCode::PacketIdentifierInUse));
+                continue;
+            }
+            if at >= self.filters_max() {
+                requests.push(Err(ReasonCode::QuotaExceeded));
+                continue;
+            }
+            let request = if self.reserves_history && history_topic(filter.as_str()).is_some() {
                 Err(ReasonCode::granted(QoS::AtMostOnce))
             } else if self.reserves_history && filter.as_str() == LIVE_TOPIC {
                 self.terms.wants_live = true;
@@ -142,8 +148,14 @@ impl Established {
                 })
             };
             requests.push(request);
+            if let Some(group) = groups.add(&filter, requests.len()) {
+                options.no_local = false;
+                let request = self.split_from(&group);
+                let id = packet.subscription_id;
+                requests.push(request.and_then(|(group, _)| self.ask_for(group, options, id)));
+            }
         }
-        let asker = Asker::Client(packet.packet_id);
+        let asker = Asker::Client(packet.packet_id, groups);
         if requests.iter().any(Result::is_ok) {
             self.ask_to_subscribe(asker, requests, now, outputs);
             return Ok(());
@@ -279,7 +291,7 @@ impl Established {
         if self.is_in_use(packet.packet_id) {
             let reasons = vec![ReasonCode::PacketIdentifierInUse; packet.filters.len()];
             let open = self.open_subscribe(
-                Asker::Client(packet.packet_id),
+                Asker::Client(packet.packet_id, QueueGroups::default()),
                 Request::Refused(reasons),
                 now,
             );
@@ -287,12 +299,19 @@ impl Established {
             self.acknowledge_subscribes(outputs);
             return Ok(());
         }
-        let filters = packet
-            .filters
-            .into_iter()
-            .map(|it| self.unsubscribed_by(it))
-            .collect();
-        self.ask_to_end(Asker::Client(packet.packet_id), filters, now, outputs);
+        let mut filters = Vec::with_capacity(packet.filters.len());
+        let mut groups = QueueGroups::default();
+        for filter in packet.filters {
+            let group = groups.add(&filter, filters.len() + 1);
+            filters.push(self.unsubscribed_by(filter));
+            filters.extend(group);
+        }
+        self.ask_to_end(
+            Asker::Client(packet.packet_id, groups),
+            filters,
+            now,
+            outputs,
+        );
         Ok(())
     }
 
@@ -409,17 +428,17 @@ impl Established {
             // [MQTT-3.8.4-5 v3.1.1], [MQTT-3.9.3-1 v3.1.1], [MQTT-3.10.4-4 v3.1.1], [MQTT-3.10.4-5 v3.1.1], [MQTT-3.10.4-6 v3.1.1]: one acknowledgement
             // covers all filters of a packet. It has the same Packet Identifier, and one Reason Code per filter, in order.
             match asker {
-                Asker::Client(packet_id) if is_subscribe => {
+                Asker::Client(packet_id, groups) if is_subscribe => {
                     outputs.push_back(Output::Send(Packet::SubAck(SubAck {
                         packet_id,
-                        reasons,
+                        reasons: groups.merge_subscribed(reasons),
                         properties,
                     })));
                 }
-                Asker::Client(packet_id) => {
+                Asker::Client(packet_id, groups) => {
                     outputs.push_back(Output::Send(Packet::UnsubAck(UnsubAck {
                         packet_id,
-                        reasons,
+                        reasons: groups.merge_unsubscribed(reasons),
                         properties,
                     })));
                 }

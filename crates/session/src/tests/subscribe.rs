@@ -241,6 +241,68 @@ fn share_groups_are_asked_to_keep_order() {
 }
 
 #[test]
+fn a_queue_is_a_literal_subscription_and_a_share_group_with_one_reason_code() {
+    use ReasonCode::{GrantedQoS1, GrantedQoS2, NotAuthorized, Success, UnspecifiedError};
+
+    for (literal, group, expected) in [
+        (GrantedQoS2, GrantedQoS1, GrantedQoS2),
+        (NotAuthorized, GrantedQoS1, GrantedQoS1),
+        (Success, NotAuthorized, Success),
+        (NotAuthorized, NotAuthorized, NotAuthorized),
+        (GrantedQoS2, UnspecifiedError, UnspecifiedError),
+        (NotAuthorized, UnspecifiedError, UnspecifiedError),
+    ] {
+        let mut driver = Driver::connected(ProtocolVersion::V5);
+        let outputs = driver.packet(plain(1, &["$queue/", "$queue/jobs/#", "a"]));
+        let [Output::Subscribe { subscriptions, .. }] = &outputs[..] else {
+            panic!("{outputs:?}")
+        };
+        assert_eq!(
+            Vec::from_iter(subscriptions.iter().map(|it| it.filter.as_str())),
+            ["$queue/", "$queue/jobs/#", "$share/$queue/jobs/#", "a"]
+        );
+        let answer = Answer::Subscribed(vec![Success, literal, group, GrantedQoS1]);
+        let outputs = driver.answer(ticket_of(&outputs), answer);
+        assert_eq!(
+            outputs,
+            [Output::Send(suback(1, &[Success, expected, GrantedQoS1]))]
+        );
+    }
+}
+
+#[test]
+fn an_unsubscribe_from_a_queue_ends_both_subscriptions() {
+    use ReasonCode::{NoSubscriptionExisted, Success, UnspecifiedError};
+
+    for (literal, group, expected) in [
+        (NoSubscriptionExisted, Success, Success),
+        (Success, NoSubscriptionExisted, Success),
+        (
+            NoSubscriptionExisted,
+            NoSubscriptionExisted,
+            NoSubscriptionExisted,
+        ),
+        (Success, UnspecifiedError, UnspecifiedError),
+    ] {
+        let mut driver = Driver::connected(ProtocolVersion::V5);
+        let outputs = driver.packet(unsubscribe(1, &["$queue/jobs/#", "a"]));
+        let [Output::Unsubscribe { filters, .. }] = &outputs[..] else {
+            panic!("{outputs:?}")
+        };
+        assert_eq!(
+            Vec::from_iter(filters.iter().map(TopicFilter::as_str)),
+            ["$queue/jobs/#", "$share/$queue/jobs/#", "a"]
+        );
+        let answer = Answer::Unsubscribed(vec![literal, group, Success]);
+        let outputs = driver.answer(ticket_of(&outputs), answer);
+        let [Output::Send(Packet::UnsubAck(unsuback))] = &outputs[..] else {
+            panic!("{outputs:?}")
+        };
+        assert_eq!(unsuback.reasons, [expected, Success]);
+    }
+}
+
+#[test]
 fn a_client_is_told_why_its_group_cannot_keep_order() {
     let mut driver = Driver::connected(ProtocolVersion::V5);
     let outputs = driver.packet(plain(1, &["$share/g;magpie-order=topic/chat/#"]));
