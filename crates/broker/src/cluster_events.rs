@@ -156,7 +156,7 @@ fn deliver(cluster: &Cluster, deliverer: &mut Deliverer, direct: &Direct) -> Opt
     let mut shares = Vec::new();
     for share in &direct.shares {
         let redirect = || cluster.direct.redirect_share(share, &direct.message.topic);
-        shares.extend(deliverer.deliver_to_any_member(&share.filter, published, redirect));
+        shares.extend(deliverer.deliver_to_group(cluster, &share.filter, published, redirect));
     }
     (!shares.is_empty()).then(|| Direct {
         plain: false,

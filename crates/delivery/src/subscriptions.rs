@@ -92,6 +92,12 @@ impl Subscriptions {
         watch
     }
 
+    /// Makes a watched share group keep the direct messages of each topic on one member, while this node has members of it.
+    /// Resolves like [`routed`](Self::routed).
+    pub fn keep_in_order(&self, filter: &TopicFilter) -> BoxFuture<'_, ()> {
+        Box::pin(self.routes.visible(self.routes.keep_in_order(filter)))
+    }
+
     /// Takes note that these watched filters are those of topic memberships. Once a node has many, they need no routes of their own.
     pub fn note_memberships<'a>(&self, filters: impl IntoIterator<Item = &'a TopicFilter>) {
         self.routes.note_memberships(filters);

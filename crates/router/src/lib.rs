@@ -7,6 +7,7 @@
 //! What this crate does not know: sessions, packets, connections, and what is done with a match. It reads no clock,
 //! holds no lock and does no I/O; what a caller shares between threads, the caller guards.
 
+mod affinity;
 mod error;
 mod filter_map;
 mod index;
@@ -19,11 +20,12 @@ mod short_text;
 mod slots;
 mod subscribers;
 
+pub use affinity::Affinity;
 pub use error::Error;
 pub use filter_map::{FilterId, FilterMap, Limits};
 pub use index::Index;
 pub use match_cache::{CacheLimits, ENTRY_BYTES, MatchCache};
-pub use route_table::{NODES_MAX, RouteTable, ShareRoute};
+pub use route_table::{IN_ORDER, NODES_MAX, RouteTable, ShareRoute};
 pub use router::{GroupId, Matches, Removed, Router, ShareMatch};
 pub use share_group::ShareGroup;
 pub use subscribers::Subscribers;

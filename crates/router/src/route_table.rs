@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use crate::{Error, FilterMap, Limits};
 use share_routes::ShareRow;
 
-pub use share_routes::ShareRoute;
+pub use share_routes::{IN_ORDER, ShareRoute};
 
 /// Nodes that a [`RouteTable`] can tell apart at one time: a row is one bit per node.
 pub const NODES_MAX: usize = 64;
@@ -73,7 +73,7 @@ impl<N: Copy + Eq> RouteTable<N> {
     }
 
     /// Notes how many subscribers a node has for a filter and gives how many it had. For a filter with a share name these
-    /// are the group's members on that node; for a plain one only whether there are any is kept: 0 or 1.
+    /// are the group's members on that node, with [`IN_ORDER`] if one asks for that; for a plain one only whether there are any is kept: 0 or 1.
     ///
     /// # Errors
     /// When the filter or the node is new and a limit is reached.
@@ -171,7 +171,7 @@ impl<N: Copy + Eq> RouteTable<N> {
         self.plain.heap_bytes() + self.shared.heap_bytes()
     }
 
-    /// The nodes of one row with their member counts (1 for plain rows), in no particular order.
+    /// The nodes of one row with their member counts as they were [set](Self::set_members), in no particular order.
     #[must_use]
     pub fn members_of(&self, filter: &TopicFilter) -> SmallVec<[(N, u32); 8]> {
         let Some(name) = filter.share_name() else {
@@ -189,8 +189,15 @@ impl<N: Copy + Eq> RouteTable<N> {
             .flatten();
         rows.map(|row| ShareRoute::new(row, &self.nodes))
             .filter(|route| route.name() == name)
-            .flat_map(|route| route.members().collect::<SmallVec<[_; 8]>>())
+            .flat_map(|route| route.announced().collect::<SmallVec<[_; 8]>>())
             .collect()
+    }
+
+    /// Whether a share group keeps each topic on one member.
+    #[must_use]
+    pub fn is_in_order(&self, filter: &TopicFilter) -> bool {
+        let mut nodes = self.members_of(filter).into_iter();
+        nodes.any(|(_, members)| members & IN_ORDER != 0)
     }
 
     fn set_plain(

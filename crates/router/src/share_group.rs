@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::Subscribers;
+use crate::{Affinity, Subscribers};
 
 /// The members of one shared subscription on whatever the keys stand for: sessions of this node, sessions of a partition.
 ///
@@ -74,6 +74,17 @@ impl<K: Copy + Ord, O> ShareGroup<K, O> {
     /// Whether there is no member.
     pub const fn is_empty(&self) -> bool {
         self.members.is_empty()
+    }
+}
+
+impl<O> ShareGroup<u64, O> {
+    /// The member that gets all messages of a topic.
+    pub fn pick_for(&self, topic: Affinity) -> Option<&O> {
+        let member = self
+            .members()
+            .iter()
+            .max_by_key(|(key, _)| topic.rank(*key));
+        member.map(|(_, options)| options)
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Instant;
 use magpie_cluster::{Clock, Cluster, ShareTarget};
 use magpie_codec::{Message, QoS, TopicFilter, TopicName};
 use magpie_inbox::{Offered, Origin};
-use magpie_router::{CacheLimits, MatchCache};
+use magpie_router::{Affinity, CacheLimits, MatchCache};
 use magpie_session::Delivery;
 use magpie_state::{ClientId, PartitionId, Position};
 use smallvec::SmallVec;
@@ -29,13 +29,23 @@ pub(crate) struct Deliverer {
     cache: MatchCache<TopicMatch>,
     /// The version of the routes in `cache`, if it has any.
     routes_version: u64,
-    members: MatchCache<Members>,
+    groups: MatchCache<LocalGroup>,
+    /// The version of the routes in `groups`.
+    groups_version: u64,
     wakes: Wakes,
     dropped: Dropped,
     metrics: Arc<Metrics>,
     memory: Memory,
     /// The messages expire by this.
     pub(crate) clock: Clock,
+}
+
+/// A share group as this node serves it.
+#[derive(Debug)]
+struct LocalGroup {
+    members: Members,
+    /// Whether each topic stays on one member. A member on another node may have asked for that.
+    is_in_order: bool,
 }
 
 /// A message to deliver, replicated or direct.
@@ -101,7 +111,8 @@ impl Deliverer {
             subscribers,
             cache: MatchCache::new(cache),
             routes_version: 0,
-            members: MatchCache::new(cache),
+            groups: MatchCache::new(cache),
+            groups_version: 0,
             wakes: Wakes::default(),
             dropped: Dropped::default(),
             metrics,
@@ -213,7 +224,7 @@ impl Deliverer {
                 };
                 cluster.direct.redirect_share(&share, &found.topic)
             };
-            self.deliver_to_any_member(filter, published, redirect)
+            self.deliver_to_group(cluster, filter, published, redirect)
         };
         match &found.routes.local_shares {
             Some(filters) => elsewhere.extend(filters.iter().filter_map(deliver_here)),
@@ -232,10 +243,28 @@ impl Deliverer {
     /// Delivers to one member of a share group on this node. If none can take the message now, `redirect` may choose another node instead, and
     /// the caller must forward the message there. Routes lag behind, so this node may be chosen just after its last member has moved away.
     #[must_use]
-    pub(crate) fn deliver_to_any_member(
+    pub(crate) fn deliver_to_group(
+        &mut self,
+        cluster: &Cluster,
+        filter: &TopicFilter,
+        published: Published<'_>,
+        redirect: impl FnOnce() -> Option<ShareTarget>,
+    ) -> Option<ShareTarget> {
+        let routes_version = cluster.direct.routes_version();
+        if routes_version != self.groups_version {
+            self.groups_version = routes_version;
+            self.groups.clear();
+        }
+        let is_in_order = || cluster.direct.is_in_order(filter);
+        self.deliver_to_any_member(filter, published, is_in_order, redirect)
+    }
+
+    /// `is_in_order` is called only if the group is not cached.
+    fn deliver_to_any_member(
         &mut self,
         filter: &TopicFilter,
         published: Published<'_>,
+        is_in_order: impl FnOnce() -> bool,
         redirect: impl FnOnce() -> Option<ShareTarget>,
     ) -> Option<ShareTarget> {
         // The group has no cursor for a member, so an unacknowledged message is not remembered.
@@ -256,18 +285,42 @@ impl Deliverer {
             _ => Fit::Good,
         };
         let subscribers = &self.subscribers;
-        let find = || subscribers.find_members(filter);
+        let find = || {
+            let (members, bytes) = subscribers.find_members(filter);
+            let is_in_order = is_in_order();
+            (
+                LocalGroup {
+                    members,
+                    is_in_order,
+                },
+                bytes,
+            )
+        };
         let generation = subscribers.generation();
         let has_changed = |since| subscribers.changes.concern_filter(filter, since);
         let cached = self
-            .members
+            .groups
             .get_or_find(filter.as_str(), generation, has_changed, find);
         let searched;
-        let member = match cached.pick() {
-            Some((_, next)) if fit_of(next) == Fit::Good => Some((Fit::Good, next)),
-            _ => {
-                searched = subscribers.pick_member(filter, fit_of);
-                searched.as_ref().map(|(fit, receiver)| (*fit, receiver))
+        let of_topic;
+        let member = if cached.is_in_order {
+            let topic = Affinity::of(&published.message.topic);
+            let member = match cached.members.pick_for(topic) {
+                Some(member) => Some(member),
+                None => {
+                    of_topic = subscribers.member_for(filter, topic);
+                    of_topic.as_ref()
+                }
+            };
+            // Another member would break the order, so it makes no difference how well this one fits.
+            member.map(|member| (Fit::Good, member))
+        } else {
+            match cached.members.pick() {
+                Some((_, next)) if fit_of(next) == Fit::Good => Some((Fit::Good, next)),
+                _ => {
+                    searched = subscribers.pick_member(filter, fit_of);
+                    searched.as_ref().map(|(fit, receiver)| (*fit, receiver))
+                }
             }
         };
         let stays = match member {
@@ -324,13 +377,13 @@ impl Deliverer {
 
     /// Whether [`shrink`](Self::shrink) would free any memory.
     pub(crate) fn has_cache(&self) -> bool {
-        !self.cache.is_empty() || !self.members.is_empty()
+        !self.cache.is_empty() || !self.groups.is_empty()
     }
 
     /// Frees the cache of an idle task.
     pub(crate) fn shrink(&mut self) {
         self.cache.clear();
-        self.members.clear();
+        self.groups.clear();
     }
 }
 

@@ -161,6 +161,9 @@ impl ShareGroups {
         }
         let session = handle.share_session().cloned();
         let in_order = options.in_order || magpie_session::is_in_order(filter);
+        if in_order {
+            self.cluster.subscriptions.keep_in_order(filter).await;
+        }
         self.cluster
             .shares
             .join(filter, handle.member(), options.qos, session, in_order)

@@ -11,7 +11,7 @@ use magpie_cluster::TopicRoutes;
 use magpie_codec::{QoS, ReasonCode, SubscriptionOptions, TopicFilter, TopicName};
 use magpie_failpoint::Size;
 use magpie_inbox::Grant;
-use magpie_router::{Matches, Router, ShareGroup};
+use magpie_router::{Affinity, Matches, Router, ShareGroup};
 use magpie_session::SubscriptionState;
 use magpie_state::{ClientId, PartitionId, Position, partition_of};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -341,6 +341,12 @@ impl Subscribers {
             }
         }
         best
+    }
+
+    /// The local member of the ordered share group `filter` that gets the messages of a topic.
+    pub(crate) fn member_for(&self, filter: &TopicFilter, topic: Affinity) -> Option<Receiver> {
+        let table = self.table.read();
+        Receiver::member(table.share_group(filter)?.pick_for(topic)?)
     }
 
     /// Whether the connection has exactly this subscription.

@@ -10,7 +10,7 @@ use magpie_codec::{TopicFilter, TopicName};
 use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_partitions::interface::group_ids::CONTROL;
 use magpie_partitions::{Direct, DirectOutcome, Partitions, ShareTarget, TopicRoutes};
-use magpie_router::FilterMap;
+use magpie_router::{Affinity, FilterMap, ShareRoute};
 use magpie_state::control::ControlState;
 use magpie_state::{NodeId, NodeIncarnation, Version};
 use parking_lot::Mutex;
@@ -143,8 +143,8 @@ impl Forwarder {
         self.control.state(|state| {
             let mut chosen = SmallVec::new();
             state.routes().for_each_share(topic, |route| {
-                let node = route.pick(|node| self.is_reachable(state, node));
-                if let Some(node) = node.or_else(|| route.pick(|_| true)) {
+                let node = pick(route, topic, |node| self.is_reachable(state, node));
+                if let Some(node) = node.or_else(|| pick(route, topic, |_| true)) {
                     chosen.push(ShareTarget {
                         filter: route.shared_filter().clone(),
                         node,
@@ -172,7 +172,12 @@ impl Forwarder {
                     && self.is_reachable(state, node)
             };
             state.routes().for_each_share(topic, |route| {
-                if *route.shared_filter() == share.filter {
+                if *route.shared_filter() != share.filter {
+                    return;
+                }
+                if route.is_in_order() {
+                    chosen = pick(route, topic, is_candidate);
+                } else {
                     let nodes = route.members().map(|(node, _)| node);
                     let nodes: Vec<_> = nodes.filter(|node| is_candidate(*node)).collect();
                     let turn = self.redirects.fetch_add(1, Ordering::Relaxed);
@@ -185,6 +190,13 @@ impl Forwarder {
             filter: share.filter.clone(),
             declined_by: [&share.declined_by[..], &[self.node]].concat(),
         })
+    }
+
+    /// Whether a share group keeps the direct messages of each topic on one member.
+    #[must_use]
+    pub fn is_in_order(&self, filter: &TopicFilter) -> bool {
+        self.control
+            .state(|state| state.routes().is_in_order(filter))
     }
 
     fn is_reachable(&self, state: &ControlState, node: NodeId) -> bool {
@@ -248,6 +260,21 @@ impl Forwarder {
             }
         }
     }
+}
+
+/// The available node that gets a share group's next message: in turn, or the same for each topic.
+fn pick(
+    route: ShareRoute<'_, NodeId>,
+    topic: &TopicName,
+    is_available: impl Fn(NodeId) -> bool,
+) -> Option<NodeId> {
+    if !route.is_in_order() {
+        return route.pick(is_available);
+    }
+    let affinity = Affinity::of(topic);
+    let available = route.members().filter(|(node, _)| is_available(*node));
+    let best = available.max_by_key(|(node, members)| affinity.rank_of_node(node.0, *members));
+    best.map(|(node, _)| node)
 }
 
 /// The filters whose QoS 1 and 2 messages use the direct class.

@@ -14,9 +14,10 @@ use std::time::Duration;
 use magpie_codec::TopicFilter;
 use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_partitions::{Config, Partitions, proto};
+use magpie_router::IN_ORDER;
 use magpie_rpc::{Channels, Purpose};
 use magpie_state::control::{ControlAnswer, ControlCommand, ControlState, RouteChange};
-use magpie_state::{NodeId, NodeIncarnation};
+use magpie_state::{NodeId, NodeIncarnation, Version};
 use magpie_task::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -82,6 +83,8 @@ struct Route {
     is_lingering: bool,
     /// The cluster's route table was full. The route is retried when the subscriber count changes.
     is_refused: bool,
+    /// A member of the share group has asked for order since this node last had none.
+    is_in_order: bool,
 }
 
 impl Routes {
@@ -119,6 +122,17 @@ impl Routes {
         if ticket > last {
             self.inner.more.notify_one();
         }
+        ticket
+    }
+
+    /// Announces that a share group, which has a member here, keeps each topic on one member.
+    /// Returns a ticket for [`visible`](Self::visible). It has no effect before data format 8.
+    pub(crate) fn keep_in_order(&self, filter: &TopicFilter) -> u64 {
+        if !self.inner.control.allows(Version::ORDERED_ROUTES) {
+            return 0;
+        }
+        let ticket = self.inner.table.lock().keep_in_order(filter);
+        self.inner.more.notify_one();
         ticket
     }
 
@@ -376,8 +390,22 @@ impl Table {
     /// Adds a subscriber, and returns the ticket of its route's last change, which may be that of an earlier subscriber.
     fn add(&mut self, filter: &TopicFilter) -> u64 {
         let filter = self.route_of(filter).clone();
-        let route = self.filters.entry(filter.clone()).or_default();
-        route.subscribers += 1;
+        self.filters.entry(filter.clone()).or_default().subscribers += 1;
+        self.ticket_for(filter)
+    }
+
+    fn keep_in_order(&mut self, filter: &TopicFilter) -> u64 {
+        if let Some(route) = self.filters.get_mut(filter) {
+            route.is_in_order = route.subscribers > 0;
+        }
+        self.ticket_for(filter.clone())
+    }
+
+    /// Queues a route if it has changed, and returns the ticket of its last change.
+    fn ticket_for(&mut self, filter: TopicFilter) -> u64 {
+        let Some(route) = self.filters.get_mut(&filter) else {
+            return 0;
+        };
         if route.has_changed(&filter) {
             if route.mark_dirty() {
                 self.dirty.push_back((self.ticket, filter));
@@ -415,6 +443,7 @@ impl Table {
             return;
         };
         route.subscribers = route.subscribers.saturating_sub(1);
+        route.is_in_order &= route.subscribers > 0;
         if route.subscribers == 0 && !filter.is_shared() {
             if !std::mem::replace(&mut route.is_lingering, true) {
                 self.lingering
@@ -451,7 +480,9 @@ impl Table {
 impl Route {
     /// The count to announce: the members of a share group, otherwise 1 if there is any subscriber.
     fn count_to_announce(&self, filter: &TopicFilter) -> u32 {
-        if filter.is_shared() {
+        if self.is_in_order {
+            self.subscribers | IN_ORDER
+        } else if filter.is_shared() {
             self.subscribers
         } else {
             self.subscribers.min(1)

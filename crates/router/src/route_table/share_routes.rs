@@ -6,6 +6,9 @@ use smallvec::SmallVec;
 use super::{NodeSet, Nodes};
 use crate::share_group::Cursor;
 
+/// A flag in a node's number of members: one of them has asked the group to keep each topic in order.
+pub const IN_ORDER: u32 = 1 << 31;
+
 /// The members of one share group under one filter.
 #[derive(Clone, Debug)]
 pub(super) struct ShareRow {
@@ -45,6 +48,18 @@ impl<'a, N: Copy + Eq> ShareRoute<'a, N> {
 
     /// The nodes with members, and how many each has.
     pub fn members(&self) -> impl Iterator<Item = (N, u32)> {
+        self.announced()
+            .map(|(node, members)| (node, members & !IN_ORDER))
+    }
+
+    /// Whether the group keeps each topic on one member.
+    pub fn is_in_order(&self) -> bool {
+        let mut nodes = self.row.members.iter();
+        nodes.any(|(_, members)| members & IN_ORDER != 0)
+    }
+
+    /// As [`members`](Self::members), with the flag [`IN_ORDER`].
+    pub(super) fn announced(&self) -> impl Iterator<Item = (N, u32)> {
         let row = self.row.members.iter();
         row.flat_map(|(place, members)| self.nodes.of(*place).map(|node| (node, *members)))
     }

@@ -160,6 +160,7 @@ pub struct RouteChange {
     /// The Topic Filter, which may be shared.
     pub filter: TopicFilter,
     /// The number of members of a share group, or 1 for any number of other subscribers. 0 removes the route.
+    /// Since data format 8, the number of members may have the flag [`IN_ORDER`](magpie_router::IN_ORDER).
     pub members: u32,
 }
 

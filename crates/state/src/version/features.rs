@@ -222,6 +222,10 @@ impl Version {
     pub const NEWEST: Self = Self(8);
     /// A node that keeps crashing is set aside, and stays so when it restarts.
     pub const CRASH_LOOPS: Self = Self(8);
+    /// Partitions publish an event for each connection that has ended.
+    pub const CONNECTION_EVENTS: Self = Self(8);
+    /// The route of a share group says whether the group keeps each topic on one member.
+    pub const ORDERED_ROUTES: Self = Self(8);
     /// A node that announces itself waits until it has been called back.
     pub const DIAL_BACK: Self = Self(8);
     /// A backup replaces a recorded time that is in the future.

@@ -265,7 +265,7 @@ fn one_member_of_a_share_group_gets_each() {
         assert_eq!(
             world
                 .deliverer
-                .deliver_to_any_member(&filter, published, redirect),
+                .deliver_to_any_member(&filter, published, || false, redirect),
             None
         );
     }
@@ -304,11 +304,51 @@ fn publishers_share_one_round_robin_and_see_members_leave() {
         });
         for _ in 0..2 {
             for turn in 0..members.len() {
-                let sent = deliverers[turn % 2].deliver_to_any_member(&filter, published, || None);
+                let sent = deliverers[turn % 2].deliver_to_any_member(
+                    &filter,
+                    published,
+                    || false,
+                    || None,
+                );
                 assert_eq!(sent, None);
             }
             assert!(members.iter().all(|member| received(member).len() == 1));
             assert!(world.subscribers.remove(&members.remove(0), &filter));
+        }
+    }
+}
+
+/// The larger group is not cached.
+#[test]
+fn an_ordered_group_moves_only_the_topics_of_a_member_that_leaves() {
+    for size in [3, 40] {
+        let mut world = World::new();
+        let filter = TopicFilter::from_static("$share/g/+");
+        let members: Vec<_> = (0..size).map(|_| world.client("member")).collect();
+        for member in &members {
+            world.subscribe(member, "$share/g/+", QoS::AtMostOnce, None);
+        }
+        let publisher = ClientId(Text::from_static("writer"));
+        let receivers = |world: &mut World| {
+            ["a", "b", "c", "d", "e", "f", "g"].map(|topic| {
+                let (clock, message) = (Clock::default(), message(topic));
+                let published =
+                    Published::new(&clock, &publisher, QoS::AtMostOnce, false, 0, &message);
+                let deliverer = &mut world.deliverer;
+                let sent = deliverer.deliver_to_any_member(&filter, published, || true, || None);
+                assert_eq!(sent, None);
+                members
+                    .iter()
+                    .position(|it| received(it).len() == 1)
+                    .expect("a receiver")
+            })
+        };
+        let before = receivers(&mut world);
+        assert_eq!(receivers(&mut world), before);
+        assert!(before.iter().any(|it| *it != before[0]));
+        assert!(world.subscribers.remove(&members[before[0]], &filter));
+        for (old, new) in before.into_iter().zip(receivers(&mut world)) {
+            assert_eq!(old == new, old != before[0]);
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use magpie_access::{Action, BanTarget, Change, Limits, PasswordHash, Rule, Scope, User, Who};
 
-use super::ControlCommand;
+use super::{ControlCommand, RouteChange};
 use crate::control::{Service, Slowness};
 use crate::{HistoryChange, SinkChange, SinkStart, Version};
 
@@ -50,6 +50,7 @@ impl Requirement {
     const CRASH_LOOPS: Self = Self::new(Version::CRASH_LOOPS, None, "setting a node aside for its crashes needs data format {}");
     const BACKUP_TIME_CORRECTIONS: Self = Self::new(Version::BACKUP_TIME_CORRECTIONS, None, "correcting the time of a backup needs data format {}");
     const BUDGETS: Self = Self::new(Version::MEMORY_CEILING, None, "a budget of memory needs data format {}");
+    const ORDERED_ROUTES: Self = Self::new(Version::ORDERED_ROUTES, None, "the order of a share group in the direct class needs data format {}");
     const ZONES: Self = Self::new(Version::ZONES, None, "zones need data format {}");
     const HISTORY: Self = Self::new(Version::HISTORY, None, "history needs data format {}: run `magpie ctl upgrade` once all nodes have this version");
     const EDITS: Self = Self::new(Version::EDITS, Some("edit_within_s"), "edits need data format {}: run `magpie ctl upgrade` once all nodes have this release");
@@ -96,8 +97,11 @@ impl ControlCommand {
             | Self::Remove { node: _ }
             | Self::SetReplicas { partition: _, replicas: _ }
             | Self::MarkFounded { partitions: _ }
-            | Self::Routes { node: _, incarnation: _, changes: _ }
             | Self::SetDirect { filters: _ } => Vec::new(),
+            Self::Routes { node: _, incarnation: _, changes } => {
+                let is_ordered = |RouteChange { filter: _, members }: &RouteChange| members & magpie_router::IN_ORDER != 0;
+                Vec::from_iter(changes.iter().any(is_ordered).then_some(Requirement::ORDERED_ROUTES))
+            }
             Self::SetService { node: _, incarnation: _, service: Service { revision: _, set_aside, is_withdrawn: _ } } => match set_aside {
                 None | Some(Slowness::Disk | Slowness::Network | Slowness::Cpu) => vec![Requirement::SERVICE],
                 Some(Slowness::Crashes) => vec![Requirement::CRASH_LOOPS],
