@@ -257,6 +257,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Members of shared subscriptions on {{ $labels.instance }} acknowledge nothing: {{ $value }}. Run magpie ctl alarms to list them"
+      - alert: MagpieClientIdConflict
+        expr: sum by (job, instance) (rate(magpie_client_id_conflicts_total[5m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Several devices use one client id on {{ $labels.instance }}, and keep disconnecting each other. Run magpie ctl alarms to list the ids"
       - alert: MagpieConnectionsRefused
         expr: >-
           sum by (job, instance) (rate(magpie_connections_refused_total{reason="connection_limit"}[5m])) > 0

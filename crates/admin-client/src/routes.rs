@@ -70,6 +70,8 @@ routes! {
     fn kick(id) = DELETE "/clients/{id}", query: Targets => kick::Kicked;
     fn subscriptions(id) = GET "/clients/{id}/subscriptions",
         query: Page<{ subscriptions::LIMIT_MAX }> => Value;
+    fn connections(id) = GET "/clients/{id}/connections", query: connections::Params
+        => connections::ConnectionList;
     fn sessions() = GET "/sessions", query: Page<{ sessions::LIMIT_MAX }> => Value;
     fn session(id) = GET "/sessions/{id}" => sessions::SessionDetails;
     fn delete_session(id) = DELETE "/sessions/{id}" => ();

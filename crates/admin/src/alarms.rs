@@ -248,17 +248,32 @@ pub(crate) fn of_node(
 
 /// The alarm for a node's members of shared subscriptions that acknowledge nothing, if it has any.
 pub(crate) fn of_stalled_members(node: &str, clients: &[ClientId]) -> Option<Alarm> {
+    let text = format!(
+        "has members of shared subscriptions that have acknowledged nothing for 30 s ({}): restart or kick them, so that other members get their messages",
+        names_of(clients)?
+    );
+    let kind = Kind::ShareMemberStalled;
+    Some(Alarm::about_node(node, kind, Severity::Warning, text))
+}
+
+/// The alarm for client ids that keep being taken over on a node, if it has any.
+pub(crate) fn of_conflicts(node: &str, clients: &[ClientId]) -> Option<Alarm> {
+    let text = format!(
+        "has clients whose connections keep being taken over ({}): several devices probably use the same client id, so give each its own. The node's log has their addresses",
+        names_of(clients)?
+    );
+    let kind = Kind::ClientIdConflict;
+    Some(Alarm::about_node(node, kind, Severity::Warning, text))
+}
+
+/// Quotes the first client ids, and counts the others; `None` if there are none.
+fn names_of(clients: &[ClientId]) -> Option<String> {
     let names = clients.iter().take(NAMED_MAX);
     let mut names: Vec<_> = names.map(|client| format!("{:?}", &*client.0)).collect();
     if clients.len() > NAMED_MAX {
         names.push(format!("and {} more", clients.len() - NAMED_MAX));
     }
-    let text = format!(
-        "has members of shared subscriptions that have acknowledged nothing for 30 s ({}): restart or kick them, so that other members get their messages",
-        names.join(", ")
-    );
-    let alarm = Alarm::about_node(node, Kind::ShareMemberStalled, Severity::Warning, text);
-    (!names.is_empty()).then_some(alarm)
+    (!names.is_empty()).then(|| names.join(", "))
 }
 
 /// The alarm for an API key that expires soon. Its text does not depend on the node's clock, so that the nodes' alarms are equal.

@@ -16,6 +16,7 @@ pub mod bans;
 pub mod chats;
 pub mod clients;
 pub mod configuration;
+pub mod connections;
 pub mod devices;
 pub mod disconnects;
 pub mod drain;
@@ -99,6 +100,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
             join(&[
                 clients::routes,
                 kick::routes,
+                connections::routes,
                 subscriptions::routes,
                 sessions::routes,
                 online::routes,

@@ -266,6 +266,14 @@ fn describe_sessions() {
         "Session takeovers on this node. The old connection passed on its state (handed_over), was known to be gone (confirmed), or neither (fenced)."
     );
     count(
+        "magpie_client_id_conflicts_total",
+        "Connections that were taken over at least the fifth time in a row on this node, with at most two minutes in between: several devices use one client id.",
+    );
+    count(
+        "magpie_connection_events_dropped_total",
+        "Connection events that were dropped because too many were waiting in their partition.",
+    );
+    count(
         "magpie_wills_denied_total",
         "Wills that were dropped when they were due, because their clients had lost the permission.",
     );

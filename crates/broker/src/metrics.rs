@@ -295,7 +295,7 @@ fn count_refused(reason: ReasonCode, clients: u64) {
     counter!("magpie_connects_refused_total", "reason" => format!("{reason:?}")).increment(clients);
 }
 
-fn cause_name(cause: CloseCause) -> &'static str {
+pub(crate) fn cause_name(cause: CloseCause) -> &'static str {
     match cause {
         CloseCause::ByClient(_) => "client",
         CloseCause::Lost => "lost",

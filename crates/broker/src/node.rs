@@ -57,6 +57,7 @@ use crate::publish::check::Checker;
 use crate::publish::{Accepted, NewMessage, NotPublished, publish_by_api};
 use crate::registry::Registry;
 use crate::registry::last_seen::LastSeen;
+use crate::sessions::conflicts::Conflicts;
 use crate::sessions::{Sessions, discards};
 use crate::subscribe::replay::PageReader;
 use crate::{
@@ -486,6 +487,13 @@ impl Node {
         self.0.shared.shares.stalled_members()
     }
 
+    /// Some of the client ids whose connections to this node keep being taken over.
+    #[must_use]
+    pub fn conflicting_clients(&self) -> Vec<ClientId> {
+        let now = Instant::now().into_std();
+        self.0.shared.sessions.conflicts.clients(now)
+    }
+
     /// The reader of message history.
     #[must_use]
     pub fn history(&self) -> &Reader {
@@ -547,6 +555,7 @@ fn build_shared(
             registry: Arc::clone(&clients.registry),
             shares: Arc::clone(&shares),
             last_seen: LastSeen::default(),
+            conflicts: Conflicts::default(),
             startups,
             closing_turns: ClosingTurns::new(),
             discard_counts: Semaphore::new(discards::COUNTS_MAX),

@@ -4,6 +4,8 @@
 //! connection task and replies through the mailbox.
 
 pub(crate) mod attach;
+pub(crate) mod conflicts;
+pub(crate) mod connection_events;
 pub(crate) mod discards;
 pub(crate) mod persistent;
 pub(crate) mod suspension;
@@ -35,6 +37,7 @@ pub(crate) struct Sessions {
     pub(crate) registry: Arc<Registry>,
     pub(crate) shares: Arc<ShareGroups>,
     pub(crate) last_seen: LastSeen,
+    pub(crate) conflicts: conflicts::Conflicts,
     pub(crate) startups: Arc<Startups>,
     pub(crate) closing_turns: ClosingTurns,
     /// Limits how many discarded queues are counted at once.

@@ -19,7 +19,8 @@ use magpie_control::{Access, ControlGroup, ControlPlane, Health};
 use magpie_partitions::stream::{Done, Records, answer_with};
 use magpie_partitions::{Attach, Attached, Detach, Error, Event, Partitions, Submitted};
 use magpie_state::{
-    ClientId, EncodedRecords, Epoch, PartitionId, Position, Publish, Record, StoredSubscription,
+    ClientId, ConnectionDetails, ConnectionRecord, EncodedRecords, Epoch, PartitionId, Position,
+    Publish, Record, StoredSubscription, Version,
 };
 use tokio::sync::mpsc;
 
@@ -139,20 +140,27 @@ impl Sessions {
     /// [`Error::NotProposed`], [`Error::Unknown`] (close the connection), [`Error::Full`], [`Error::Foreign`], [`Error::Stopping`]. The
     /// connection is then not attached.
     pub fn attach(&self, attach: Attach) -> BoxFuture<'_, Result<Attached, Error>> {
-        self.attach_then(attach, Box::new(|| ()))
+        self.attach_then(attach, None, Box::new(|| ()))
     }
 
     /// As [`attach`](Self::attach). A successful one calls `on_attached` while the client's next attach still waits for it.
+    /// With `details`, the connection gets an event even if this node dies.
     pub fn attach_then(
         &self,
         attach: Attach,
+        details: Option<ConnectionDetails>,
         on_attached: Box<dyn FnOnce() + Send>,
     ) -> BoxFuture<'_, Result<Attached, Error>> {
         let seen = (attach.session_expiry_s > 0).then(|| Record::ClientSeen {
             client: attach.client.clone(),
             at_ms: self.partitions.clock.now_ms(),
         });
-        self.run_attach(attach, seen, on_attached)
+        let opened = details.map(|details| {
+            let client = attach.client.clone();
+            Record::from(ConnectionRecord::Opened { client, details })
+        });
+        let notes = opened.into_iter().chain(seen).collect();
+        self.run_attach(attach, notes, on_attached)
     }
 
     /// Attaches, and commits `note` right after the attach if the cluster's data format allows it.
@@ -161,21 +169,21 @@ impl Sessions {
         attach: Attach,
         note: Option<Record>,
     ) -> BoxFuture<'_, Result<Attached, Error>> {
-        self.run_attach(attach, note, Box::new(|| ()))
+        self.run_attach(attach, Vec::from_iter(note), Box::new(|| ()))
     }
 
     fn run_attach(
         &self,
         attach: Attach,
-        note: Option<Record>,
+        mut notes: Vec<Record>,
         on_attached: Box<dyn FnOnce() + Send>,
     ) -> BoxFuture<'_, Result<Attached, Error>> {
         Box::pin(async move {
             if self.health.is_split_off() {
                 return Err(Error::NotProposed("a seed belongs to another cluster"));
             }
-            let note = note.filter(|it| self.control.allows(it.version()));
-            self.takeover.attach(attach, note, on_attached).await
+            notes.retain(|it| self.control.allows(it.version()));
+            self.takeover.attach(attach, notes, on_attached).await
         })
     }
 
@@ -202,6 +210,18 @@ impl Sessions {
     /// registry that handles [`Event::Supersede`].
     pub fn detach(&self, detach: Detach) {
         self.takeover.detach(detach);
+    }
+
+    /// As [`detach`](Self::detach), with the [end](ConnectionRecord::Closed) of the connection for its event.
+    pub fn detach_with(&self, detach: Detach, closed: Option<ConnectionRecord>) {
+        drop(self.takeover.begin_detach(detach, closed.map(Record::from)));
+    }
+
+    /// Whether connections are to report their start and end for connection events.
+    #[must_use]
+    pub fn has_connection_events(&self) -> bool {
+        self.partitions.config.settings.get().connection_events
+            && self.control.allows(Version::CONNECTION_EVENTS)
     }
 
     /// Returns when every [`detach`](Self::detach) so far is committed, so that a stopping node leaves its clients' sessions intact,

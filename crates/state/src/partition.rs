@@ -17,6 +17,7 @@ mod append;
 mod awaited_history;
 pub(crate) mod chats;
 mod command;
+mod connections;
 mod digest;
 mod effects;
 mod erasure_record;
@@ -71,6 +72,7 @@ pub use chats::push::{OpenRound, PushCursor, PushStep};
 pub use command::{
     Assignment, GroupAssignments, OrderedAssignments, PartitionCommand, TopicAssignments,
 };
+pub use connections::{Connections, connection_topic};
 pub use digest::Digest;
 pub use erasure_record::{ErasureRecord, RecordLimits};
 pub use erasures::{ERASURE_BYTES_MAX, ErasureProgress, PendingErasure, PendingErasures};
@@ -121,6 +123,7 @@ pub struct PartitionState {
     push_cursor: Option<PushCursor>,
     fences: fences::Fences,
     predecessors: predecessors::Predecessors,
+    connections: Connections,
     share_groups: ShareGroups,
     skipped: skipped::Skipped,
     retained: RetainedMessages,
@@ -421,6 +424,11 @@ impl StateMachine for PartitionState {
                     self.events.emit(&mut self.outbox, &mut self.changed);
                 }
             }
+            PartitionCommand::EmitConnectionEvents { now_ms, is_on } => {
+                let bytes_max = self.limits.event_bytes_max();
+                self.connections
+                    .emit(now_ms, is_on, &mut self.outbox, bytes_max, changed);
+            }
             PartitionCommand::Push(step) => {
                 step.apply(&mut self.push_cursor, &mut self.outbox, changed)
             }
@@ -594,6 +602,7 @@ impl PartitionState {
         self.sessions.end_stream(stream, &mut self.changed);
         self.fences.end_stream(stream, &mut self.changed);
         self.predecessors.end_stream(stream, &mut self.changed);
+        self.connections.end_stream(stream, &mut self.changed);
         self.share_groups.end_stream(stream, &mut self.changed);
     }
 }

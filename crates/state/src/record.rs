@@ -1,6 +1,7 @@
 //! Records: the writes that a node's stream or a partition's outbox sends to a partition. One log entry holds a batch of them.
 
 mod archived;
+mod connection;
 mod encoded;
 mod encoding;
 mod erasure;
@@ -21,6 +22,7 @@ mod will;
 use magpie_codec::{PacketId, QoS, Text, TopicFilter, TopicName};
 
 pub use archived::Archived;
+pub use connection::{ConnectionDetails, ConnectionRecord};
 pub use encoded::EncodedRecords;
 pub use erasure::{Erasure, Erasures};
 pub use key::PublishKey;
@@ -124,6 +126,8 @@ pub enum Record {
         /// The Client Identifier of the session.
         client: ClientId,
     },
+    /// Reports the start or the end of a connection, for its event.
+    Connection(Box<ConnectionRecord>),
     /// Adds subscriptions to a session.
     Subscribe {
         /// The Client Identifier of the session.

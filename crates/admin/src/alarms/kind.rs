@@ -15,6 +15,7 @@ pub(crate) enum Kind {
     AuthServiceUnreachable,
     CertificateExpired,
     CertificateExpires,
+    ClientIdConflict,
     ClockHold,
     ConnectionsRefused,
     ControlNoLeader,

@@ -19,11 +19,12 @@ const LOOK_EVERY_MS = 200;
 export async function show(main, { id, signal }) {
   const content = make('div', {});
   const again = async () => {
-    const [connection, found, subscribed] = await Promise.all([
+    const [connection, found, subscribed, ended] = await Promise.all([
       connected(id, signal), known([404], one('sessions', id), signal), known([404, 503], path(`${one('clients', id)}/subscriptions`, { limit: SUBSCRIPTIONS }), signal),
+      known([404, 503], `${one('clients', id)}/connections`, signal),
     ]);
     const session = found && (found.whyUnknown || isStored(found)) ? found : null;
-    content.replaceChildren(...parts(id, connection, session, subscribed ?? session ?? {}, act));
+    content.replaceChildren(...parts(id, connection, session, subscribed ?? session ?? {}, act), ...recentConnections(ended));
   };
   /** Does something to the client, and shows what has become of it. */
   const act = async (work) => {
@@ -84,6 +85,24 @@ function parts(id, { client, missing }, session, { subscriptions, whyUnknown }, 
       { title: 'Subscription id', cell: (subscription) => subscription.id ?? '–' },
       { title: 'Options', cell: ({ no_local: local, retain_as_published: retain }) => [local && 'No Local', retain && 'Retain As Published'].filter(Boolean).join(', ') || '–' },
     ], subscriptions) : make('p', { class: 'empty soft' }, whyUnknown ?? (subscriptions || !(client?.subscriptions || missing.length) ? 'No subscriptions.' : 'The subscriptions are unknown: the node that holds them is unreachable.'))),
+  ];
+}
+
+/** The connections that have ended, with their causes. `ended` is `null` if history cannot be read now. */
+function recentConnections(ended) {
+  let whyNone = 'No connection has ended recently.';
+  if (!ended || ended.whyUnknown) whyNone = ended?.whyUnknown ?? 'The connections are unknown: their history cannot be read now.';
+  else if (!ended.recorded) whyNone = 'Connections are not recorded. Set cluster.connection_events, and add a history rule for $events/connections/+.';
+  return [
+    make('h2', {}, 'Recent connections'),
+    make('div', { class: 'card' }, ended?.connections?.length ? table('Recent connections', [
+      { title: 'Connected', cell: (it) => moment(it.connected_ms) },
+      { title: 'Ended', cell: (it) => moment(it.time_ms) },
+      { title: 'Cause', cell: ({ cause }) => make('span', { class: 'mono' }, cause) },
+      { title: 'Node', cell: ({ node }) => node },
+      { title: 'Address', cell: ({ address }) => address },
+      { title: 'User', cell: ({ user }) => (user === null ? '–' : linkToUser(user)) },
+    ], ended.connections) : make('p', { class: 'empty soft' }, whyNone)),
   ];
 }
 

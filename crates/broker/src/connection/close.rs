@@ -9,10 +9,11 @@ use std::task::{Poll, ready};
 use std::time::Instant;
 
 use magpie_cluster::{Detach, Handover};
+use magpie_codec::ReasonCode;
 use magpie_failpoint::fail_point;
 use magpie_inbox::QueueLock;
 use magpie_session::{CloseCause, Eviction};
-use magpie_state::{SessionProgress, Version};
+use magpie_state::{ConnectionRecord, SessionProgress, Version};
 use magpie_transport::Stream;
 use tokio::io::AsyncWriteExt;
 use tokio_util::io::poll_read_buf;
@@ -26,7 +27,7 @@ use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
 use crate::metrics::Metrics;
 use crate::sessions::suspension::{self, SuspensionChanges};
-use crate::sessions::{Sessions, attach};
+use crate::sessions::{Sessions, attach, connection_events};
 
 /// A connection with more subscriptions waits for its turn to close, like one with memberships.
 const UNPACED_SUBSCRIPTIONS_MAX: usize = 8;
@@ -35,11 +36,16 @@ impl Driver {
     /// Closes the connection. All its resources are released when this returns.
     pub(super) async fn end(mut self: Box<Self>, mut end: End) {
         self.timer.cancel(&self.node.coarse_timers);
-        self.look_ahead().honour_disconnect(&mut end).await;
+        let has_disconnected = self.look_ahead().honour_disconnect(&mut end).await;
         let cause = end.cause;
         self.node.metrics.closed(cause);
         debug!(?cause, "connection closed");
         self.notices().log_close(cause, self.socket.violation());
+        let closed = self.is_accepted.then(|| {
+            let cause = underlying_cause(cause, has_disconnected, &self.socket);
+            report_end(&self.node.sessions, &self.handle, cause)
+        });
+        let closed = closed.flatten();
         let traces = &self.node.access.traces;
         if traces.is_on() {
             traces.closed(&self.handle, cause);
@@ -127,7 +133,7 @@ impl Driver {
                 let committing = suspensions.commit(&node.cluster, client, epoch);
                 let _ = tokio::time::timeout(CLOSE_TIMEOUT, committing).await;
             }
-            leave(&node.sessions, &handle, end, last).await;
+            leave(&node.sessions, &handle, end, last, closed).await;
             drop(waiters);
         };
         let is_graceful = match cause {
@@ -208,6 +214,35 @@ impl Driver {
     }
 }
 
+/// The cause for the operator, where the session has seen only its consequence.
+fn underlying_cause(cause: CloseCause, has_disconnected: bool, socket: &Stream) -> CloseCause {
+    match (cause, socket.violation()) {
+        (_, Some(what)) => CloseCause::Violation {
+            reason: ReasonCode::ProtocolError,
+            what,
+        },
+        // The client's next connection has overtaken its DISCONNECT.
+        (CloseCause::Evicted(Eviction::TakenOver), None) if has_disconnected => {
+            CloseCause::ByClient(ReasonCode::Success)
+        }
+        _ => cause,
+    }
+}
+
+/// Notes the end of an accepted connection, and returns the record for its event. The record is
+/// boxed, because the future of every connection has space for it.
+fn report_end(
+    sessions: &Sessions,
+    handle: &Handle,
+    cause: CloseCause,
+) -> Option<Box<ConnectionRecord>> {
+    if cause == CloseCause::Evicted(Eviction::TakenOver) {
+        let client = handle.client()?;
+        sessions.conflicts.note_takeover(client, Instant::now());
+    }
+    connection_events::closed(&sessions.cluster, handle, cause).map(Box::new)
+}
+
 /// Flushes the write buffer, then waits briefly for the client to close its side. Closing a socket with unread bytes resets the connection, and the
 /// client would never see the reason code.
 async fn close_gracefully(metrics: &Metrics, mut socket: Stream, out: &mut WriteBuffer) {
@@ -235,7 +270,13 @@ async fn close_gracefully(metrics: &Metrics, mut socket: Stream, out: &mut Write
 
 /// Detaches and leaves the registry once the connection can append nothing more; until then, a newer connection on any node must wait. The session's
 /// progress goes to that connection, or to the session's partition.
-async fn leave(sessions: &Sessions, handle: &Arc<Handle>, end: End, last: Option<SessionProgress>) {
+async fn leave(
+    sessions: &Sessions,
+    handle: &Arc<Handle>,
+    end: End,
+    last: Option<SessionProgress>,
+    closed: Option<Box<ConnectionRecord>>,
+) {
     let Some(client) = handle.client() else {
         return;
     };
@@ -246,14 +287,18 @@ async fn leave(sessions: &Sessions, handle: &Arc<Handle>, end: End, last: Option
             sessions.last_seen.note(handle);
         }
         fail_point!("detach", handle.about());
-        sessions.cluster.sessions.detach(Detach {
+        let detach = Detach {
             client: client.clone(),
             epoch,
             close_kind: end.close_kind,
             session_expiry_s: end.session_expiry_s,
             last: last.map(Box::new),
             last_seen_ms: (stores_last_seen && handle.is_persistent()).then(|| handle.heard_ms()),
-        });
+        };
+        sessions
+            .cluster
+            .sessions
+            .detach_with(detach, closed.map(|it| *it));
     }
     // This must follow the detach: a node that takes over from now on gets the session's progress from there.
     sessions.registry.leave(client, handle);

@@ -50,7 +50,8 @@ impl Driver {
 
 impl LookAhead<'_> {
     /// Lets an unread DISCONNECT decide the will and the session's expiry of a closed connection.
-    pub(super) async fn honour_disconnect(&mut self, end: &mut End) {
+    /// Returns whether there is one.
+    pub(super) async fn honour_disconnect(&mut self, end: &mut End) -> bool {
         let may_follow = match end.cause {
             // The stream was read to its end, or the client has broken a rule before it.
             CloseCause::ByClient(_) | CloseCause::Lost | CloseCause::Violation { .. } => false,
@@ -63,7 +64,7 @@ impl LookAhead<'_> {
         };
         let is_accepted = end.session_expiry_s.is_some();
         if !may_follow || !is_accepted {
-            return;
+            return false;
         }
         let reading = poll_fn(|cx| match self.poll_read_ahead(cx) {
             Poll::Pending if self.socket.has_unread_bytes() => Poll::Pending,
@@ -74,13 +75,14 @@ impl LookAhead<'_> {
         let disconnect = self.unread_disconnect();
         *self.unread = BytesMut::new();
         let Some(disconnect) = disconnect else {
-            return;
+            return false;
         };
         magpie_failpoint::case!("a DISCONNECT is found behind unprocessed packets");
         if self.session.handle_unread_disconnect(&disconnect) {
             end.close_kind = CloseKind::Clean;
         }
         end.session_expiry_s = self.session.session().map(Session::expiry_s);
+        true
     }
 
     /// Whether an accepted client has sent DISCONNECT. The connection can continue afterwards.

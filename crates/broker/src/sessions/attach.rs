@@ -23,7 +23,7 @@ use crate::chats::sessions as memberships;
 use crate::delivery::inbox_reads;
 use crate::handle::Handle;
 use crate::mailbox::{AttachResult, MailboxEvent};
-use crate::sessions::{Sessions, discards, suspension};
+use crate::sessions::{Sessions, connection_events, discards, suspension};
 use crate::subscribe::replay;
 use crate::task;
 use crate::watched_filters::WatchedFilters;
@@ -120,7 +120,8 @@ async fn begin(
     // The mark must be set before the client's next attach continues, or that one could publish the will of an abandoned CONNECT.
     let starting = Arc::clone(handle);
     let mark = Box::new(move || starting.set_committed());
-    let mut attached = cluster.sessions.attach_then(attach, mark).await?;
+    let details = connection_events::details(cluster, handle);
+    let mut attached = cluster.sessions.attach_then(attach, details, mark).await?;
     if let Some(session) = attached.discarded.take() {
         task::spawn(discards::report(
             Arc::clone(sessions),

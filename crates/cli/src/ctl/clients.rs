@@ -13,6 +13,7 @@ use super::paged::warn_missing;
 use super::table::Table;
 use super::target::ignores_names;
 
+mod connections;
 mod show;
 
 /// How a node reports that another one does not know the query.
@@ -52,7 +53,7 @@ pub(super) struct ClientsArgs {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Show a client of any node, with its subscriptions
+    /// Show a client of any node, with its subscriptions and recent connections
     Show {
         /// Client Identifier
         #[arg(value_name = "CLIENT")]

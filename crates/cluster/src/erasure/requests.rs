@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all, try_join_all};
-use magpie_codec::{AmendmentKind, Message, TopicFilter};
+use magpie_codec::{AmendmentKind, Message, Text, TopicFilter};
 use magpie_partitions::proto;
 use magpie_partitions::query::partition_id;
 use magpie_partitions::stream::Done;
 use magpie_rpc::Purpose;
-use magpie_state::{ErasedBy, Erasure, LogMessage, NodeId, PartitionId, Position, Record, Version};
+use magpie_state::{
+    ConnectionRecord, ErasedBy, Erasure, LogMessage, NodeId, PartitionId, Position, Record, Version,
+};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
@@ -78,6 +80,9 @@ impl Eraser {
                 | Erasure::Leftovers { .. }
                 | Erasure::FormerMembers => {
                     self.retained.settle(&[TopicFilter::from_static("#")]).await;
+                    if let Erasure::Sender(user) = &erasure {
+                        self.forget_connections(user).await?;
+                    }
                     self.drain_outboxes().await?;
                     Vec::from_iter(self.partitions.all())
                 }
@@ -299,6 +304,24 @@ impl Eraser {
             .all()
             .map(|it| self.erasure_status(it, true));
         try_join_all(drained).await.map(drop)
+    }
+
+    /// Drops the user's connection events that are not in an outbox yet, because they would be
+    /// published after the erasure.
+    async fn forget_connections(&self, user: &Text) -> Result<(), Error> {
+        let settings = self.partitions.config.settings.get();
+        let may_have_events = settings.connection_events || settings.is_provisional;
+        if !may_have_events || !self.control.allows(Version::CONNECTION_EVENTS) {
+            return Ok(());
+        }
+        let records = &[Record::from(ConnectionRecord::Forget(user.clone()))];
+        let commits = self.partitions.all().map(|partition| async move {
+            self.partitions.stream(partition).commit(records).await?.or(
+                "a partition has no leader; repeat the request",
+                "a partition did not confirm the erasure; repeat the request",
+            )
+        });
+        try_join_all(commits).await.map(drop)
     }
 
     pub(super) async fn erasure_status(

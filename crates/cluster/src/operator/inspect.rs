@@ -248,7 +248,7 @@ impl Inspector {
             };
             let attached = self.sessions.attach_with(attach, Some(deleted)).await?;
             let undo = attached.undo(client.clone());
-            let detached = self.sessions.takeover.begin_detach(undo);
+            let detached = self.sessions.takeover.begin_detach(undo, None);
             match tokio::time::timeout(self.partitions.config.publish_deadline, detached).await {
                 Ok(Ok(())) => Ok(true),
                 Ok(Err(_)) => Err(Error::Stopping),

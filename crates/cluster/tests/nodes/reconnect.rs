@@ -58,7 +58,7 @@ async fn the_next_attach_waits_until_a_slow_one_is_announced() {
         let _ = tokio::task::block_in_place(|| ended.recv());
     });
     let sessions = &cluster.sessions;
-    let mut slow = sessions.attach_then(attach("phone", 3600), announce);
+    let mut slow = sessions.attach_then(attach("phone", 3600), None, announce);
     // One poll starts it, and the announcement needs no other.
     assert!(futures::FutureExt::now_or_never(&mut slow).is_none());
     timeout(PATIENCE, begun).await.unwrap().unwrap();

@@ -81,6 +81,7 @@ impl PartitionLeader {
         if !self.node.config.settings.get().is_provisional {
             self.limit(group).await;
             self.publish_events(group).await;
+            self.publish_connection_events(group).await;
             self.remove_push_cursor(group).await;
         }
         self.end_streams(group, term).await;
@@ -143,6 +144,27 @@ impl PartitionLeader {
         };
         // The next round retries on failure.
         let _ = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.encode())).await;
+    }
+
+    /// Publishes the events of the connections that have ended, in one batch per round.
+    async fn publish_connection_events(&self, group: &Partition) {
+        let (is_due, dropped) = group.with_state(|state| {
+            let connections = state.connections();
+            let is_due = connections.has_ended() && state.can_emit_events();
+            (is_due, connections.dropped())
+        });
+        if !is_due {
+            return;
+        }
+        let command = PartitionCommand::EmitConnectionEvents {
+            now_ms: self.partitions.clock.now_ms(),
+            is_on: self.node.config.settings.get().connection_events,
+        };
+        // The next round retries on failure.
+        let proposing = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.encode()));
+        if let Ok(Ok(_)) = proposing.await {
+            metrics::counter!("magpie_connection_events_dropped_total").increment(dropped);
+        }
     }
 
     /// Removes the cursor of push events once no filter is listed. Otherwise a later filter would cause events for all messages since.

@@ -122,20 +122,20 @@ impl Takeover {
         groups.lead(stop, self.clone(), abandoned::lead);
     }
 
-    /// Attaches a connection, and returns when CONNACK may be sent. `note` is committed in the same batch, right after the attach.
+    /// Attaches a connection, and returns when CONNACK may be sent. `notes` are committed in the same batch, right after the attach.
     ///
     /// The work runs in its own task, and continues if the caller is cancelled. An attach that stopped halfway could still commit, and
     /// nothing would then close its predecessor or detach it.
     pub(crate) async fn attach(
         &self,
         attach: Attach,
-        note: Option<Record>,
+        notes: Vec<Record>,
         on_attached: Box<dyn FnOnce() + Send>,
     ) -> Result<Attached, Error> {
         let (client, takeover) = (attach.client.clone(), self.clone());
         let (outcome_tx, mut outcome_rx) = oneshot::channel();
         magpie_task::spawn(async move {
-            let outcome = takeover.attach_to_the_end(attach, note, on_attached).await;
+            let outcome = takeover.attach_to_the_end(attach, notes, on_attached).await;
             if let Err(Ok(attached)) = outcome_tx.send(outcome) {
                 takeover.detach(attached.undo(client));
             }
@@ -154,7 +154,7 @@ impl Takeover {
     async fn attach_to_the_end(
         &self,
         attach: Attach,
-        note: Option<Record>,
+        notes: Vec<Record>,
         on_attached: Box<dyn FnOnce() + Send>,
     ) -> Result<Attached, Error> {
         let began = Instant::now();
@@ -181,7 +181,7 @@ impl Takeover {
             ));
         }
         let (attaching, answer, last_words, discarded) =
-            self.commit_attach(attach, note, began).await?;
+            self.commit_attach(attach, notes, began).await?;
         fail_point!("attach.committed", [&*client.0]);
         let epoch = answer.epoch;
         if let Some(owner) = owner

@@ -24,7 +24,7 @@ const EQUAL: &[(&str, &str)] = &[
         "cluster",
         "pause_max heartbeat election_timeout quorum_lost_after down_after will_wait log_retain_bytes log_retain message_hold_bytes \
         message_hold_age erase_within erasure_record_age erasure_record_bytes retention sessions_max user_sessions_max \
-        memberships_max user_memberships_max retained_max retained_bytes_max events push_filters member_push_filters chats chat_presence delayed \
+        memberships_max user_memberships_max retained_max retained_bytes_max events connection_events push_filters member_push_filters chats chat_presence delayed \
         delay_max delayed_max delayed_bytes_max user_delayed_max user_delayed_bytes_max push_interval push_delay push_payload_bytes \
         keys_max outbox_bytes_max session_bytes_max share_window route_linger membership_routes_max clock_hold",
     ),

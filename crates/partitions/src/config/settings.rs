@@ -103,6 +103,9 @@ pub struct ClusterSettings {
     /// Whether client events, such as connects and disconnects, are published under `$events/`. A subscriber needs an ACL rule that allows reading
     /// them.
     pub events: bool,
+    /// Whether each connection that ends is published to `$events/connections/CLIENT`, with its times, node, address and cause. With a history rule on
+    /// `$events/connections/+`, `magpie ctl clients show` lists a client's recent connections. It needs data format 8, but not `events`.
+    pub connection_events: bool,
     /// Up to 64 topic filters whose QoS 1 and 2 messages cause push events on `$events/push/N`. An event names the offline or unresponsive clients
     /// that have not acknowledged a topic's newest message. This does not need `events`.
     #[serde(deserialize_with = "magpie_config::list")]
@@ -218,6 +221,7 @@ impl Default for ClusterSettings {
             retained_max: 1_000_000,
             retained_bytes_max: ByteSize::gib(1),
             events: false,
+            connection_events: false,
             push_filters: Vec::new(),
             member_push_filters: Vec::new(),
             chats: false,

@@ -264,6 +264,7 @@ impl PartitionState {
                 self.sessions
                     .detach(&client, epoch, &ending, last.as_deref(), changed);
                 self.predecessors.remove(&client, epoch, changed);
+                self.connections.detach(&client, epoch, changed);
             }
             Record::SetExpiry {
                 client,
@@ -278,8 +279,11 @@ impl PartitionState {
             Record::NodeAlive { at_ms } => self.sessions.alive(stream, at_ms, changed),
             Record::MarkDeleted { client } => {
                 let attach = Epoch::at(index, ordinal.saturating_sub(1));
-                self.sessions.deleted(&client, attach);
+                if self.sessions.deleted(&client, attach) {
+                    self.connections.session_deleted(&client, attach, changed);
+                }
             }
+            Record::Connection(record) => self.apply_connection(position, stream, *record),
             Record::Subscribe {
                 client,
                 epoch,

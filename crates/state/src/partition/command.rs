@@ -151,6 +151,13 @@ pub enum PartitionCommand {
     },
     /// Publishes the pending session events.
     EmitEvents,
+    /// Removes the connections that have ended, and moves their events into the outbox.
+    EmitConnectionEvents {
+        /// The leader's cluster time, in Unix milliseconds. It dates the ends that no node has reported.
+        now_ms: u64,
+        /// False if the events have been switched off meanwhile. They are then discarded.
+        is_on: bool,
+    },
     /// Changes the history rules or a floor.
     History(super::HistoryCommand),
     /// Changes the sinks, or moves the cursor of one.
@@ -261,6 +268,7 @@ layout! {
         32 => TrimErasureRecord(limits),
         33 => Backfill(step),
         34 => DeferErasures { upto, cleared, now_ms },
+        35 => EmitConnectionEvents { now_ms, is_on },
         40 => Push(step),
         60 => History(command),
         61 => ReleaseErasures { upto },

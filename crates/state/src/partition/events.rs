@@ -257,10 +257,10 @@ impl PartitionState {
         has_some && self.can_emit_events()
     }
 
-    /// Whether events may enter the outbox. Its other half is reserved for wills and session ends, which clients wait for.
+    /// Whether events may enter the outbox.
     #[must_use]
     pub const fn can_emit_events(&self) -> bool {
-        self.outbox.bytes() < self.limits.outbox_bytes_max / 2
+        self.outbox.bytes() < self.limits.event_bytes_max()
     }
 
     /// Whether a message of `partition` is queued for a session here that no `waiting` event has named. A `late` message is some seconds

@@ -133,6 +133,7 @@ impl KnownErasures {
         // The erasure of a user has also ended their sessions, without wills, and their memberships.
         let is_erased = |user: &str| filter.names(b"", user.as_bytes(), end);
         state.sessions.erase_users(is_erased, changed);
+        state.connections.erase_users(is_erased, changed);
         state.topic_memberships.erase_users(is_erased, changed);
         state.erase_heavy_users(|user| filter.names(b"", user, end));
     }

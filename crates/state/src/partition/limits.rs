@@ -30,6 +30,14 @@ pub struct PartitionLimits {
 
 layout! { struct MemoryShare { bytes, equal, state_max, index_claim } }
 
+impl PartitionLimits {
+    /// The size of the outbox from which events wait. Its other half is reserved for wills and
+    /// session ends, which clients wait for.
+    pub(super) const fn event_bytes_max(&self) -> u64 {
+        self.outbox_bytes_max / 2
+    }
+}
+
 impl Default for PartitionLimits {
     fn default() -> Self {
         Self {

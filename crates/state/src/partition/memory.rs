@@ -102,7 +102,10 @@ impl PartitionState {
             retained: self.retained.memory(),
             scheduled: self.scheduled.memory(),
             keys: self.keys.memory() + self.received.memory(),
-            pending: self.outbox.bytes() + self.events.memory() + self.erasures.bytes() as u64,
+            pending: self.outbox.bytes()
+                + self.events.memory()
+                + self.connections.memory()
+                + self.erasures.bytes() as u64,
         }
     }
 

@@ -29,6 +29,10 @@ impl Predecessors {
         newest
     }
 
+    pub(super) fn contains(&self, client: &ClientId, epoch: Epoch) -> bool {
+        self.holders.contains_key(&(client.clone(), epoch))
+    }
+
     pub(super) fn all(&self) -> impl Iterator<Item = (&ClientId, Superseded)> {
         self.holders.iter().map(|((client, epoch), &holder)| {
             let epoch = *epoch;

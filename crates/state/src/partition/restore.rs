@@ -146,6 +146,7 @@ impl PartitionState {
             history,
             sinks,
             // These were transformed above.
+            connections: _,
             share_groups: _,
             outbox: _,
             version: _,

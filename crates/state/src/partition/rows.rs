@@ -33,6 +33,7 @@ impl PartitionState {
             .chain(self.version_value().map(|_| vec![table::VERSION]))
             .chain(self.fences.keys())
             .chain(self.predecessors.keys())
+            .chain(self.connections.keys())
             .chain(self.erasures.keys())
             .chain(self.erasure_record.keys())
             .chain(self.topic_memberships.keys())
@@ -71,6 +72,7 @@ impl PartitionState {
             table::KEY_CLOCK => self.keys.clock_value(),
             table::FENCE => self.fences.value(key),
             table::PREDECESSOR => self.predecessors.value(key),
+            table::CONNECTION => self.connections.value(key),
             table::AWAITED_HISTORY => self.history.awaited.map(|it| it.to_row()),
             table::ERASURE => self.erasures.value(key),
             table::ERASURE_RECORD => self.erasure_record.value(key),
@@ -130,6 +132,7 @@ impl PartitionState {
             table::KEY_CLOCK => self.keys.load_clock(value),
             table::FENCE => self.fences.load(key, value),
             table::PREDECESSOR => self.predecessors.load(key, value),
+            table::CONNECTION => self.connections.load(key, value),
             table::AWAITED_HISTORY => {
                 read_whole(value, "awaited history").map(|it| self.history.awaited = Some(it))
             }

@@ -191,6 +191,7 @@ impl Children<'_> {
         // Every field is named, so that a new one needs a decision.
         let PartitionState {
             sessions,
+            connections,
             events,
             retained,
             scheduled,
@@ -253,6 +254,7 @@ impl Children<'_> {
             child.push_cursor.clone_from(push_cursor);
             (child.limits, child.version) = (*limits, *version);
         }
+        connections.split(self);
         topic_memberships.split(self);
         scheduled.split(self);
         outbox.iter().for_each(|batch| self.reroute(batch));

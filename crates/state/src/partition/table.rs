@@ -23,6 +23,7 @@ pub(super) const ERASURE_RECORD: u8 = b'R';
 pub(super) const ERASURE_PAGE: u8 = b'B';
 pub(super) const FENCE: u8 = b'f';
 pub(super) const PREDECESSOR: u8 = b'F';
+pub(super) const CONNECTION: u8 = b'L';
 pub(super) const SHARE_GROUP: u8 = b'g';
 pub(super) const SKIPPED: u8 = b'k';
 pub(super) const RETAINED: u8 = b'r';

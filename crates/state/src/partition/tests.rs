@@ -2,6 +2,7 @@
 
 mod amendments;
 mod cohorts;
+mod connections;
 mod deliveries;
 mod digest;
 mod directory;

@@ -35,6 +35,7 @@ layout! {
         40 => ClientSeen { client, at_ms },
         41 => NodeAlive { at_ms },
         42 => MarkDeleted { client },
+        43 => Connection(record),
         61 => Erase { erasure, at_ms },
         70 => Replay(record),
         71 => Schedule(record),

@@ -5,7 +5,7 @@
 use magpie_codec::{Message, SubscriptionOptions};
 
 use super::{
-    Basis, Binding, CloseKind, Condition, Erasure, Inflight, PublishHead, Record, ReplayChange, ReplayCursor,
+    Basis, Binding, CloseKind, Condition, ConnectionRecord, Erasure, Inflight, PublishHead, Record, ReplayChange, ReplayCursor,
     ReplayRecord, ScheduleRecord, SessionProgress, StoredSubscription, StoredWill,
 };
 use crate::{DirectoryRecord, MembershipOptions, ReplayTerms, TopicMembershipRecord as Membership, Version};
@@ -42,6 +42,11 @@ impl Record {
             Self::ClientSeen { client: _, at_ms: _ }
             | Self::NodeAlive { at_ms: _ } => Version::LAST_SEEN,
             Self::MarkDeleted { client: _ } => Version::SESSION_DELETION_MARKS,
+            Self::Connection(record) => match &**record {
+                ConnectionRecord::Opened { client: _, details: _ }
+                | ConnectionRecord::Closed { client: _, epoch: _, details: _, time_ms: _, cause: _ }
+                | ConnectionRecord::Forget(_) => Version::CONNECTION_EVENTS,
+            },
             Self::ShareTooLarge { member: _, join_id: _, position: _, packet_bytes_max: _ } => Version::SHARE_DECLINES,
             Self::PauseShare { member: _, sent: _ }
             | Self::ResumeShare { member: _ } => Version::SHARE_PAUSES,

@@ -204,6 +204,12 @@ impl Compact for ClientId {
     }
 }
 
+impl<T: Compact> Compact for Option<T> {
+    fn into_compact(self) -> Self {
+        self.map(T::into_compact)
+    }
+}
+
 impl<T: Compact> Compact for Vec<T> {
     fn into_compact(self) -> Self {
         self.into_iter().map(T::into_compact).collect()

@@ -8,6 +8,7 @@ import pytest
 import packets
 from administration.dashboard.actions import MARKUP, PHONES, QOS, shows, sign_in
 from clients import MosquittoSub, mosquitto_pub
+from kit.api import path
 from kit.browser import Page
 from kit.mqtt.blocking import Client
 from kit.programs import run
@@ -125,6 +126,23 @@ def test_the_count_of_queued_messages_says_that_it_excludes_share_groups(page, n
     for view in ("sessions?prefix=worker", "client/worker"):
         page.open(view)
         page.see("(excluding shared subscriptions)")
+
+
+def test_the_page_of_an_offline_client_lists_its_connections(page, nodes):
+    node, events = nodes[0], "$events/connections/+"
+    page.open("client/meter")
+    page.see("Connections are not recorded")
+    with contextlib.ExitStack() as undo:
+        node.ctl("settings", "set", "cluster.connection_events", "true")
+        undo.callback(node.ctl, "settings", "unset", "cluster.connection_events")
+        node.api.keep_history(events, bytes_max=1 << 28)
+        undo.callback(node.api.attempt, "DELETE", path("history-rules", events))
+        with contextlib.closing(Client(nodes[1].mqtt, "meter")):
+            Client(nodes[2].mqtt, "meter").disconnect()
+        wait_until("both connections have an event", 30, lambda: len(node.api.get("/clients/meter/connections")["connections"]) == 2)
+        page.reload()
+        page.see("taken_over")
+        page.rows(2)
 
 
 def test_names_that_a_browser_cannot_send_are_left_to_ctl(page, nodes):

@@ -6,7 +6,7 @@ use magpie_admin::api::target::Nodes;
 use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
-use super::table;
+use super::{connections, table};
 use crate::ctl::paged::{Paged, warn_missing};
 use crate::ctl::sessions::state;
 use crate::ctl::table::{Table, or_dash};
@@ -15,9 +15,16 @@ use crate::ctl::table::{Table, or_dash};
 const SUBSCRIPTIONS_MAX: usize = 100_000;
 
 pub(super) fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<()> {
+    let ended = connections::read(node, client);
     let request = |page| node.subscriptions(client, &page);
     let subscriptions =
-        Paged::<Subscription>::read("subscriptions", SUBSCRIPTIONS_MAX, None, request)?;
+        Paged::<Subscription>::read("subscriptions", SUBSCRIPTIONS_MAX, None, request);
+    let has_ended = ended.as_ref().is_some_and(|it| !it.connections.is_empty());
+    // A client with a clean session is known only by its ended connections while it is offline.
+    let is_gone =
+        subscriptions.is_err() && has_ended && node.session(client).send_if_found()?.is_none();
+    let subscriptions = (!is_gone).then_some(subscriptions).transpose()?;
+    let subscriptions = subscriptions.as_ref().map_or(&[][..], |it| it.rows());
     // The shortest id that begins with it is the first one.
     let query = Params {
         limit: Some(1),
@@ -33,12 +40,13 @@ pub(super) fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<
     let missing = missing.unwrap_or_default();
     missing.iter().for_each(warn_missing);
     if json {
-        let output = json!({ "client": connected, "subscriptions": subscriptions.rows(), "missing": missing });
+        let output = json!({ "client": connected, "subscriptions": subscriptions, "connections": ended.map(|it| it.connections), "missing": missing });
         println!("{output:#}");
         return Ok(());
     }
     match (connected, &missing[..]) {
         (Some(_), _) => print!("{}", table(&page.clients)),
+        (None, []) if is_gone => println!("client {client} is offline"),
         (None, []) => {
             println!("client {client} is offline; `ctl sessions show` shows its queue");
         }
@@ -60,12 +68,15 @@ pub(super) fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<
         "STATE",
     ]);
     let yes = |is: bool| if is { "yes" } else { "-" };
-    for it in subscriptions.rows() {
+    for it in subscriptions {
         let id = or_dash(it.id);
         let (no_local, as_published) = (yes(it.no_local), yes(it.retain_as_published));
         let state = state(it.resting);
         table.row([&it.filter, &it.qos, &id, &no_local, &as_published, &state]);
     }
     print!("{table}");
+    if let Some(ended) = &ended {
+        connections::print(ended);
+    }
     Ok(())
 }

@@ -64,6 +64,7 @@ const EXPECTED: [(&str, &[&str]); 8] = [
         "read backend admin",
         &[
             "GET /clients/{id}",
+            "GET /clients/{id}/connections",
             "GET /clients/{id}/subscriptions",
             "GET /sessions/{id}",
             "GET /users/{name}/devices",

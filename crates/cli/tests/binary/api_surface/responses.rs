@@ -374,6 +374,7 @@ fn clients(api: &mut Api) {
     api.list("GET /clients", "clients");
     api.list("GET /clients?nodes=all&order=waiting&limit=1", "clients");
     api.call("GET /clients/sleeper", &NO_BODY, 200);
+    api.call("GET /clients/sleeper/connections", &NO_BODY, 200);
     api.list("GET /clients/sleeper/subscriptions", "subscriptions");
     api.call("POST /online", &json!({ "users": ["ann"] }), 200);
     api.list("GET /sessions", "sessions");

@@ -25,12 +25,12 @@ enum Response {
 }
 
 impl Takeover {
-    /// Commits the attach, which `began` at that time. `note` follows it in the same batch.
+    /// Commits the attach, which `began` at that time. `notes` follow it in the same batch.
     /// The last value is the session that Clean Start has discarded.
     pub(super) async fn commit_attach(
         &self,
         attach: Attach,
-        note: Option<Record>,
+        notes: Vec<Record>,
         began: Instant,
     ) -> Result<
         (
@@ -52,7 +52,10 @@ impl Takeover {
                 && (conflicts < CONFLICTS_MAX || Attach::is_overdue(began.elapsed()));
             let attaching = self.inner.pending.begin(client, began);
             let replaces = is_conditional.then_some(known);
-            match self.propose(attach.clone(), replaces, note.clone()).await? {
+            match self
+                .propose(attach.clone(), replaces, notes.clone())
+                .await?
+            {
                 Response::Attached(answer, wills) => {
                     attaching.set_epoch(answer.epoch);
                     return Ok((attaching, answer, wills, discarded));
@@ -88,7 +91,7 @@ impl Takeover {
         &self,
         attach: Attach,
         replaces: Option<Epoch>,
-        note: Option<Record>,
+        notes: Vec<Record>,
     ) -> Result<Response, Error> {
         let Attach {
             client,
@@ -107,7 +110,7 @@ impl Takeover {
             owner,
             replaces,
         };
-        let records: Vec<_> = std::iter::once(record).chain(note).collect();
+        let records: Vec<_> = std::iter::once(record).chain(notes).collect();
         match stream.commit_for_certain(&records).await? {
             Done::Taken {
                 attached,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use magpie_partitions::stream::Done;
 use magpie_partitions::{Detach, Handover};
-use magpie_state::{ClientId, Epoch};
+use magpie_state::{ClientId, Epoch, Record};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
@@ -153,11 +153,11 @@ impl Takeover {
 
     /// Detaches a closed connection, in the background.
     pub(crate) fn detach(&self, detach: Detach) {
-        drop(self.begin_detach(detach));
+        drop(self.begin_detach(detach, None));
     }
 
-    /// Like `detach`; the receiver resolves when the detach is committed.
-    pub fn begin_detach(&self, detach: Detach) -> oneshot::Receiver<()> {
+    /// Like `detach`; the receiver resolves when the detach is committed. `note` precedes it in the same batch.
+    pub fn begin_detach(&self, detach: Detach, note: Option<Record>) -> oneshot::Receiver<()> {
         let (notify, committed) = oneshot::channel();
         let left = detach.last.clone().map(|progress| Handover {
             epoch: detach.epoch,
@@ -177,7 +177,7 @@ impl Takeover {
                 }
             }
             let client = detach.client.clone();
-            let records = detach.into_records();
+            let records = Vec::from_iter(note.into_iter().chain(detach.into_records()));
             loop {
                 match takeover.stream_of(&client).commit(&records).await {
                     Ok(Done::Taken { .. }) | Err(_) => break,

@@ -53,10 +53,12 @@ impl Sessions {
         self.table.at_mut(number).last_seen_ms = last_seen_ms.unwrap_or(0);
     }
 
-    /// Reports the session as ended in place of the event of the attach at `epoch`, unless that attach was rejected.
-    pub(in super::super) fn deleted(&mut self, client: &ClientId, epoch: Epoch) {
-        if let Ok(number) = self.attached_session(client, epoch) {
-            self.record_event(number, EventKind::Ended);
-        }
+    /// Reports the session as ended in place of the event of the attach at `epoch`, and returns true, unless that attach was rejected.
+    pub(in super::super) fn deleted(&mut self, client: &ClientId, epoch: Epoch) -> bool {
+        let Ok(number) = self.attached_session(client, epoch) else {
+            return false;
+        };
+        self.record_event(number, EventKind::Ended);
+        true
     }
 }

@@ -194,6 +194,18 @@ tests:
           - exp_labels: {job: magpie, instance: b, severity: warning}
             exp_annotations: {summary: "Members of shared subscriptions on b acknowledge nothing: 1. Run magpie ctl alarms to list them"}
 
+  - name: two devices use one client id on node b
+    interval: 1m
+    input_series:
+      - {series: 'magpie_client_id_conflicts_total{job="magpie",instance="a"}', values: '7x10'}
+      - {series: 'magpie_client_id_conflicts_total{job="magpie",instance="b"}', values: '0x5 1+3x4'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MagpieClientIdConflict
+        exp_alerts:
+          - exp_labels: {job: magpie, instance: b, severity: warning}
+            exp_annotations: {summary: "Several devices use one client id on b, and keep disconnecting each other. Run magpie ctl alarms to list the ids"}
+
   - name: groups depend on zone a, and on zone b only while replicas move
     interval: 1m
     input_series:

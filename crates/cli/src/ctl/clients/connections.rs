@@ -1,0 +1,34 @@
+//! The recent connections in `ctl clients show`.
+
+use magpie_admin::api::connections::{ConnectionList, Params};
+use magpie_admin_client::NodeHttp;
+
+use crate::ctl::sessions::last_seen;
+use crate::ctl::table::{Table, or_dash};
+
+/// Returns `None` if the node is of an older release, or cannot read history now. The rest of the
+/// command is useful without the list.
+pub(super) fn read(node: &NodeHttp, client: &str) -> Option<ConnectionList> {
+    let call = node.connections(client, &Params::default());
+    call.read_if_supported().unwrap_or_else(|error| {
+        eprintln!("warning: the recent connections are unknown: {error:#}");
+        None
+    })
+}
+
+pub(super) fn print(list: &ConnectionList) {
+    if list.connections.is_empty() {
+        if list.recorded {
+            println!("\nno connection has ended recently");
+        }
+        return;
+    }
+    let mut table = Table::new(&["CONNECTED", "ENDED", "CAUSE", "NODE", "ADDRESS", "USER"]);
+    for it in &list.connections {
+        let connected = last_seen(Some(it.connected_ms));
+        let ended = last_seen(Some(it.time_ms));
+        let user = or_dash(it.user.as_ref());
+        table.row([&connected, &ended, &it.cause, &it.node, &it.address, &user]);
+    }
+    print!("\n{table}");
+}

@@ -1,0 +1,56 @@
+//! The topic and the payload of a connection event.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use magpie_codec::{Message, TopicName};
+use serde_json::json;
+
+use crate::{ClientId, ConnectionDetails, Publish};
+
+/// The topic of a client's connection events; `None` if its id is too long for a topic.
+///
+/// All bytes of the id except the unreserved characters of RFC 3986 are percent-encoded, so any id
+/// is one level without a wildcard.
+#[must_use]
+pub fn connection_topic(client: &ClientId) -> Option<TopicName> {
+    let mut topic = String::from("$events/connections/");
+    for byte in client.0.as_str().bytes() {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            topic.push(char::from(byte));
+        } else {
+            // Writing to a string cannot fail.
+            let _ = write!(topic, "%{byte:02X}");
+        }
+    }
+    TopicName::try_from(topic).ok()
+}
+
+/// The event of a connection that ended at `time_ms`. Its sender is the user, so that the user's
+/// erasure reaches it.
+pub(super) fn publish(
+    client: &ClientId,
+    details: &ConnectionDetails,
+    time_ms: u64,
+    cause: &str,
+) -> Option<Publish> {
+    // Replicas must write identical bytes, but the key order of serde_json depends on its features.
+    let payload = format!(
+        r#"{{"client":{},"user":{},"connected_ms":{},"time_ms":{},"node":{},"address":{},"cause":{}}}"#,
+        json!(client.0.as_str()),
+        json!(details.user.as_deref()),
+        details.connected_ms,
+        // The two times may come from different nodes.
+        time_ms.max(details.connected_ms),
+        json!(details.node.as_str()),
+        json!(details.address.as_str()),
+        json!(cause),
+    );
+    Some(Publish::from_broker(Arc::new(Message {
+        topic: connection_topic(client)?,
+        payload: payload.into(),
+        properties: None,
+        stamp: None,
+        sender: details.user.clone(),
+    })))
+}
