@@ -195,6 +195,8 @@ impl Plan {
         it.maybe_begin_with_import();
         it.maybe_add_wrong_clocks();
         it.drop_unsuitable_faults();
+        it.maybe_add_ordered_queue();
+        it.maybe_add_connection_events();
         it.maybe_fill_memory_instead();
         it.plan
     }

@@ -9,8 +9,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
 use super::{
-    ceiling, clean_start, clocks, costs, deletions, greed, hoarder, membership_files, operator,
-    outcast, partial_partition, permissions, rebalance, refill, rollback, slips, slowness,
+    ceiling, clean_start, clocks, connections, costs, deletions, greed, hoarder, membership_files,
+    operator, ordered_queue, outcast, partial_partition, permissions, rebalance, refill, rollback,
+    slips, slowness,
 };
 use crate::hooks::ARMED;
 use crate::machine::Machine;
@@ -61,6 +62,8 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::Ceiling
         | Fault::ObservedRebalance
         | Fault::CleanStart
+        | Fault::ConnectionEvents
+        | Fault::OrderedQueue
         | Fault::MembershipFiles(_)
         | Fault::ReplaceNode(_)
         | Fault::MoveFilesAway(_)
@@ -77,7 +80,9 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         Fault::Isolate(node) => Trouble::Isolated(node),
         Fault::Freeze(node) => Trouble::Frozen(node),
         Fault::WrongClock { .. } if clocks::outvote_one(&world) => Trouble::Outside,
-        Fault::FailReceiver | Fault::CleanStart | Fault::Hoard => Trouble::Outside,
+        Fault::FailReceiver | Fault::CleanStart | Fault::OrderedQueue | Fault::Hoard => {
+            Trouble::Outside
+        }
         _ => Trouble::Other,
     };
     let index = world.record.borrow().faults.len();
@@ -233,6 +238,8 @@ pub(super) async fn apply(
         Fault::Rebalance => rebalance::disturb(world, time).await,
         Fault::ObservedRebalance => Box::pin(rebalance::observe(world)).await?,
         Fault::CleanStart => Box::pin(clean_start::observe(world)).await?,
+        Fault::ConnectionEvents => Box::pin(connections::observe(world, time)).await?,
+        Fault::OrderedQueue => Box::pin(ordered_queue::observe(world)).await?,
         Fault::AddNode => {
             machines.iter().for_each(|it| it.is_in_use.set(true));
             sleep(time).await;

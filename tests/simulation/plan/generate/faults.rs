@@ -234,6 +234,29 @@ impl Generator {
         }
     }
 
+    /// QoS 0 messages are sure to arrive only without faults.
+    pub(super) fn maybe_add_ordered_queue(&mut self) {
+        let mut steps = self.plan.steps.iter();
+        let is_calm = steps.any(|it| matches!(it.1, Step::Fault(Fault::CleanStart, _)));
+        if is_calm && self.one_in(2) {
+            let step = Step::Fault(Fault::OrderedQueue, 0);
+            self.plan.steps.insert(0, (0, step));
+        }
+    }
+
+    /// Plans without faults get only the setting, because the check kills a node.
+    pub(super) fn maybe_add_connection_events(&mut self) {
+        if !self.one_in(4) {
+            return;
+        }
+        let settings = &mut self.plan.settings;
+        settings.insert("cluster.connection_events".into(), "true".into());
+        let disturbs = |step: &Step| matches!(step, Step::Fault(Fault::Kill(_), _));
+        if self.plan.steps.iter().any(|it| disturbs(&it.1)) {
+            self.push_fault(Fault::ConnectionEvents);
+        }
+    }
+
     /// Adds changes of settings at the times of other steps.
     pub(super) fn maybe_change_settings(&mut self) {
         if self.plan.steps.is_empty() || self.one_in(2) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use magpie_codec::{
     Ack, Connect, ConnectProperties, Packet, PacketId, ProtocolVersion, Publish, QoS, ReasonCode,
-    Subscribe, SubscriptionOptions, Will,
+    Subscribe, SubscriptionOptions, Text, Will,
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -117,6 +117,16 @@ impl Canary {
     }
 
     pub(crate) async fn subscribe(&mut self, filter: &str) -> anyhow::Result<()> {
+        self.subscribe_with(filter, None).await
+    }
+
+    /// Subscribes with a User Property.
+    pub(crate) async fn subscribe_with(
+        &mut self,
+        filter: &str,
+        property: Option<(&'static str, &'static str)>,
+    ) -> anyhow::Result<()> {
+        let property = property.map(|it| (Text::from_static(it.0), Text::from_static(it.1)));
         let options = SubscriptionOptions {
             qos: QoS::AtLeastOnce,
             no_local: true,
@@ -125,7 +135,7 @@ impl Canary {
         let subscribe = Subscribe {
             packet_id: self.next_id(),
             subscription_id: None,
-            user_properties: Vec::new(),
+            user_properties: Vec::from_iter(property),
             filters: vec![(filter.try_into().expect("a filter"), options)],
         };
         self.send(Packet::Subscribe(subscribe)).await?;
