@@ -108,7 +108,7 @@ def site(magpie: Path) -> Iterator[Site]:
     [settings] = manual.blocks("guides/tls.md", "toml", RECIPE)
     (home / "magpie.toml").write_text(settings.replace("0.0.0.0:1884", behind).replace("10.0.0.5", "127.0.0.1"))
     node.arguments += ["--config", str(home / "magpie.toml")]
-    cluster.configure({"tls_client_ca": home / "devices-ca.pem"})
+    cluster.configure({"tls_client_ca": home / "devices-ca.pem", "auth.certificate_name": "cn"})
     [recipe] = manual.blocks("guides/tls.md", "text", RECIPE)
     recipe = re.sub(r".*server node[23] .*\n", "", recipe).replace("/etc/haproxy", str(home))
     recipe = recipe.replace("bind :8883", f"bind 127.0.0.1:{proxy_port}").replace("node1:1884", behind)
